@@ -15,12 +15,12 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use cluster_policy::lineage::Lineage;
 use disk::{Disk, Pinned};
-use mvcc::Mvcc;
+use mvcc::{Mvcc, Table};
 use proto::raftpb::{Snapshot, SnapshotMetadata};
 use proto::storepb::Commit;
 use proto::walpb;
 use state_transfer::{Received, Refusal, decode_state, encode_position};
-use store::Store;
+use store::{IntactPart, Store, Tables};
 use thiserror::Error;
 use types::{ClusterId, Index, MemberId};
 use wal::{SnapDir, Wal};
@@ -155,38 +155,38 @@ impl Refetch {
         };
         // A leader's snapshot may have replaced entries, and the keys of a restored backup are in none.
         let is_in_log = |it: &&walpb::Snapshot| last(it.index) == (it.index, it.term) && !is_of_restore(it);
-        let reached = match &short {
-            Some(short) => Some(short.commit().clone()),
-            None => Store::last_intact_commit(&*disk, &dir.store()).ok().flatten(),
-        };
+        let old = Store::read_intact_part(&*disk, &dir.store()).ok().flatten();
+        let reached = short.as_ref().map(|it| it.commit());
+        let reached = reached.or(old.as_ref().map(|it| &it.commit)).cloned();
         // The disk that has damaged the store may also have lost the end of the log.
         let reached = reached.filter(|it| last(it.applied_index) == (it.applied_index, it.term));
         let Some(reached) = reached.filter(|_| later.iter().all(is_in_log)) else {
             return Ok(false);
         };
-        let apply = |path: &Path, applied: &mut dyn FnMut(&Commit)| -> Result<(), StorageError> {
+        let apply = |path: &Path, applied: &mut dyn FnMut(&Store, &Commit)| -> Result<(), StorageError> {
             let (store, recovered) = Store::open(disk.clone(), path, store::Options::default())?;
             let files = LineageFiles::with_store(disk.clone(), &dir, path);
             files.save(&lineage).map_err(StorageError::Lineage)?;
             let entries = until(end.max(reached.applied_index));
-            Ok(apply_entries(options, &store, recovered, entries, applied)?)
+            Ok(apply_entries(options, &store, recovered, entries, |commit| {
+                applied(&store, commit)
+            })?)
         };
         if let Some(short) = short {
             removal::set_segments_aside(&*disk, &dir, &short.unlisted_segments()?, now)?;
             drop(short);
-            return apply(&dir.store(), &mut |_| {}).map(|()| true);
+            return apply(&dir.store(), &mut |_, _| {}).map(|()| true);
         }
 
         removal::check_room_aside(&*disk, &dir)?;
         removal::discard_fetched(&*disk, &dir)?;
-        // A database may have been copied beside this log, and then no entry has its keys.
-        let place = |it: &Commit| (it.applied_index, it.revision, it.compact_revision);
-        let mut is_explained = false;
-        apply(&dir.fetched_store(), &mut |it| {
-            is_explained |= place(it) == place(&reached)
-        })?;
-        if !is_explained {
-            return removal::discard_fetched(&*disk, &dir).map(|()| false);
+        let mut is_explained = true;
+        let applied = apply(&dir.fetched_store(), &mut |store, commit| {
+            is_explained &= old.as_ref().is_some_and(|old| agrees(old, store, commit));
+        });
+        if applied.is_err() || !is_explained {
+            removal::discard_fetched(&*disk, &dir)?;
+            return applied.map(|()| false);
         }
         removal::set_aside(&*disk, &dir.store(), reason, now)?;
         removal::move_to_free_name(&*disk, &dir.fetched_store(), &dir.store()).map(|()| true)
@@ -213,6 +213,22 @@ impl Refetch {
         self.term_at(state.index) == Some(state.term)
             || state.index > committed && next.is_none_or(|next| next < state.term)
     }
+}
+
+/// Whether a store that is being rebuilt has what the `old` one had at this commit. A database may have been
+/// copied beside the log, and then no entry has its keys, users or leases.
+fn agrees(old: &IntactPart, new: &Store, commit: &Commit) -> bool {
+    let revisions = |it: &Commit| (it.revision, it.compact_revision);
+    let rows = |tables: &Tables| {
+        let names = |table| Vec::from_iter(tables.get(&table).into_iter().flat_map(|it| it.keys().cloned()));
+        [Table::AuthUsers, Table::AuthRoles, Table::Lease].map(names)
+    };
+    let has_rows = || {
+        new.snapshot()
+            .is_ok_and(|it| rows(it.tables()) == rows(&old.tables))
+    };
+    (commit.applied_index != old.commit.applied_index || revisions(commit) == revisions(&old.commit))
+        && (commit.applied_index != old.tables_index || has_rows())
 }
 
 impl Fetching {

@@ -73,7 +73,7 @@ pub use extend::Extension;
 pub use hold::HeldRow;
 pub use load::{Load, Loaded};
 pub use maintenance::{Findings, Intervals, Maintenance, Pace, Worker};
-pub use recovery::{Cut, Recovered, UnopenedStore};
+pub use recovery::{Cut, IntactPart, Recovered, UnopenedStore};
 pub use repair::{Copies, LostChange, Repair};
 pub use rewrite::Rewriting;
 pub use snapshot::{ChangeSize, Changes, Snapshot};

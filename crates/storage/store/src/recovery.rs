@@ -34,7 +34,7 @@ use crate::files::{
 use crate::index_checkpoint::IndexCheckpoint;
 use crate::index_writer::IndexCoverage;
 use crate::leftovers::unlisted_segments;
-use crate::replay::{Limits, Replay, find_last_batch};
+use crate::replay::{Limits, Replay, find_last_batch, to_tables};
 use crate::segment::{SEGMENT_HEADER, Segment, SegmentFile};
 use crate::state::{Position, State};
 use crate::tail::Tail;
@@ -109,8 +109,8 @@ impl Store {
     }
 
     /// Like [`last_commit`](Self::last_commit) for a store with damaged records. Reads only the state
-    /// checkpoint and the open segment, so the result may be a little too old.
-    pub fn last_intact_commit(disk: &dyn Disk, dir: &Path) -> Result<Option<Commit>, OpenError> {
+    /// checkpoint and the open segment, so the commit may be a little too old.
+    pub fn read_intact_part(disk: &dyn Disk, dir: &Path) -> Result<Option<IntactPart>, OpenError> {
         let manifest = load_manifest(disk, dir)?.unwrap_or_default();
         let Some(entry) = manifest.segments.last() else {
             return Ok(None);
@@ -123,10 +123,22 @@ impl Store {
             open.len
         };
         let len = open.file.file.len().map_err(DiskError::at("measuring", dir))?;
-        Ok(find_last_batch(&open.file, start..len.max(start))?
-            .commit
-            .or(state.commit))
+        let commit = find_last_batch(&open.file, start..len.max(start))?.commit;
+        let tables = to_tables(state.entries).map_err(|what| Damage::new(dir, 0, what))?;
+        Ok(commit.or(state.commit.clone()).map(|commit| IntactPart {
+            commit,
+            tables,
+            tables_index: state.commit.unwrap_or_default().applied_index,
+        }))
     }
+}
+
+/// What a damaged store still shows of its content.
+pub struct IntactPart {
+    pub commit: Commit,
+    /// The tables of the state checkpoint, and its applied index, which is 0 if there is none.
+    pub tables: Tables,
+    pub tables_index: u64,
 }
 
 /// A store that is read and checked. Its files are unchanged.

@@ -126,12 +126,7 @@ impl Replay {
         indexed: i64,
     ) -> Result<Replay, &'static str> {
         let state = state.unwrap_or_default();
-        let mut tables = Tables::new();
-        for TableEntry { table, key, value } in state.entries {
-            let table = u8::try_from(table).ok().and_then(Table::from_number);
-            let table = table.ok_or("its checkpoint has an unknown table")?;
-            tables.entry(table).or_default().insert(key, value);
-        }
+        let tables = to_tables(state.entries)?;
         let commit = state.commit.unwrap_or_else(empty_commit);
         let compacted = compacted.max(commit.compact_revision);
         let mut dropped = vec![];
@@ -429,4 +424,15 @@ impl SegmentContents {
 /// Length of the common prefix of two keys.
 fn shared_len(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
+}
+
+/// The tables of a state checkpoint.
+pub(crate) fn to_tables(entries: Vec<TableEntry>) -> Result<Tables, &'static str> {
+    let mut tables = Tables::new();
+    for TableEntry { table, key, value } in entries {
+        let table = u8::try_from(table).ok().and_then(Table::from_number);
+        let table = table.ok_or("its checkpoint has an unknown table")?;
+        tables.entry(table).or_default().insert(key, value);
+    }
+    Ok(tables)
 }

@@ -6,7 +6,7 @@ use std::time::UNIX_EPOCH;
 
 use cluster_policy::lineage::Origin;
 use initial_cluster::{Bootstrap, parse_initial_cluster};
-use mvcc::{Head, Table};
+use mvcc::Head;
 use proto::raftpb::{ConfState, Entry, HardState, Message, MessageType};
 use sim_disk::{Keep, SimDisk, crash_everywhere};
 use state_transfer::{Source, decode_position};

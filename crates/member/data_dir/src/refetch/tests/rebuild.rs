@@ -167,12 +167,19 @@ fn rebuild_changes_nothing_if_the_log_lacks_entries() {
         storage.store.append(head.seal(LAST, 2, None));
         close(storage);
     });
+    let with_other_users = member(|storage| {
+        let mut head = mvcc::Head::new(storage.recovered.mvcc.clone());
+        head.table_put(Table::AuthUsers, b"root", b"");
+        storage.store.append(head.seal(LAST, 2, None));
+        close(storage);
+    });
     // The leader's snapshots: after the log's end, and in place of other entries. The last one is that of a
     // restore.
     for disk in [
         released,
         ahead_of_log,
         with_other_keys,
+        with_other_users,
         member(record(LAST + 9, 2)),
         member(record(40, 3)),
         member(record(1, 1)),
