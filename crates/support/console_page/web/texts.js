@@ -263,6 +263,7 @@ const TEXTS = {
       objects_not_selected: `並未選取 ${a} 的物件。`,
       storage_removed: `${a} 會被移除。若回收政策是 Delete，其磁碟會被銷毀，任何復原都無法找回那些資料。`,
       owner_dropped: `${a} 會在沒有擁有者的情況下找回，以免被空的 PVC 取代。StatefulSet 會重新接管它；若是其他擁有者，請還原其 ownerReferences。`,
+      owner_not_created: `此規劃不會建立某些物件（例如 ${a}）的擁有者。若擁有者已不存在或有了新的 UID，垃圾回收器會立即刪除這些物件；請連同擁有者一起復原。`,
       volume_missing: `${a} 會變成 Lost：其 PV ${b} 已不存在或屬於別的 PVC。請還原該 PV，或建立新的 PVC。`,
       definition_missing: `CustomResourceDefinition ${a} 不存在。在找回它之前，無法存取其物件。`,
       address_taken: `${a} 會取回 ${b}，但 ${c} 正在使用它。請重新建立其中一個。`,

@@ -71,8 +71,8 @@ pub struct Execution {
     steps: Box<dyn Iterator<Item = Result<Step, Error>> + Send + Sync>,
     /// Writes that were taken from `steps` and are not done.
     pending: VecDeque<Step>,
-    /// The round of the last write.
-    round: Option<u32>,
+    /// The round of the last transaction.
+    round: u32,
     limits: Limits,
     progress: Progress,
 }
@@ -90,7 +90,7 @@ impl Plan {
                     .filter(move |step| !step.as_ref().is_ok_and(is_left_out)),
             ),
             pending: VecDeque::new(),
-            round: None,
+            round: 0,
             limits: Limits::DEFAULT,
             progress: Progress::default(),
         }
@@ -111,9 +111,8 @@ impl Execution {
         let Some(round) = batch.first().map(|step| step.round) else {
             return Ok(None);
         };
-        if self.round.is_some_and(|last| last != round) {
+        if std::mem::replace(&mut self.round, round) != round {
             tokio::time::sleep(ROUND_PAUSE).await;
-            self.round = None;
         }
         self.file.note(batch, SENT)?;
         self.progress.is_in_doubt = true;
@@ -140,7 +139,6 @@ impl Execution {
         let reasons = match result {
             Ok(response) if response.succeeded => {
                 self.pending.drain(..count);
-                self.round = Some(round);
                 return Ok(Some(Vec::new()));
             }
             Ok(response) => {

@@ -30,12 +30,6 @@ pub struct Options {
     pub has_stray_word: bool,
 }
 
-impl Options {
-    pub fn allows(&self, allow: Allow) -> bool {
-        self.allowed.contains(&allow)
-    }
-}
-
 /// The numbers of keys in a plan.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
@@ -295,6 +289,9 @@ impl<'a> Builder<'a> {
                     .ok_or_else(|| Error::Read("a claim cannot be decoded".into()))?
                     .into();
                 self.review.add_orphan(&step);
+            }
+            if place.lacks_owner() && step.found.is_none() {
+                self.review.stray.get_or_insert(step.object().unwrap_or_default());
             }
             dependents.extend((place.depth > 0).then_some(step.number));
             self.steps.push(&step)?;

@@ -38,7 +38,7 @@ pub async fn propose(
     // A cluster that was never written to has nothing to lose.
     if let Some(refusal) = provenance.refusal(&name)
         && present.revision > Revision::FIRST
-        && !options.allows(Allow::OtherCluster)
+        && !options.allowed.contains(&Allow::OtherCluster)
     {
         return Err(refusal);
     }

@@ -112,11 +112,11 @@ fn delete_shop(cluster: &Cluster) {
 
 const PLAN: &str = "\
 create  Namespace shop
+create  Secret shop/password
 create  ServiceAccount shop/default
 create  Deployment shop/web
 create  ReplicaSet shop/web-1
 create  Pod shop/alone
-create  Secret shop/password
 create  Endpoints shop/manual
 create  Service shop/manual
 create  Service shop/web
@@ -678,6 +678,19 @@ fn kubernetes_claim_in_a_chain_of_owners_is_written_first_and_without_its_owner(
         stored(&cluster, "persistentvolumeclaims/shop/data")["metadata"],
         json!({"name": "data", "namespace": "shop", "uid": "data", "ownerReferences": []})
     );
+}
+
+#[test]
+fn kubernetes_plan_notes_a_dependent_that_comes_back_without_its_owner() {
+    let cluster = Cluster::start(&[]);
+    put_owned(&cluster, "Database", "db", "");
+    let revision = format!("--rev={}", put_owned(&cluster, "Secret", "password", "db"));
+    cluster.stdout(&["del", "/registry/", "--prefix"]);
+    let has_note = |prefix| {
+        let plan = cluster.stdout(&["undo", prefix, "--prefix", &revision, "--dry-run"]);
+        plan.contains("the owners of some objects, such as Secret shop/password")
+    };
+    assert_eq!(["/registry/secrets/", "/registry/"].map(has_note), [true, false]);
 }
 
 #[test]

@@ -43,6 +43,13 @@ pub struct Place {
     pub drops_owners: bool,
 }
 
+impl Place {
+    /// Whether the object has owners, and the plan creates none of them.
+    pub fn lacks_owner(&self) -> bool {
+        self.depth > 0 && self.family.1 == self.offset
+    }
+}
+
 #[derive(Default)]
 pub struct Order {
     places: Vec<Place>,
@@ -61,7 +68,7 @@ impl Order {
             NAMESPACE | DEFINITION => Rank::Container,
             "ServiceAccount" if step.key.ends_with(b"/default") => Rank::Default,
             "ConfigMap" if step.key.ends_with(b"/kube-root-ca.crt") => Rank::Default,
-            CLAIM => Rank::Default,
+            CLAIM | "Secret" => Rank::Default,
             _ => Rank::Ordinary,
         };
         if let Some(object) = versions.wanted.as_ref().filter(|_| is_put) {

@@ -28,6 +28,8 @@ pub struct Review {
     containers: Vec<(String, Selection)>,
     /// The claims that come back, each with its UID and the name of its volume.
     claims: Vec<(String, String, String)>,
+    /// The first object that comes back while none of its owners does.
+    pub stray: Option<String>,
     /// The notes on single steps.
     notes: Vec<Note>,
     /// The cluster IPs and node ports that services get back, with the name of each service.
@@ -158,6 +160,13 @@ impl Review {
     /// The notes on what follows from the writes.
     pub async fn about_writes(&self, client: &Client) -> Vec<Note> {
         let mut notes = self.notes.clone();
+        let text = "The plan does not create the owners of some objects, such as {}. If an owner is gone or has a \
+                    new UID, the garbage collector deletes them at once; undo that owner with them.";
+        notes.extend(
+            self.stray
+                .iter()
+                .map(|name| Note::new("owner_not_created", text, &[name])),
+        );
         // This returns `None` if the plan writes the key, or the user may not read it.
         let read = async |path: String| {
             let key = Bytes::from(format!("{}{path}", self.prefix));
