@@ -62,7 +62,7 @@ impl Cluster {
             history_id: Some(1),
             is_migrated: false,
             run: 0,
-            peer_retention: Duration::ZERO,
+            retention: self.plan.archive.unwrap_or_default().1,
             store,
             timeline: &archiver.timeline,
             catch_up: &|| is_current,

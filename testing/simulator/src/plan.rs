@@ -148,8 +148,8 @@ pub struct Plan {
     pub backup_slowness: Option<u64>,
     /// Length of the name of a first member. Long ones make the tables larger than a segment.
     pub name_bytes: usize,
-    /// `None`: the members have no archive.
-    pub archive: Option<archive::Settings>,
+    /// The settings and the retention of the archive, if the members have one.
+    pub archive: Option<(archive::Settings, std::time::Duration)>,
     /// For how long clients go on after the faults have ended, while members catch up.
     pub steady_ms: u64,
     /// The kinds of requests that clients send, each with its weight.
@@ -198,11 +198,15 @@ impl Plan {
             backup_slowness: rng.pick(&[None, Some(1), Some(10), Some(40)]),
             name_bytes: rng.pick(&[0, 0, 500, 3000]),
             steady_ms: rng.pick(&[0, 0, 0, 500]),
-            archive: rng.one_in(4).then(|| archive::Settings {
-                interval: std::time::Duration::from_millis(rng.pick(&[2, 10])),
-                retention: std::time::Duration::from_secs(rng.pick(&[40, 100_000])),
-                section_bytes: rng.pick(&[300, 100_000]),
-                merged_objects: 3,
+            archive: rng.one_in(4).then(|| {
+                let interval = std::time::Duration::from_millis(rng.pick(&[2, 10]));
+                let retention = std::time::Duration::from_secs(rng.pick(&[40, 100_000]));
+                let settings = archive::Settings {
+                    interval,
+                    section_bytes: rng.pick(&[300, 100_000]),
+                    merged_objects: 3,
+                };
+                (settings, retention)
             }),
             requests: Vec::from(REQUESTS.map(|(weight, kind)| (weight * rng.pick(&[1, 1, 1, 8]), kind))),
             sync_us: rng.pick(&[200, 1_000, 4_000]),

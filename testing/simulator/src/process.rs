@@ -361,7 +361,7 @@ impl Process {
             archiver: start
                 .plan
                 .archive
-                .map(|settings| Archiver::new(start.archive.clone(), settings)),
+                .map(|(settings, _)| Archiver::new(start.archive.clone(), settings)),
         };
         Ok(Opened { process, found })
     }

@@ -198,7 +198,7 @@ impl Archiver {
     }
 
     fn settings(&self) -> Settings {
-        Settings::new(self.config.interval, self.config.retention)
+        Settings::new(self.config.interval)
     }
 
     /// `pending` keeps an attempt that hangs, so that no second one is started.
@@ -319,7 +319,7 @@ impl Archiver {
             history_id: history.map(|it| it.id),
             is_migrated: history.is_none_or(|it| it.origin == Origin::Earlier),
             run: self.run,
-            peer_retention: self.retention(),
+            retention: self.retention(),
             store: &replica.store,
             timeline: &self.times.timeline,
             catch_up: &|| {

@@ -49,7 +49,7 @@ impl Findings {
         result
     }
 
-    /// Notes that a check has read the objects with the tags that `catalog` has.
+    /// Notes that a check has read the objects with the tags that `catalog` has. Earlier tags no longer count.
     pub fn note_check(&mut self, history: &HistoryDirectory, catalog: &Catalog, base: &Base, sequence: u64) {
         history.archive.bucket.take_written();
         self.tags.clear();

@@ -17,8 +17,8 @@ pub struct Member<'a> {
     pub is_migrated: bool,
     /// A random number for this start of the member.
     pub run: u64,
-    /// The longest retention of the other members. [`Duration::MAX`] if one is not known.
-    pub peer_retention: Duration,
+    /// The longest retention of any member. [`Duration::MAX`] if one is not known.
+    pub retention: Duration,
     /// The store, [held](Store::hold) since it was opened.
     pub store: &'a Store,
     /// The marks of time. Their writer holds the lock while it reads the commit for a mark.
@@ -54,7 +54,6 @@ pub struct Now {
 pub struct Settings {
     /// The time between two uploads.
     pub interval: Duration,
-    pub retention: Duration,
     /// Bytes of changes after which a section or a part of a base ends.
     pub section_bytes: usize,
     /// The number of objects that are worth merging.
@@ -62,18 +61,12 @@ pub struct Settings {
 }
 
 impl Settings {
-    pub fn new(interval: Duration, retention: Duration) -> Self {
+    pub fn new(interval: Duration) -> Self {
         Settings {
             interval,
-            retention,
             section_bytes: 8 << 20,
             merged_objects: 50,
         }
-    }
-
-    /// The longest retention of any member.
-    pub fn retention_of(&self, member: &Member<'_>) -> Duration {
-        self.retention.max(member.peer_retention)
     }
 
     /// A multiple of the interval. One above a second counts as a second, so that it does not delay upkeep.

@@ -16,11 +16,13 @@ const PARALLEL_READS: usize = 4;
 /// Size at which a message of [`HistoryDirectory::send_changes`] ends. gRPC's usual limit is 4 MiB.
 const MESSAGE_BYTES: usize = 256 << 10;
 
-/// A moment to restore.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A moment to read or to restore.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Target {
+    /// The newest revision of the source.
+    #[default]
     Latest,
-    /// With the leases, users and roles as they were just before the next revision.
+    /// A restore takes the leases, users and roles as they were just before the next revision.
     Revision(i64),
     /// The start of a second since 1970.
     Time(i64),

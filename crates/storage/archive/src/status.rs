@@ -98,7 +98,7 @@ impl Archived {
         summary.objects += findings.unlisted.1;
         Ok(Status {
             removal_error: findings.removal_error.clone(),
-            is_shortened: is_shortened(member, catalog, settings),
+            is_shortened: is_shortened(member, catalog),
             lag_revisions: (revision - end.revision).max(0),
             lag_secs,
             problem,
@@ -109,7 +109,7 @@ impl Archived {
 
 /// Whether something other than the retention has removed the start of the history. The retention would have
 /// kept a base that is older than itself.
-fn is_shortened(member: &Member<'_>, catalog: &Catalog, settings: &Settings) -> bool {
+fn is_shortened(member: &Member<'_>, catalog: &Catalog) -> bool {
     /// A history gets its first base before it has this many sections.
     const FIRST_BASE_MAX: u64 = 1000;
     let (Some(base), Some(changes)) = (catalog.complete_bases().next(), catalog.changes.first()) else {
@@ -117,10 +117,9 @@ fn is_shortened(member: &Member<'_>, catalog: &Catalog, settings: &Settings) -> 
     };
     let has_lost_start =
         changes.first > 1 && (catalog.listed_from == 0 || base.name.sequence > FIRST_BASE_MAX);
-    let retention = settings.retention_of(member);
     has_lost_start
-        && retention < Duration::MAX
-        && member.now().secs.abs_diff(base.name.secs) < retention.as_secs()
+        && member.retention < Duration::MAX
+        && member.now().secs.abs_diff(base.name.secs) < member.retention.as_secs()
 }
 
 /// The time since the cluster was last known to have nothing that follows `end`. It is at least 1 if the

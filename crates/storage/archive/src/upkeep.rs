@@ -79,15 +79,17 @@ impl Upkeep {
             return Ok(false);
         };
         let ((ended_at, before), position) = (self.last_round, end.position);
+        let period = self.settings.upkeep_period();
+        let has_work =
+            position.sequence != before || !self.covered.is_empty() || ended_at < period * START_PERIODS;
         let pause = if self.has_failed {
             self.settings.intervals(RETRY_INTERVALS)
         } else if self.repair != Repair::None || end.awaits_check(member.id) {
             Duration::ZERO
-        } else if position.uploader == member.id && (position.sequence != before || !self.covered.is_empty())
-        {
-            self.settings.upkeep_period()
+        } else if position.uploader == member.id && has_work {
+            period
         } else {
-            self.settings.upkeep_period() * IDLE_PERIODS
+            period * IDLE_PERIODS
         };
         if member.since(ended_at) < pause && !ended_at.is_zero() {
             return Ok(false);
@@ -155,9 +157,7 @@ impl Upkeep {
             self.check(member, uploader)?;
             catalog = history.recent_catalog()?;
         }
-        if merge::merge(member, history, &catalog, &self.settings)? {
-            catalog = history.recent_catalog()?;
-        }
+        merge::merge(member, history, &mut catalog, &self.settings)?;
         self.covered = merge::covered(&catalog);
         self.count_unlisted(&end, &catalog)
     }
@@ -275,7 +275,7 @@ impl Upkeep {
         let cutoff = if has_rival {
             i64::MIN
         } else {
-            now.saturating_sub_unsigned(self.settings.retention_of(member).as_secs())
+            now.saturating_sub_unsigned(member.retention.as_secs())
         };
         let mut result = merge::remove_covered(history, catalog, &self.covered).and_then(|()| {
             retention::remove_outdated(member, history, catalog, cutoff, &mut self.damaged_bases)

@@ -62,7 +62,7 @@ impl Archived {
 
     fn start(location: ArchiveLocation, mut request: ArchiveReadRequest) -> Result<Self, Error> {
         let archive = archive::Archive::new(bucket::open(&location.url)?, location.key_file);
-        let target = archive::Target::of(&request);
+        let target = Moment::of(&request);
         let selection = archive.select(location.history.as_deref(), target)?;
         let (history, mut children) = (selection.history, selection.restored);
         children.retain(|it| it.fork.parent == history.name);

@@ -96,12 +96,6 @@ fn nearest_text(nearest: &Nearest) -> String {
     }
 }
 
-impl From<tasks::Stopped> for Error {
-    fn from(_: tasks::Stopped) -> Self {
-        Error::Read("the thread has stopped".into())
-    }
-}
-
 macro_rules! from_errors {
     ($($cause:ty => $variant:ident),*) => {$(
         impl From<$cause> for Error {
@@ -112,7 +106,7 @@ macro_rules! from_errors {
     )*};
 }
 
-from_errors!(archive::Error => Archive, mvcc::RangeError => Read, prost::DecodeError => Read);
+from_errors!(archive::Error => Archive, mvcc::RangeError => Read, prost::DecodeError => Read, tasks::Stopped => Read);
 
 /// Whether the server has responded with this error of etcd's.
 pub fn is_kind(error: &client::Error, kind: ErrorKind) -> bool {

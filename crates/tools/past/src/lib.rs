@@ -61,7 +61,7 @@ use std::path::PathBuf;
 
 use client::Client;
 
-pub use archive::is_secret_key;
+pub use archive::{Target as Moment, is_secret_key};
 pub use data_dir::temporary;
 pub use diff::{Diff, Difference};
 pub use error::Error;
@@ -78,17 +78,6 @@ pub use state::{Origin, Pages, State};
 pub use statement::Statement;
 pub use step::{Action, Content, Step};
 pub use unified::unified_diff;
-
-/// A point in the history of a cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Moment {
-    /// The newest revision of the source.
-    #[default]
-    Latest,
-    Revision(i64),
-    /// The start of this second since 1970.
-    Time(i64),
-}
 
 /// The place to read from.
 #[derive(Clone, Debug)]

@@ -9,9 +9,6 @@ use proto::keelson::v1::{ArchiveSpan, ArchiveStatusResponse, Mark};
 
 use super::{Archiver, contained};
 
-/// While the storage is known to fail, a request waits at most this long for it.
-const STORAGE_WAIT: Duration = Duration::from_secs(3);
-
 const IN_DATA_DIR: &str = "the archive is in the data directory, and would be lost with it";
 const SHORTENED: &str = "earlier moments within the retention are gone; unless it was shorter then, look for a rule of \
                          the storage that expires objects";
@@ -139,14 +136,8 @@ impl Archiver {
     }
 
     /// If the storage can't be listed, the lag is measured against the last known end of the archive.
-    async fn status_in_time(self: &Arc<Self>, mut limit: Duration) -> Status {
+    async fn status_in_time(self: &Arc<Self>, limit: Duration) -> Status {
         let archiver = self.clone();
-        if matches!(
-            self.state.lock().error(),
-            Some(Error::Bucket(_) | Error::NoResponse)
-        ) {
-            limit = limit.min(STORAGE_WAIT);
-        }
         let compute = async {
             let turn = self.listing.clone().lock_owned().await;
             contained(move || {

@@ -30,8 +30,7 @@ pub(super) fn is_due(
         .sum();
     // One section may follow only for the time of the base.
     let has_changes = head.revision > name.revision || head.sequence > name.sequence + 1;
-    let is_old =
-        member.now().secs.abs_diff(name.secs) > AGE_MAX_SECS.min(settings.retention_of(member).as_secs() / 2);
+    let is_old = member.now().secs.abs_diff(name.secs) > AGE_MAX_SECS.min(member.retention.as_secs() / 2);
     if catalog.has_failed_check(name)
         || name.sequence < head.gap
         || catalog.reach(name.sequence) < head.sequence

@@ -9,20 +9,20 @@ use crate::{Error, HistoryDirectory, Member, Settings};
 /// Fewer objects are not worth uploading again, even if no other can join them.
 const CLOSED_GROUP_MIN: usize = 4;
 
-/// Merges each group of neighbors that is long, or can't grow. Returns whether there was one.
+/// Merges each group of neighbors that is long, or can't grow. The catalog is listed again afterwards.
 pub(super) fn merge(
     member: &Member<'_>,
     history: &HistoryDirectory,
-    catalog: &Catalog,
+    catalog: &mut Catalog,
     settings: &Settings,
-) -> Result<bool, Error> {
-    let mut objects: Vec<Changes> = catalog.needed().collect();
-    // Uploaders find the end of the history by the newest section.
-    let newest = objects.pop().map_or(0, |it| it.first);
-    // No object spans a base, so that retention can remove what precedes it, and a new key needs no old one.
-    let ends_at_base = |it: &Changes| catalog.bases.iter().any(|base| base.name.sequence == it.last);
-    let mut has_merged = false;
+) -> Result<(), Error> {
     for level in 1..=LEVEL_MAX {
+        let (mut objects, mut has_merged) = (Vec::from_iter(catalog.needed()), false);
+        // The newest section stays, because uploaders find the end of the history by it.
+        let newest = objects.pop().map_or(0, |it| it.first);
+        // No object spans a base, so that retention can remove what precedes it, and a new key needs no old
+        // one.
+        let ends_at_base = |it: &Changes| catalog.bases.iter().any(|base| base.name.sequence == it.last);
         let mut rest = &objects[..];
         while !rest.is_empty() {
             let mut bytes = 0;
@@ -47,14 +47,10 @@ pub(super) fn merge(
             }
         }
         if has_merged {
-            objects = history
-                .recent_catalog()?
-                .needed()
-                .filter(|it| it.last < newest)
-                .collect();
+            *catalog = history.recent_catalog()?;
         }
     }
-    Ok(has_merged)
+    Ok(())
 }
 
 /// Merges the first objects of a group, up to an unreadable one. Returns how many it is done with.

@@ -26,9 +26,10 @@ pub const START_SECS: i64 = 1000;
 
 pub const BUMP: i64 = 100_000;
 
+pub const RETENTION: Duration = Duration::from_secs(1000);
+
 pub const SETTINGS: Settings = Settings {
     interval: Duration::from_secs(1),
-    retention: Duration::from_secs(1000),
     section_bytes: 8000,
     merged_objects: 5,
 };
@@ -320,7 +321,7 @@ impl Node {
             history_id: self.history_id,
             is_migrated: self.is_migrated || self.history_id.is_none(),
             run: self.run,
-            peer_retention: self.peer_retention,
+            retention: RETENTION.max(self.peer_retention),
             store: &self.store,
             timeline: &self.timeline,
             catch_up: &|| self.has_quorum,

@@ -9,7 +9,8 @@ use archive::{Error, Target};
 use sim_bucket::Fault;
 
 use crate::common::{
-    Node, SETTINGS, TestArchive, flip_bit, names, nearest, new_archive, noise, restore, restore_default,
+    Node, RETENTION, SETTINGS, TestArchive, flip_bit, names, nearest, new_archive, noise, restore,
+    restore_default,
 };
 
 #[test]
@@ -31,7 +32,7 @@ fn retention_and_merging_keep_each_moment_whenever_they_are_interrupted() {
             "{result:?}"
         );
         states.push((node.secs, node.state()));
-        let cutoff = node.secs - SETTINGS.retention.as_secs() as i64;
+        let cutoff = node.secs - RETENTION.as_secs() as i64;
         if let Some((secs, state)) = states
             .iter()
             .find(|(secs, _)| *secs >= cutoff)
