@@ -115,8 +115,10 @@ async fn write_behind_a_failing_entry(tools: &Tools) -> Result<(), String> {
     let run = async |words: &[&str]| etcdctl(tools, server.address(), words).await;
     put_victims(&server).await?;
     damage_victim(&server, VICTIMS[0]).await?;
-    let deleted = run(&["del", VICTIMS[0], "--prev-kv"]).await;
-    expect(deleted.is_err(), "the damaged value is served")?;
+    // Once the damage is known, the log thread leaves the waiting to the apply thread, and logs the put.
+    for words in [&["get", VICTIMS[0]][..], &["del", VICTIMS[0], "--prev-kv"]] {
+        expect(run(words).await.is_err(), "the damaged value is served")?;
+    }
     let acknowledged = put(&server, "behind", Bytes::new()).await.ok();
     eventually("the store is rebuilt", async || {
         let keys = run(&["get", VICTIMS[0]]).await?;
