@@ -241,9 +241,14 @@ impl Machine {
 
     /// The branch on which this member acknowledges writes. `None` if it does not.
     pub fn serving(&self) -> Option<Branch> {
+        self.serving_since(Instant::now().checked_sub(SERVING_TIME)?)
+    }
+
+    /// The same, if it has acknowledged a write since then. A busy machine makes long pauses between writes.
+    pub fn serving_since(&self, since: Instant) -> Option<Branch> {
         let process = self.process.as_ref().filter(|it| it.directory.is_some())?;
         let (branch, time) = self.ledger.borrow().last_write(process.id)?.clone();
-        (self.epoch.elapsed() < time + SERVING_TIME).then_some(branch)
+        (since < self.epoch + time).then_some(branch)
     }
 
     /// Whether the last process has begun to serve after it had learned of its removal, and has acknowledged a write.

@@ -94,23 +94,27 @@ pub async fn repair(site: &mut Site) -> Result<(), String> {
 
 /// Waits until all members serve, or for `HEALING_TIME`. Returns the wanted cluster, if any serves.
 async fn wait_for_healing(site: &Site) -> Option<Serving> {
-    let deadline = Instant::now() + HEALING_TIME;
+    let began = Instant::now();
     loop {
         sleep(POLL_INTERVAL * 4).await;
-        if Instant::now() > deadline || site.machines.iter().all(|it| it.serving().is_some()) {
-            return wanted_cluster(site).await;
+        let has_written = |it: &Machine| it.serving_since(began).is_some();
+        if began.elapsed() > HEALING_TIME || site.machines.iter().all(has_written) {
+            return wanted_cluster(site, began).await;
         }
     }
 }
 
-/// Of the clusters that serve, the one with the most writes.
-async fn wanted_cluster(site: &Site) -> Option<Serving> {
-    let serving = site.machines.iter().filter_map(|it| Some((it, it.serving()?)));
+/// Of the clusters that have served since then, the one with the most writes.
+async fn wanted_cluster(site: &Site, since: Instant) -> Option<Serving> {
+    let serving = site
+        .machines
+        .iter()
+        .filter_map(|it| Some((it, it.serving_since(since)?)));
     let (best, branch) = serving.max_by_key(|(machine, _)| machine.data().writes.len())?;
     let list = site.member_list(best.member).await.ok()?;
     let mut members = vec![best.member];
     for other in site.machines.iter().filter(|it| it.member != best.member) {
-        if other.serving().as_ref() == Some(&branch)
+        if other.serving_since(since).as_ref() == Some(&branch)
             && site
                 .member_list(other.member)
                 .await
