@@ -352,28 +352,22 @@ async fn finds_cluster(context: &Context, config: &Config, founder: &Bootstrap) 
         };
         if let Some(report) = reports().find(|it| it.has_served()) {
             let lacks_id = report.members.iter().all(|member| member.id != founder.id);
-            return is_restored(report) || lacks_id || report.cluster_id != founder.cluster_id;
+            // A cluster that began with these flags has the same IDs, but a bootstrap would not ask this member.
+            let is_unlisted = !other_peer_urls(config).contains(&report.url);
+            return is_restored(report) || lacks_id || is_unlisted || report.cluster_id != founder.cluster_id;
         }
         let mut responding = received.without_data();
         responding.extend(reports().map(|it| it.url.clone()));
         let responds = |(name, urls): (&String, &Vec<Url>)| {
             *name == config.name || urls.iter().any(|url| responding.contains(url.as_str()))
         };
-        let is_silent_and_unlisted =
-            |member: &(&String, _)| !config.initial_cluster.contains_key(member.0) && !responds(*member);
+        let possible = context.config.initial_cluster.iter();
+        let silent = possible.filter(|it| !config.initial_cluster.contains_key(it.0) && !responds(*it));
         let cure = if config.wait_for_all_bootstrap_members && !config.initial_cluster.iter().all(responds) {
             MISSING_FOUNDER
         } else if reports().any(is_restored) {
             OTHER_ORIGIN
-        } else if has_silent_pod(
-            context
-                .config
-                .initial_cluster
-                .iter()
-                .filter(is_silent_and_unlisted),
-        )
-        .await
-        {
+        } else if has_silent_pod(silent).await {
             SILENT_POD
         } else {
             return false;

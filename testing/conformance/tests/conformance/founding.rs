@@ -178,6 +178,12 @@ async fn scale_like_a_stateful_set(tools: &Tools) -> Result<(), String> {
     members.0[1].launch().await?;
     has_keys(tools, &members, 1, "before\nkept\n").await?;
 
+    // The first member still has the flags with which it bootstrapped the cluster alone.
+    members.0[0].set_variable("KEELSON_POSSIBLE_MEMBERS", &three);
+    wipe(&mut members.0[0])?;
+    members.0[0].launch().await?;
+    has_keys(tools, &members, 0, "before\nkept\n").await?;
+
     // A removed member keeps its data until its address is added again.
     set(&one).await?;
     members.0[2].wait_for_exit().await?;
