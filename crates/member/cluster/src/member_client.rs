@@ -51,7 +51,8 @@ impl MemberClient {
         }
     }
 
-    /// The client of a running member, which shows its lineage as it is now. Members of another one refuse it.
+    /// The client of a running member, which shows its lineage as it is now. Members of another one refuse
+    /// it.
     pub fn of(replica: &Replica) -> Self {
         MemberClient {
             cluster_id: replica.cluster_id,

@@ -66,7 +66,8 @@ pub async fn rejoin(
     };
     let mut reminder = Reminder::new(Instant::now());
     let join_timeout = context.config.join_timeout.unwrap_or_default();
-    // Of two members that wait, the first one goes on. If they began together, that is the one with the lower URL.
+    // Of two members that wait, the first one goes on. If they began together, that is the one with the lower
+    // URL.
     let (mut is_second, mut replaceable_at) = (true, Instant::now());
     loop {
         let received = driver.request_reports().await;

@@ -1,14 +1,12 @@
 //! The progress of compactions. The apply loop only decides on a compaction, and the maintenance loop removes
 //! the history afterwards.
 
-use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::watch;
 
 use crate::job_progress::JobProgress;
 
 pub struct Compactions {
-    finished: Mutex<i64>,
-    changed: Notify,
+    finished: watch::Sender<i64>,
     /// The progress of the running compaction.
     pub progress: JobProgress,
 }
@@ -17,33 +15,29 @@ impl Compactions {
     /// `revision` is the compact revision when the process starts.
     pub fn new(revision: i64) -> Self {
         Compactions {
-            finished: Mutex::new(revision),
-            changed: Notify::new(),
+            finished: watch::Sender::new(revision),
             progress: JobProgress::default(),
         }
     }
 
     /// Reports that the history below `revision` is removed.
     pub fn finish(&self, revision: i64) {
-        let mut finished = self.finished.lock();
-        *finished = revision.max(*finished);
-        drop(finished);
-        self.changed.notify_waiters();
+        self.finished
+            .send_modify(|finished| *finished = revision.max(*finished));
     }
 
     /// The revision below which the history is removed. -1 if nothing was ever compacted.
     pub fn finished(&self) -> i64 {
-        *self.finished.lock()
+        *self.finished.borrow()
     }
 
     /// Waits until the history below `revision` is removed.
     pub async fn wait(&self, revision: i64) {
-        loop {
-            let changed = self.changed.notified();
-            if *self.finished.lock() >= revision {
-                return;
-            }
-            changed.await;
-        }
+        // This can't fail, because `self` has the sender.
+        let _ = self
+            .finished
+            .subscribe()
+            .wait_for(|finished| *finished >= revision)
+            .await;
     }
 }

@@ -65,7 +65,8 @@ impl<T> Queue<T> {
         added
     }
 
-    /// Adds several items, and waits only until there is room for the first. The caller processes them itself,
+    /// Adds several items, and waits only until there is room for the first. The caller processes them
+    /// itself,
     /// or calls [`wake`](Self::wake).
     pub fn push_all_no_wake(&self, items: impl IntoIterator<Item = T>) -> bool {
         let mut state = self.state.lock();

@@ -41,7 +41,8 @@ const REPAIR_PAUSES_MAX: u32 = 500;
 /// The queue of committed entries, and the applier behind a lock, so that two threads can apply them.
 pub struct ApplyLoop {
     queue: Arc<Queue<Committed>>,
-    /// `None` after a failure. The entries in the queue would be applied to a state that lacks the failed one.
+    /// `None` after a failure. The entries in the queue would be applied to a state that lacks the failed
+    /// one.
     applier: Mutex<Option<Applier>>,
 }
 

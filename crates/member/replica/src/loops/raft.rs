@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use self::clock::{ClockSignal, next_wake_up};
+use self::clock::next_wake_up;
 use self::group_commit::GroupCommit;
 use crate::loops::work::Committed;
 use crate::queue::{Queue, Refused};
@@ -50,7 +50,8 @@ pub struct RaftLoop {
     is_syncing: AtomicBool,
     group_commit: Mutex<GroupCommit>,
     committed: Arc<Queue<Committed>>,
-    clock: ClockSignal,
+    /// Requests for a round on the clock thread. Closing it ends that thread.
+    clock: Queue<()>,
     tick: Duration,
 }
 
@@ -63,7 +64,7 @@ impl RaftLoop {
             is_syncing: AtomicBool::new(false),
             group_commit: Mutex::default(),
             committed,
-            clock: ClockSignal::default(),
+            clock: Queue::new(1),
             tick,
         }
     }
@@ -102,7 +103,8 @@ impl RaftLoop {
     /// loop forever.
     pub fn send_via_clock(&self, command: Command) {
         self.queue.push_unbounded_no_wake(command);
-        self.clock.request_round();
+        // If it is full, a round is requested already.
+        let _ = self.clock.try_push(());
     }
 
     /// Reports that all appends up to `number` are durable, and runs a round. The caller, which is the log
@@ -130,7 +132,7 @@ impl RaftLoop {
     /// The clock thread: runs a round at each tick until the loop is closed.
     pub fn run_clock(&self) {
         let mut next = Instant::now() + self.tick;
-        while self.clock.wait(next) {
+        while self.clock.drain(&mut Vec::new(), Some(next)) {
             self.run_rounds_and_wake_apply();
             next = next_wake_up(next, Instant::now(), self.tick);
         }

@@ -55,7 +55,6 @@ pub fn create(
         metrics.clone(),
         channels.failure.clone(),
     );
-    register_gauges(&metrics, &data.mvcc, &data.store, &pending, &watches);
     metrics.set_id(id);
     metrics.debugging_mvcc_keys_total.set(data.keys);
 
@@ -123,6 +122,7 @@ pub fn create(
         commit_at_start,
         started,
     });
+    register_gauges(&replica);
     Ok((replica, watch_loop))
 }
 

@@ -30,7 +30,8 @@ pub enum Command {
         waits_for_apply: bool,
         reply: oneshot::Sender<Result<Index, ErrorKind>>,
     },
-    /// An input that needs no reply. It is in a box because a message is several times as large as a proposal.
+    /// An input that needs no reply. It is in a box because a message is several times as large as a
+    /// proposal.
     Input(Box<Input>),
 }
 
