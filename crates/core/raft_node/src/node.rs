@@ -493,12 +493,12 @@ impl RaftNode {
         let hangs = store_hangs || older_than(self.config.disk_timeout_ms).next().is_some();
         // A member whose own disk hangs too responds to heartbeats, but acknowledges no entries.
         let overdue = older_than(self.config.disk_timeout_ms / 2).last();
-        let overdue = overdue.map_or(0, |append| append.last);
+        let overdue = overdue.map_or(raft.applied + 1, |append| append.last);
         let handover = match &mut self.disk_comparison {
             _ if hangs => candidates
                 .filter(|(_, progress)| progress.matched >= overdue)
-                // Among equals, the leadership goes round, because the store of the successor may hang too.
-                .max_by_key(|(id, progress)| (progress.matched, id.0.wrapping_sub(own.0)))
+                // The leadership goes round, because the store of the successor may hang too.
+                .max_by_key(|(id, _)| id.0.wrapping_sub(own.0))
                 .map(|(successor, _)| Handover {
                     to: *successor,
                     medians_ms: None,
