@@ -220,8 +220,8 @@ impl Refetch {
 fn agrees(old: &IntactPart, new: &Store, commit: &Commit) -> bool {
     let revisions = |it: &Commit| (it.revision, it.compact_revision);
     let rows = |tables: &Tables| {
-        let names = |table| Vec::from_iter(tables.get(&table).into_iter().flat_map(|it| it.keys().cloned()));
-        [Table::AuthUsers, Table::AuthRoles, Table::Lease].map(names)
+        let compared = [Table::Auth, Table::AuthUsers, Table::AuthRoles, Table::Lease];
+        compared.map(|table| tables.get(&table).cloned().unwrap_or_default())
     };
     let has_rows = || {
         new.snapshot()
