@@ -67,9 +67,13 @@ impl Project {
     /// Sets the start command of all services. Each has its own name in place of `etcd1`, except in lists.
     pub fn with_command(mut self, command: &str) -> Self {
         for service in &mut self.services {
-            let own = |word: &str| match word.contains(',') {
-                true => word.to_owned(),
-                false => word.replace("etcd1", &service.name),
+            let own = |word: &str| {
+                let name = if word.contains(',') {
+                    "etcd1"
+                } else {
+                    &service.name
+                };
+                word.replace("etcd1", name)
             };
             service.spec["source"]["command"] = command.split_whitespace().map(own).collect();
         }
