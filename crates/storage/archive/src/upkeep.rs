@@ -267,11 +267,12 @@ impl Upkeep {
             .now()
             .secs
             .min(catalog.written_secs.saturating_add_unsigned(passed));
-        // Beside a copy of the cluster, either may need this history, until an operator has chosen one.
+        // Beside a copy of the cluster, either may need this history, until an operator has chosen one. The
+        // status fails meanwhile.
         let is_of_copy = |it: HistoryName| it != history.name && Some(it.id) == member.history_id;
         let has_rival = descent
             .histories()
-            .any(|(it, _)| is_of_copy(it.name) && !descent.is_replaced(it.name));
+            .any(|(it, catalog)| is_of_copy(it.name) && catalog.has_begun() && !descent.is_replaced(it.name));
         let cutoff = if has_rival {
             i64::MIN
         } else {

@@ -376,3 +376,17 @@ fn copy_that_has_just_started_lets_nothing_expire_that_the_original_may_need() {
     copy.wait(700);
     assert!(restore(&first, Target::Revision(2)).is_err());
 }
+
+#[test]
+fn copy_that_was_lost_before_its_first_base_does_not_stop_the_expiry() {
+    let (bucket, archive) = new_archive();
+    let mut node = Node::start(&archive);
+    let name = "002-0000000000000001-0000000000000007/changes/0/000000000001";
+    bucket.create(name, Bytes::new()).unwrap();
+    for number in 0..3 {
+        node.put("key", &number.to_string());
+        node.secs += 100_000;
+        node.wait(70);
+    }
+    assert!(restore(&node.history(), Target::Revision(2)).is_err());
+}
