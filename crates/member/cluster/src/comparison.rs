@@ -106,7 +106,7 @@ async fn compare(replica: &Arc<Replica>, requested: Requested) -> bool {
     let index = requested.index;
     let read = read_contents(replica, requested).await;
     let digest = read.as_ref().map_or(Digest::Unavailable, |it| Digest::Done(*it));
-    replica.comparisons.finish(index, digest);
+    replica.comparisons.set_digest(index, digest);
     let own = match read {
         Ok(own) => own,
         Err(error) => {

@@ -60,23 +60,15 @@ struct HashRequest {
 #[serde(default)]
 struct HashResponse {
     header: HashHeader,
-    #[serde(skip_serializing_if = "is_zero")]
     hash: u32,
-    #[serde(skip_serializing_if = "is_zero")]
     compact_revision: i64,
-    #[serde(skip_serializing_if = "is_zero")]
     hash_revision: i64,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct HashHeader {
-    #[serde(skip_serializing_if = "is_zero")]
     revision: i64,
-}
-
-fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
 }
 
 /// Serves `GET /members/hashkv`.

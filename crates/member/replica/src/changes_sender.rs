@@ -23,16 +23,25 @@ use crate::outgoing_transfers::{Content, OutgoingTransfers};
 /// then.
 const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(10);
 
+/// The parts of a member from which its state is sent.
+#[derive(Clone)]
+pub struct Sources {
+    pub store: Arc<Store>,
+    pub compactions: Arc<Compactions>,
+    pub transfers: OutgoingTransfers,
+    pub lineages: Arc<Lineages>,
+    pub part_bytes_max: u64,
+}
+
 /// Sends changes until the member has the whole state, and then `message`, a `MsgSnap`, for that state.
-pub async fn send(
-    store: &Arc<Store>,
-    compactions: &Compactions,
-    transport: &Transport,
-    transfers: &OutgoingTransfers,
-    lineages: &Lineages,
-    message: &Message,
-    part_bytes_max: u64,
-) -> Result<(), ChangesError> {
+pub async fn send(sources: &Sources, transport: &Transport, message: &Message) -> Result<(), ChangesError> {
+    let Sources {
+        store,
+        compactions,
+        transfers,
+        lineages,
+        part_bytes_max,
+    } = sources;
     let to = MemberId(message.to);
     let sender = transport.changes_sender(to);
     let sender = sender.ok_or_else(|| failed("the member is unknown"))?;
@@ -46,7 +55,7 @@ pub async fn send(
     loop {
         let finished = compactions.finished();
         let snapshot = blocking(store, |store| store.snapshot()).await?;
-        let source = Source::new(snapshot, accepts_compression).within_budget(part_bytes_max);
+        let source = Source::new(snapshot, accepts_compression).within_budget(*part_bytes_max);
         let expires = Instant::now() + SNAPSHOT_AGE_MAX;
         let mut reading = Some(start_reading(source, position));
         while let Some(read) = reading.take().filter(|_| Instant::now() < expires) {

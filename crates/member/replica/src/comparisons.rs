@@ -42,11 +42,6 @@ pub enum Digest {
 }
 
 impl Comparisons {
-    /// Reports that a [`request`](Self::request) follows, before other threads see that its entry is applied.
-    pub fn announce(&self, index: Index) {
-        self.state.lock().digests.insert(index, Digest::Pending);
-    }
-
     /// Takes the place of a comparison that has not begun. So at most two snapshots are kept, and all members do the last one.
     pub fn request(&self, requested: Requested) {
         let mut state = self.state.lock();
@@ -73,7 +68,8 @@ impl Comparisons {
         self.state.lock().next.is_some()
     }
 
-    pub fn finish(&self, index: Index, digest: Digest) {
+    /// `Pending` has to be set before other threads see that the entry of a request is applied.
+    pub fn set_digest(&self, index: Index, digest: Digest) {
         self.state.lock().digests.insert(index, digest);
     }
 

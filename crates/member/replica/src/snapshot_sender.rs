@@ -17,10 +17,8 @@ use thiserror::Error;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use types::MemberId;
 
-use crate::changes_sender;
-use crate::compactions::Compactions;
-use crate::lineages::Lineages;
-use crate::outgoing_transfers::{Content, OutgoingTransfers};
+use crate::changes_sender::{self, Sources};
+use crate::outgoing_transfers::Content;
 use crate::snapshot_stream::{Aborted, send_piece};
 
 /// Maximum number of snapshots that are sent at the same time. Each one reads the whole store.
@@ -53,29 +51,15 @@ pub struct OutgoingSnapshot {
 /// Prepares snapshots for other members.
 #[derive(Clone)]
 pub struct SnapshotSender {
-    store: Arc<Store>,
-    compactions: Arc<Compactions>,
+    sources: Sources,
     permits: Arc<Semaphore>,
-    transfers: OutgoingTransfers,
-    lineages: Arc<Lineages>,
-    part_bytes_max: u64,
 }
 
 impl SnapshotSender {
-    pub fn new(
-        store: Arc<Store>,
-        compactions: Arc<Compactions>,
-        transfers: OutgoingTransfers,
-        lineages: Arc<Lineages>,
-        part_bytes_max: u64,
-    ) -> Self {
+    pub(crate) fn new(sources: Sources) -> Self {
         SnapshotSender {
-            store,
-            compactions,
+            sources,
             permits: Arc::new(Semaphore::new(SENDING_MAX)),
-            transfers,
-            lineages,
-            part_bytes_max,
         }
     }
 
@@ -87,16 +71,7 @@ impl SnapshotSender {
         transport: &Transport,
     ) -> Result<Option<OutgoingSnapshot>, SendError> {
         let permit = self.permit().await?;
-        let sent = changes_sender::send(
-            &self.store,
-            &self.compactions,
-            transport,
-            &self.transfers,
-            &self.lineages,
-            &message,
-            self.part_bytes_max,
-        )
-        .await;
+        let sent = changes_sender::send(&self.sources, transport, &message).await;
         drop(permit);
         match sent {
             Ok(()) => Ok(None),
@@ -126,12 +101,15 @@ impl SnapshotSender {
     /// snapshot counts as being sent until all its chunks are taken or the receiver is dropped.
     async fn prepare(&self, message: Message) -> Result<OutgoingSnapshot, SendError> {
         let permit = self.permit().await?;
-        let (store, finished) = (self.store.clone(), self.compactions.finished());
-        let transfer = self.transfers.begin(MemberId(message.to), Content::Database);
+        let (store, finished) = (self.sources.store.clone(), self.sources.compactions.finished());
+        let transfer = self
+            .sources
+            .transfers
+            .begin(MemberId(message.to), Content::Database);
         let frozen = tasks::run_blocking(move || freeze(&store, finished, message)).await;
         let (message, export) = frozen.map_err(|_| SendError::Stopping)??;
         let (chunk_sender, chunks) = mpsc::channel(CHUNKS_MAX);
-        let (store, len, mut done) = (self.store.clone(), export.len(), 0);
+        let (store, len, mut done) = (self.sources.store.clone(), export.len(), 0);
         tokio::task::spawn_blocking(move || {
             let written = export.write(|chunk| {
                 done += chunk.len() as u64;

@@ -13,6 +13,7 @@ use super::data::{LoopData, SharedData};
 use super::error::StartError;
 use super::options::StartOptions;
 use super::threads::Channels;
+use crate::changes_sender::Sources;
 use crate::compactions::Compactions;
 use crate::gauges::register_gauges;
 use crate::job_progress::JobProgress;
@@ -60,13 +61,13 @@ pub fn create(
 
     let compactions = Arc::new(Compactions::new(data.commit.compact_revision));
     let transfers = OutgoingTransfers::default();
-    let snapshots = SnapshotSender::new(
-        data.store.clone(),
-        compactions.clone(),
-        transfers.clone(),
-        lineages.clone(),
-        config.memory_limit.transfer_part_bytes(),
-    );
+    let snapshots = SnapshotSender::new(Sources {
+        store: data.store.clone(),
+        compactions: compactions.clone(),
+        transfers: transfers.clone(),
+        lineages: lineages.clone(),
+        part_bytes_max: config.memory_limit.transfer_part_bytes(),
+    });
     let peers = peers(&config, options, &data, &lineages, snapshots);
 
     let restored = data.restored;

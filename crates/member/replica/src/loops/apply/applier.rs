@@ -17,7 +17,7 @@ use raft_node::Input;
 use state_machine::{Applied, Effect, Machine, Outcome};
 use types::{Index, go};
 
-use crate::comparisons::Requested;
+use crate::comparisons::{Digest, Requested};
 use crate::loops::Failure;
 use crate::loops::sync::SyncSignals;
 use crate::loops::work::{Committed, MaintenanceTask};
@@ -196,7 +196,7 @@ impl Applier {
         self.bytes_since_snapshot += bytes.sum::<usize>();
         let last = &entries[count - 1];
         if is_compared {
-            self.replica.comparisons.announce(last.index);
+            self.replica.comparisons.set_digest(last.index, Digest::Pending);
         }
         self.publish(last.index, last.term);
         if entries[0].index <= self.replica.status.backlog_index.load(Ordering::Relaxed) {
