@@ -149,7 +149,9 @@ impl Lineages {
     /// of members that have confirmed its ID: a founder may have lost its data, and other such founders would confirm it.
     pub fn accepts_message(&self, from: MemberId) -> bool {
         let mut state = self.state.lock();
-        !state.identity.is_founding() || state.confirmers.receive_message(from)
+        // A refused leader would otherwise keep its followers from electing another.
+        !state.refused.contains(&from)
+            && (!state.identity.is_founding() || state.confirmers.receive_message(from))
     }
 
     pub fn summary(&self) -> Summary {
