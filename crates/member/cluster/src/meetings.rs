@@ -250,3 +250,26 @@ fn describe(summary: Option<&Summary>) -> String {
     };
     format!("{founded} (revision {revision}, keys: {keys})")
 }
+
+#[cfg(test)]
+mod tests {
+    use settings::Config;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn raft_messages_of_a_member_whose_state_was_refused_are_dropped() {
+        let dir = tempfile::tempdir().unwrap();
+        let running = crate::test_member::start(Config {
+            data_dir: dir.path().join("data"),
+            ..Config::default()
+        });
+        let (lineages, leader) = (&running.replica.lineages, MemberId(7));
+        lineages.admit(leader, vec!["http://127.0.0.1:1".into()], None);
+        lineages.confirmers().add(leader, true);
+        assert!(lineages.accepts_message(leader));
+        lineages.refuse(leader);
+        assert!(!lineages.accepts_message(leader));
+        running.stop();
+    }
+}
