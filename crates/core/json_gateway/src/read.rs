@@ -103,7 +103,8 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Returns the encoded message. Inner ones are encoded at once, because an empty one would take 200 bytes.
+    /// Returns the encoded message. Inner ones are encoded at once, because an empty one would take 200
+    /// bytes.
     fn message(
         &self,
         descriptor: &MessageDescriptor,

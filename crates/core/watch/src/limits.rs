@@ -53,8 +53,8 @@ pub struct Limits {
     pub catch_up_watchers: usize,
     /// Bytes by which the buffers for encoding are sized.
     pub memory_bytes: usize,
-    /// Bytes of all large responses in transit. A watcher that needs more for one revision is cancelled, unless
-    /// it takes fragments.
+    /// Bytes of all large responses in transit. A watcher that needs more for one revision is cancelled,
+    /// unless it takes fragments.
     pub revision_bytes: usize,
 }
 

@@ -1,8 +1,9 @@
 //! Bounds the memory of large requests, from their first bytes to their response.
 //!
-//! While a request arrives, only its bytes so far count, in a budget of their own. So a slow or silent client delays no
-//! other. When it is complete, or that budget is used up, it reserves its whole size at once, and waits in order of
-//! arrival if that is not free. Then it never waits for more, so partly read requests can't block each other.
+//! While a request arrives, only its bytes so far count, in a budget of their own. So a slow or silent client
+//! delays no other. When it is complete, or that budget is used up, it reserves its whole size at once, and
+//! waits in order of arrival if that is not free. Then it never waits for more, so partly read requests can't
+//! block each other.
 //!
 //! Flow control stops the client of a waiting request: TCP's, or the window of its HTTP/2 stream, which is as small as
 //! [`UNCOUNTED_BYTES_MAX`] on ports with this bound. The bytes that arrive until then have a bound of their own. A request
@@ -42,7 +43,8 @@ pub struct RequestMemory {
 }
 
 impl RequestMemory {
-    /// Complete requests may take `bytes`, those that arrive as much again, and those that wait `waiting_bytes`.
+    /// Complete requests may take `bytes`, those that arrive as much again, and those that wait
+    /// `waiting_bytes`.
     pub fn new(bytes: u64, waiting_bytes: u64, refusal: Status) -> Self {
         RequestMemory {
             bytes,
@@ -136,7 +138,8 @@ impl Share {
         }
     }
 
-    /// Waits until more may be read of a request of at most `size` bytes, of which `arrived` take memory so far.
+    /// Waits until more may be read of a request of at most `size` bytes, of which `arrived` take memory so
+    /// far.
     pub fn poll_reserve(
         &self,
         context: &mut Context<'_>,

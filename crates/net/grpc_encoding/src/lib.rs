@@ -38,8 +38,9 @@ use response_body::ResponseBody;
 pub use deadline::{exceeded as deadline_exceeded, parse_timeout};
 pub use request_body::{RequestBody, Reserve};
 
-/// Marks the connection of an operator, which a member accepts even while it is out of service. The client sends
-/// it as HTTP/2's `SETTINGS_MAX_CONCURRENT_STREAMS`, which limits only pushed streams, so other servers ignore it.
+/// Marks the connection of an operator, which a member accepts even while it is out of service. The client
+/// sends it as HTTP/2's `SETTINGS_MAX_CONCURRENT_STREAMS`, which limits only pushed streams, so other servers
+/// ignore it.
 pub const OPERATOR_MARK: u32 = u32::from_be_bytes(*b"KEEP");
 
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");

@@ -103,8 +103,8 @@ pub enum Excuse {
     OtherCluster,
     /// The reader's lineage has several voters, and the witness was not running when the reader started.
     NotStopped,
-    /// The reader is a cluster of one with data, and the witness has no quorum. The rule of meetings demands that
-    /// it serves, because it may have been restored beside a survivor.
+    /// The reader is a cluster of one with data, and the witness has no quorum. The rule of meetings demands
+    /// that it serves, because it may have been restored beside a survivor.
     NoQuorum,
 }
 

@@ -42,8 +42,9 @@ impl Consensus {
         Ok(())
     }
 
-    /// A vote names the voter's last committed entry, unless it comes from etcd. A candidate that lacks that entry could
-    /// win only if votes were forgotten. It would then contradict its followers, so that no member could serve.
+    /// A vote names the voter's last committed entry, unless it comes from etcd. A candidate that lacks that
+    /// entry could win only if votes were forgotten. It would then contradict its followers, so that no
+    /// member could serve.
     fn refuse_vote_of_other_log(&self, vote: &Message) -> Result<(), StepError> {
         let log = &self.node.raft.raft_log;
         if vote.index >= log.first_index() && log.term(vote.index).ok() != Some(vote.log_term) {
@@ -101,7 +102,8 @@ impl Consensus {
         }
     }
 
-    /// Such a log may be the longest. As the leader, this member would contradict the others, and none could serve.
+    /// Such a log may be the longest. As the leader, this member would contradict the others, and none could
+    /// serve.
     pub(super) fn has_split_log(&self) -> bool {
         let last_term = self.node.raft.raft_log.last_term();
         self.split.as_ref().is_some_and(|(term, _)| *term == last_term)

@@ -406,7 +406,8 @@ impl Calls {
                 }
             }
             Poll::Ready(Ok(())) => {
-                // The buffer gets its full size at once, because the allocator would keep each smaller one for a while.
+                // The buffer gets its full size at once, because the allocator would keep each smaller one
+                // for a while.
                 received.reserve_exact(size.saturating_sub(received.len()));
                 self.http2
                     .widen(slot.stream, 2 * std::mem::take(&mut slot.uncredited));
