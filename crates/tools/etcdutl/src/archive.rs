@@ -5,10 +5,12 @@ mod restore;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use archive::{Archive, Bucket, Error, HistoryDirectory, Span};
 use cli_output::Format;
 use cli_output::progress::Steps;
+use data_dir::removal::NewDir;
 use serde_json::json;
 use types::print;
 
@@ -210,12 +212,14 @@ fn keygen(path: &Path) -> Result<String, Failure> {
         return Err(Error::KeyAsFile.into());
     }
     check_free(path)?;
-    let tmp = disk::with_suffix(path, ".tmp");
-    let file = RealDisk.create_new(&tmp).map_err(disk::error_at(&tmp))?;
-    file.write_at(&[IoSlice::new(archive::generate_key().as_bytes())], 0)
-        .and_then(|()| disk::publish(&RealDisk, &*file, &tmp, path, IfTaken::Fail))
-        .inspect_err(|_| drop(RealDisk.remove(&tmp)))
-        .map_err(disk::error_at(path))?;
+    let write = || {
+        let scratch = NewDir::temporary(disk::parent(path), SystemTime::now())?;
+        let tmp = scratch.path().join("key");
+        let file = RealDisk.create_new(&tmp)?;
+        file.write_at(&[IoSlice::new(archive::generate_key().as_bytes())], 0)?;
+        disk::publish(&RealDisk, &*file, &tmp, path, IfTaken::Fail)
+    };
+    write().map_err(disk::error_at(path))?;
     Ok(format!(
         "Created {}. Keep a copy away from the cluster: nothing can be restored without it.\n",
         path.display()
