@@ -2,6 +2,8 @@
 # The rollback of docs/operating/kubeadm.md, on the store of this machine's control plane. It then runs Keelson again.
 # shellcheck source=../common.sh
 . "$(dirname "$0")/../common.sh"
+# The page means the program, not the function that installs the chart.
+unset -f install
 MANIFEST=/etc/kubernetes/manifests/etcd.yaml
 server_is() { prints "^etcd_server_version.*server_version=\"$1" curl -fsS http://127.0.0.1:2381/metrics; }
 has_data() { prints '^kept$' kubectl get configmap marker -o 'jsonpath={.data.state}'; }
