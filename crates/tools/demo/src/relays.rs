@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::io::copy_bidirectional;
@@ -130,8 +130,15 @@ impl Relays {
 
     async fn pass(self, mut outside: TcpStream, from: SocketAddr, relay: Relay) {
         let Relay { to, member_port, .. } = relay;
-        let from = outside.local_addr().ok().and_then(|at| self.sender_of(from, at));
-        if !self.state.borrow().passes(from, to) {
+        // Finding the sender takes long on a machine with many sockets, and only a partition needs it.
+        let (at, sender) = (outside.local_addr().ok(), OnceLock::new());
+        let passes = |state: &State| {
+            let find = || *sender.get_or_init(|| sender_of(state, from, at?));
+            state.passes(if state.cut.is_empty() { None } else { find() }, to)
+        };
+        if !passes(&self.state.borrow()) {
+            // The sender would dial again at once, and each attempt needs a search.
+            let _ = timeout(HOLD_MAX, self.until(|state| state.cut.is_empty())).await;
             return;
         }
         let Ok(mut inside) = TcpStream::connect((Ipv4Addr::LOCALHOST, member_port)).await else {
@@ -140,19 +147,17 @@ impl Relays {
         };
         tokio::select! {
             _ = copy_bidirectional(&mut outside, &mut inside) => {}
-            () = self.until(|state| !state.passes(from, to)) => {}
+            () = self.until(|state| !passes(state)) => {}
         }
     }
+}
 
-    /// The member whose process opened the connection between these two addresses.
-    fn sender_of(&self, from: SocketAddr, to: SocketAddr) -> Option<usize> {
-        let table = fs::read_to_string("/proc/net/tcp").ok()?;
-        let socket = format!("socket:[{}]", inode(&table, from.port(), to.port())?);
-        let processes = self.state.borrow().processes.clone();
-        processes
-            .iter()
-            .position(|process| process.is_some_and(|process| has_open(process, &socket)))
-    }
+/// The member whose process opened the connection between these two addresses.
+fn sender_of(state: &State, from: SocketAddr, to: SocketAddr) -> Option<usize> {
+    let table = fs::read_to_string("/proc/net/tcp").ok()?;
+    let socket = format!("socket:[{}]", inode(&table, from.port(), to.port())?);
+    let mut processes = state.processes.iter();
+    processes.position(|process| process.is_some_and(|process| has_open(process, &socket)))
 }
 
 /// Inode of the socket with this local and remote port in the kernel's table. The local port is not enough:
@@ -210,7 +215,7 @@ mod tests {
         let (relays, port) = open(member.local_addr().unwrap().port());
         let outside = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
         let (from, to) = (outside.local_addr().unwrap(), outside.peer_addr().unwrap());
-        assert_eq!(relays.sender_of(from, to), Some(0));
+        assert_eq!(sender_of(&relays.state.borrow(), from, to), Some(0));
         let (mut inside, _) = member.accept().await.unwrap();
         assert!(relays.toggle(0));
         assert_eq!(end_of(&mut inside).await, Err(ErrorKind::UnexpectedEof));

@@ -349,7 +349,7 @@ fn direct_call_ends_at_its_deadline() {
         .find(|sent| sent.0 == HEADERS)
         .unwrap();
     let text = String::from_utf8_lossy(&trailers);
-    assert!(text.contains("context%20deadline%20exceeded"), "{text}");
+    assert!(text.contains("context deadline exceeded"), "{text}");
 }
 
 #[test]
