@@ -5,7 +5,7 @@ use proto::keelson::v1::{ArchiveReadRequest, ArchiveReadResponse};
 use tokio::sync::mpsc;
 
 use crate::cluster::ArchiveStream;
-use crate::provenance::SourceIds;
+use crate::state::SourceIds;
 use crate::{ArchiveLocation, Error, Moment, Selection};
 
 /// Messages that are read ahead of their consumer.

@@ -27,7 +27,7 @@ use tokio::sync::mpsc;
 use types::Revision;
 
 use crate::archived::{Archived, QUEUED_MAX};
-use crate::provenance::SourceIds;
+use crate::state::SourceIds;
 use crate::{Error, Moment, Selection, cluster, temporary};
 
 /// A backup or a data directory at one of its revisions.

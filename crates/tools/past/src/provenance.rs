@@ -11,21 +11,11 @@ use client::Client;
 use proto::etcdserverpb::{MemberListRequest, ResponseHeader};
 use types::print::quoted;
 
+use crate::state::SourceIds;
 use crate::{Diff, Error, Moment, Selection, Source, State, cluster};
 
 /// Pages of the cluster that are compared with the source: up to some 2,000 keys.
 const CLUSTER_PAGES_MAX: usize = 6;
-
-/// The IDs in a source.
-#[derive(Clone, Default)]
-pub struct SourceIds {
-    /// That of a data directory with its log, or of an archive that is read directly.
-    pub cluster_id: Option<u64>,
-    /// The voters in a backup or a data directory.
-    pub voters: Vec<u64>,
-    /// The histories that were restored from that of an archive.
-    pub children: Vec<RestoredHistory>,
-}
 
 pub enum Provenance {
     /// The cluster had the same keys at the source's revision.

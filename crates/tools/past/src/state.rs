@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use archive::RestoredHistory;
 use bytes::Bytes;
 use client::Client;
 use moment::timeline::Mark;
@@ -10,7 +11,6 @@ use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use proto::mvccpb::KeyValue;
 
 use crate::archived::{self, Archived};
-use crate::provenance::SourceIds;
 use crate::{Error, Moment, Selection, Source, cluster, local};
 
 /// The size that pages should have. The number of keys follows from the page before.
@@ -49,6 +49,17 @@ pub struct State {
 enum Keys {
     Cluster(Client),
     Local(Arc<Mvcc>),
+}
+
+/// The IDs in a source.
+#[derive(Clone, Default)]
+pub struct SourceIds {
+    /// That of a data directory with its log, or of an archive that is read directly.
+    pub cluster_id: Option<u64>,
+    /// The voters in a backup or a data directory.
+    pub voters: Vec<u64>,
+    /// The histories that were restored from that of an archive.
+    pub children: Vec<RestoredHistory>,
 }
 
 impl State {
