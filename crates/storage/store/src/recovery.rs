@@ -133,7 +133,7 @@ impl Store {
     }
 }
 
-/// What a damaged store still shows of its content.
+/// The commit and the tables that can still be read from a damaged store.
 pub struct IntactPart {
     pub commit: Commit,
     /// The tables of the state checkpoint, and its applied index, which is 0 if there is none.

@@ -54,7 +54,7 @@ enum Keys {
 /// The IDs in a source.
 #[derive(Clone, Default)]
 pub struct SourceIds {
-    /// That of a data directory with its log, or of an archive that is read directly.
+    /// The cluster ID, if the source is a data directory with its log, or an archive that is read directly.
     pub cluster_id: Option<u64>,
     /// The voters in a backup or a data directory.
     pub voters: Vec<u64>,

@@ -37,7 +37,7 @@ pub struct Place {
     /// The number of owners above the object.
     pub depth: u32,
     rank: Rank,
-    /// Where the step is in its spool.
+    /// The step's position in its spool.
     pub offset: u64,
     /// Whether the step creates a claim, and has to leave out its owners.
     pub drops_owners: bool,
