@@ -35,6 +35,7 @@ pub fn spawn_periodic_tasks(replica: &Arc<Replica>, on_expiry: OnExpiry) {
     tasks::spawn(leases::checkpoint_leases(replica.clone()));
     tasks::spawn(compaction::compact(replica.clone()));
     tasks::spawn(quota::warn_before_full(replica.clone()));
+    tasks::spawn(quota::mark_backlogs(replica.clone()));
     tasks::spawn(warn_without_leader(replica.clone()));
 }
 

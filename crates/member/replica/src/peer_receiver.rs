@@ -83,7 +83,7 @@ impl PeerReceiver {
             if message.r#type() == MessageType::MsgApp
                 && message.commit.saturating_sub(message.index) > message.entries.len() as u64
             {
-                self.status.backlog_index.store(message.commit, Ordering::Relaxed);
+                self.status.backlog_index.fetch_max(message.commit, Ordering::Relaxed);
             }
             self.submit(Input::Message(message))
         } else {

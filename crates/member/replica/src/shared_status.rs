@@ -44,7 +44,7 @@ pub struct SharedStatus {
     is_removed: AtomicBool,
     service_changed: Notify,
     replicated_changed: Notify,
-    /// The index up to which the leader had committed entries before it sent them to this member.
+    /// Entries up to this index were committed long before they reached this member.
     pub backlog_index: AtomicU64,
     /// The time that the loops have worked on requests.
     pub loop_times: LoopTimes,

@@ -1,6 +1,7 @@
-//! Warnings before the store is full.
+//! Warnings before the store is full, and the backlog that does not count against the quota.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cluster_policy::quota::QuotaWarnings;
@@ -44,5 +45,19 @@ pub async fn warn_before_full(replica: Arc<Replica>) {
             );
         }
         tasks::next_period(INTERVAL).await;
+    }
+}
+
+/// Treats all entries as a backlog from the loss of a leader until this member has caught up with the next one.
+/// Messages that a stalled network has held back show no lag, because their commit index is as old as their entries.
+pub async fn mark_backlogs(replica: Arc<Replica>) {
+    let status = &replica.status;
+    loop {
+        status.leader_change(status.raft().leader).await;
+        status.backlog_index.store(u64::MAX, Ordering::Relaxed);
+        status.wait_leader().await;
+        // If the backlog outlasts the barrier, the leader's later messages show the lag.
+        let _ = replica.read_barrier().await;
+        status.backlog_index.store(0, Ordering::Relaxed);
     }
 }
