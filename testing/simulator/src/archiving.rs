@@ -71,7 +71,7 @@ impl Cluster {
             proceed: &|| true,
             clock: &|| now,
         };
-        let mut result = archiver.uploader.lock().step(&member);
+        let mut result = archiver.uploader.lock().step(&member, false);
         if checks {
             let check = archiver.upkeep.check(&member, &archiver.uploader);
             result = result.and(check.map(|check| assert_eq!(check.failure, "", "the check by {id}")));

@@ -44,6 +44,10 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The uploader computes the status in each period of upkeep, so that it soon notices a copy of the cluster
 /// that writes to its history. The other members do that once in this many periods.
 const STATUS_PERIODS: u32 = 5;
+/// A lowered retention takes effect this long after the member has found its history. The member may be a
+/// clone of another's disk. The original notices that within a minute, whatever its interval, and begins a
+/// history of its own, beside which nothing expires.
+const LOWERING_DELAY: Duration = Duration::from_secs(180);
 
 pub struct Archiver {
     config: ArchiveConfig,
@@ -112,19 +116,14 @@ impl Archiver {
         if let Some(opened) = self.opened.get() {
             opened.bucket.close();
         }
-        self.threads
-            .lock()
-            .drain(..)
-            .for_each(|thread| drop(thread.join()));
+        for thread in self.threads.lock().drain(..) {
+            let _ = thread.join();
+        }
     }
 
     /// The last revision that is known to be archived.
     pub fn revision(&self) -> i64 {
-        self.state
-            .lock()
-            .archived
-            .as_ref()
-            .map_or(0, |it| it.position.revision)
+        self.state.lock().archived().map_or(0, |it| it.position.revision)
     }
 
     /// Yields the messages of the call `Archive.Read`. `send` returns false if the receiver is gone.
@@ -230,11 +229,7 @@ impl Archiver {
             self.state.lock().behind_since.get_or_insert_with(Instant::now);
             let result = self.as_member(false, |member| {
                 let mut uploader = self.open(&mut pending)?.uploader.lock();
-                let result = if is_last {
-                    uploader.last_step(member)
-                } else {
-                    uploader.step(member)
-                };
+                let result = uploader.step(member, is_last);
                 self.note_end(&uploader);
                 result
             });
@@ -256,12 +251,15 @@ impl Archiver {
     }
 
     fn keep_up(&self) {
-        let (settings, mut asked_at) = (self.settings(), Instant::now());
+        let (settings, mut asked_at, mut found_at) = (self.settings(), Instant::now(), None);
         // A first base is due soon, even if uploads are rare.
         while self.state.wait(settings.intervals(1)) {
             if asked_at.elapsed() >= settings.upkeep_period() || self.retention() == Duration::MAX {
                 self.ask_peers();
                 asked_at = Instant::now();
+            }
+            if self.revision() > 0 && found_at.get_or_insert_with(Instant::now).elapsed() >= LOWERING_DELAY {
+                self.record.lower_retention(self.config.retention.as_secs());
             }
             let repair = std::mem::take(&mut self.state.lock().repair);
             let result = self.with_upkeep(|upkeep, member, uploader| {
@@ -299,11 +297,9 @@ impl Archiver {
                 "this member has alarm CORRUPT, so its data is not archived".to_owned(),
             ));
         }
-        let (history, pacer, calls) = (
-            replica.lineages.identity().lineage(),
-            Pacer::new(&replica.status),
-            std::cell::Cell::new(0u8),
-        );
+        let history = replica.lineages.identity().lineage();
+        let pacer = Pacer::new(&replica.status);
+        let calls = std::cell::Cell::new(0u8);
         let is_stopping = || self.state.lock().is_stopping;
         let proceed = || {
             // This is called for each change, which is too often to read the clock every time.

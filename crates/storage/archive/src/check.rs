@@ -8,7 +8,7 @@ use store::Snapshot;
 
 use crate::catalog::{Base, Catalog};
 use crate::format::Kind;
-use crate::history_directory::{if_readable, note_unreadable};
+use crate::history_directory::note_unreadable;
 use crate::repeated::Place;
 use crate::replay::{Plan, Reached};
 use crate::{Error, HistoryDirectory, Member, Report, Target};
@@ -84,13 +84,9 @@ impl HistoryDirectory {
         (snapshot, sequence): (&Snapshot, u64),
     ) -> Result<(), Error> {
         let (keys, reached) = self.keys_at(member, catalog, base, sequence)?;
-        let (archived, revision) = (keys.into_digest(), snapshot.commit().revision);
-        let mut own = CurrentKeys::default();
-        for change in snapshot.changes() {
-            let change = change?;
-            own.add(change.tombstone, &change.kv)?;
-            member.step()?;
-        }
+        let archived = keys.into_digest();
+        let revision = snapshot.commit().revision;
+        let (own, _) = CurrentKeys::of(member, snapshot, revision)?;
         let what = if (reached.mark.revision, archived) != (revision, own.into_digest()) {
             "the keys"
         } else if reached.tables != state_transfer::digest_tables(snapshot.tables()) {
@@ -101,28 +97,22 @@ impl HistoryDirectory {
         Err(Error::Differs { revision, what })
     }
 
-    /// Returns the revision of the newest change up to `revision` that has survived the store's compactions,
-    /// if this history has that change too.
+    /// Compares the keys at the end of this history with those that the store had at that revision, as far as
+    /// its compactions have left them. Returns `None` if they differ, and otherwise the revision of the last
+    /// change that was compared, or 0.
     pub(crate) fn last_shared(
         &self,
         member: &Member<'_>,
         catalog: &Catalog,
-        snapshot: &Snapshot,
+        base: &Base,
         revision: i64,
     ) -> Result<Option<i64>, Error> {
-        let changes = snapshot.changes().map_while(Result::ok);
-        let survivor = changes.take_while(|it| it.rev.main <= revision).last();
-        let (Some(survivor), Some(base)) = (survivor, catalog.newest_base()) else {
-            return Ok(None);
-        };
-        let (revision, survivor, mut is_shared) = (survivor.rev.main, Kind::from(survivor), false);
-        let mut sink = |kind| {
-            is_shared |= kind == survivor;
-            member.step()
-        };
-        let plan = whole(catalog, catalog.last_sequence());
-        if_readable(self.replay(&plan, base, &mut sink, &mut |_, _| Ok(())))?;
-        Ok(is_shared.then_some(revision))
+        let (CurrentKeys(archived), _) = self.keys_at(member, catalog, base, catalog.last_sequence())?;
+        let snapshot = member.snapshot()?;
+        let (CurrentKeys(own), last) = CurrentKeys::of(member, &snapshot, revision)?;
+        let agrees = own.iter().all(|(key, hash)| archived.get(key) == Some(hash))
+            && (own.len() == archived.len() || snapshot.commit().compact_revision > revision);
+        Ok(agrees.then_some(last))
     }
 }
 
@@ -142,6 +132,22 @@ fn whole(catalog: &Catalog, last_sequence: u64) -> Plan {
 pub(crate) struct CurrentKeys(HashMap<u64, u64>);
 
 impl CurrentKeys {
+    /// The keys of a store at a revision, and the revision of their last change.
+    fn of(member: &Member<'_>, snapshot: &Snapshot, revision: i64) -> Result<(Self, i64), Error> {
+        let mut keys = Self::default();
+        let mut last = 0;
+        for change in snapshot.changes() {
+            let change = change?;
+            if change.rev.main > revision {
+                break;
+            }
+            keys.add(change.tombstone, &change.kv)?;
+            last = change.rev.main;
+            member.step()?;
+        }
+        Ok((keys, last))
+    }
+
     fn add(&mut self, tombstone: bool, kv: &[u8]) -> Result<(), Error> {
         let mut hasher = DefaultHasher::new();
         KvFields::parse(kv)?.key.hash(&mut hasher);

@@ -8,7 +8,7 @@ use types::Revision;
 
 use crate::descent::{Descent, ORIGIN_ROW, URL_ROW, meta_row};
 use crate::format::{LastChange, Position};
-use crate::history_directory::Head;
+use crate::history_directory::{Head, if_readable};
 use crate::{Error, Fork, HistoryName, Member, Recorded};
 
 /// The reason to take a history for the cluster's, from the weakest to the strongest.
@@ -27,7 +27,7 @@ enum Tie {
 pub(crate) enum Fit {
     /// It has the last change, or the history has none.
     Continues,
-    /// It has compacted that change, or the end can't be read.
+    /// It has compacted that change, other keys differ, or the end can't be read.
     Unknown,
     Contradicts,
 }
@@ -48,9 +48,9 @@ pub(crate) struct Facts {
     vanished: Option<HistoryName>,
     /// Whether the cluster was restored from this archive.
     is_restored: bool,
-    /// Where a cluster that has run etcd is known to share the newest history, and the last section of that.
-    /// It may have been restored from a backup meanwhile, so later revisions there may not be its own. A new
-    /// history therefore forks at that place, and replaces the other.
+    /// For a cluster that returns from etcd: the last revision that it provably shares with the newest history,
+    /// and the last section of that history. Later revisions there may have been undone by a restore under etcd,
+    /// so a new history forks at this revision and replaces the old one.
     pub predecessor: Option<(Fork, Option<u64>)>,
 }
 
@@ -108,24 +108,34 @@ impl Facts {
         let (mut histories, mut predecessor) = (Vec::new(), None);
         for (history, catalog) in descent.histories() {
             let name = history.name;
-            let is_recorded = records.iter().any(|it| it.history == name);
-            let tie = tie(member, name, is_recorded, origin);
+            let tie = tie(member, name, records, origin);
             let fit = if tie == Tie::None || left.contains(&name) {
                 Fit::Contradicts
             } else {
                 match history.head_of(catalog) {
                     Ok(head) => {
                         let head = head.unwrap_or_default();
-                        let (fit, Position { revision, secs, .. }) = (head.fit(member)?, head.position);
-                        let may_precede = member.is_migrated && !descent.is_replaced(name);
-                        if may_precede && (tie, fit) == (Tie::ClusterId, Fit::Unknown) {
-                            let shared = history.last_shared(member, catalog, &snapshot, revision)?;
-                            let fork = shared.map(|revision| Fork {
-                                parent: name,
-                                revision,
-                                secs,
-                            });
-                            predecessor = fork.map(|it| (it, Some(catalog.last_number())));
+                        let (mut fit, Position { revision, secs, .. }) = (head.fit(member)?, head.position);
+                        // After a restore under etcd, one change can be equal by chance, such as a heartbeat.
+                        if tie == Tie::ClusterId
+                            && fit != Fit::Contradicts
+                            && let Some(base) = catalog.newest_base()
+                            && let Some(shared) =
+                                if_readable(history.last_shared(member, catalog, base, revision))?
+                        {
+                            if shared.is_none() {
+                                fit = Fit::Unknown;
+                            }
+                            if fit == Fit::Unknown && member.is_migrated && !descent.is_replaced(name) {
+                                let fork = |revision| Fork {
+                                    parent: name,
+                                    revision,
+                                    secs,
+                                };
+                                predecessor = shared
+                                    .filter(|it| *it > 0)
+                                    .map(|it| (fork(it), Some(catalog.last_number())));
+                            }
                         }
                         fit
                     }
@@ -153,10 +163,10 @@ impl Facts {
     }
 }
 
-fn tie(member: &Member<'_>, name: HistoryName, is_recorded: bool, origin: Option<HistoryName>) -> Tie {
+fn tie(member: &Member<'_>, name: HistoryName, records: &[Recorded], origin: Option<HistoryName>) -> Tie {
     if name.cluster_id != member.cluster_id {
         Tie::None
-    } else if is_recorded {
+    } else if records.iter().any(|it| it.history == name) {
         Tie::Recorded
     } else if member.history_id == Some(name.id) {
         Tie::Lineage

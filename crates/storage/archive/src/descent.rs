@@ -91,7 +91,9 @@ impl Archive {
             }
             (None, history) => history?,
         };
-        let is_skipped = |(_, it): &&(HistoryDirectory, Catalog)| name.is_none() && !it.has_begun();
+        let skipped = descent
+            .histories()
+            .filter(|(_, it)| name.is_none() && !it.has_begun());
         // A history with the lineage of its parent began as a copy, not with a restore.
         let restored = |(it, catalog): &(HistoryDirectory, Catalog)| {
             let ParentName { fork, first_revision } =
@@ -108,15 +110,9 @@ impl Archive {
                 .0
                 .iter()
                 .map(|(_, it)| it.highest_revision())
-                .max()
-                .unwrap_or(0),
+                .fold(0, i64::max),
             restored: descent.0.iter().filter_map(restored).collect(),
-            skipped: descent
-                .0
-                .iter()
-                .filter(is_skipped)
-                .map(|(it, _)| it.name)
-                .collect(),
+            skipped: skipped.map(|(it, _)| it.name).collect(),
         })
     }
 
@@ -158,10 +154,7 @@ impl Descent {
             [] => Err(Error::NoBase),
             [(only, _)] => Ok(only.clone()),
             several => {
-                let described: Vec<_> = several
-                    .iter()
-                    .map(|(it, catalog)| describe(it, catalog))
-                    .collect();
+                let described = Vec::from_iter(several.iter().map(|(it, catalog)| describe(it, catalog)));
                 Err(Error::Ambiguous {
                     names: described.join("; "),
                 })
@@ -170,9 +163,10 @@ impl Descent {
     }
 
     fn candidates(&self) -> Vec<&(HistoryDirectory, Catalog)> {
-        let is_meant =
-            |(it, catalog): &&(HistoryDirectory, Catalog)| catalog.has_begun() && !self.is_replaced(it.name);
-        self.0.iter().filter(is_meant).collect()
+        self.0
+            .iter()
+            .filter(|(it, catalog)| catalog.has_begun() && !self.is_replaced(it.name))
+            .collect()
     }
 
     pub fn is_replaced(&self, name: HistoryName) -> bool {

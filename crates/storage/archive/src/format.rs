@@ -217,8 +217,8 @@ impl Kind {
 pub(crate) fn rows_of(tables: &Tables, table: Table) -> impl Iterator<Item = Kind> {
     let rows = tables.get(&table).into_iter().flatten();
     rows.map(move |(key, value)| {
-        Kind::Row(Row {
-            table: table as u32,
+        Kind::from(TableChange {
+            table,
             key: key.clone(),
             value: Some(value.clone()),
         })

@@ -47,7 +47,8 @@ impl Archived {
     /// Lists each history, and reads a few objects of this one. It changes nothing, and waits for no upload.
     pub fn status(&self, member: &Member<'_>, settings: &Settings) -> Result<Status, Error> {
         let is_current = (member.catch_up)();
-        let (history, revision) = (&self.history, member.store.appended().revision);
+        let history = &self.history;
+        let revision = member.store.appended().revision;
         let descent = history.archive.descent()?;
         let empty = Catalog::default();
         let catalog = descent.catalog(history.name).unwrap_or(&empty);
@@ -70,7 +71,7 @@ impl Archived {
             let head = summary
                 .head
                 .as_ref()
-                .ok_or_else(|| history.missing_section(end.sequence))?;
+                .ok_or(history.missing_section(end.sequence))?;
             if head.fit(member)? == Fit::Contradicts {
                 return Err(Error::Diverged(history.name.to_string()));
             }

@@ -23,9 +23,6 @@ const IDLE_PERIODS: u32 = 10;
 /// The size of a history leaves out its older objects beyond this number, because all other upkeep waits
 /// while they are listed.
 const COUNTED_MAX: u64 = 100_000;
-/// A member that has just started may be a copy with a shorter retention. It lets nothing expire for this
-/// many periods, in which the original notices its writes and begins a history of its own.
-const START_PERIODS: u32 = 2;
 /// The number of intervals after which a failed round is repeated.
 const RETRY_INTERVALS: u32 = 5;
 
@@ -80,8 +77,7 @@ impl Upkeep {
         };
         let ((ended_at, before), position) = (self.last_round, end.position);
         let period = self.settings.upkeep_period();
-        let has_work =
-            position.sequence != before || !self.covered.is_empty() || ended_at < period * START_PERIODS;
+        let has_work = position.sequence != before || !self.covered.is_empty();
         let pause = if self.has_failed {
             self.settings.intervals(RETRY_INTERVALS)
         } else if self.repair != Repair::None || end.awaits_check(member.id) {
@@ -109,13 +105,9 @@ impl Upkeep {
     ) -> Result<(), Error> {
         let is_requested = self.repair != Repair::None;
         let stands_in = !(member.is_connected)(end.position.uploader);
-        // Removals come before any write, so that they can free a full storage. That is why they do not wait
-        // after a start if the probe has failed.
+        // Removals come before any write, so that they can free a full storage.
         if end.position.uploader == member.id || stands_in {
-            let is_new = member.now().uptime < self.settings.upkeep_period() * START_PERIODS;
-            if !(is_new && uploader.lock().is_probed) {
-                self.remove(member, &end)?;
-            }
+            self.remove(member, &end)?;
         } else {
             end.findings.lock().removal_error = None;
         }
@@ -253,7 +245,8 @@ impl Upkeep {
         if self.removal_failed_at.is_some_and(|at| member.since(at) < pause) {
             return Ok(());
         }
-        let (history, descent) = (&end.history, end.history.archive.descent()?);
+        let history = &end.history;
+        let descent = history.archive.descent()?;
         let Some(catalog) = descent.catalog(history.name) else {
             return Ok(());
         };
@@ -285,10 +278,10 @@ impl Upkeep {
         if catalog.checks.last().is_some_and(|it| !it.has_failed) && catalog.newest_base().is_some() {
             result = result.and_then(|()| retention::remove_replaced(history, &descent, cutoff));
         }
-        let error = match result {
-            Err(Error::Interrupted) => return Err(Error::Interrupted),
-            result => result.err(),
-        };
+        if result == Err(Error::Interrupted) {
+            return result;
+        }
+        let error = result.err();
         if self.removal_failed_at.is_none() {
             error.iter().for_each(warn_cannot_remove);
         }

@@ -29,7 +29,7 @@ const UNSEEN_SECTIONS_MAX: u64 = 1000;
 pub struct Uploader {
     archive: Archive,
     settings: Settings,
-    pub(crate) is_probed: bool,
+    is_probed: bool,
     end: Option<Archived>,
     /// The last end that was seen. Unlike `end`, it is never forgotten, so that no number is used twice.
     last_seen: Option<Archived>,
@@ -102,17 +102,9 @@ impl Uploader {
     }
 
     /// Uploads what the archive lacks, unless another member does. It makes no request if there is nothing
-    /// new.
-    pub fn step(&mut self, member: &Member<'_>) -> Result<(), Error> {
-        self.step_with_mark_after(member, QUIET_MARK_SECS)
-    }
-
-    /// The step before a stop. It also records until when the cluster has run.
-    pub fn last_step(&mut self, member: &Member<'_>) -> Result<(), Error> {
-        self.step_with_mark_after(member, 1)
-    }
-
-    fn step_with_mark_after(&mut self, member: &Member<'_>, quiet_secs: i64) -> Result<(), Error> {
+    /// new. The last step before a stop also records until when the cluster has run.
+    pub fn step(&mut self, member: &Member<'_>, is_last: bool) -> Result<(), Error> {
+        let quiet_secs = if is_last { 1 } else { QUIET_MARK_SECS };
         let is_mark_due =
             |end: &Archived| unmarked_secs(member, &end.position).is_some_and(|secs| secs >= quiet_secs);
         let is_due = |end: &Archived| has_news(member, &end.position) || is_mark_due(end);
@@ -310,7 +302,8 @@ impl Uploader {
             return Ok(end);
         }
         // A history is recorded after its first section is written, so the list has to be the later one.
-        let (records, descent) = ((member.records)(), self.archive.descent()?);
+        let records = (member.records)();
+        let descent = self.archive.descent()?;
         let new = HistoryName {
             generation: descent.next_generation(),
             cluster_id: member.cluster_id,
@@ -337,10 +330,8 @@ impl Uploader {
             Choice::Vanished(name) => return Err(Error::Vanished(name.to_string())),
             Choice::Foreign(name) => return Err(Error::OtherHistory(name.to_string())),
         };
-        let (history, empty) = (
-            HistoryDirectory::new(self.archive.clone(), name),
-            Catalog::default(),
-        );
+        let history = HistoryDirectory::new(self.archive.clone(), name);
+        let empty = Catalog::default();
         let catalog = descent.catalog(name).unwrap_or(&empty);
         if let Some(parent) = parent.filter(|_| catalog.last_number() == 0 && catalog.parent.is_none()) {
             record_parent(&history, &descent, member.store.appended().revision, parent)?;

@@ -99,8 +99,9 @@ impl ArchiveStream {
             let mut rest = member.archive_read(request.clone());
             match rest.next().await.transpose() {
                 Ok(first) => return Ok(Some(ArchiveStream { first, rest })),
-                Err(error) if has_code(&error, Code::Unimplemented) => {}
-                Err(error) if has_code(&error, Code::FailedPrecondition) => {}
+                Err(error)
+                    if has_code(&error, Code::Unimplemented)
+                        || has_code(&error, Code::FailedPrecondition) => {}
                 Err(error) if has_code(&error, Code::OutOfRange) => {
                     return Err(Error::Archive(error.to_string()));
                 }

@@ -290,7 +290,7 @@ impl<'a> Builder<'a> {
                     .into();
                 self.review.add_orphan(&step);
             }
-            if place.lacks_owner() && step.found.is_none() {
+            if place.lacks_owner() {
                 self.review.stray.get_or_insert(step.object().unwrap_or_default());
             }
             dependents.extend((place.depth > 0).then_some(step.number));

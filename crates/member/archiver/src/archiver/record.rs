@@ -17,6 +17,8 @@ const FILE_NAME: &str = "ARCHIVE";
 
 pub struct Record {
     path: PathBuf,
+    /// The inode of the store's directory.
+    inode: u64,
     content: Mutex<Content>,
 }
 
@@ -68,13 +70,14 @@ impl Record {
         let path = dir.join(FILE_NAME);
         let read = || serde_json::from_slice(&disk::read_file(&*RealDisk.open(&path).ok()?).ok()?).ok();
         let content = Mutex::new(read().unwrap_or_default());
-        Record { path, content }
+        let inode = dir.metadata().map_or(0, |it| it.ino());
+        Record { path, inode, content }
     }
 
-    /// Reads the record, and notes the member's settings in it.
+    /// Reads the record, and notes the member's settings in it. A lower retention for the same URL has to wait
+    /// for [`lower_retention`](Self::lower_retention).
     pub fn at_start(dir: &Path, config: &ArchiveConfig) -> Record {
         let (record, secs) = (Record::read(dir), config.retention.as_secs());
-        let inode = dir.metadata().map_or(0, |it| it.ino());
         record.change(|it| {
             if let Some(Recorded {
                 history,
@@ -83,14 +86,22 @@ impl Record {
             {
                 // A record of release 0.4.0 gets this URL, so that another one is recognized as new.
                 it.entry = Entry::new(history, &config.url);
-                // A copy of the directory shares the history of the original, and must not shorten it.
-                if inode != it.inode && secs < it.retention_secs {
+                if secs < it.retention_secs {
                     return;
                 }
             }
-            (it.inode, it.retention_secs) = (inode, secs);
+            (it.inode, it.retention_secs) = (record.inode, secs);
         });
         record
+    }
+
+    /// Does nothing in a copy of the directory, which must not shorten the history of the original.
+    pub fn lower_retention(&self, secs: u64) {
+        self.change(|it| {
+            if it.inode == self.inode {
+                it.retention_secs = secs;
+            }
+        });
     }
 
     pub fn get(&self) -> Content {
@@ -117,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn archive_retention_is_not_lowered_by_a_copy_with_the_same_url() {
+    fn archive_retention_is_not_lowered_at_the_start_nor_by_a_copy_with_the_same_url() {
         let [original, copy] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let start = |dir: &Path, url: &str, secs| {
             let config = ArchiveConfig {
@@ -129,20 +140,22 @@ mod tests {
             let record = Record::at_start(dir, &config);
             let history = HistoryName::parse("001-0000000000000001-0000000000000007").unwrap();
             record.change(|it| it.entry = Entry::new(history, url));
-            record.get().retention_secs
+            let at_start = record.get().retention_secs;
+            record.lower_retention(secs);
+            (at_start, record.get().retention_secs)
         };
         assert_eq!(
             [90, 30].map(|secs| start(original.path(), "s3://b/p", secs)),
-            [90, 30]
+            [(90, 90), (90, 30)]
         );
         let copy_record = || std::fs::copy(original.path().join(FILE_NAME), copy.path().join(FILE_NAME));
         copy_record().unwrap();
         assert_eq!(
             [7, 7, 30, 7].map(|secs| start(copy.path(), "s3://b/p", secs)),
-            [30, 30, 30, 7]
+            [(30, 30), (30, 30), (30, 30), (30, 7)]
         );
         copy_record().unwrap();
-        assert_eq!(start(copy.path(), "s3://b/staging", 7), 7);
+        assert_eq!(start(copy.path(), "s3://b/staging", 7), (7, 7));
     }
 
     #[test]

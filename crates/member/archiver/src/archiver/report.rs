@@ -12,8 +12,8 @@ use super::{Archiver, contained};
 const IN_DATA_DIR: &str = "the archive is in the data directory, and would be lost with it";
 const SHORTENED: &str = "earlier moments within the retention are gone; unless it was shorter then, look for a rule of \
                          the storage that expires objects";
-const KEPT_BY_COPY: &str = "the retention is not lowered, because this member's data directory was copied; start it \
-                            once with the earlier retention, or give it another URL";
+const NOT_LOWERED: &str = "a lower retention takes effect three minutes after the start. If the data directory was \
+                           copied, first start the member once with the earlier retention, or give it another URL";
 
 impl Archiver {
     /// The last status, updated by this member's uploads and failures since. It makes no request.
@@ -125,9 +125,7 @@ impl Archiver {
     fn describe_retention(&self) -> String {
         match self.retention() {
             Duration::MAX => "nothing expires until each member has reported its retention".to_owned(),
-            _ if self.record.get().retention_secs > self.config.retention.as_secs() => {
-                KEPT_BY_COPY.to_owned()
-            }
+            _ if self.record.get().retention_secs > self.config.retention.as_secs() => NOT_LOWERED.to_owned(),
             longest => format!(
                 "the retention is {}, the longest of any member",
                 types::go::duration(longest)
@@ -169,7 +167,6 @@ impl Archiver {
 }
 
 pub fn write_metrics(archive: &doctor::Archive, out: &mut Text) {
-    let flag = |is_set: bool| i64::from(is_set);
     for (name, help, value) in [
         (
             "keelson_archive_first_time_seconds",
@@ -204,7 +201,7 @@ pub fn write_metrics(archive: &doctor::Archive, out: &mut Text) {
         (
             "keelson_archive_failing",
             "Whether this member cannot write the archive, or cannot confirm that a restore gives the data of the cluster.",
-            flag(archive.error.is_some() || archive.problem.is_some()),
+            (archive.error.is_some() || archive.problem.is_some()).into(),
         ),
         (
             "keelson_archive_check_time_seconds",
@@ -214,17 +211,17 @@ pub fn write_metrics(archive: &doctor::Archive, out: &mut Text) {
         (
             "keelson_archive_check_failed",
             "Whether that check has failed.",
-            flag(archive.is_check_failed),
+            archive.is_check_failed.into(),
         ),
         (
             "keelson_archive_removal_failing",
             "Whether this member cannot remove old objects from the archive.",
-            flag(archive.removal_error.is_some()),
+            archive.removal_error.is_some().into(),
         ),
         (
             "keelson_archive_shortened",
             "Whether moments within the retention are gone, because the oldest objects were removed too early.",
-            flag(archive.is_shortened),
+            archive.is_shortened.into(),
         ),
     ] {
         out.family(name, "gauge", help);

@@ -32,10 +32,8 @@ pub fn check(config: &ArchiveConfig) -> Result<(), Error> {
 /// Opens the directory of a `file://` archive, if it responds in time. The archive reports other errors
 /// itself.
 pub fn open_directory(config: &Config) -> Option<File> {
-    let (url, store) = (
-        config.archive.as_ref()?.url.clone(),
-        replica::data_dir_of(config).store(),
-    );
+    let url = config.archive.as_ref()?.url.clone();
+    let store = replica::data_dir_of(config).store();
     let open = move || Ok(directory(&url, store).and_then(|path| File::open(path.join(".")).ok()));
     let warn = |_: &Error| {
         tracing::warn!("the directory of the archive does not respond; restart the member once it does")
@@ -44,7 +42,8 @@ pub fn open_directory(config: &Config) -> Option<File> {
 }
 
 pub(super) fn open(url: String, config: &Config) -> Opening {
-    let (store, data_dir) = (replica::data_dir_of(config).store(), config.data_dir.clone());
+    let store = replica::data_dir_of(config).store();
+    let data_dir = config.data_dir.clone();
     start(move || {
         let path = directory(&url, store).and_then(|it| it.canonicalize().ok());
         let is_in_data_dir = path
@@ -73,8 +72,8 @@ pub(super) fn wait<T>(pending: &Pending<T>, limit: Duration) -> Result<T, Error>
 
 /// If the thread does not start or panics, the channel is closed.
 fn start<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Pending<T> {
-    let ((sender, receiver), thread) = (channel(), std::thread::Builder::new());
-    let _ = thread
+    let (sender, receiver) = channel();
+    let _ = std::thread::Builder::new()
         .name("archive-request".to_owned())
         .spawn(move || sender.send(work()));
     receiver
@@ -87,8 +86,13 @@ fn directory(url: &str, store: PathBuf) -> Option<PathBuf> {
         return None;
     };
     let recorded = Record::read(&store).get().entry.seen_from(url);
-    if !recorded.is_some_and(|it| it.is_here) {
-        let _ = disk::create_dir(&disk::RealDisk, &path);
+    if !recorded.is_some_and(|it| it.is_here)
+        && !path.exists()
+        && disk::create_dir(&disk::RealDisk, &path).is_ok()
+    {
+        tracing::warn!(
+            "created the directory of the archive; if it should have existed, mount its volume and restart"
+        );
     }
     Some(path)
 }

@@ -88,7 +88,7 @@ pub(super) fn write(
             end.history.read(&part).map(drop)
         }
     };
-    let mut events: Vec<Event> = all_rows(snapshot.tables()).map(Event::from).collect();
+    let mut events = Vec::from_iter(all_rows(snapshot.tables()).map(Event::from));
     let mut bytes = 0;
     for change in snapshot.changes() {
         let change = change?;

@@ -203,7 +203,7 @@ impl Node {
     /// The last upload before a stop.
     pub fn flush(&mut self) -> Result<(), Error> {
         self.mark();
-        self.as_member(|member| self.uploader.lock().last_step(member))
+        self.as_member(|member| self.uploader.lock().step(member, true))
     }
 
     /// Like a member, this sets off the repair, which the next tick does.
@@ -280,7 +280,7 @@ impl Node {
     pub fn tick(&mut self) -> Result<(), Error> {
         self.mark();
         let (uploaded, kept_up) = self.as_member(|member| {
-            let uploaded = self.uploader.lock().step(member);
+            let uploaded = self.uploader.lock().step(member, false);
             (uploaded, self.upkeep.lock().step(member, &self.uploader))
         });
         self.note_end();

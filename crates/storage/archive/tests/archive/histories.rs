@@ -279,6 +279,27 @@ fn cluster_that_returns_from_etcd_keeps_its_history_if_it_has_the_last_change() 
 }
 
 #[test]
+fn cluster_that_returns_from_etcd_does_not_continue_an_abandoned_history_with_an_equal_last_change() {
+    for compacts in [false, true] {
+        let (_, archive) = new_archive();
+        let first = first_member(&archive, Some(7));
+        let mut returned = Node::new(&archive, 1);
+        returned.store.hold(i64::MAX, 0);
+        returned.put("old", "written after a restore under etcd");
+        returned.put("key", "value");
+        returned.put("other", "while it ran etcd");
+        if compacts {
+            returned.compact();
+        }
+        (returned.history_id, returned.is_migrated) = (Some(8), true);
+        returned.wait(2);
+        assert_ne!(returned.history().name, first.history().name);
+        assert!(restore(&returned.history(), Target::Revision(2)).is_err());
+        assert_eq!(restore(&returned.history(), Target::Latest), Ok(returned.state()));
+    }
+}
+
+#[test]
 fn cluster_that_returns_from_etcd_inherits_only_the_revisions_that_it_can_confirm() {
     for (old, is_migrated, inherits) in [
         ("shared", true, true),
@@ -347,7 +368,7 @@ fn restored_cluster_does_not_begin_where_its_archive_has_vanished() {
 }
 
 #[test]
-fn copy_that_has_just_started_lets_nothing_expire_that_the_original_may_need() {
+fn copy_with_a_shorter_retention_lets_nothing_expire_until_a_history_is_chosen() {
     let (_, archive) = new_archive();
     let mut original = Node::start(&archive);
     original.peer_retention = std::time::Duration::MAX;
@@ -361,7 +382,13 @@ fn copy_that_has_just_started_lets_nothing_expire_that_the_original_may_need() {
     original.secs += 100_000;
     copy.copy_record_of(&original);
     copy.started_secs = copy.secs;
-    for number in 0..300 {
+    for number in 0..400 {
+        // A member lowers its retention only three minutes after its start.
+        copy.peer_retention = if number < 180 {
+            original.peer_retention
+        } else {
+            std::time::Duration::ZERO
+        };
         copy.put("key", &format!("of the copy {number}"));
         copy.wait(1);
         original.wait(1);

@@ -655,6 +655,23 @@ fn put_owned(cluster: &Cluster, kind: &str, name: &str, owner: &str) -> i64 {
 }
 
 #[test]
+fn kubernetes_undo_warns_if_an_object_comes_back_without_its_owner() {
+    let cluster = Cluster::start(&[]);
+    let revision = put_owned(&cluster, "Secret", "password", "gone");
+    for is_created_again in [false, true] {
+        if is_created_again {
+            let metadata = json!({"uid": "other"});
+            put(&cluster, "Secret", "secrets/shop/password", metadata, json!({}));
+        } else {
+            cluster.stdout(&["del", "/registry/", "--prefix"]);
+        }
+        let key = "/registry/secrets/shop/password";
+        let text = cluster.stdout(&["undo", key, "--yes", &format!("--rev={revision}")]);
+        assert!(text.contains("does not create the owners"), "{text}");
+    }
+}
+
+#[test]
 fn kubernetes_claim_in_a_chain_of_owners_is_written_first_and_without_its_owner() {
     let cluster = Cluster::start(&[]);
     put_owned(&cluster, "Database", "operator", "");

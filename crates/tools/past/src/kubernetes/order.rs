@@ -41,12 +41,13 @@ pub struct Place {
     pub offset: u64,
     /// Whether the step creates a claim, and has to leave out its owners.
     pub drops_owners: bool,
+    comes_back: bool,
 }
 
 impl Place {
-    /// Whether the object has owners, and the plan creates none of them.
+    /// Whether the object comes back with owners, and the plan creates none of them.
     pub fn lacks_owner(&self) -> bool {
-        self.depth > 0 && self.family.1 == self.offset
+        self.comes_back && self.depth > 0 && self.family.1 == self.offset
     }
 }
 
@@ -61,7 +62,7 @@ pub struct Order {
 
 impl Order {
     pub fn add(&mut self, offset: u64, step: &Step, versions: &Versions) {
-        let (index, mut depth) = (self.places.len(), 0);
+        let (index, mut depth, comes_back) = (self.places.len(), 0, versions.comes_back(step));
         let is_put = step.reason.is_none() && step.wanted.is_some();
         let rank = match versions.kind.as_str() {
             _ if !is_put => Rank::Ordinary,
@@ -72,7 +73,7 @@ impl Order {
             _ => Rank::Ordinary,
         };
         if let Some(object) = versions.wanted.as_ref().filter(|_| is_put) {
-            if versions.comes_back(step) {
+            if comes_back {
                 self.created.insert(object.uid.clone(), index);
             }
             if !object.owners.is_empty() {
@@ -86,7 +87,8 @@ impl Order {
             depth,
             rank,
             offset,
-            drops_owners: versions.kind == CLAIM && versions.comes_back(step),
+            drops_owners: versions.kind == CLAIM && comes_back,
+            comes_back,
             round: 0,
         });
     }
