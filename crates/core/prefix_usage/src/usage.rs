@@ -1,11 +1,11 @@
 //! The figures of the last hour by prefix.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::AddAssign;
 use std::sync::Arc;
 
 use crate::census::{Census, Size};
-use crate::prefixes::{LEVELS, Prefixes, level};
+use crate::prefixes::{LEVELS, PREFIXES_MAX, Prefixes, level};
 
 /// Growth is that of the last hour.
 const HOUR_MS: u64 = 3_600_000;
@@ -75,6 +75,8 @@ pub struct Usage {
     censuses: VecDeque<(u64, Census)>,
     /// The last ones are those of the last half minute.
     totals: VecDeque<Totals>,
+    /// The first [`PREFIXES_MAX`] prefixes that were ever selected.
+    first_prefixes: BTreeSet<Vec<u8>>,
 }
 
 impl Prefixes {
@@ -129,6 +131,11 @@ impl Usage {
     fn select(&mut self, prefixes: Prefixes) {
         if prefixes == *self.prefixes {
             return;
+        }
+        for name in prefixes.names() {
+            if self.first_prefixes.len() < PREFIXES_MAX {
+                self.first_prefixes.insert(name.to_vec());
+            }
         }
         let old = std::mem::replace(&mut self.prefixes, Arc::new(prefixes));
         for totals in &mut self.totals {
@@ -220,9 +227,24 @@ impl Usage {
         usages.sort_by_key(|usage| std::cmp::Reverse(usage.size.bytes));
         usages
     }
-}
 
-impl Usage {
+    /// The part of the report that becomes metrics: the first prefixes, and later ones that had keys five minutes
+    /// ago too. Otherwise each lock that is named by an ID would leave a time series in the monitoring system.
+    pub fn lasting(&self, now_ms: u64) -> Vec<PrefixUsage> {
+        let earlier = self
+            .censuses
+            .iter()
+            .rfind(|(at_ms, _)| at_ms + KEPT_EVERY_MS <= now_ms);
+        let sizes = earlier.map(|(_, census)| self.prefixes.sizes(census));
+        let is_lasting = |PrefixUsage { prefix, .. }: &PrefixUsage| {
+            self.first_prefixes.contains(prefix)
+                || sizes
+                    .as_ref()
+                    .is_some_and(|it| it[self.prefixes.find(prefix)].keys > 0)
+        };
+        self.report(now_ms).into_iter().filter(is_lasting).collect()
+    }
+
     /// The prefix whose keys have grown most in the last hour. `None` if none has grown, or in the first minute.
     pub fn grew_most(&self, now_ms: u64) -> Option<PrefixUsage> {
         let grown = |usage: &PrefixUsage| usage.growth.map_or(0, |growth| growth.bytes);
@@ -291,6 +313,25 @@ mod tests {
         let grown = usage.grew_most(600_000).unwrap();
         assert_eq!(grown.prefix, b"/a/b/");
         assert_eq!(grown.growth.unwrap().bytes, 3000);
+    }
+
+    #[test]
+    fn prefix_metrics_have_a_bounded_number_of_short_lived_prefixes_over_time() {
+        let (mut usage, mut exported) = (Usage::default(), BTreeSet::new());
+        let written = Activity {
+            writes: 1,
+            ..Activity::default()
+        };
+        for second in 0..3600 {
+            let (now_ms, lock) = (second * 1000, format!("/locks/order-{second}/"));
+            usage.add_unlisted(now_ms, &[(lock.clone().into_bytes(), written)].into());
+            let late = ("/late/", u64::from(second > 1800), 1);
+            let stored = [(&*lock, 1, 1), late];
+            usage.add_census(now_ms, census(&stored[..=late.1 as usize]));
+            exported.extend(usage.lasting(now_ms).into_iter().map(|it| it.prefix));
+        }
+        assert!(exported.len() <= PREFIXES_MAX + 1, "{}", exported.len());
+        assert!(exported.contains(&b"/late/"[..]));
     }
 
     #[test]

@@ -88,7 +88,7 @@ impl MemberStatus for RunningMember {
     }
 
     fn prefix_usages(&self) -> Vec<PrefixUsage> {
-        self.replica.prefix_counts.report(self.replica.now_ms())
+        self.replica.prefix_counts.lasting(self.replica.now_ms())
     }
 
     fn write_metrics(&self, out: &mut Text) {

@@ -94,6 +94,11 @@ impl PrefixCounts {
         self.usage.lock().report(now_ms)
     }
 
+    /// The figures of the prefixes that become metrics.
+    pub fn lasting(&self, now_ms: u64) -> Vec<PrefixUsage> {
+        self.usage.lock().lasting(now_ms)
+    }
+
     /// The prefix whose keys have grown most in the last hour.
     pub fn grew_most(&self, now_ms: u64) -> Option<PrefixUsage> {
         self.usage.lock().grew_most(now_ms)

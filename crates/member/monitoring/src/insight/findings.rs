@@ -52,7 +52,7 @@ pub fn find(insight: &Insight, statuses: &[(u64, MemberStatus)], shows_details: 
                 };
             }
             super::disks::with_names_only(&mut facts.set_aside);
-            facts.failure = facts.failure.map(|_| "Port 2380 does not respond".into());
+            facts.failure = facts.failure.map(|_| "The peer port does not respond".into());
         }
         facts
     };

@@ -1,4 +1,4 @@
-//! Metrics by prefix. Their only label is the prefix, of which there are at most [`prefix_usage::PREFIXES_MAX`].
+//! Metrics by prefix. Their only label is the prefix, see [`prefix_usage::Usage::lasting`].
 
 use caller::printable;
 use metrics::Text;
