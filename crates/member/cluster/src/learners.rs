@@ -60,10 +60,7 @@ pub async fn promote_when_ready(replica: Arc<Replica>, context: Context) {
 async fn promote_next(replica: &Replica) -> Result<Option<MemberId>, ErrorKind> {
     let progress = replica.progress().await?;
     let own = progress.get(&replica.id).ok_or(ErrorKind::NotLeader)?;
-    let matched = |id| {
-        let progress = progress.get(&id).filter(|progress| progress.recently_active)?;
-        Some(progress.matched)
-    };
+    let matched = |id| Some(progress.get(&id).filter(|it| it.recently_active)?.matched);
     let replicated = replica.status.replicated();
     let Some(learner) = learner_to_promote(&replicated.membership, own.matched, matched) else {
         return Ok(None);

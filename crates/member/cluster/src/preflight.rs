@@ -22,7 +22,8 @@ const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(1);
 /// Checks a start with `--force-new-cluster`, or from a directory of etcd. The error is a message for the operator.
 pub fn check(context: &Context) -> LocalBoxFuture<'_, Result<(), String>> {
     Box::pin(async move {
-        let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), data_dir_of(&context.config));
+        let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+        let dir = data_dir_of(&context.config);
         let is_forced = context.config.force_new_cluster;
         if !is_forced && !dir.database().exists() {
             return Ok(());
@@ -39,7 +40,8 @@ pub fn check(context: &Context) -> LocalBoxFuture<'_, Result<(), String>> {
 /// With `--join-timeout`, a removed member waits until its cluster has added a new member at the same peer URLs,
 /// and then moves its data aside. A StatefulSet that shrinks and grows again gives its new pods the old volumes.
 pub async fn make_room_for_successor(context: &Context) -> Result<(), StartError> {
-    let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), data_dir_of(&context.config));
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let dir = data_dir_of(&context.config);
     let (Some(timeout), true) = (
         context.config.join_timeout,
         Storage::is_initialized(&*disk, &dir)?,

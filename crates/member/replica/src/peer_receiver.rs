@@ -73,8 +73,7 @@ impl PeerReceiver {
     }
 
     fn submit(&self, input: Input) -> Result<(), Refused> {
-        let submit = self.raft.get().ok_or(Refused)?;
-        submit(input)
+        self.raft.get().ok_or(Refused)?(input)
     }
 
     fn submit_message(&self, message: Message) -> Result<(), Refused> {
@@ -83,7 +82,9 @@ impl PeerReceiver {
             if message.r#type() == MessageType::MsgApp
                 && message.commit.saturating_sub(message.index) > message.entries.len() as u64
             {
-                self.status.backlog_index.fetch_max(message.commit, Ordering::Relaxed);
+                self.status
+                    .backlog_index
+                    .fetch_max(message.commit, Ordering::Relaxed);
             }
             self.submit(Input::Message(message))
         } else {

@@ -28,6 +28,12 @@ pub enum Refused {
     Closed,
 }
 
+impl<T> State<T> {
+    fn is_idle(&mut self) -> bool {
+        self.items.is_empty() && !self.closed
+    }
+}
+
 impl<T> Queue<T> {
     /// Creates a queue for at most `capacity` items.
     pub fn new(capacity: usize) -> Self {
@@ -95,25 +101,21 @@ impl<T> Queue<T> {
     /// Adds an item regardless of the capacity, and wakes the loop. For reports on what the loop has passed
     /// on.
     pub fn push_unbounded(&self, item: T) {
-        self.state.lock().items.push_back(item);
-        self.item_added.notify_one();
+        self.push_unbounded_no_wake(item);
+        self.wake();
     }
 
     /// Moves all items to `out`. If there are none, waits for one, but not beyond `deadline`. Returns
     /// `false` if the queue was closed and empty.
     pub fn drain(&self, out: &mut Vec<T>, deadline: Option<Instant>) -> bool {
         let mut state = self.state.lock();
-        while state.items.is_empty() && !state.closed {
-            let timed_out = match deadline {
-                Some(deadline) => self.item_added.wait_until(&mut state, deadline).timed_out(),
-                None => {
-                    self.item_added.wait(&mut state);
-                    false
-                }
-            };
-            if timed_out {
-                break;
+        match deadline {
+            Some(deadline) => {
+                _ = self
+                    .item_added
+                    .wait_while_until(&mut state, State::is_idle, deadline)
             }
+            None => self.item_added.wait_while(&mut state, State::is_idle),
         }
         self.take_all(state, out)
     }
@@ -147,9 +149,7 @@ impl<T> Queue<T> {
     /// Waits until there is an item. Returns `false` if the queue is closed and empty.
     pub fn wait_for_items(&self) -> bool {
         let mut state = self.state.lock();
-        while state.items.is_empty() && !state.closed {
-            self.item_added.wait(&mut state);
-        }
+        self.item_added.wait_while(&mut state, State::is_idle);
         !state.items.is_empty()
     }
 

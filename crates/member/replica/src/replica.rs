@@ -206,14 +206,12 @@ impl Replica {
 
     /// The cluster version, such as `3.7.0`.
     pub fn cluster_version(&self) -> Option<String> {
-        let version = self.status.replicated().versions.version();
-        version.map(|version| version.to_string())
+        Some(self.status.replicated().versions.version()?.to_string())
     }
 
     /// The version of the stored data, such as `3.7.0`.
     pub fn storage_version(&self) -> Option<String> {
-        let version = self.status.replicated().versions.storage();
-        version.map(|version| version.to_string())
+        Some(self.status.replicated().versions.storage()?.to_string())
     }
 
     /// A positive ID for a lease whose client did not choose one. This member knows no other lease with it.

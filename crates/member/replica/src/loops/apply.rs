@@ -105,7 +105,7 @@ impl ApplyLoop {
 /// Whether the log thread may apply these entries itself.
 fn is_short(entries: &VecDeque<Committed>) -> bool {
     let bytes = |next: &Committed| match next {
-        Committed::Entry(entry) => entry.data.as_ref().map_or(0, |data| data.len()),
+        Committed::Entry(entry) => entry.data().len(),
         Committed::Snapshot(_) => usize::MAX,
     };
     entries.len() <= LOG_THREAD_ENTRIES_MAX

@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use auth::{TokenEffect, Tokens};
-use bytes::Bytes;
 use cluster_policy::{comparison, lineage};
 use data_dir::{Installer, LoadedState, count_keys};
 use metrics::Histogram;
@@ -185,15 +184,11 @@ impl Applier {
                 effects.push((entry.index, applied.effect));
             }
             count += 1;
+            self.bytes_since_snapshot += entry.data().len();
             if self.head.pending_len() >= BATCH_BYTES_MAX || is_compared {
                 break;
             }
         }
-        let bytes = entries[..count]
-            .iter()
-            .filter_map(|entry| entry.data.as_ref())
-            .map(Bytes::len);
-        self.bytes_since_snapshot += bytes.sum::<usize>();
         let last = &entries[count - 1];
         if is_compared {
             self.replica.comparisons.set_digest(last.index, Digest::Pending);

@@ -38,7 +38,7 @@ impl Applier {
                 "expected-duration" = %go::duration(self.replica.config.warning_apply_duration),
                 request = kind,
                 index = entry.index,
-                "request-size" = entry.data.as_ref().map_or(0, |data| data.len()),
+                "request-size" = entry.data().len(),
                 "apply request took too long"
             );
         }

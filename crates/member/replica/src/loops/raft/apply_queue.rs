@@ -45,7 +45,7 @@ impl ApplyQueue {
             return;
         }
         for entry in entries {
-            let bytes = size_of::<Committed>() + entry.data.as_ref().map_or(0, |data| data.len());
+            let bytes = size_of::<Committed>() + entry.data().len();
             self.allowance = self.allowance.saturating_sub(bytes);
             self.queue.push_unbounded_no_wake(Committed::Entry(entry));
         }
