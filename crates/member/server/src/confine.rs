@@ -22,8 +22,7 @@
 //! written, so that a removed one is replaced. That excludes directories that other software uses, such as `/var/log`.
 //!
 //! The restriction is as strict as the kernel supports. If a rule for one of the member's own directories
-//! can't be made, the process is not restricted at all. Otherwise it would behave as if a disk were lost, or
-//! as if certificates were never renewed.
+//! can't be made, the process is not restricted at all. Otherwise it would behave as if a disk were lost.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -331,7 +330,6 @@ impl AllowedPaths {
             .create()?;
         let needed = [
             (&self.write, WRITE),
-            (&self.read, READ),
             (&self.create, CREATE),
             (&self.remove, AccessFs::RemoveFile.into()),
         ];
@@ -344,7 +342,8 @@ impl AllowedPaths {
         if let Some(directory) = archive {
             rules = rules.add_rule(PathBeneath::new(directory, WRITE))?;
         }
-        for path in &self.system {
+        // A missing certificate has ended the start by now, unless no URL needs it.
+        for path in self.read.iter().chain(&self.system) {
             if let Ok(open) = PathFd::new(path) {
                 rules = rules.add_rule(rule(open, path, READ))?;
             }
@@ -535,7 +534,7 @@ mod tests {
         let paths = AllowedPaths {
             create: BTreeSet::new(),
             write: [data.clone()].into(),
-            read: [certs.clone()].into(),
+            read: [certs.clone(), dir.path().join("missing")].into(),
             remove: [sockets.clone()].into(),
             system: SYSTEM_PATHS
                 .iter()
