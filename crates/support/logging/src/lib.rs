@@ -30,7 +30,7 @@ mod rotation;
 mod severity;
 
 pub use limit::Limit;
-pub use line::{Line, source_location, timestamp};
+pub use line::{Line, harmless_json, source_location, timestamp};
 pub use log::{Log, Plan};
 pub use options::Options;
 pub use outputs::Destination;

@@ -147,9 +147,27 @@ fn spaced(json: &str) -> String {
     text
 }
 
-/// Formats a text as a JSON string.
 fn quoted(text: &str) -> String {
-    serde_json::Value::from(text).to_string()
+    harmless_json(&text)
+}
+
+/// Encodes texts and numbers as JSON. Also escapes what JSON allows in a string, but what terminals obey or some
+/// readers take for the end of a line.
+pub fn harmless_json(value: &impl serde::Serialize) -> String {
+    let json = serde_json::to_string(value).unwrap_or_default();
+    let is_special =
+        |c: char| c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    if !json.contains(is_special) {
+        return json;
+    }
+    let escape = |c: char| {
+        if is_special(c) {
+            format!("\\u{:04x}", u32::from(c))
+        } else {
+            c.to_string()
+        }
+    };
+    json.chars().map(escape).collect()
 }
 
 /// Formats a time since 1970 in UTC, as in etcd's log.
@@ -187,6 +205,11 @@ fn date(days: u64) -> (u64, u64, u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn log_escapes_characters_that_terminals_obey() {
+        assert_eq!(quoted("é\x1b\u{9b}\u{202e}"), r#""é\u001b\u009b\u202e""#);
+    }
 
     #[test]
     fn log_timestamp_has_microseconds() {

@@ -34,7 +34,7 @@ pub struct Line {
 impl Line {
     /// Adds a value whose size is bounded.
     pub fn add(&mut self, field: &str, value: impl Serialize) {
-        self.add_json(field, &json(&value));
+        self.add_json(field, &logging::harmless_json(&value));
     }
 
     /// Adds a text of a client.
@@ -53,7 +53,7 @@ impl Line {
         }
         let mut shown = Vec::new();
         for key in keys {
-            let key = json(&Shown {
+            let key = logging::harmless_json(&Shown {
                 op: key.op,
                 key: shortened(&key.key, KEY_BYTES_MAX),
                 range_end: shortened(&key.range_end, KEY_BYTES_MAX),
@@ -84,23 +84,4 @@ fn shortened(bytes: &[u8], max: usize) -> String {
     } else {
         printable(bytes)
     }
-}
-
-/// Encodes a value as JSON. Also escapes what JSON allows in a string, but what terminals obey or some readers take
-/// for the end of a line.
-fn json(value: &impl Serialize) -> String {
-    let json = serde_json::to_string(value).expect("texts and numbers are JSON");
-    let is_special =
-        |c: char| c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    if !json.contains(is_special) {
-        return json;
-    }
-    let escape = |c: char| {
-        if is_special(c) {
-            format!("\\u{:04x}", u32::from(c))
-        } else {
-            c.to_string()
-        }
-    };
-    json.chars().map(escape).collect()
 }

@@ -88,7 +88,7 @@ async fn find_archiver(
     match members::find(client).await {
         Ok((found, _)) => {
             for it in found {
-                let name = it.member.name;
+                let name = past::harmless(&it.member.name);
                 match it.found {
                     Ok(responding) => endpoints.push((it.member.id, name, responding.endpoint)),
                     Err(_) => notes.push(format!("member {:x} {name} does not respond", it.member.id)),
@@ -197,7 +197,7 @@ fn status_text(status: &ArchiveStatusResponse, members: &[Member]) -> String {
         ),
         (
             "Uploader",
-            uploader.map_or("unknown".to_owned(), |member| member.name.clone()),
+            uploader.map_or("unknown".to_owned(), |member| past::harmless(&member.name)),
         ),
         ("Public key", status.public_key.clone()),
         (

@@ -11,37 +11,43 @@ use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 
 use super::ids;
 
-/// Splits a line into words.
-pub fn words(line: &str) -> Result<Vec<OsString>, String> {
+const NOT_CLOSED: &str = "a quote is not closed";
+
+/// Splits a line into words. Keys and values are bytes, so the line need not be UTF-8.
+pub fn words(line: &[u8]) -> Result<Vec<OsString>, String> {
     let mut words = Vec::new();
-    let mut rest = line.trim_start();
-    while let Some(first) = rest.chars().next() {
+    let mut rest = line.trim_ascii_start();
+    while let Some((first, others)) = rest.split_first() {
         let (word, after) = match first {
-            '"' => quoted(rest)?,
-            '\'' => match rest[1..].split_once('\'') {
-                Some((word, after)) => (word.as_bytes().to_vec(), after),
-                None => return Err("a quote is not closed".into()),
+            b'"' => quoted(others)?,
+            b'\'' => match split_before(others, |byte| *byte == b'\'') {
+                (word, [_, after @ ..]) => (word.to_vec(), after),
+                _ => return Err(NOT_CLOSED.into()),
             },
             _ => {
-                let end = rest.find(char::is_whitespace).unwrap_or(rest.len());
-                (rest.as_bytes()[..end].to_vec(), &rest[end..])
+                let (word, after) = split_before(rest, u8::is_ascii_whitespace);
+                (word.to_vec(), after)
             }
         };
         words.push(OsString::from_vec(word));
-        rest = after.trim_start();
+        rest = after.trim_ascii_start();
     }
     Ok(words)
 }
 
-/// Reads the Go string at the beginning of `text`. Also returns the text after it.
-fn quoted(text: &str) -> Result<(Vec<u8>, &str), String> {
+fn split_before(text: &[u8], is_end: fn(&u8) -> bool) -> (&[u8], &[u8]) {
+    text.split_at(text.iter().position(is_end).unwrap_or(text.len()))
+}
+
+/// Reads a Go string whose opening quote has been read already. Also returns the text after it.
+fn quoted(text: &[u8]) -> Result<(Vec<u8>, &[u8]), String> {
     let mut bytes = Vec::new();
-    let mut characters = text.strip_prefix('"').ok_or("a quote is missing")?.chars();
+    let mut rest = text.iter();
     loop {
-        match characters.next().ok_or("a quote is not closed")? {
-            '"' => return Ok((bytes, characters.as_str())),
-            '\\' => escape(&mut characters, &mut bytes)?,
-            character => push(&mut bytes, character),
+        match rest.next().ok_or(NOT_CLOSED)? {
+            b'"' => return Ok((bytes, rest.as_slice())),
+            b'\\' => escape(&mut rest.by_ref().map(|byte| char::from(*byte)), &mut bytes)?,
+            byte => bytes.push(*byte),
         }
     }
 }
@@ -51,8 +57,8 @@ fn push(bytes: &mut Vec<u8>, character: char) {
 }
 
 /// Reads an escape sequence, whose backslash has been read already.
-fn escape(characters: &mut std::str::Chars<'_>, bytes: &mut Vec<u8>) -> Result<(), String> {
-    let kind = characters.next().ok_or("a quote is not closed")?;
+fn escape(characters: &mut impl Iterator<Item = char>, bytes: &mut Vec<u8>) -> Result<(), String> {
+    let kind = characters.next().ok_or(NOT_CLOSED)?;
     let mut number = |first: Option<char>, digits: usize, radix: u32| {
         let digits: String = first
             .into_iter()
@@ -86,9 +92,9 @@ fn escape(characters: &mut std::str::Chars<'_>, bytes: &mut Vec<u8>) -> Result<(
 }
 
 /// Reads the quoted key or value of a comparison. Also returns the text after it.
-fn in_double_quotes<'a>(text: &'a str, part: &str) -> Result<(Vec<u8>, &'a str), String> {
-    match text.trim_start() {
-        text if text.starts_with('"') => quoted(text),
+fn in_double_quotes<'a>(text: &'a [u8], part: &str) -> Result<(Vec<u8>, &'a [u8]), String> {
+    match text.trim_ascii_start() {
+        [b'"', rest @ ..] => quoted(rest),
         _ => Err(format!(
             "the {part} must be in double quotes, as in mod(\"key\") > \"0\""
         )),
@@ -96,26 +102,25 @@ fn in_double_quotes<'a>(text: &'a str, part: &str) -> Result<(Vec<u8>, &'a str),
 }
 
 /// Parses a comparison such as `mod("key") > "0"`.
-pub fn comparison(line: &str) -> Result<Compare, String> {
+pub fn comparison(bytes: &[u8]) -> Result<Compare, String> {
+    let text = String::from_utf8_lossy;
+    let line = text(bytes);
     let malformed = |why: &str| format!("malformed comparison: {line} ({why})");
-    let (target, rest) = line
-        .split_once('(')
-        .ok_or_else(|| malformed("a parenthesis is missing"))?;
+    let (target, [_, rest @ ..]) = split_before(bytes, |byte| *byte == b'(') else {
+        return Err(malformed("a parenthesis is missing"));
+    };
     let (key, rest) = in_double_quotes(rest, "key").map_err(|why| malformed(&why))?;
-    let rest = rest
-        .trim_start()
-        .strip_prefix(')')
-        .ok_or_else(|| malformed("a parenthesis is not closed"))?;
-    let rest = rest.trim_start();
-    let end = rest
-        .find(|c: char| c.is_whitespace() || c.is_alphanumeric() || matches!(c, '"' | '\''))
-        .unwrap_or(rest.len());
-    let (operator, rest) = rest.split_at(end);
+    let [b')', rest @ ..] = rest.trim_ascii_start() else {
+        return Err(malformed("a parenthesis is not closed"));
+    };
+    let (operator, rest) = split_before(rest.trim_ascii_start(), |byte| {
+        !byte.is_ascii_punctuation() || b"\"'".contains(byte)
+    });
     let (value, rest) = in_double_quotes(rest, "value").map_err(|why| malformed(&why))?;
-    if !rest.trim().is_empty() {
+    if !rest.trim_ascii().is_empty() {
         return Err(malformed("unexpected text after the value"));
     }
-    let result = match operator {
+    let result = match &*text(operator) {
         "=" => CompareResult::Equal,
         "!=" => CompareResult::NotEqual,
         ">" => CompareResult::Greater,
@@ -123,19 +128,16 @@ pub fn comparison(line: &str) -> Result<Compare, String> {
         other => return Err(malformed(&format!("unknown operator {other:?}"))),
     };
     let number = || {
-        let text = std::str::from_utf8(&value).ok();
-        let number = text.and_then(|text| text.parse::<i64>().ok());
+        let number = String::from_utf8_lossy(&value).parse::<i64>().ok();
         number.ok_or_else(|| format!("invalid txn compare request: {line}"))
     };
-    let (target, union) = match target.trim() {
+    let (target, union) = match text(target).trim() {
         "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number()?)),
         "c" | "create" => (CompareTarget::Create, TargetUnion::CreateRevision(number()?)),
         "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number()?)),
         "val" | "value" => (CompareTarget::Value, TargetUnion::Value(value.clone().into())),
         "lease" => {
-            let lease = std::str::from_utf8(&value)
-                .ok()
-                .and_then(|id| ids::lease(id).ok());
+            let lease = ids::lease(&String::from_utf8_lossy(&value)).ok();
             let lease = lease.ok_or_else(|| format!("invalid txn compare request: {line}"))?;
             (CompareTarget::Lease, TargetUnion::Lease(lease))
         }
@@ -156,7 +158,7 @@ mod tests {
 
     #[test]
     fn lines_are_split_into_words_as_in_etcdctl() {
-        let split = |line| words(line).unwrap();
+        let split = |line: &str| words(line.as_bytes()).unwrap();
         assert_eq!(split("put a b"), ["put", "a", "b"]);
         assert_eq!(
             split("  put \"a b\"   'c \\ d' \"\""),
@@ -165,7 +167,7 @@ mod tests {
         assert_eq!(split(r#"put "\x41\n\"\u00fc\101""#), ["put", "A\n\"üA"]);
         assert_eq!(split(r#"put "\xff""#)[1], OsString::from_vec(vec![0xff]));
         for wrong in ["put \"a", "put 'a", r#"put "\q""#, r#"put "\x4""#] {
-            assert!(words(wrong).is_err(), "{wrong}");
+            assert!(words(wrong.as_bytes()).is_err(), "{wrong}");
         }
     }
 
@@ -180,14 +182,14 @@ mod tests {
             r"\ud800",
             r"\'",
         ] {
-            assert!(words(&format!("put \"{wrong}\"")).is_err(), "{wrong}");
+            assert!(words(format!("put \"{wrong}\"").as_bytes()).is_err(), "{wrong}");
         }
     }
 
     #[test]
     fn txn_comparisons_have_target_key_and_value() {
-        let compare = |line| {
-            let compare = comparison(line).unwrap();
+        let compare = |line: &str| {
+            let compare = comparison(line.as_bytes()).unwrap();
             (
                 compare.result(),
                 compare.target(),
@@ -232,7 +234,7 @@ mod tests {
             "what(\"k\") > \"0\"",
             "mod(\"k\") > \"0\" x",
         ] {
-            assert!(comparison(wrong).is_err(), "{wrong}");
+            assert!(comparison(wrong.as_bytes()).is_err(), "{wrong}");
         }
     }
 }

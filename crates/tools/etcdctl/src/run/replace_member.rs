@@ -54,7 +54,7 @@ pub async fn replace(context: &Context, words: &[OsString]) -> Result<(), Failur
     eprintln!(
         "Move the data directory of {} away if it has one, and start it with the settings above (a member of Keelson \
          that is waiting continues by itself).",
-        lost.name
+        label(lost)
     );
     if lost.is_learner && !lost.promote_when_ready {
         return Ok(());
@@ -238,7 +238,7 @@ fn steps(lost: &Member) -> String {
 fn label(member: &Member) -> String {
     match member.name.as_str() {
         "" => format!("{:x}", member.id),
-        name => name.to_owned(),
+        name => past::harmless(name),
     }
 }
 
@@ -259,7 +259,7 @@ async fn add(client: &Client, lost: &Member) -> Result<MemberAddResponse, Failur
                 let urls = lost.peer_ur_ls.join(",");
                 return Err(Failure::from(error).advice(format!(
                     "The old ID is removed. Finish with `etcdctl member add {} --learner --peer-urls={urls}`.",
-                    lost.name
+                    label(lost)
                 )));
             }
             Ok(response) => return Ok(response),

@@ -54,24 +54,24 @@ fn prompt<'a>(txn: &Txn, text: &'a str) -> Option<&'a str> {
 fn paragraph<T>(
     input: &mut impl BufRead,
     prompt: Option<&str>,
-    read: impl Fn(&str) -> Result<T, Failure>,
+    read: impl Fn(&[u8]) -> Result<T, Failure>,
 ) -> Result<Vec<T>, Failure> {
     if let Some(prompt) = prompt {
         println!("{prompt}");
     }
     let mut all = Vec::new();
     loop {
-        let mut line = String::new();
+        let mut line = Vec::new();
         input
-            .read_line(&mut line)
+            .read_until(b'\n', &mut line)
             .map_err(|error| invalid(error.to_string()))?;
-        if !line.ends_with('\n') {
+        if !line.ends_with(b"\n") {
             return Err(invalid("EOF".into()).advice(
                 "A transaction has three paragraphs, each followed by an empty line; see etcdctl txn --help.",
             ));
         }
-        match line.trim() {
-            "" => return Ok(all),
+        match line.trim_ascii() {
+            [] => return Ok(all),
             line => all.push(read(line)?),
         }
     }
@@ -81,13 +81,14 @@ fn invalid(text: String) -> Failure {
     Failure::new(Status::Input, text)
 }
 
-fn compare(line: &str) -> Result<Compare, Failure> {
+fn compare(line: &[u8]) -> Result<Compare, Failure> {
     line_parser::comparison(line).map_err(invalid)
 }
 
-fn operation(line: &str) -> Result<RequestOp, Failure> {
+fn operation(bytes: &[u8]) -> Result<RequestOp, Failure> {
+    let line = String::from_utf8_lossy(bytes);
     let words =
-        line_parser::words(line).map_err(|why| invalid(format!("invalid txn request: {line} ({why})")))?;
+        line_parser::words(bytes).map_err(|why| invalid(format!("invalid txn request: {line} ({why})")))?;
     if words.len() < 2 {
         return Err(invalid(format!("invalid txn compare request: {line}")));
     }
@@ -122,8 +123,18 @@ mod tests {
     }
 
     #[test]
+    fn txn_keeps_the_bytes_of_a_file_that_is_not_utf_8() {
+        let operations = paragraph(&mut &b"put Zo\xeb \"Zo\xeb\"\r\n\r\n"[..], None, operation).unwrap();
+        let Some(Request::RequestPut(put)) = &operations[0].request else {
+            panic!("{operations:?}")
+        };
+        assert_eq!([&put.key, &put.value], [&b"Zo\xeb"[..]; 2]);
+        assert_eq!(compare(b"mod(\"Zo\xeb\") > \"0\"").unwrap().key, put.key);
+    }
+
+    #[test]
     fn txn_operations_take_command_flags() {
-        let request = operation(r#"get "a b" --limit=2 --keys-only"#).unwrap().request;
+        let request = operation(br#"get "a b" --limit=2 --keys-only"#).unwrap().request;
         let Some(Request::RequestRange(range)) = request else {
             panic!("{request:?}")
         };

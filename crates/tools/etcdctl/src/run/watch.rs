@@ -237,7 +237,7 @@ enum TypedLine {
 }
 
 fn parse_typed_line(line: &str, default_words: &[OsString]) -> Result<TypedLine, String> {
-    let words = line_parser::words(line)?;
+    let words = line_parser::words(line.as_bytes())?;
     if words
         .first()
         .is_none_or(|word| word != "watch" && word != "progress")
