@@ -59,10 +59,6 @@ where
     }
 }
 
-fn decode<M: prost::Message + Default>(message: Bytes) -> Result<M, Status> {
-    M::decode(message).map_err(|error| Status::internal(error.to_string()))
-}
-
 /// Calls a handler that has tonic's types, and a small response.
 async fn call_tonic<M: prost::Message + Default, R: UnaryResponse, F>(
     head: Head,
@@ -72,7 +68,7 @@ async fn call_tonic<M: prost::Message + Default, R: UnaryResponse, F>(
 where
     F: Future<Output = Result<Response<R>, Status>>,
 {
-    let message = decode(message)?;
+    let message = grpc::decode_request(message)?;
     let response = handler(head.map(|()| message)).await?;
     Ok(Message::Whole(response.into_inner().encode_whole()))
 }
@@ -128,7 +124,7 @@ impl DirectHandlers {
         Box::pin(async move {
             let response = kv
                 .call(&head, client.as_deref())
-                .write::<W>(decode(message)?)
+                .write::<W>(grpc::decode_request(message)?)
                 .await?;
             respond(&kv.admission, response).await
         })
@@ -153,7 +149,10 @@ impl DirectService for DirectHandlers {
                 let kv = self.kv.clone();
                 Box::pin(async move {
                     let call = kv.call(&head, client.as_deref());
-                    let response = match call.range(decode(message)?, Encoder::Direct).await? {
+                    let response = match call
+                        .range(grpc::decode_request(message)?, Encoder::Direct)
+                        .await?
+                    {
                         Found::Whole(response) => response,
                         Found::Long(range) => return Ok(Message::Streamed(range)),
                     };
@@ -167,7 +166,10 @@ impl DirectService for DirectHandlers {
                 Box::pin(async move {
                     state_machine::check::encoded_txn(&message, kv.replica.config.max_txn_ops)
                         .map_err(caller::status)?;
-                    let response = kv.call(&head, client.as_deref()).txn(decode(message)?).await?;
+                    let response = kv
+                        .call(&head, client.as_deref())
+                        .txn(grpc::decode_request(message)?)
+                        .await?;
                     respond(&kv.admission, response).await
                 })
             }

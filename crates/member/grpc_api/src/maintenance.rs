@@ -328,5 +328,5 @@ fn defragment(replica: &Replica) -> Result<(), store::RewriteError> {
 /// An alarm in Go's text format for protobuf messages.
 fn alarm_text(alarm: &proto::etcdserverpb::AlarmMember) -> String {
     let name = AlarmType::try_from(alarm.alarm).map_or("UNKNOWN", |alarm| alarm.as_str_name());
-    format!("memberID:{} alarm:{name} ", alarm.member_id)
+    format!("memberID:{} alarm:{name}", alarm.member_id)
 }

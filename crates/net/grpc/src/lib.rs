@@ -4,7 +4,7 @@
 
 mod unary;
 
-pub use unary::Precheck;
+pub use unary::{Precheck, decode_request};
 
 include!("generated/all/services.rs");
 

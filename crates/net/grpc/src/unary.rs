@@ -37,6 +37,16 @@ pub struct Precheck(pub Arc<dyn Fn(&[u8]) -> Check + Send + Sync>);
 
 type Check = Result<(), Status>;
 
+/// Decodes a request. Only transactions can nest too deeply for the decoder, and etcd counts their operations.
+pub fn decode_request<M: Message + Default>(message: Bytes) -> Result<M, Status> {
+    M::decode(message).map_err(|error| match error.to_string() {
+        cause if cause.ends_with("recursion limit reached") => {
+            Status::invalid_argument("etcdserver: too many operations in txn request")
+        }
+        cause => Status::internal(format!("grpc: error unmarshalling request: {cause}")),
+    })
+}
+
 /// A unary method of any type.
 pub struct AnyMethod(Box<dyn FnMut(Request<Bytes>) -> AnyFuture + Send>);
 
@@ -49,9 +59,7 @@ impl AnyMethod {
         AnyMethod(Box::new(move |request| {
             let (metadata, extensions, message) = request.into_parts();
             let checked = extensions.get().map_or(Ok(()), |Precheck(check)| check(&message));
-            match checked
-                .and_then(|()| M::decode(message).map_err(|error| Status::internal(error.to_string())))
-            {
+            match checked.and_then(|()| decode_request(message)) {
                 Ok(message) => {
                     let response = method.call(Request::from_parts(metadata, extensions, message));
                     Box::pin(

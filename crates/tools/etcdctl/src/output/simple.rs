@@ -52,7 +52,7 @@ impl Out {
             Output::Alarms(m) => {
                 for alarm in &m.alarms {
                     let kind = alarm.alarm().as_str_name();
-                    line!(self, "memberID:{} alarm:{kind} ", alarm.member_id);
+                    line!(self, "memberID:{} alarm:{kind}", alarm.member_id);
                 }
             }
             Output::MemberAdd(name, m) => self.member_add(name, m),
