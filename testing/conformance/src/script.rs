@@ -19,6 +19,7 @@ pub mod tool;
 pub mod tool_differences;
 pub mod trials;
 pub mod watch_stream;
+pub mod wire;
 
 /// A file of `scripts/`.
 #[derive(Debug)]
@@ -47,7 +48,7 @@ impl Script {
         Ok(replay.steps)
     }
 
-    /// Whether it runs `etcdctl` or `etcdutl`. Their output can't be compared without the real tools.
+    /// Whether it runs `etcdctl` or `etcdutl`.
     pub fn runs_tools(&self) -> bool {
         self.text.contains("\n> etcd")
     }
@@ -169,7 +170,7 @@ mod tests {
 
     #[test]
     fn recorded_responses_are_read_unchanged() {
-        for script in all().iter().filter(|script| !script.runs_tools()) {
+        for script in all() {
             let mut replay = RecordedResponses {
                 lines: recorded_lines(&script.text),
                 steps: Vec::new(),

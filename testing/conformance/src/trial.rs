@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use std::sync::{Arc, LazyLock};
 
 use libtest_mimic::{Arguments, Completion, Failed};
-use testkit::tools::Tools;
+use testkit::tools::{RECORDED_VERSION, Tools};
 use tokio::runtime::Runtime;
 
 /// Trials spend most of their time waiting for the timers of servers.
@@ -26,6 +26,17 @@ pub enum TrialError {
 impl From<String> for TrialError {
     fn from(error: String) -> Self {
         Self::Failed(error)
+    }
+}
+
+/// Makes a trial count as ignored unless the real etcd has the version with which the scripts are recorded.
+pub fn require_recorded_version(tools: &Tools) -> Result<(), TrialError> {
+    if tools.reference_version.as_deref() == Ok(RECORDED_VERSION) {
+        Ok(())
+    } else {
+        Err(TrialError::Unsupported(format!(
+            "KEELSON_REFERENCE has to name etcd {RECORDED_VERSION}"
+        )))
     }
 }
 
@@ -101,7 +112,7 @@ pub fn run(trials: impl IntoIterator<Item = Trial>) -> ExitCode {
         let run = move || {
             let tools = tools.as_ref().as_ref()?;
             if trial.needs_etcd {
-                tools.check_reference()?;
+                tools.reference_minor()?;
             }
             match (trial.work)(tools) {
                 Ok(()) => Ok(Completion::Completed),

@@ -70,7 +70,7 @@ pub fn uncompressed(message: &impl Message) -> Bytes {
 pub async fn call(
     at: SocketAddr,
     path: &str,
-    headers: &[(&'static str, &str)],
+    headers: &[(&str, &str)],
     messages: &[Bytes],
     stays_open: bool,
     messages_max: usize,
@@ -94,14 +94,16 @@ pub async fn call(
     };
     let body = StreamBody::new(futures_util::stream::iter(frames).chain(end));
     let mut request = Request::post(format!("http://{at}{path}"))
-        .header("content-type", "application/grpc")
         .header("te", "trailers")
         .body(body)
         .map_err(|error| error.to_string())?;
     for (name, value) in headers {
         let value = HeaderValue::from_str(value).map_err(|error| error.to_string())?;
-        request.headers_mut().append(HeaderName::from_static(name), value);
+        let name = HeaderName::try_from(*name).map_err(|error| error.to_string())?;
+        request.headers_mut().append(name, value);
     }
+    let content_type = request.headers_mut().entry("content-type");
+    content_type.or_insert(HeaderValue::from_static("application/grpc"));
     let (head, mut body) = sender.send_request(request).await.map_err(text)?.into_parts();
     let (mut bytes, mut messages, mut trailers) = (BytesMut::new(), Vec::new(), HeaderMap::new());
     while messages.len() < messages_max

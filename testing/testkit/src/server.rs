@@ -10,8 +10,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
-use crate::http;
 use crate::ports::{MEMBER_NAME, Ports};
+use crate::{http, tools};
 
 /// The time that a server may take to start or to stop. Both take well below a second, but more on a busy
 /// machine.
@@ -166,7 +166,7 @@ impl Server {
             .arg(format!("--listen-peer-urls=http://{peer}"))
             .arg(format!("--initial-advertise-peer-urls={}", self.peer_url()))
             .arg(format!("--listen-metrics-urls=http://{metrics}"))
-            .args(&self.flags)
+            .args(self.flags.iter().map(|flag| tools::flag_for(&self.binary, flag)))
             .envs(self.variables.iter().cloned())
             .stdin(Stdio::null())
             .stdout(Stdio::null())

@@ -6,8 +6,10 @@ use std::sync::LazyLock;
 
 use crate::binaries;
 
-/// Version of the real etcd. The scripts in `conformance` were recorded with it.
-pub const REFERENCE_VERSION: &str = "3.5.30";
+/// The version of etcd that Keelson replaces. The scripts in `conformance` were recorded with it.
+pub const RECORDED_VERSION: &str = "3.7.1";
+/// The minor versions of etcd that the trials can run, the oldest first.
+pub const MINOR_VERSIONS: [&str; 3] = ["3.5", "3.6", "3.7"];
 
 /// Paths of the server under test and of the binaries that it is compared with.
 #[derive(Clone, Debug)]
@@ -20,28 +22,29 @@ pub struct Tools {
     pub etcdutl: PathBuf,
     /// The server under test.
     pub ours: PathBuf,
-    /// Version that the server under test reports.
-    pub ours_version: String,
+    /// The version of the real etcd, or why there is none.
+    pub reference_version: Result<String, String>,
 }
 
 impl Tools {
     /// Builds this workspace's binaries and looks for the real etcd. If the real etcd is missing, `reference`
     /// is a path without a file, and this workspace's own tools replace the real ones.
     ///
-    /// The environment variable `KEELSON_ETCD` can name another server to test.
+    /// The environment variable `KEELSON_ETCD` can name another server to test, and `KEELSON_REFERENCE` the
+    /// directory of the real etcd.
     pub fn find() -> Result<Self, String> {
         let ours = match std::env::var_os("KEELSON_ETCD") {
             Some(path) => PathBuf::from(path),
             None => binaries::built()?.join("etcd"),
         };
-        let ours_version = version(&ours).map_err(|error| format!("no server to test: {error}"))?;
+        version(&ours).map_err(|error| format!("no server to test: {error}"))?;
         let directory = binaries::reference();
         let tools = Self {
             reference: directory.join("etcd"),
             etcdctl: directory.join("etcdctl"),
             etcdutl: directory.join("etcdutl"),
             ours,
-            ours_version,
+            reference_version: version(&directory.join("etcd")),
         };
         Ok(if tools.reference.exists() {
             tools
@@ -50,18 +53,17 @@ impl Tools {
         })
     }
 
-    /// Fails if the real etcd is missing or has the wrong version.
-    pub fn check_reference(&self) -> Result<(), String> {
-        match version(&self.reference) {
-            Ok(version) if version == REFERENCE_VERSION => Ok(()),
-            Ok(other) => Err(format!(
-                "{} is etcd {other}, not {REFERENCE_VERSION}",
-                self.reference.display()
-            )),
-            Err(error) => Err(format!(
-                "no etcd to compare with ({error}): run `cargo xtask reference`"
-            )),
-        }
+    /// The minor version of the real etcd, such as `3.5`. Fails if it is missing, or is not supported.
+    pub fn reference_minor(&self) -> Result<&'static str, String> {
+        let version = self
+            .reference_version
+            .as_ref()
+            .map_err(|error| format!("no etcd to compare with ({error}): run `cargo xtask reference`"))?;
+        let minor = version.rsplit_once('.').map_or("", |(minor, _)| minor);
+        MINOR_VERSIONS.into_iter().find(|it| *it == minor).ok_or(format!(
+            "{} is etcd {version}, not 3.5, 3.6 or 3.7",
+            self.reference.display()
+        ))
     }
 
     /// The same servers, with this workspace's own `etcdctl` and `etcdutl`.
@@ -84,24 +86,9 @@ impl Tools {
         })
     }
 
-    /// The minor version before that of this server, such as `3.4` for 3.5.30.
-    pub fn previous_minor(&self, binary: &Path) -> String {
-        let version = if binary == self.reference {
-            REFERENCE_VERSION
-        } else {
-            &self.ours_version
-        };
-        let mut numbers = version
-            .split('.')
-            .map(|number| number.parse::<u64>().unwrap_or(0));
-        let (major, minor) = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
-        format!("{major}.{}", minor.saturating_sub(1))
-    }
-
-    /// Whether the server under test is newer than the real etcd, so that the known differences apply. It is
-    /// not when the test code checks itself with the real etcd on both sides.
-    pub fn ours_is_newer(&self) -> bool {
-        self.ours_version != REFERENCE_VERSION
+    /// False if the test code checks itself, with the real etcd on both sides.
+    pub fn ours_is_keelson(&self) -> bool {
+        self.ours != self.reference
     }
 }
 
@@ -121,8 +108,21 @@ pub fn ours() -> &'static Path {
 /// If it is missing.
 pub fn etcd() -> &'static Path {
     let tools = TOOLS.as_ref().expect("our server is there");
-    tools.check_reference().expect("the real etcd is there");
+    tools.reference_minor().expect("the real etcd is there");
     &tools.reference
+}
+
+/// Trials name flags as etcd 3.5 does, and Keelson accepts that. Later versions of etcd need their successors.
+pub(crate) fn flag_for(binary: &Path, flag: &str) -> String {
+    let is_later_etcd = || {
+        binary.starts_with(binaries::reference()) && version(binary).is_ok_and(|it| !it.starts_with("3.5."))
+    };
+    match flag.strip_prefix("--experimental-").filter(|_| is_later_etcd()) {
+        None => flag.to_owned(),
+        Some("compact-hash-check-enabled=true") => "--feature-gates=CompactHashCheck=true".to_owned(),
+        Some("initial-corrupt-check=true") => "--feature-gates=InitialCorruptCheck=true".to_owned(),
+        Some(rest) => format!("--{rest}"),
+    }
 }
 
 /// Reads the version from the output of `etcd --version`.

@@ -23,14 +23,13 @@ pub struct Step {
 /// ignored.
 pub fn compare(reference: &[Step], ours: &[Step], differences: &[Difference]) -> String {
     let mut report = String::new();
-    let mut above = None::<String>;
     for (step, ours) in reference.iter().zip(ours) {
         let mut expected = step.response.clone();
         for difference in differences
             .iter()
             .filter(|difference| step.tags.contains(difference.name))
         {
-            let rewritten = difference.expected(&step.call, &expected, above.as_deref());
+            let rewritten = (difference.rewrite)(&expected);
             if rewritten == expected {
                 let _ = writeln!(
                     report,
@@ -44,7 +43,6 @@ pub fn compare(reference: &[Step], ours: &[Step], differences: &[Difference]) ->
             let _ = writeln!(report, "{}", step.call);
             differing_lines(&mut report, &expected, &ours.response);
         }
-        above = Some(expected);
     }
     report
 }
@@ -67,7 +65,7 @@ fn differing_lines(report: &mut String, expected: &str, got: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::script::differences::{DIFFERENCES, Expected, Origin};
+    use crate::script::differences::DIFFERENCES;
 
     fn step(call: &str, tag: Option<&str>, response: &str) -> Step {
         Step {
@@ -79,9 +77,8 @@ mod tests {
 
     const SHOUTS: Difference = Difference {
         name: "shouts",
-        origin: Origin::OnPurpose,
-        reason: "for this test",
-        expected: Expected::Rewritten(|_, response| response.to_uppercase()),
+        listed_as: "",
+        rewrite: str::to_uppercase,
     };
 
     #[test]
@@ -123,22 +120,5 @@ mod tests {
     fn compare_reports_differences_that_no_longer_exist() {
         let both = [step("status", Some("shouts"), "A")];
         assert!(compare(&both, &both, &[SHOUTS]).contains("the difference shouts is gone"));
-    }
-
-    #[test]
-    fn compare_supports_responses_like_the_previous_one() {
-        let like = Difference {
-            expected: Expected::LikeTheStepAbove,
-            ..SHOUTS
-        };
-        let reference = [
-            step("range a", None, "range: x"),
-            step("range_stream a", Some("shouts"), "range_stream: no"),
-        ];
-        let ours = [
-            step("range a", None, "range: x"),
-            step("range_stream a", None, "range_stream: x"),
-        ];
-        assert_eq!(compare(&reference, &ours, &[like]), "");
     }
 }

@@ -1,7 +1,8 @@
 //! Runs a script on a server or a cluster.
 //!
 //! Commands for single calls are in [`crate::script::requests`], those for locks and elections in
-//! [`crate::script::locks`], and those for JSON in [`crate::script::json`]. The others are:
+//! [`crate::script::locks`], those for JSON in [`crate::script::json`], and those that print headers and trailers
+//! in [`crate::script::wire`]. The others are:
 //!
 //! | command | what it does |
 //! |---|---|
@@ -20,14 +21,12 @@
 //! | `metrics NAME…` | prints the samples of these metrics |
 //! | `start members=3 [FLAG=VALUE…]` | starts a cluster, see below |
 //! | `join`, `exited` | starts a member that was added; waits until a removed member has ended |
-//! | `wait TEXT` | repeats the next command while its response contains TEXT: some rules depend on how many seconds members have been connected |
+//! | `wait TEXT`, `until TEXT` | repeats the next command while, or until, its response contains TEXT: some rules depend on how many seconds members have been connected |
 //! | `authenticate NAME PASSWORD`, `as NAME` | logs in; makes the following calls as this user, or as `nobody`; `token=TEXT` sends that token instead, `key=authorization` in that metadata; `token=true key=hasleader` requires a leader |
 //! | `> etcdctl …`, `> etcdutl …` | runs the tool; `<<< "…"` is its standard input |
 //!
 //! In a cluster, the first member is the leader. Commands go to it, or with the prefix `m2:` to another
 //! member. Names of addresses end with the member's number: `PEER4` is the address for a fourth member.
-//!
-//! `PREVIOUS` is the minor version before the server's.
 
 use std::collections::HashMap;
 use std::error::Error;
@@ -67,8 +66,8 @@ use crate::script::locks::LockClients;
 use crate::script::requests::{self, Args, Call, ScriptError};
 use crate::script::responses::{IdNames, ResponseText, Show};
 use crate::script::token::{AuthChannel, TokenInterceptor};
-use crate::script::tool;
 use crate::script::watch_stream::WatchStream;
+use crate::script::{tool, wire};
 
 /// The timeout for a response. Only the expiry of a lease takes longer than a second.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -122,8 +121,8 @@ struct Session {
     spare: Vec<Ports>,
     /// The flags of all members.
     flags: Vec<String>,
-    /// The text of `wait`, which the next response should not contain.
-    wait_text: Option<String>,
+    /// The text of `wait` or `until`, and whether the next response should contain it.
+    wait_text: Option<(String, bool)>,
     steps: Vec<Step>,
 }
 
@@ -145,17 +144,19 @@ impl goldenscript::Runner for Session {
 }
 
 impl Session {
-    /// Runs a command, and repeats it while its response contains the text of `wait`.
+    /// Runs a command, and repeats it as `wait` or `until` says.
     fn run_until_settled(&mut self, command: &Command, member: Option<&str>) -> Result<String, ScriptError> {
-        if command.name == "wait" {
-            self.wait_text = Some(Args::new(command, &IdNames::default()).parsed()?);
-            return Ok("wait: done".to_owned());
+        if let name @ ("wait" | "until") = &*command.name {
+            self.wait_text = Some((Args::new(command, &IdNames::default()).parsed()?, name == "until"));
+            return Ok(format!("{name}: done"));
         }
         let wait_text = self.wait_text.take();
         let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let out = self.run_command(command, member)?;
-            let settled = wait_text.as_ref().is_none_or(|text| !out.contains(text));
+            let settled = wait_text
+                .as_ref()
+                .is_none_or(|(text, is_wanted)| out.contains(text) == *is_wanted);
             if settled || Instant::now() > deadline {
                 return Ok(out);
             }
@@ -231,10 +232,9 @@ impl Session {
     fn with_addresses(&self, command: &Command) -> Command {
         let running = self.running.iter().map(|running| running.server.ports);
         let ports: Vec<_> = running.chain(self.spare.iter().copied()).collect();
-        let previous = self.tools.previous_minor(&self.binary);
         let address = |text: &str| {
             let ports = ports.iter().enumerate();
-            ports.fold(text.replace("PREVIOUS", &previous), |text, (number, ports)| {
+            ports.fold(text.to_owned(), |text, (number, ports)| {
                 let name = format!("PEER{}", number + 1);
                 text.replace(&name, &ports.at(ports.peer).to_string())
             })
@@ -251,6 +251,8 @@ impl Session {
 
     /// Replaces addresses by their names, and sorts lines about members by these names.
     fn masked(&self, out: String) -> String {
+        // Go's protobuf library decides at build time whether one or two blanks separate fields.
+        let out = out.replace("  alarm:", " alarm:");
         if let [alone] = &self.running[..] {
             return alone.server.masked(&out, "");
         }
@@ -557,6 +559,8 @@ impl RunningServer {
             "unknown" => running.unknown(command).await,
 
             "http" => running.http(command).await,
+            "wire" => wire::grpc(command, running.server.address(), &running.names).await,
+            "wire_http" => wire::http(command, &running.server.ports, &running.names).await,
             "metrics" => running.metrics(command).await,
 
             "restart" | "crash" | "stop" | "resume" | "exited" => running.process(command).await,

@@ -343,7 +343,7 @@ fn masked(line: &str, names: &IdNames) -> String {
 }
 
 /// Masks the hash, the size and the number of keys of a backup, because they depend on its IDs and on the
-/// server. (3.5 counts all records where later versions count keys.)
+/// server.
 fn masked_file(line: &str) -> String {
     static SUM: LazyLock<Regex> =
         LazyLock::new(|| pattern(r#"(^|^│ +|"hash" ?: ?)[0-9a-f]{1,10}(, | │|,|$)"#));
@@ -355,7 +355,7 @@ fn masked_file(line: &str) -> String {
 
 /// Removes the padding of a row's cells, and masks numbers and sizes.
 fn masked_cells(row: &str, separator: &str) -> String {
-    static NUMBER: LazyLock<Regex> = LazyLock::new(|| pattern(r"^[0-9]+(\.[0-9]+)?( [kMG]?B)?$"));
+    static NUMBER: LazyLock<Regex> = LazyLock::new(|| pattern(r"^[0-9]+(\.[0-9]+)?( [kMG]?B|%)?$"));
     let cells = row.split(separator).map(str::trim);
     let cells: Vec<_> = cells
         .map(|cell| if NUMBER.is_match(cell) { "+" } else { cell })

@@ -1,30 +1,40 @@
 //! Trials that run scripts.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use testkit::tools::Tools;
 
 use crate::script::compare::{Step, compare};
 use crate::script::differences::DIFFERENCES;
-use crate::script::{self, Script, session};
-use crate::trial::Trial;
+use crate::script::{self, Script, session, tool_differences};
+use crate::trial::{Trial, TrialError, require_recorded_version};
 
-/// Two trials for each script of a directory: our server responds as recorded, except for the known
-/// differences, and the real etcd still responds as recorded. For a script that runs the real tools, one
-/// trial compares both servers.
+/// The trials of the scripts in a directory. The first of each needs no etcd: our server and our tools respond as
+/// recorded. The others show that the real etcd still does, and that the tools of each work with the other's server.
 pub fn of_directory(directory: &str) -> Vec<Trial> {
     let mut trials = Vec::new();
-    for script in script::in_directory(directory) {
-        let name = script.name.clone();
+    for script in script::in_directory(directory).into_iter().map(Arc::new) {
+        let with_etcd = |suffix: &str, work: fn(&Script, &Tools) -> Result<(), String>| {
+            let script = script.clone();
+            let trial = Trial::new(format!("{} {suffix}", script.name), move |tools| {
+                require_recorded_version(tools)?;
+                work(&script, tools).map_err(TrialError::Failed)
+            });
+            trial.with_etcd()
+        };
+        trials.push(with_etcd("as recorded", check_recording));
         if script.runs_tools() {
-            trials.push(Trial::new(name, move |tools| check_both(&script, tools)).with_etcd());
-            continue;
+            trials.push(with_etcd("with the tools of etcd", |script, tools| {
+                check(script, tools, &tools.ours)
+            }));
+            trials.push(with_etcd("with the server of etcd", |script, tools| {
+                check(script, &tools.with_our_tools(), &tools.reference)
+            }));
         }
-        let script = Arc::new(script);
-        let ours = script.clone();
-        trials.push(Trial::new(&*name, move |tools| check_ours(&ours, tools)));
-        let recording = move |tools: &Tools| check_recording(&script, tools).map(|_| ());
-        trials.push(Trial::new(format!("{name} as recorded"), recording).with_etcd());
+        trials.push(Trial::new(script.name.clone(), move |tools| {
+            check(&script, &tools.with_our_tools(), &tools.ours)
+        }));
     }
     trials
 }
@@ -34,47 +44,33 @@ pub fn of_directory(directory: &str) -> Vec<Trial> {
 /// values. And it never responds to a membership change that its raft drops, for instance during an election.
 const ATTEMPTS: usize = 4;
 
-fn check_ours(script: &Script, tools: &Tools) -> Result<(), String> {
-    compare_responses(
-        &script.recorded()?,
-        session::run(tools, &tools.ours, &script.text),
-        tools,
-    )
-}
-
-/// Runs a script on both servers at the same time.
-fn check_both(script: &Script, tools: &Tools) -> Result<(), String> {
-    let (reference, ours) = std::thread::scope(|scope| {
-        let reference = scope.spawn(|| check_recording(script, tools));
-        let ours = scope.spawn(|| session::run(tools, &tools.ours, &script.text));
-        (reference.join(), ours.join())
-    });
-    let reference = reference.map_err(|_| "the real etcd's session panicked")??;
-    compare_responses(
-        &reference,
-        ours.map_err(|_| "our server's session panicked")?,
-        tools,
-    )
-}
-
-/// Compares the responses of our server with those of the real etcd, except for the known differences.
-fn compare_responses(reference: &[Step], ours: session::Run, tools: &Tools) -> Result<(), String> {
-    let differences = if tools.ours_is_newer() { DIFFERENCES } else { &[] };
-    let mut report = compare(&reference[..ours.steps.len()], &ours.steps, differences);
+/// Compares the responses of a server and of tools with the recorded ones, except for the known differences.
+fn check(script: &Script, tools: &Tools, server: &Path) -> Result<(), String> {
+    let mut recorded = script.recorded()?;
+    let mut ours = session::run(tools, server, &script.text);
+    if script.runs_tools() && tools.etcdctl.parent() != tools.reference.parent() {
+        for Step { response, .. } in recorded.iter_mut().chain(&mut ours.steps) {
+            *response = tool_differences::in_common(response);
+        }
+    }
+    let differences = if server == tools.reference {
+        &[]
+    } else {
+        DIFFERENCES
+    };
+    let mut report = compare(&recorded, &ours.steps, differences);
     if let Err(error) = ours.recording {
         report.push_str(&error);
     }
     if report.is_empty() {
         Ok(())
     } else {
-        Err(format!(
-            "our server answers otherwise (- the real etcd, + ours):\n{report}"
-        ))
+        Err(format!("the responses differ (- recorded, + now):\n{report}"))
     }
 }
 
-/// The responses of the real etcd. They have to be the recorded ones, unless they are recorded again.
-fn check_recording(script: &Script, tools: &Tools) -> Result<Vec<Step>, String> {
+/// The real etcd has to respond as recorded, unless its responses are recorded again.
+fn check_recording(script: &Script, tools: &Tools) -> Result<(), String> {
     let mut change = String::new();
     for _ in 0..ATTEMPTS {
         let run = session::run(tools, &tools.reference, &script.text);
@@ -86,11 +82,10 @@ fn check_recording(script: &Script, tools: &Tools) -> Result<Vec<Step>, String> 
             }
         };
         if std::env::var("UPDATE").is_ok_and(|update| update == "1") {
-            script.record(&recording)?;
-            return Ok(run.steps);
+            return script.record(&recording);
         }
         match first_change(&script.text, &recording) {
-            None => return Ok(run.steps),
+            None => return Ok(()),
             Some(found) => change = found,
         }
     }

@@ -73,7 +73,8 @@ fn check_table_is_complete() -> Result<(), String> {
 #[derive(Clone, Copy, PartialEq)]
 pub enum TestedServer {
     Ours,
-    Reference,
+    Etcd,
+    EtcdBefore3_7,
 }
 
 /// Two trials with the same work, for our server and for the real etcd. The work returns a list of errors.
@@ -84,8 +85,10 @@ where
     Trial::on_each(name, move |tools, binary| {
         let tested = if binary == tools.ours {
             TestedServer::Ours
+        } else if tools.reference_minor()? == "3.7" {
+            TestedServer::Etcd
         } else {
-            TestedServer::Reference
+            TestedServer::EtcdBefore3_7
         };
         let dir = tempfile::tempdir().map_err(|e| e.to_string())?;
         let report = trial::runtime()?.block_on(async {
@@ -129,7 +132,7 @@ async fn check_json_access(mut server: AuthServer, tested: TestedServer) -> Resu
     // name in the gateway's certificate for the user.
     let headers = match tested {
         TestedServer::Ours => "",
-        TestedServer::Reference => "Accept: */*\r\n",
+        TestedServer::Etcd | TestedServer::EtcdBefore3_7 => "Accept: */*\r\n",
     };
     for row in table() {
         if let Some(route) = routes.get(row.call) {

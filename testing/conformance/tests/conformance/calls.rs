@@ -15,8 +15,8 @@ use prost::Message;
 use proto::etcdserverpb::range_request::SortTarget;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
-    LeaseGrantRequest, PutRequest, RangeRequest, RangeResponse, RangeStreamResponse, WatchCreateRequest,
-    WatchRequest, WatchResponse,
+    LeaseGrantRequest, PutRequest, RangeRequest, RangeResponse, RangeStreamResponse, RequestOp, TxnRequest,
+    WatchCreateRequest, WatchRequest, WatchResponse, request_op,
 };
 use proto::v3lockpb::LockRequest;
 use testkit::raw_grpc::{self, Response, framed, uncompressed};
@@ -31,7 +31,7 @@ pub fn trials() -> Vec<Trial> {
             decompressed_size,
         ),
         Trial::new("unknown_encodings_are_refused", unknown_encodings),
-        Trial::new("grpc_status_has_the_bytes_of_grpc_go", status_bytes),
+        Trial::new("deeply_nested_txn_has_too_many_operations", nested_txn),
         Trial::new("watch_stream_can_be_compressed", compressed_watch),
         Trial::new(
             "deadline_ends_a_call_and_removes_it_from_the_lock_queue",
@@ -190,33 +190,26 @@ fn unknown_encodings(tools: &Tools) -> Result<(), String> {
     })
 }
 
-/// Erlang's eetcd compares the status without decoding it. The calls take the direct path and tonic's.
-fn status_bytes(tools: &Tools) -> Result<(), String> {
-    const UNKNOWN: &str = r#"grpc: Decompressor is not installed for grpc-encoding "<5%25>""#;
-    let cases = [
-        (RANGE, "identity", uncompressed(&get("key")), ""),
-        (
-            RANGE,
-            "identity",
-            uncompressed(&get("")),
-            "etcdserver: key is not provided",
-        ),
-        (RANGE, "<5%>", uncompressed(&get("key")), UNKNOWN),
-        ("/etcdserverpb.Cluster/MemberList", "identity", framed(0, b""), ""),
-        (
-            "/v3electionpb.Election/Leader",
-            "identity",
-            framed(0, b"\n\x01e"),
-            "election: no leader",
-        ),
-    ];
+/// The decoder gives up at a depth of 50. With a subtype, the call takes tonic's path instead of the direct one.
+fn nested_txn(tools: &Tools) -> Result<(), String> {
+    let nest = |inner, _| TxnRequest {
+        success: vec![RequestOp {
+            request: Some(request_op::Request::RequestTxn(inner)),
+        }],
+        ..TxnRequest::default()
+    };
+    let txn = uncompressed(&(0..60).fold(TxnRequest::default(), nest));
     with_server(tools, async |server| {
-        for (path, encoding, message, expected) in &cases {
-            let (headers, messages) = ([("grpc-encoding", *encoding)], [message.clone()]);
-            let mut response = raw_grpc::call(server.address(), path, &headers, &messages, false, 2).await?;
-            response.headers.extend(response.trailers);
-            let sent = response.headers.get("grpc-message").map(|it| it.as_bytes());
-            assert_eq!(sent, Some(expected.as_bytes()), "{path}");
+        for kind in ["application/grpc", "application/grpc+other"] {
+            let refused = call(
+                server.address(),
+                "/etcdserverpb.KV/Txn",
+                &[("content-type", kind)],
+                txn.clone(),
+            )
+            .await?;
+            let text = "etcdserver: too many operations in txn request";
+            assert_eq!(refused.grpc_status(), ("3".into(), text.into()), "{kind}");
         }
         Ok(())
     })

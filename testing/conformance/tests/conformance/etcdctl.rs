@@ -160,7 +160,7 @@ fn users_survive_migration_to_ours_and_back(tools: &Tools) -> Result<(), String>
     etcdctl(&server, "--user=root:pw user add another:new")?;
     let status = etcdctl(&server, "--user=root:pw auth status")?;
     runtime.block_on(server.stop())?;
-    if tools.ours_is_newer() {
+    if tools.ours_is_keelson() {
         let directory = format!("--data-dir={}", server.data_dir().display());
         let etcdutl = tools.ours.with_file_name("etcdutl");
         run(&etcdutl, &["convert", &directory, "--to=bolt"])?;

@@ -562,6 +562,13 @@ pub async fn check_older_copy(tools: &Tools, binaries: [&Path; 3]) -> Result<(),
         }
     })
     .await?;
+    // From 3.6 on, a leader of etcd never lowers the index that a member has acknowledged. A new leader does not know it.
+    if binaries.contains(&&*tools.reference) && tools.reference_minor()? != "3.5" {
+        for number in 0..LAST {
+            members.0[number].stop().await?;
+        }
+        members.0[..LAST].iter_mut().try_for_each(Server::spawn)?;
+    }
     members.0[LAST].ready().await?;
     let kept = members.etcdctl(tools, LAST, &["get", "", "--prefix"]).await?;
     match kept.as_str() {

@@ -1,16 +1,13 @@
-//! Our `etcdctl` and `etcdutl`. The commands of the scripts run with the real etcdctl and with ours, for the
-//! real etcd and for our server. Output and exit status have to be equal, except for the differences in
-//! [`conformance::script::tool_differences`]. Backups and data that our `etcdutl` has written have to work
-//! with both servers.
+//! The commands that only our `etcdctl` and `etcdutl` have, and their files. Backups and data that our `etcdutl`
+//! has written have to work with both servers.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use conformance::command::run;
-use conformance::script::compare::compare;
-use conformance::script::{self, Script, session, tool_differences};
-use conformance::trial::{self, Trial};
+use conformance::script::{self, Script, session};
+use conformance::trial::{self, Trial, TrialError};
 use testkit::ports::{MEMBER_NAME, Ports};
 use testkit::server::Server;
 use testkit::tools::Tools;
@@ -19,13 +16,7 @@ use testkit::tools::Tools;
 const CHECKS_MAX: usize = 3000;
 
 pub fn trials() -> Vec<Trial> {
-    // One of the scripts about clusters is about etcdctl.
-    let clusters = script::in_directory("cluster").into_iter();
-    let clusters = clusters.filter(|script| script.name.starts_with("etcdctl_"));
-    let scripts = script::in_directory("etcdctl").into_iter().chain(clusters);
-    let mut trials: Vec<_> = scripts
-        .map(|script| Trial::new(script.name.clone(), move |tools| compare_tools(&script, tools)).with_etcd())
-        .collect();
+    let mut trials = Vec::new();
     for script in script::in_directory("our_tools") {
         let script = Arc::new(script);
         trials.extend(Trial::on_each(&script.name.clone(), move |tools, server| {
@@ -177,7 +168,10 @@ fn streamed_get_prints_the_same_as_get(tools: &Tools) -> Result<(), String> {
     Ok(())
 }
 
-fn streamed_get_reports_a_server_without_range_stream(tools: &Tools) -> Result<(), String> {
+fn streamed_get_reports_a_server_without_range_stream(tools: &Tools) -> Result<(), TrialError> {
+    if tools.reference_minor()? == "3.7" {
+        return Err(TrialError::Unsupported("it needs etcd 3.5 or 3.6".into()));
+    }
     let old = trial::runtime()?.block_on(Server::start(&tools.reference, &[]))?;
     let endpoint = format!("--endpoints={}", old.endpoint());
     let response = run(
@@ -187,7 +181,7 @@ fn streamed_get_reports_a_server_without_range_stream(tools: &Tools) -> Result<(
     let has_reason = response
         .as_ref()
         .is_err_and(|why| why.contains("The server's release"));
-    equal("a server of 3.5", &has_reason, &true)
+    Ok(equal("an older server", &has_reason, &true)?)
 }
 
 /// Our tools save a backup of each server and restore it, once with `--bump-revision`. Each server starts
@@ -355,7 +349,9 @@ fn restore_errors_name_the_cause_and_leave_no_data(tools: &Tools) -> Result<(), 
 fn etcdutl_defragments_and_migrates_data_of_etcd(tools: &Tools) -> Result<(), String> {
     let runtime = trial::runtime()?;
     let etcdutl = tools.ours.with_file_name("etcdutl");
-    let mut server = runtime.block_on(Server::start(&tools.reference, &[]))?;
+    // A lower version needs a snapshot after the entry that has set the present one.
+    let flags = ["--snapshot-count=5".to_owned()];
+    let mut server = runtime.block_on(Server::start(&tools.reference, &flags))?;
     let etcdctl = |server: &Server, words: &[&str]| {
         let endpoint = format!("--endpoints={}", server.endpoint());
         run(&tools.etcdctl, &[&[endpoint.as_str()], words].concat())
@@ -400,7 +396,8 @@ fn etcdutl_defragments_and_migrates_data_of_etcd(tools: &Tools) -> Result<(), St
         &["migrate", &directory, "--target-version=3.8", "--force"],
     )?;
     equal("forced version", &version()?, &"3.8.0".to_owned())?;
-    run(&etcdutl, &["migrate", &directory, "--target-version=3.5"])?;
+    let target = format!("--target-version={}", tools.reference_minor()?);
+    run(&etcdutl, &["migrate", &directory, &target])?;
     equal("version", &version()?, &own)?;
     for wrong in ["3.4", "3.8", "3.5.1", "x"] {
         let flag = format!("--target-version={wrong}");
@@ -420,44 +417,4 @@ fn equal<T: PartialEq + std::fmt::Debug>(what: &str, left: &T, right: &T) -> Res
     } else {
         Err(format!("{what}: {left:?} and {right:?}"))
     }
-}
-
-fn compare_tools(script: &Script, tools: &Tools) -> Result<(), String> {
-    let servers = [("etcd", &tools.reference), ("our server", &tools.ours)];
-    let reports = std::thread::scope(|scope| {
-        let on =
-            servers.map(|(name, server)| scope.spawn(move || compare_on_server(name, server, script, tools)));
-        on.map(|on| on.join().map_err(|_| "a session panicked"))
-    });
-    let reports = reports.into_iter().collect::<Result<String, _>>()?;
-    if reports.is_empty() { Ok(()) } else { Err(reports) }
-}
-
-/// Runs a script with the real tool and with ours on one server. Returns the differences.
-fn compare_on_server(name: &str, server: &Path, script: &Script, tools: &Tools) -> String {
-    let with_ours = tools.with_our_tools();
-    let (real, mut ours) = std::thread::scope(|scope| {
-        let real = scope.spawn(|| session::run(tools, server, &script.text));
-        let ours = session::run(&with_ours, server, &script.text);
-        (real.join().expect("a session panicked"), ours)
-    });
-    let mut expected = real.steps;
-    for (expected, ours) in expected.iter_mut().zip(&mut ours.steps) {
-        ours.response = tool_differences::in_common(&ours.call, &ours.response);
-        expected.response = if tool_differences::is_newer(&ours.call) {
-            ours.response.clone()
-        } else {
-            tool_differences::in_common(&expected.call, &expected.response)
-        };
-    }
-    let mut report = compare(&expected, &ours.steps, &[]);
-    if !report.is_empty() {
-        report = format!("on {name} (- the real etcdctl, + ours):\n{report}");
-    }
-    for (tool, recording) in [("the real etcdctl", real.recording), ("ours", ours.recording)] {
-        if let Err(error) = recording {
-            report += &format!("on {name}, {tool}: {error}\n");
-        }
-    }
-    report
 }

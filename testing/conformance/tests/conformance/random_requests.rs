@@ -7,10 +7,9 @@
 //! receives a snapshot.
 //!
 //! `KEELSON_RANDOM_ROUNDS` sets the number of rounds (1), and `KEELSON_RANDOM_SEED` the seed of the first one
-//! (1). `KEELSON_RANDOM_ETCD` is the server binary of another etcd release to use, 3.6 or later.
+//! (1).
 
 use std::collections::VecDeque;
-use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use conformance::cluster::Cluster;
@@ -35,8 +34,7 @@ pub fn trials() -> Vec<Trial> {
     let work = |tools: &Tools| {
         let rounds = number("KEELSON_RANDOM_ROUNDS", 1);
         let seed = number("KEELSON_RANDOM_SEED", 1) as u64;
-        let other = std::env::var_os("KEELSON_RANDOM_ETCD").map(PathBuf::from);
-        trial::runtime()?.block_on(run(tools, other.as_deref(), rounds, seed))
+        trial::runtime()?.block_on(run(tools, rounds, seed))
     };
     vec![Trial::new(name, work).with_etcd()]
 }
@@ -78,17 +76,9 @@ const CALLS: [(&str, &str); 16] = [
 /// asked for it.
 const NAMES: [&[u8]; 4] = [b"a", b"b", b"c", b"\0"];
 
-/// Runs rounds of random requests. `other` is the server binary of another etcd release, which replaces the
-/// usual one.
-pub async fn run(tools: &Tools, other: Option<&Path>, rounds: usize, seed: u64) -> Result<(), String> {
-    let mut flags = [faults::flags(), vec!["--bcrypt-cost=4".to_owned()]].concat();
-    if other.is_some() {
-        for flag in &mut flags {
-            *flag = flag.replace("--experimental-", "--");
-        }
-    }
-    let real = other.unwrap_or(&tools.reference);
-    let binaries = [real, real, &tools.ours];
+async fn run(tools: &Tools, rounds: usize, seed: u64) -> Result<(), String> {
+    let flags = [faults::flags(), vec!["--bcrypt-cost=4".to_owned()]].concat();
+    let binaries = [&*tools.reference, &tools.reference, &tools.ours];
     let mut cluster = Cluster::start(Network::relayed()?, &binaries, &flags).await?;
     cluster.leader().await?;
     for seed in seed..seed + rounds as u64 {

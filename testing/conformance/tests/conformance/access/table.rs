@@ -32,20 +32,21 @@ pub struct Row {
     pub case: &'static str,
     pub request: Vec<u8>,
     expected: &'static str,
-    /// The results of the real etcd if they differ, and the reason.
-    reference: Option<(&'static str, &'static str)>,
+    /// The results of etcd before 3.7 if they differ, and the reason.
+    older: Option<(&'static str, &'static str)>,
 }
 
 impl Row {
-    /// Sets the results of the real etcd.
-    fn in_etcd(mut self, letters: &'static str, why: &'static str) -> Self {
-        self.reference = Some((letters, why));
+    fn before_3_7(mut self, letters: &'static str, why: &'static str) -> Self {
+        self.older = Some((letters, why));
         self
     }
 
     pub fn expected_result(&self, tested: TestedServer) -> &'static str {
-        match (tested, self.reference) {
-            (TestedServer::Reference, Some((letters, _))) => letters,
+        match (tested, self.older) {
+            (TestedServer::Ours, _) => self.expected,
+            _ if self.call.starts_with("keelson.") => UNIMPLEMENTED,
+            (TestedServer::EtcdBefore3_7, Some((letters, _))) => letters,
             _ => self.expected,
         }
     }
@@ -57,7 +58,7 @@ fn row(call: &'static str, case: &'static str, request: impl Message, expected: 
         case,
         request: request.encode_to_vec(),
         expected,
-        reference: None,
+        older: None,
     }
 }
 
@@ -113,11 +114,11 @@ fn past() -> Vec<Row> {
         row(ARCHIVE_READ, "a key to write only", read("w", ""), ROOT),
         row(ARCHIVE_READ, "all keys", read("\0", "\0"), ROOT),
     ];
-    rows.map(|row| row.in_etcd(UNIMPLEMENTED, "ours")).into()
+    rows.into()
 }
 
 fn keys() -> Vec<Row> {
-    let new_in_3_7 = |row: Row| row.in_etcd(UNIMPLEMENTED, "3.7: the call is new");
+    let new_in_3_7 = |row: Row| row.before_3_7(UNIMPLEMENTED, "the call is new");
     vec![
         row(RANGE, "a key", range("k", ""), KEYED),
         row(RANGE, "a key to read only", range("r", ""), KEYED),
@@ -324,7 +325,7 @@ fn watches() -> Vec<Row> {
             "\0",
             ROOT,
         )
-        .in_etcd(
+        .before_3_7(
             KEYED,
             "CVE-2026-73499: the permission was asked for the key alone",
         ),
@@ -392,7 +393,7 @@ fn maintenance() -> Vec<Row> {
     // No job is running, so the stream ends without a message for callers who have access.
     let progress = |job: Job| {
         let request = ProgressRequest { job: job.into() };
-        row(PROGRESS, job.as_str_name(), request, "e t t d d c d").in_etcd(UNIMPLEMENTED, "ours")
+        row(PROGRESS, job.as_str_name(), request, "e t t d d c d")
     };
     let alarm = |action: AlarmAction| AlarmRequest {
         action: action.into(),
@@ -439,25 +440,25 @@ fn maintenance() -> Vec<Row> {
         row(ALARM, "raised", alarm(AlarmAction::Activate), ROOT),
         row(ALARM, "taken back", alarm(AlarmAction::Deactivate), ROOT),
         row("etcdserverpb.Maintenance/Status", "", StatusRequest {}, USERS)
-            .in_etcd(ROOT, "3.7: any user may ask"),
+            .before_3_7(ROOT, "only root could ask"),
         row(
             "etcdserverpb.Maintenance/Defragment",
             "",
             DefragmentRequest {},
             ROOT,
         )
-        .in_etcd(MAINTENANCE, "3.7: told by the code and text of all other calls"),
+        .before_3_7(MAINTENANCE, "other codes and texts"),
         row("etcdserverpb.Maintenance/Hash", "", HashRequest {}, ROOT)
-            .in_etcd(MAINTENANCE, "3.7: told by the code and text of all other calls"),
+            .before_3_7(MAINTENANCE, "other codes and texts"),
         row(
             "etcdserverpb.Maintenance/HashKV",
             "",
             HashKvRequest { revision: 0 },
             ROOT,
         )
-        .in_etcd(MAINTENANCE, "3.7: told by the code and text of all other calls"),
+        .before_3_7(MAINTENANCE, "other codes and texts"),
         row("etcdserverpb.Maintenance/Snapshot", "", SnapshotRequest {}, ROOT)
-            .in_etcd(MAINTENANCE, "3.7: told by the code and text of all other calls"),
+            .before_3_7(MAINTENANCE, "other codes and texts"),
         row(
             "etcdserverpb.Maintenance/MoveLeader",
             "",
@@ -518,7 +519,7 @@ fn users() -> Vec<Row> {
             AuthStatusRequest {},
             NO_BAD_TOKEN,
         )
-        .in_etcd(ROOT, "3.7: anyone may ask"),
+        .before_3_7(ROOT, "only root could ask"),
         row("etcdserverpb.Auth/Authenticate", "", authenticate, ANYONE),
         row("etcdserverpb.Auth/UserAdd", "", add, ROOT),
         row(

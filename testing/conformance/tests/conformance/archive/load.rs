@@ -54,7 +54,7 @@ pub async fn check(tools: &Tools, place: &Place, relay: Option<&Relay>) -> Resul
     }
     relay.inspect(|relay| relay.set(Mode::Open));
     writer.check_restores(tools, place, &tools.ours).await?;
-    if tools.check_reference().is_ok() {
+    if tools.reference_minor().is_ok() {
         writer
             .check_restores(&Tools::find()?, place, &tools.reference)
             .await?;

@@ -16,7 +16,7 @@ use grpc::etcdserverpb::kv_client::KvClient;
 use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::etcdserverpb::*;
-use testkit::tools::Tools;
+use testkit::tools::{MINOR_VERSIONS, Tools};
 use testkit::{eventually, http};
 
 use crate::cluster::faults;
@@ -26,14 +26,9 @@ use crate::cluster::lease_holder::LeaseHolder;
 /// Writes between two steps.
 const WRITES_PER_STEP: usize = 100;
 
-/// The version of the real etcd. The cluster has it at the beginning and at the end.
-const ETCD_VERSION: &str = "3.5";
-
-/// The steps of the downgrade from our version.
-const DOWNGRADES: [&str; 2] = ["3.6", ETCD_VERSION];
-
 /// Migrates a cluster with this number of members.
 pub async fn migrate_and_back(tools: &Tools, members: usize, seed: u64) -> Result<Report, String> {
+    let etcd_version = tools.reference_minor()?;
     let binaries = vec![&*tools.reference; members];
     let mut cluster = Cluster::start(Network::relayed()?, &binaries, &faults::flags()).await?;
     cluster.leader().await?;
@@ -43,14 +38,14 @@ pub async fn migrate_and_back(tools: &Tools, members: usize, seed: u64) -> Resul
     let to_keelson = (0..members).map(|number| (number, &*tools.ours));
     let to_etcd = (0..members).map(|number| (number, &*tools.reference));
     for (step, (number, binary)) in to_keelson.chain(to_etcd).enumerate() {
-        if step == members && tools.ours_is_newer() {
-            downgrade(&cluster).await?;
+        if step == members && tools.ours_is_keelson() {
+            downgrade(&cluster, etcd_version).await?;
         }
         let step = async {
             load.wait_for_writes(WRITES_PER_STEP).await?;
             cluster.stop(number).await?;
-            if binary == tools.reference && tools.ours_is_newer() {
-                convert_to_etcd(tools, &cluster.server(number).data_dir(), Some(ETCD_VERSION)).await?;
+            if binary == tools.reference && tools.ours_is_keelson() {
+                convert_to_etcd(tools, &cluster.server(number).data_dir(), Some(etcd_version)).await?;
             }
             cluster.server_mut(number).set_binary(binary);
             cluster.launch(number).await?;
@@ -61,7 +56,7 @@ pub async fn migrate_and_back(tools: &Tools, members: usize, seed: u64) -> Resul
         let step: Result<(), String> = step.await;
         step.map_err(|error| format!("m{} becomes {}: {error}", number + 1, binary.display()))?;
     }
-    if let Some(odd) = versions(&cluster).await?.into_iter().find(|v| v != ETCD_VERSION) {
+    if let Some(odd) = versions(&cluster).await?.into_iter().find(|v| v != etcd_version) {
         return Err(format!("the cluster is at version {odd} in the end"));
     }
     lease_holder.finish().await?;
@@ -70,9 +65,14 @@ pub async fn migrate_and_back(tools: &Tools, members: usize, seed: u64) -> Resul
     Ok(report)
 }
 
-/// Downgrades the cluster to the version of the real etcd.
-async fn downgrade(cluster: &Cluster) -> Result<(), String> {
-    for version in DOWNGRADES {
+/// Downgrades the cluster from our version, one minor version at a time.
+async fn downgrade(cluster: &Cluster, target: &str) -> Result<(), String> {
+    for version in MINOR_VERSIONS
+        .into_iter()
+        .rev()
+        .skip(1)
+        .filter(|it| *it >= target)
+    {
         eventually("a downgrade begins", async || {
             let request = DowngradeRequest {
                 action: DowngradeAction::Enable.into(),

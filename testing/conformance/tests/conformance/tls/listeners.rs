@@ -223,7 +223,7 @@ const TABLE: &[Row] = &[
     ),
 ];
 
-/// Listeners of the real etcd 3.5.30 that deviate from the table, with the reason.
+/// Listeners of the real etcd before 3.7 that deviate from the table, with the reason.
 const DIFFERENCES: &[(&str, &[Listener], &str)] = &[
     ("a revoked certificate", &[Grpc], GRPC_ONLY),
     ("one vouched for by a revoked one", &[Grpc], GRPC_ONLY),
@@ -248,7 +248,7 @@ pub fn check(tools: &Tools, binary: &Path, variant: Variant) -> Result<(), Trial
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     certificates(dir.path())?;
     let mut report = String::new();
-    let real = *binary == tools.reference || !tools.ours_is_newer();
+    let real = *binary == tools.reference && tools.reference_minor()? != "3.7";
     let servers = runtime()?.block_on(Servers::open(binary, dir.path(), variant))?;
     for row in TABLE.iter().filter(|row| row.0 == variant) {
         servers.check_row(dir.path(), row, real, &mut report);
