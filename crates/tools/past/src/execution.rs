@@ -27,7 +27,7 @@ use crate::{Allow, Content, Error, Plan, PlanFile, Reason, Step, cluster};
 const STEP_OVERHEAD_BYTES: usize = 80;
 
 /// The garbage collector of Kubernetes must have seen the objects of a round before the next is written.
-/// That usually takes milliseconds, but nothing in the store shows it.
+/// It usually needs milliseconds. The store does not show when it has, so the pause is generous.
 const ROUND_PAUSE: Duration = Duration::from_secs(2);
 
 /// The size of a transaction. It is halved when the cluster refuses one.

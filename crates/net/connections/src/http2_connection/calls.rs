@@ -396,7 +396,7 @@ impl Calls {
             return;
         };
         let size = framed_size(received);
-        // What the client may send counts too, but the request is not complete yet.
+        // The client may send as much again, so that is reserved too. The whole size would count as a complete request.
         match share.poll_reserve(context, (2 * received.len()).min(size - 1), size) {
             Poll::Pending => {
                 received.reserve_exact(UNCOUNTED_BYTES_MAX.saturating_sub(received.len()));
