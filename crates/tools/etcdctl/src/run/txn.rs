@@ -149,7 +149,7 @@ mod tests {
             ("get a --nope", 3),
             ("get a --order=X", 4),
         ] {
-            assert_eq!(operation(line).unwrap_err().status, status, "{line}");
+            assert_eq!(operation(line.as_bytes()).unwrap_err().status, status, "{line}");
         }
     }
 }
