@@ -12,7 +12,7 @@ use std::time::SystemTime;
 const USAGE: &str = "\
 cargo xtask proto [kubernetes]   generates the Rust code of the .proto files again; or the descriptors of Kubernetes (needs Go)
 cargo xtask reference [FOLDER]   fetch the etcd to compare with (into target/reference)
-cargo xtask compare              the tests that need that etcd: it is fetched, and shares clusters with ours or is compared
+cargo xtask compare              the tests that need the real etcd: that one, or 3.5, 3.6 or 3.7 in the directory KEELSON_REFERENCE
 cargo xtask advisories           checks the dependencies against the RustSec database (needs cargo-deny and the network)
 cargo xtask dist                 the binaries of a release for this machine, and etcd-benchmark (into target/dist)
 cargo xtask release [STEP]       what users download (into target/artifacts); testing/xtask/release lists steps and tools
@@ -39,17 +39,10 @@ fn main() -> ExitCode {
         Some("balancers") => clients("balancers"),
         Some("fuzz") => fuzz(words.collect()),
         Some("mutants") => mutants(words.collect()),
-        Some("deploy") => deploy(words.collect()),
+        Some("deploy") => run_script_with("deploy", words),
         Some("kubernetes") => kubernetes(words.next().map(PathBuf::from)),
         Some("undo") => run_script("undo", "undo/run", words.next().as_deref().as_slice()),
-        Some("power-cuts") => {
-            let words: Vec<String> = words.collect();
-            run_script(
-                "power-cuts",
-                "power-cuts/run",
-                &Vec::from_iter(words.iter().map(String::as_str)),
-            )
-        }
+        Some("power-cuts") => run_script_with("power-cuts", words),
         Some("nightly") => nightly(&words.next().unwrap_or_else(|| "10".to_owned())),
         _ => {
             eprintln!("{USAGE}");
@@ -74,7 +67,7 @@ fn proto(part: Option<String>) -> ExitCode {
 
 /// Runs the tests that other test runs ignore, because they need the real etcd.
 fn compare() -> ExitCode {
-    if reference(None) == ExitCode::FAILURE {
+    if std::env::var_os("KEELSON_REFERENCE").is_none() && reference(None) == ExitCode::FAILURE {
         return ExitCode::FAILURE;
     }
     // With fewer packages, cargo would select other features and compile most crates again.
@@ -148,10 +141,14 @@ fn clients(script: &str) -> ExitCode {
     }
 }
 
-/// Tests the files of `deploy/` on their platforms. This is a script for the same reason.
-fn deploy(words: Vec<String>) -> ExitCode {
-    let arguments: Vec<&str> = words.iter().map(String::as_str).collect();
-    run_script("deploy", "deploy/run", &arguments)
+/// Runs the script `run` of a task with the rest of the command line.
+fn run_script_with(task: &str, words: impl Iterator<Item = String>) -> ExitCode {
+    let words = Vec::from_iter(words);
+    run_script(
+        task,
+        &format!("{task}/run"),
+        &Vec::from_iter(words.iter().map(String::as_str)),
+    )
 }
 
 fn fuzz(words: Vec<String>) -> ExitCode {
