@@ -59,52 +59,13 @@ impl Style {
 
 /// The encoded message, for those responses that etcd's etcdctl prints as protobuf.
 fn protobuf(output: &Output) -> Option<Vec<u8>> {
-    Some(match output {
-        Output::Put(m) => m.encode_to_vec(),
-        Output::Get(m) => m.encode_to_vec(),
-        Output::Delete(m) => m.encode_to_vec(),
-        Output::Txn(m) => m.encode_to_vec(),
-        Output::Watch(m) => pb::WatchResponse {
-            header: m.header,
+    match output {
+Output::Watch(m) => Some(pb::WatchResponse {header: m.header,
             events: m.events.clone(),
             compact_revision: m.compact_revision,
             canceled: m.canceled,
             created: m.created,
-            ..Default::default()
-        }
-        .encode_to_vec(),
-        Output::Alarms(m) => m.encode_to_vec(),
-        Output::MemberAdd(_, m) => m.encode_to_vec(),
-        Output::MemberRemove(_, m) => m.encode_to_vec(),
-        Output::MemberUpdate(_, m) => m.encode_to_vec(),
-        Output::MemberPromote(_, m) => m.encode_to_vec(),
-        Output::MemberList(m) => m.encode_to_vec(),
-        Output::MoveLeader(_, _, m) => m.encode_to_vec(),
-        Output::Downgrade(_, m) => m.encode_to_vec(),
-        Output::AuthStatus(m) => m.encode_to_vec(),
-        Output::RoleAdd(_, m) => m.encode_to_vec(),
-        Output::RoleDelete(_, m) => m.encode_to_vec(),
-        Output::RoleGet(_, m) => m.encode_to_vec(),
-        Output::RoleList(m) => m.encode_to_vec(),
-        Output::RoleGrant(_, m) => m.encode_to_vec(),
-        Output::RoleRevoke { response, .. } => response.encode_to_vec(),
-        Output::UserAdd(_, m) => m.encode_to_vec(),
-        Output::UserDelete(_, m) => m.encode_to_vec(),
-        Output::UserGet(_, m) => m.encode_to_vec(),
-        Output::UserList(m) => m.encode_to_vec(),
-        Output::UserPassword(m) => m.encode_to_vec(),
-        Output::UserGrant(_, _, m) => m.encode_to_vec(),
-        Output::UserRevoke(_, _, m) => m.encode_to_vec(),
-        Output::Grant(_)
-        | Output::Revoke(..)
-        | Output::KeepAlive(_)
-        | Output::TimeToLive(..)
-        | Output::Leases(_)
-        | Output::Health(_)
-        | Output::Statuses(_)
-        | Output::Hashes(_)
-        | Output::Tree(_)
-        | Output::Usage(_)
-        | Output::Diagnosis(_) => return None,
-    })
+            ..Default::default(),}.encode_to_vec()),
+_ => Some(output.response()?.1),
+}
 }

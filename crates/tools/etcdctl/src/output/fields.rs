@@ -72,8 +72,7 @@ impl Out {
                     self.end();
                 }
             }
-            Output::RoleAdd(_, m) => self.header(m.header),
-            Output::RoleDelete(_, m) => self.header(m.header),
+            Output::AuthChange(_, header) => self.header(*header),
             Output::RoleGet(_, m) => {
                 self.header(m.header);
                 for permission in &m.perm {
@@ -89,13 +88,7 @@ impl Out {
                 self.text
                     .push_str(&format!("\"Roles\" :{}\n", roles.collect::<String>()));
             }
-            Output::RoleGrant(_, m) => self.header(m.header),
             Output::RoleRevoke { response, .. } => self.header(response.header),
-            Output::UserAdd(_, m) => self.header(m.header),
-            Output::UserDelete(_, m) => self.header(m.header),
-            Output::UserPassword(m) => self.header(m.header),
-            Output::UserGrant(_, _, m) => self.header(m.header),
-            Output::UserRevoke(_, _, m) => self.header(m.header),
             Output::Usage(all) => {
                 for usage in all {
                     self.quoted("Prefix", &usage.prefix);

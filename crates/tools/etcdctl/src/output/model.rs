@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cli_output::Format;
+use prost::Message;
 use proto::etcdserverpb as pb;
 
 use super::diagnosis::Diagnosis;
@@ -37,28 +38,57 @@ pub enum Output {
     /// With the action: validate, enable or cancel.
     Downgrade(&'static str, pb::DowngradeResponse),
     AuthStatus(pb::AuthStatusResponse),
-    RoleAdd(String, pb::AuthRoleAddResponse),
-    RoleDelete(String, pb::AuthRoleDeleteResponse),
+    /// A change of a user or a role, whose response has only a header. With the sentence that confirms it.
+    AuthChange(String, Option<pb::ResponseHeader>),
     RoleGet(String, pb::AuthRoleGetResponse),
     RoleList(pb::AuthRoleListResponse),
-    RoleGrant(String, pb::AuthRoleGrantPermissionResponse),
     RoleRevoke {
         role: String,
         key: Vec<u8>,
         range_end: Vec<u8>,
         response: pb::AuthRoleRevokePermissionResponse,
     },
-    UserAdd(String, pb::AuthUserAddResponse),
-    UserDelete(String, pb::AuthUserDeleteResponse),
     UserGet(String, pb::AuthUserGetResponse),
     UserList(pb::AuthUserListResponse),
-    UserPassword(pb::AuthUserChangePasswordResponse),
-    /// With the user and the role.
-    UserGrant(String, String, pb::AuthUserGrantRoleResponse),
-    UserRevoke(String, String, pb::AuthUserRevokeRoleResponse),
     Tree(KeyTree),
     Usage(Vec<Usage>),
     Diagnosis(Diagnosis),
+}
+
+impl Output {
+    /// The name and the encoding of the server's response, for outputs that protobuf, JSON and YAML show as it is.
+    pub fn response(&self) -> Option<(&'static str, Vec<u8>)> {
+        match self {
+            Output::Put(m) => encoded("PutResponse", m),
+            Output::Get(m) => encoded("RangeResponse", m),
+            Output::Delete(m) => encoded("DeleteRangeResponse", m),
+            Output::Txn(m) => encoded("TxnResponse", m),
+            Output::Alarms(m) => encoded("AlarmResponse", m),
+            Output::MemberAdd(_, m) => encoded("MemberAddResponse", m),
+            Output::MemberRemove(_, m) => encoded("MemberRemoveResponse", m),
+            Output::MemberUpdate(_, m) => encoded("MemberUpdateResponse", m),
+            Output::MemberPromote(_, m) => encoded("MemberPromoteResponse", m),
+            Output::MemberList(m) => encoded("MemberListResponse", m),
+            Output::MoveLeader(_, _, m) => encoded("MoveLeaderResponse", m),
+            Output::Downgrade(_, m) => encoded("DowngradeResponse", m),
+            Output::AuthStatus(m) => encoded("AuthStatusResponse", m),
+            // The responses to all these changes have the same form.
+            Output::AuthChange(_, header) => encoded(
+                "AuthUserAddResponse",
+                &pb::AuthUserAddResponse { header: *header },
+            ),
+            Output::RoleGet(_, m) => encoded("AuthRoleGetResponse", m),
+            Output::RoleList(m) => encoded("AuthRoleListResponse", m),
+            Output::RoleRevoke { response, .. } => encoded("AuthRoleRevokePermissionResponse", response),
+            Output::UserGet(_, m) => encoded("AuthUserGetResponse", m),
+            Output::UserList(m) => encoded("AuthUserListResponse", m),
+            _ => None,
+        }
+    }
+}
+
+fn encoded(name: &'static str, response: &impl Message) -> Option<(&'static str, Vec<u8>)> {
+    Some((name, response.encode_to_vec()))
 }
 
 #[derive(Clone, Debug)]

@@ -89,25 +89,18 @@ impl Out {
                 line!(self, "Authentication Status: {}", m.enabled);
                 line!(self, "AuthRevision: {}", m.auth_revision);
             }
-            Output::RoleAdd(role, _) => line!(self, "Role {role} created"),
-            Output::RoleDelete(role, _) => line!(self, "Role {role} deleted"),
+            Output::AuthChange(text, _) => line!(self, "{text}"),
             Output::RoleGet(role, m) => self.role(role, m),
             Output::RoleList(m) => m.roles.iter().for_each(|role| line!(self, "{role}")),
-            Output::RoleGrant(role, _) => line!(self, "Role {role} updated"),
             Output::RoleRevoke {
                 role, key, range_end, ..
             } => self.role_revoke(role, key, range_end),
-            Output::UserAdd(user, _) => line!(self, "User {user} created"),
-            Output::UserDelete(user, _) => line!(self, "User {user} deleted"),
             Output::UserGet(user, m) => {
                 let roles = m.roles.iter().map(|role| format!(" {role}"));
                 line!(self, "User: {user}");
                 line!(self, "Roles:{}", roles.collect::<String>());
             }
             Output::UserList(m) => m.users.iter().for_each(|user| line!(self, "{user}")),
-            Output::UserPassword(_) => line!(self, "Password updated"),
-            Output::UserGrant(user, role, _) => line!(self, "Role {role} is granted to user {user}"),
-            Output::UserRevoke(user, role, _) => line!(self, "Role {role} is revoked from user {user}"),
             Output::Tree(tree) => self.text(&tree.to_text(self.style.hex)),
             Output::Usage(all) => all.iter().for_each(|usage| self.usage(usage)),
             Output::Diagnosis(diagnosis) => self.text(&diagnosis.to_text()),

@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use doctor::{Finding, Gravity, Language, Text};
 use prost::Message;
-use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, ReflectMessage};
+use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage};
 use proto::etcdserverpb as pb;
 
 use super::model::{Health, Output};
@@ -32,10 +32,6 @@ pub enum Value {
 /// The tree of a result. `hex` only applies to IDs in results about members, as in etcd.
 pub fn of(output: &Output, hex: bool) -> Value {
     match output {
-        Output::Put(m) => message("PutResponse", m),
-        Output::Get(m) => message("RangeResponse", m),
-        Output::Delete(m) => message("DeleteRangeResponse", m),
-        Output::Txn(m) => message("TxnResponse", m),
         Output::Watch(m) => watch(m),
         Output::Grant(m) => inlined(
             m.header,
@@ -48,12 +44,6 @@ pub fn of(output: &Output, hex: bool) -> Value {
             let leases = m.leases.iter().map(|lease| map([int("id", lease.id)]));
             inlined(m.header, [("leases".to_owned(), list(leases))])
         }
-        Output::Alarms(m) => message("AlarmResponse", m),
-        Output::MemberAdd(_, m) => members("MemberAddResponse", m, hex),
-        Output::MemberRemove(_, m) => members("MemberRemoveResponse", m, hex),
-        Output::MemberUpdate(_, m) => members("MemberUpdateResponse", m, hex),
-        Output::MemberPromote(_, m) => members("MemberPromoteResponse", m, hex),
-        Output::MemberList(m) => members("MemberListResponse", m, hex),
         Output::Health(all) => list(all.iter().map(health)),
         Output::Statuses(all) => list(all.iter().map(|(endpoint, m)| {
             let status = ("Status".to_owned(), message("StatusResponse", m));
@@ -63,22 +53,6 @@ pub fn of(output: &Output, hex: bool) -> Value {
             let hash = ("HashKV".to_owned(), message("HashKVResponse", m));
             map([text("Endpoint", endpoint), hash])
         })),
-        Output::MoveLeader(_, _, m) => message("MoveLeaderResponse", m),
-        Output::Downgrade(_, m) => message("DowngradeResponse", m),
-        Output::AuthStatus(m) => message("AuthStatusResponse", m),
-        Output::RoleAdd(_, m) => message("AuthRoleAddResponse", m),
-        Output::RoleDelete(_, m) => message("AuthRoleDeleteResponse", m),
-        Output::RoleGet(_, m) => message("AuthRoleGetResponse", m),
-        Output::RoleList(m) => message("AuthRoleListResponse", m),
-        Output::RoleGrant(_, m) => message("AuthRoleGrantPermissionResponse", m),
-        Output::RoleRevoke { response, .. } => message("AuthRoleRevokePermissionResponse", response),
-        Output::UserAdd(_, m) => message("AuthUserAddResponse", m),
-        Output::UserDelete(_, m) => message("AuthUserDeleteResponse", m),
-        Output::UserGet(_, m) => message("AuthUserGetResponse", m),
-        Output::UserList(m) => message("AuthUserListResponse", m),
-        Output::UserPassword(m) => message("AuthUserChangePasswordResponse", m),
-        Output::UserGrant(_, _, m) => message("AuthUserGrantRoleResponse", m),
-        Output::UserRevoke(_, _, m) => message("AuthUserRevokeRoleResponse", m),
         Output::Tree(tree) => node(&tree.prefix, &tree.root),
         Output::Usage(all) => list(all.iter().map(|usage| {
             map([
@@ -91,6 +65,14 @@ pub fn of(output: &Output, hex: bool) -> Value {
             let members = list(found.members.iter().map(|member| Value::Text(member.clone())));
             let findings = list(found.findings.iter().map(finding));
             map([("members".to_owned(), members), ("findings".to_owned(), findings)])
+        }
+        _ => {
+            let (name, encoded) = output.response().expect("the other outputs are responses");
+            let mut tree = decoded(&format!("etcdserverpb.{name}"), encoded);
+            if hex && name.starts_with("Member") {
+                ids_in_hex(&mut tree);
+            }
+            tree
         }
     }
 }
@@ -149,7 +131,11 @@ fn watch(m: &pb::WatchResponse) -> Value {
     let events = if m.events.is_empty() {
         Value::Null
     } else {
-        list(m.events.iter().map(|event| named("mvccpb.Event", event)))
+        list(
+            m.events
+                .iter()
+                .map(|event| decoded("mvccpb.Event", event.encode_to_vec())),
+        )
     };
     map([
         ("Header".to_owned(), header),
@@ -167,11 +153,14 @@ fn time_to_live(m: &pb::LeaseTimeToLiveResponse) -> Value {
     } else {
         list(m.keys.iter().map(|key| Value::Bytes(key.clone())))
     };
-    let times = [int("ttl", m.ttl), int("granted-ttl", m.granted_ttl)];
-    let [ttl, granted] = times;
     inlined(
         m.header,
-        [int("id", m.id), ttl, granted, ("keys".to_owned(), keys)],
+        [
+            int("id", m.id),
+            int("ttl", m.ttl),
+            int("granted-ttl", m.granted_ttl),
+            ("keys".to_owned(), keys),
+        ],
     )
 }
 
@@ -203,15 +192,6 @@ fn health(health: &Health) -> Value {
     Value::Map(entries)
 }
 
-/// A response that contains members. `hex` writes its IDs in hexadecimal.
-fn members(name: &str, m: &impl Message, hex: bool) -> Value {
-    let mut tree = message(name, m);
-    if hex {
-        ids_in_hex(&mut tree);
-    }
-    tree
-}
-
 fn ids_in_hex(value: &mut Value) {
     match value {
         Value::Map(entries) => entries.iter_mut().for_each(|(name, value)| match value {
@@ -229,19 +209,14 @@ static POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(proto::DESCRIPTORS).expect("our own descriptors are sound"));
 
 fn message(name: &str, m: &impl Message) -> Value {
-    named(&format!("etcdserverpb.{name}"), m)
+    decoded(&format!("etcdserverpb.{name}"), m.encode_to_vec())
 }
 
-fn named(name: &str, m: &impl Message) -> Value {
+fn decoded(name: &str, encoded: Vec<u8>) -> Value {
     let descriptor = POOL
         .get_message_by_name(name)
         .expect("the message is one of ours");
-    dynamic(descriptor, m.encode_to_vec().into())
-}
-
-fn dynamic(descriptor: MessageDescriptor, bytes: Bytes) -> Value {
-    let decoded = DynamicMessage::decode(descriptor, bytes).expect("what was encoded is decoded");
-    fields_of(&decoded)
+    fields_of(&DynamicMessage::decode(descriptor, Bytes::from(encoded)).expect("what was encoded is decoded"))
 }
 
 /// The fields that are set, in the order of the .proto file. A field of a `oneof` is wrapped in a map that

@@ -94,13 +94,19 @@ pub async fn user(context: &Context, user: User) -> Result<(), Failure> {
                 ..Default::default()
             };
             let response = context.connect().await?.user_add(request).await?;
-            context.show(&Output::UserAdd(name, response))
+            context.show(&Output::AuthChange(
+                format!("User {name} created"),
+                response.header,
+            ))
         }
         User::Delete(arguments) => {
             let name = text(one_argument(&arguments.words, NAME[1])?)?;
             let request = AuthUserDeleteRequest { name: name.clone() };
             let response = context.connect().await?.user_delete(request).await?;
-            context.show(&Output::UserDelete(name, response))
+            context.show(&Output::AuthChange(
+                format!("User {name} deleted"),
+                response.header,
+            ))
         }
         User::Get { words, detail } => user_get(context, text(one_argument(&words, NAME[2])?)?, detail).await,
         User::List(arguments) => {
@@ -116,7 +122,7 @@ pub async fn user(context: &Context, user: User) -> Result<(), Failure> {
                 ..Default::default()
             };
             let response = context.connect().await?.user_change_password(request).await?;
-            context.show(&Output::UserPassword(response))
+            context.show(&Output::AuthChange("Password updated".into(), response.header))
         }
         User::GrantRole(arguments) => {
             const NEEDS: &str = "user grant command requires user name and role name as its argument";
@@ -126,7 +132,10 @@ pub async fn user(context: &Context, user: User) -> Result<(), Failure> {
                 role: role.clone(),
             };
             let response = context.connect().await?.user_grant_role(request).await?;
-            context.show(&Output::UserGrant(user, role, response))
+            context.show(&Output::AuthChange(
+                format!("Role {role} is granted to user {user}"),
+                response.header,
+            ))
         }
         User::RevokeRole(arguments) => {
             const NEEDS: &str = "user revoke-role requires user name and role name as its argument";
@@ -136,7 +145,10 @@ pub async fn user(context: &Context, user: User) -> Result<(), Failure> {
                 role: role.clone(),
             };
             let response = context.connect().await?.user_revoke_role(request).await?;
-            context.show(&Output::UserRevoke(user, role, response))
+            context.show(&Output::AuthChange(
+                format!("Role {role} is revoked from user {user}"),
+                response.header,
+            ))
         }
     }
 }
@@ -198,13 +210,19 @@ pub async fn role(context: &Context, role: Role) -> Result<(), Failure> {
             let name = name(&arguments.words, "add")?;
             let request = AuthRoleAddRequest { name: name.clone() };
             let response = context.connect().await?.role_add(request).await?;
-            context.show(&Output::RoleAdd(name, response))
+            context.show(&Output::AuthChange(
+                format!("Role {name} created"),
+                response.header,
+            ))
         }
         Role::Delete(arguments) => {
             let role = name(&arguments.words, "delete")?;
             let request = AuthRoleDeleteRequest { role: role.clone() };
             let response = context.connect().await?.role_delete(request).await?;
-            context.show(&Output::RoleDelete(role, response))
+            context.show(&Output::AuthChange(
+                format!("Role {role} deleted"),
+                response.header,
+            ))
         }
         Role::Get(arguments) => {
             let role = name(&arguments.words, "get")?;
@@ -248,7 +266,10 @@ async fn grant(context: &Context, permission: &Permission) -> Result<(), Failure
         }),
     };
     let response = context.connect().await?.role_grant_permission(request).await?;
-    context.show(&Output::RoleGrant(role, response))
+    context.show(&Output::AuthChange(
+        format!("Role {role} updated"),
+        response.header,
+    ))
 }
 
 async fn revoke(context: &Context, permission: &Permission) -> Result<(), Failure> {
