@@ -17,26 +17,25 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         match error {
             Error::Unreachable(why) | Error::Deadline(Some(why)) => connection_failure(&why),
-            Error::Deadline(None) => Failure::new(Status::Error, "context deadline exceeded").advice(
+            Error::Deadline(None) => Failure::error("context deadline exceeded").advice(
                 "The endpoint is connected but did not respond in time: the cluster may lack a quorum, as \
                  after `member add` until the new member runs, or be overloaded. `etcdctl doctor` finds the \
                  cause; --command-timeout sets a longer time.",
             ),
             // Calls are repeated while there is no leader, so the timeout has ended this one.
             Error::Server { message, .. } if ErrorKind::from_text(&message) == Some(ErrorKind::NoLeader) => {
-                Failure::new(Status::Error, format!("{message} (context deadline exceeded)"))
-                    .advice(NO_LEADER)
+                Failure::error(format!("{message} (context deadline exceeded)")).advice(NO_LEADER)
             }
-            lost @ Error::Lost { .. } => Failure::new(Status::Error, lost).advice(
+            lost @ Error::Lost { .. } => Failure::error(lost).advice(
                 "If the command changes something, check whether it has taken effect before you repeat it.",
             ),
-            large @ Error::TooLarge { .. } => Failure::new(Status::Error, large)
+            large @ Error::TooLarge { .. } => Failure::error(large)
                 .advice("--max-request-bytes sets the maximum size of a request, here and on the server."),
-            invalid if invalid.is_invalid_endpoint() => Failure::new(Status::Error, invalid)
+            invalid if invalid.is_invalid_endpoint() => Failure::error(invalid)
                 .advice("An endpoint is host:port, http://host:port, https://host:port, or unix:path."),
             other => {
                 let text = other.to_string();
-                let failure = Failure::new(Status::Error, &text);
+                let failure = Failure::error(&text);
                 match advice_for(&text) {
                     Some(advice) => failure.advice(advice),
                     None => failure,
@@ -158,7 +157,7 @@ pub fn connection_failure(why: &Unreachable) -> Failure {
     };
     // etcd's own tool prints "context deadline exceeded" in all these cases, and other tools look for it.
     let text = format!("{} (context deadline exceeded)", cause_text(why));
-    Failure::new(Status::Error, text).advice(advice)
+    Failure::error(text).advice(advice)
 }
 
 /// Advice for an error message, if there is any.

@@ -39,6 +39,11 @@ impl Failure {
         }
     }
 
+    /// A failure with the general exit status, 1.
+    pub fn error(text: impl fmt::Display) -> Self {
+        Self::new(Status::Error, text)
+    }
+
     pub fn arguments(text: impl fmt::Display) -> Self {
         Self::new(Status::Arguments, text)
     }
@@ -80,6 +85,6 @@ impl fmt::Display for Failure {
 
 impl From<std::io::Error> for Failure {
     fn from(error: std::io::Error) -> Self {
-        Self::new(Status::Error, error)
+        Self::error(error)
     }
 }

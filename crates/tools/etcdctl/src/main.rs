@@ -19,7 +19,7 @@ mod run;
 
 use std::process::ExitCode;
 
-use failure::{Failure, Status};
+use failure::Failure;
 use parse::Parsed;
 
 fn main() -> ExitCode {
@@ -44,7 +44,7 @@ fn try_main() -> Result<(), Failure> {
     let words = std::env::args_os();
     let mut warn = |warning: String| eprintln!("etcdctl: {warning}");
     let (line, given) = match parse::parse(words, |name| std::env::var(name).ok(), &mut warn)? {
-        Parsed::Print(text) => return run::context::print(text.as_bytes()),
+        Parsed::Print(text) => return run::context::print(text),
         Parsed::Run(line, given) => (*line, given),
     };
     let files = [&line.global.cert, &line.global.key, &line.global.cacert];
@@ -61,7 +61,7 @@ fn try_main() -> Result<(), Failure> {
         warn(format!("unrecognized environment variable {name}"));
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::new(Status::Error, error))?;
+    let runtime = runtime.map_err(|error| Failure::error(error))?;
     let done = runtime.block_on(run::run(line, given));
     // Dropping the runtime instead would wait until a pending read from standard input returns.
     runtime.shutdown_background();

@@ -11,7 +11,7 @@ use clap::{Arg, Command, CommandFactory, FromArgMatches};
 use cli::surplus;
 
 use crate::arguments::{Command as Chosen, CommandLine, Get, Group, Put, Role, Watch};
-use crate::failure::{Failure, Status};
+use crate::failure::Failure;
 
 /// Variables that begin with `ETCDCTL_` but do not set a flag.
 const OTHER_VARIABLES: [&str; 3] = ["ETCDCTL_API", "ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
@@ -69,7 +69,7 @@ pub fn parse(
     let globals = globals.get_arguments().map(|arg| arg.get_id().to_string());
     let given = globals.filter(|flag| is_on_command_line(flag) || from_variables.contains(flag));
     let line = CommandLine::from_arg_matches(&matches);
-    let mut line = line.map_err(|error| Failure::new(Status::Error, error))?;
+    let mut line = line.map_err(|error| Failure::error(error))?;
     surplus::warnings(&matches).into_iter().for_each(&mut *warn);
     remove_surplus(&mut line.command, &words, warn);
     let endpoints = client::written_endpoints(&line.global.endpoints);
@@ -168,7 +168,7 @@ fn check_value(flag: &Arg, value: &str) -> Result<(), String> {
 fn given_twice(flag: &str) -> Failure {
     let (flag, variable) = (flag.replace('_', "-"), variable_of(flag));
     let text = format!("--{flag} and {variable} are both set");
-    Failure::new(Status::Error, text).advice(format!("Omit --{flag}, or unset {variable}."))
+    Failure::error(text).advice(format!("Omit --{flag}, or unset {variable}."))
 }
 
 /// Notes for the global flags that `advice` recommends, but that would be refused because their variable is set.
@@ -247,7 +247,7 @@ fn handle_clap_error(error: &clap::Error, words: &[OsString]) -> Result<Parsed, 
         }
         _ => {
             let (text, advice) = explain(error, words);
-            Err(Failure::new(Status::Error, text).advice(advice.unwrap_or_else(|| HELP.into())))
+            Err(Failure::error(text).advice(advice.unwrap_or_else(|| HELP.into())))
         }
     }
 }

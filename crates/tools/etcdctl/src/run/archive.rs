@@ -63,14 +63,11 @@ pub async fn run(context: &Context, command: Archive) -> Result<(), Failure> {
             )
         }
     };
-    context::print(
-        if context.is_simple() {
-            text
-        } else {
-            format!("{json}\n")
-        }
-        .as_bytes(),
-    )?;
+    context::print(if context.is_simple() {
+        text
+    } else {
+        format!("{json}\n")
+    })?;
     is_fine.then_some(()).ok_or(Failure::silent(Status::Error as u8))
 }
 
@@ -120,7 +117,7 @@ async fn find_archiver(
     let Some((_, _, endpoint, mut status)) = main.cloned() else {
         return Err(match failures.pop() {
             Some((.., error)) => error.into(),
-            None => Failure::new(Status::Error, "no member that responds has an archive")
+            None => Failure::error("no member that responds has an archive")
                 .advice("Start members of Keelson with --archive-url."),
         });
     };

@@ -22,7 +22,7 @@ pub async fn ls(context: &Context, ls: &Ls) -> Result<(), Failure> {
     while let Some(page) = pages.next().await? {
         if context.is_simple() {
             let lines = page.kvs.iter().map(|pair| line(pair, ls.long, context.style.hex));
-            context::print(lines.collect::<String>().as_bytes())?;
+            context::print(lines.collect::<String>())?;
         } else {
             whole.header = page.header;
             whole.count += page.kvs.len() as i64;

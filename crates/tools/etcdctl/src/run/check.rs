@@ -130,7 +130,7 @@ fn print_results(times: &Measured, took: Duration, rate: u64) -> Result<(), Fail
     let passed = lines.iter().all(|(passed, _)| *passed);
     lines.push((passed, if passed { "PASS" } else { "FAIL" }.into()));
     let text: String = lines.into_iter().map(|(_, line)| line + "\n").collect();
-    context::print(text.as_bytes())?;
+    context::print(text)?;
     if passed { Ok(()) } else { Err(Failure::silent(1)) }
 }
 
@@ -141,14 +141,11 @@ async fn datascale(context: &Context, options: &CheckOptions, prefix: &str) -> R
     writers.check_no_keys(&range, prefix).await?;
     let before = memory::resident(context).await?;
     let bytes = SCALE_BYTES.iter().sum::<usize>();
-    context::print(
-        format!(
-            "Start data scale check for work load [{} key-value pairs, {bytes} bytes per key-value, {} concurrent \
+    context::print(format!(
+        "Start data scale check for work load [{} key-value pairs, {bytes} bytes per key-value, {} concurrent \
              clients].\n",
-            load.keys, load.callers
-        )
-        .as_bytes(),
-    )?;
+        load.keys, load.callers
+    ))?;
     let mut progress = Progress::new("writing", Unit::Keys, load.keys);
     for _ in 0..load.keys {
         writers.enqueue(put(prefix, SCALE_BYTES)).await;
@@ -161,11 +158,11 @@ async fn datascale(context: &Context, options: &CheckOptions, prefix: &str) -> R
     if !times.errors.is_empty() {
         let errors = times.errors.iter();
         let errors = errors.map(|(error, count)| format!("FAIL: ERROR({error}) -> {count}\n"));
-        context::print(format!("FAIL: too many errors\n{}", errors.collect::<String>()).as_bytes())?;
+        context::print(format!("FAIL: too many errors\n{}", errors.collect::<String>()))?;
         return Err(Failure::silent(1));
     }
     let used = (after - before) / f64::from(1 << 20);
-    context::print(format!("PASS: Approximate system memory used : {used:.2} MB.\n").as_bytes())
+    context::print(format!("PASS: Approximate system memory used : {used:.2} MB.\n"))
 }
 
 /// A put with a random key and a value of zeros.
@@ -185,20 +182,20 @@ async fn clean(client: &Client, range: &Range, options: &CheckOptions) -> Result
     let deleted = client.delete_range(range.clone().into()).await?;
     let revision = deleted.header.map_or(0, |header| header.revision);
     if options.auto_compact {
-        context::print(format!("Compacting with revision {revision}\n").as_bytes())?;
+        context::print(format!("Compacting with revision {revision}\n"))?;
         let request = CompactionRequest {
             revision,
             physical: true,
         };
         client.compact(request).await?;
-        context::print(format!("Compacted with revision {revision}\n").as_bytes())?;
+        context::print(format!("Compacted with revision {revision}\n"))?;
     }
     if options.auto_defrag {
         for endpoint in client.endpoints() {
             let name = quoted(endpoint.as_bytes());
-            context::print(format!("Defragmenting {name}\n").as_bytes())?;
+            context::print(format!("Defragmenting {name}\n"))?;
             client.at(&endpoint)?.defragment(DefragmentRequest {}).await?;
-            context::print(format!("Defragmented {name}\n").as_bytes())?;
+            context::print(format!("Defragmented {name}\n"))?;
         }
     }
     Ok(())

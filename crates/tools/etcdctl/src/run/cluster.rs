@@ -14,7 +14,7 @@ use super::context::{self, Context, no_arguments, one_argument, text};
 use super::keys::is_serializable;
 use super::{ids, moved, progress, replace_member, set_members};
 use crate::arguments::{Alarm, Arguments, Defrag, Downgrade, Endpoint, Endpoints, Member};
-use crate::failure::{Failure, Status};
+use crate::failure::Failure;
 use crate::output::{Health, Output, took};
 use crate::parse::HELP;
 use types::ErrorKind;
@@ -165,10 +165,7 @@ fn check_url(url: &str) -> Result<(), Failure> {
         Some(("http" | "https" | "unix" | "unixs", _)) => return Ok(()),
         _ => "URL scheme must be http, https, unix, or unixs",
     };
-    Err(Failure::new(
-        Status::Error,
-        format!("{why}: {}", without_user(url)),
-    ))
+    Err(Failure::error(format!("{why}: {}", without_user(url))))
 }
 
 pub async fn endpoint(context: &Context, Endpoints { cluster, command }: Endpoints) -> Result<(), Failure> {
@@ -324,7 +321,7 @@ fn show_health(context: &Context, all: Vec<Health>) -> Result<(), Failure> {
     if unhealthy.is_empty() {
         Ok(())
     } else {
-        Err(Failure::new(Status::Error, "unhealthy cluster"))
+        Err(Failure::error("unhealthy cluster"))
     }
 }
 
@@ -387,9 +384,9 @@ pub async fn defrag(context: &Context, defrag: &Defrag) -> Result<(), Failure> {
         let done = defragment(context, &endpoint).await;
         let took = took(began.elapsed());
         match done {
-            Ok(()) => context::print(
-                format!("Finished defragmenting etcd member[{endpoint}]. took {took}\n").as_bytes(),
-            )?,
+            Ok(()) => context::print(format!(
+                "Finished defragmenting etcd member[{endpoint}]. took {took}\n"
+            ))?,
             Err(failure) => {
                 let why = failure.text;
                 eprintln!("Failed to defragment etcd member[{endpoint}]. took {took}. ({why})");

@@ -12,7 +12,7 @@ use types::ErrorKind;
 
 use super::context::print_log_line;
 use crate::advice::{connection_failure, with_creation_status};
-use crate::failure::{Failure, Status};
+use crate::failure::Failure;
 
 /// The interval at which the client is checked while it connects in the background.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -118,8 +118,7 @@ async fn first_failure(client: &Client) -> Failure {
         "{} does not respond (context deadline exceeded)",
         endpoints.join(",")
     );
-    Failure::new(Status::Error, text)
-        .advice("Is the server running? A longer --command-timeout may show the cause.")
+    Failure::error(text).advice("Is the server running? A longer --command-timeout may show the cause.")
 }
 
 /// Scripts tell a server that is down from other failures by the words `connection refused`.

@@ -71,11 +71,8 @@ pub async fn run(context: &Context, arguments: &arguments::Console) -> Result<()
     no_arguments(&arguments.words, "console takes no arguments")?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, arguments.port)).await;
     let listener = listener.map_err(|error| {
-        Failure::new(
-            Status::Error,
-            format!("cannot listen on 127.0.0.1:{}: {error}", arguments.port),
-        )
-        .advice("Choose another --port. Without the flag, a free one is used.")
+        Failure::error(format!("cannot listen on 127.0.0.1:{}: {error}", arguments.port))
+            .advice("Choose another --port. Without the flag, a free one is used.")
     })?;
     let console = Console {
         context,
@@ -93,7 +90,7 @@ pub async fn run(context: &Context, arguments: &arguments::Console) -> Result<()
     eprintln!(
         "Open this URL in a browser. Keep it secret: it acts with your credentials. Ctrl+C ends the console."
     );
-    context::print(url.as_bytes())?;
+    context::print(url)?;
     let mut undoing = pin!(console.undo.execute());
     let mut connections = FuturesUnordered::new();
     loop {

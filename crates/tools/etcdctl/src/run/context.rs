@@ -96,7 +96,7 @@ impl Context {
     }
 
     pub fn show_as(&self, style: Style, output: &Output) -> Result<(), Failure> {
-        print(&style.render(output)?)
+        print(style.render(output)?)
     }
 
     /// Whether the output is for people, so that commands may add texts to it.
@@ -167,7 +167,7 @@ impl Context {
     /// A client for these endpoints. With `has_timeout`, its calls end after `--command-timeout`.
     pub async fn connect_to(&self, endpoints: Vec<String>, has_timeout: bool) -> Result<Client, Failure> {
         if endpoints == [""] {
-            return Err(Failure::new(Status::Error, "--endpoints has an empty entry"));
+            return Err(Failure::error("--endpoints has an empty entry"));
         }
         let config = self.config(endpoints, has_timeout, &self.credentials())?;
         self.open(config, Duration::ZERO).await
@@ -374,15 +374,14 @@ impl Credentials<'_> {
 }
 
 fn no_password(error: io::Error) -> Failure {
-    Failure::new(Status::Error, error)
-        .advice("Set it with --password, as --user=name:password, or by ETCDCTL_PASSWORD.")
+    Failure::error(error).advice("Set it with --password, as --user=name:password, or by ETCDCTL_PASSWORD.")
 }
 
 /// Writes to standard output and flushes it. If the reader has closed the pipe, the command ends with status
 /// 0.
-pub fn print(bytes: &[u8]) -> Result<(), Failure> {
+pub fn print(text: impl AsRef<[u8]>) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
-    match out.write_all(bytes).and_then(|()| out.flush()) {
+    match out.write_all(text.as_ref()).and_then(|()| out.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(Failure::silent(0)),
         written => Ok(written?),
     }

@@ -24,7 +24,7 @@ impl Buffered {
     }
 
     pub fn flush(&mut self) -> Result<(), Failure> {
-        print(&std::mem::take(&mut self.0))
+        print(std::mem::take(&mut self.0))
     }
 }
 

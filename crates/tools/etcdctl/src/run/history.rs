@@ -17,7 +17,7 @@ use super::document::{Buffered, Document};
 use super::interrupt::interruptible;
 use super::moments::{self, OTHER_SOURCES, label};
 use crate::arguments::History;
-use crate::failure::{Failure, Status};
+use crate::failure::Failure;
 use crate::output::{Format, Output, Style, Value, hex, quoted};
 
 /// The times of lines up to this width are aligned.
@@ -49,7 +49,7 @@ pub async fn run(context: &Context, arguments: &History) -> Result<(), Failure> 
     match (coverage.compacted, printer.count) {
         (Some(revision), 0) => {
             let text = format!("no changes after revision {revision}, and those up to it are compacted");
-            return Err(Failure::new(Status::Error, text).advice(OTHER_SOURCES));
+            return Err(Failure::error(text).advice(OTHER_SOURCES));
         }
         (Some(revision), _) => {
             eprintln!(

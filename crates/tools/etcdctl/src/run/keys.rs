@@ -268,7 +268,7 @@ pub async fn compaction(context: &Context, compaction: &Compaction) -> Result<()
         }
     };
     progress::wait_with_progress("compacting", &client, Job::Compaction, None, work).await?;
-    context::print(format!("compacted revision {revision}\n").as_bytes())
+    context::print(format!("compacted revision {revision}\n"))
 }
 
 /// The revision on the command line, or `None` with `--current`.
@@ -283,12 +283,10 @@ fn given_revision(compaction: &Compaction) -> Result<Option<i64>, Failure> {
     }
     let revision = context::one_argument(&compaction.words, "compaction command needs 1 argument")?;
     let revision = text(revision)?;
-    revision.parse().map(Some).map_err(|_| {
-        Failure::new(
-            Status::Error,
-            format!("bad revision {revision:?}, expecting a number"),
-        )
-    })
+    revision
+        .parse()
+        .map(Some)
+        .map_err(|_| Failure::error(format!("bad revision {revision:?}, expecting a number")))
 }
 
 /// The revision of the cluster. The read is linearizable, so it does not matter which endpoint serves it.

@@ -88,7 +88,7 @@ async fn keep_alive(context: &Context, words: &[OsString], once: bool) -> Result
         }
     }
     if context.is_simple() {
-        context::print(format!("lease {id:016x} expired or revoked.\n").as_bytes())
+        context::print(format!("lease {id:016x} expired or revoked.\n"))
     } else {
         Ok(())
     }

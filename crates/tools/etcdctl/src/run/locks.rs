@@ -15,7 +15,7 @@ use types::ErrorKind;
 use super::context::{Context, bytes, wrong_argument_count};
 use super::interrupt::Signals;
 use crate::arguments::{Elect, Lock};
-use crate::failure::{Failure, Status};
+use crate::failure::Failure;
 use crate::output::Output;
 
 /// The TTL of a candidate's lease.
@@ -55,7 +55,7 @@ async fn release(
         closed = session.close() => closed,
         () = deadline => {
             held?;
-            let failure = Failure::new(Status::Error, "context deadline exceeded");
+            let failure = Failure::error("context deadline exceeded");
             return Err(failure.advice("The cluster did not confirm the release. The key is deleted when its lease expires."));
         }
     };
@@ -67,7 +67,7 @@ async fn release(
 }
 
 fn lost() -> Failure {
-    Failure::new(Status::Error, "the lock was lost before it was released").advice(
+    Failure::error("the lock was lost before it was released").advice(
         "Another client may have held it meanwhile. A lock is lost if this command cannot reach the cluster \
          for --ttl seconds.",
     )
@@ -83,7 +83,7 @@ async fn hold_lock(
 ) -> Result<(), Failure> {
     let lock = tokio::select! {
         lock = session.lock(name) => lock?,
-        () = signals.next() => return Err(Failure::new(Status::Error, "context canceled")),
+        () = signals.next() => return Err(Failure::error("context canceled")),
     };
     match command {
         [] => {
@@ -111,23 +111,20 @@ async fn execute(session: &Session, command: &[OsString], key: &Bytes, revision:
             (running.await, true)
         }
     };
-    let unable = |error| Failure::new(Status::Error, format!("cannot run {:?}: {error}", command[0]));
+    let unable = |error| Failure::error(format!("cannot run {:?}: {error}", command[0]));
     let ended = ended.map_err(unable)?;
     match ended.code() {
         Some(0) if was_lost => Err(lost()),
         Some(0) => Ok(()),
         Some(code) => Err(Failure {
             status: u8::try_from(code).unwrap_or(1),
-            ..Failure::new(Status::Error, format!("exit status {code}"))
+            ..Failure::error(format!("exit status {code}"))
         }),
         None => {
             let signal = ended.signal().unwrap_or_default();
             Err(Failure {
                 status: STATUS_AFTER_SIGNAL,
-                ..Failure::new(
-                    Status::Error,
-                    format!("the command was ended by a signal ({signal})"),
-                )
+                ..Failure::error(format!("the command was ended by a signal ({signal})"))
             })
         }
     }
@@ -141,7 +138,7 @@ async fn show_key(context: &Context, client: &Client, key: &Bytes, lost: &str) -
     };
     let response = client.range(request).await?;
     if response.kvs.is_empty() {
-        Err(Failure::new(Status::Error, lost))
+        Err(Failure::error(lost))
     } else {
         context.show(&Output::Get(response))
     }
@@ -159,7 +156,7 @@ pub async fn elect(context: &Context, elect: &Elect) -> Result<(), Failure> {
             let mut signals = Signals::new()?;
             let (name, value) = (bytes(name), bytes(proposal));
             let elected = campaign(context, &client, &session, &name, value, &mut signals).await;
-            let lost = || Failure::new(Status::Error, "elect: session expired");
+            let lost = || Failure::error("elect: session expired");
             release(context, session, &mut signals, elected, lost).await
         }
         (words, _) => Err(wrong_argument_count(
@@ -180,7 +177,7 @@ async fn campaign(
 ) -> Result<(), Failure> {
     let leadership = tokio::select! {
         leadership = session.campaign(name, value) => leadership?,
-        () = signals.next() => return Err(Failure::new(Status::Error, "context canceled")),
+        () = signals.next() => return Err(Failure::error("context canceled")),
     };
     let shown = show_key(context, client, leadership.key(), "elect: session expired");
     hold_until_signal(session, shown, signals).await
@@ -194,7 +191,7 @@ async fn hold_until_signal(
 ) -> Result<(), Failure> {
     tokio::select! {
         Err(failure) = shown => Err(failure),
-        _ = session.ended() => Err(Failure::new(Status::Error, "session expired")),
+        _ = session.ended() => Err(Failure::error("session expired")),
         () = signals.next() => Ok(()),
     }
 }
@@ -208,7 +205,7 @@ async fn observe(context: &Context, name: Vec<u8>) -> Result<(), Failure> {
             next = followed.next() => next,
             () = signals.next() => return Ok(()),
         };
-        let leader = next.ok_or_else(|| Failure::new(Status::Error, "elect: observer lost"))??;
+        let leader = next.ok_or_else(|| Failure::error("elect: observer lost"))??;
         context.show(&Output::Get(leader))?;
     }
 }

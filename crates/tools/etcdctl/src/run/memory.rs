@@ -4,7 +4,7 @@ use doctor::metrics::Metrics;
 
 use super::context::Context;
 use super::http;
-use crate::failure::{Failure, Status};
+use crate::failure::Failure;
 
 const METRIC: &str = "process_resident_memory_bytes";
 
@@ -13,10 +13,9 @@ pub async fn resident(context: &Context) -> Result<f64, Failure> {
     let endpoints = context.endpoints().await?;
     let endpoint = endpoints.first().map_or("", |first| first.as_str());
     let failed = |why: String| {
-        Failure::new(
-            Status::Error,
-            format!("cannot read the memory of {endpoint} from its /metrics: {why}"),
-        )
+        Failure::error(format!(
+            "cannot read the memory of {endpoint} from its /metrics: {why}"
+        ))
     };
     let response = http::get(context, endpoint, "/metrics", None).await;
     let metrics = Metrics::parse(&response.map_err(failed)?.body);

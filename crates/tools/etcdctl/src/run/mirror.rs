@@ -20,7 +20,7 @@ use super::context::{self, Context, Credentials, one_argument, text};
 use super::pages::Pages;
 use crate::advice;
 use crate::arguments::MakeMirror;
-use crate::failure::{Failure, Status};
+use crate::failure::Failure;
 use crate::ranges;
 
 /// Interval at which the number of copied keys is printed.
@@ -97,9 +97,9 @@ impl Mirror {
             tokio::select! {
                 next = watcher.next() => match next {
                     Some(next) => self.copy_events(next?.events).await?,
-                    None => return Err(Failure::new(Status::Error, "the watch has ended")),
+                    None => return Err(Failure::error("the watch has ended")),
                 },
-                _ = count_interval.tick() => context::print(format!("{}\n", self.copied).as_bytes())?,
+                _ = count_interval.tick() => context::print(format!("{}\n", self.copied))?,
             }
         }
     }

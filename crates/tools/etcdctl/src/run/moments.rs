@@ -10,7 +10,7 @@ use super::context::{Context, bytes, wrong_argument_count};
 use super::interrupt::interruptible;
 use super::split_time;
 use crate::arguments::{Keys, Past};
-use crate::failure::{Failure, Status};
+use crate::failure::Failure;
 use crate::key_tree::printable;
 use crate::ranges;
 
@@ -252,9 +252,9 @@ impl From<Error> for Failure {
                 .into(),
             Error::WritePlan { .. } => "Set --plan-file to a new file on a disk with room for the old and the new values.".into(),
             Error::NotInPath { .. } | Error::Archive(_) | Error::Read(_) | Error::Stopped | Error::ReadPlan { .. } => {
-                return Failure::new(Status::Error, error);
+                return Failure::error(error);
             }
         };
-        Failure::new(Status::Error, error).advice(advice)
+        Failure::error(error).advice(advice)
     }
 }

@@ -6,7 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use crate::arguments::Restore;
-use crate::failure::{Failure, Status};
+use crate::failure::Failure;
 
 pub fn snapshot_status(files: &[OsString], format: &str) -> Failure {
     run("snapshot status", [flag("write-out", format)], files)
@@ -56,9 +56,8 @@ fn run(command: &str, flags: impl IntoIterator<Item = OsString>, files: &[OsStri
         .arg("--")
         .args(files)
         .exec();
-    Failure::new(
-        Status::Error,
-        format!("this command has moved to etcdutl, which cannot be run: {error}"),
-    )
+    Failure::error(format!(
+        "this command has moved to etcdutl, which cannot be run: {error}"
+    ))
     .advice("Install etcdutl beside etcdctl, or in PATH.")
 }

@@ -8,7 +8,7 @@ use proto::keelson::v1::{KeepRequest, KeepResponse, RefetchRequest};
 
 use super::context::{self, Context};
 use super::{connection, http, ids};
-use crate::failure::{Failure, Status};
+use crate::failure::Failure;
 
 const POLL_PAUSE: Duration = Duration::from_millis(500);
 
@@ -36,7 +36,7 @@ pub async fn refetch(
         "{endpoint} fetches the state of member {donor:x}, and moves its own store aside. It serves again when it has all \
          data; `etcdctl endpoint status` then shows whether it still differs.\n"
     );
-    context::print(text.as_bytes())?;
+    context::print(text)?;
     // The report is not available at a Unix socket.
     let Some(before) = before else { return Ok(()) };
     let started = |report: &MemberReport| report.time - report.uptime_secs as i64;
@@ -52,10 +52,7 @@ pub async fn refetch(
         }
         // Both times are rounded, and a fetch takes longer than that to fail.
         if started(&now) > started(&before) + 1 {
-            let failure = Failure::new(
-                Status::Error,
-                format!("{endpoint} has not got the state, and keeps its own"),
-            );
+            let failure = Failure::error(format!("{endpoint} has not got the state, and keeps its own"));
             return Err(failure
                 .advice("Its log says why. The others need a quorum, so run this at one member at a time."));
         }
@@ -84,7 +81,7 @@ pub async fn keep(context: &Context, endpoints: Vec<String>) -> Result<(), Failu
                 ids.join(", ")
             ),
         };
-        context::print(text.as_bytes())?;
+        context::print(text)?;
     }
     result
 }

@@ -19,7 +19,7 @@ use types::ErrorKind;
 use super::context::{Context, one_argument};
 use super::members::{self, Responding};
 use super::{http, ids};
-use crate::failure::{Failure, Status};
+use crate::failure::Failure;
 use crate::output::Output;
 
 /// Time for which the other members may still list the connections of a process that has just ended.
@@ -36,10 +36,7 @@ pub async fn replace(context: &Context, words: &[OsString]) -> Result<(), Failur
     let request = MemberListRequest { linearizable: true };
     let members = client.member_list(request).await?.members;
     let Some(lost) = members.iter().find(|member| member.id == id) else {
-        return Err(Failure::new(
-            Status::Error,
-            format!("{id:x} is not a member of the cluster"),
-        ));
+        return Err(Failure::error(format!("{id:x} is not a member of the cluster")));
     };
     let (found, _) = members::find(&client).await?;
     let responding: Vec<Responding> = found.into_iter().filter_map(|member| member.found.ok()).collect();
@@ -73,12 +70,11 @@ async fn running_without(
     responding: &[Responding],
     lost: &Member,
 ) -> Result<BTreeSet<u64>, Failure> {
-    let is_running =
-        |evidence: &str| {
-            Failure::new(Status::Error, format!("member {} is running{evidence}", label(lost))).advice(
+    let is_running = |evidence: &str| {
+        Failure::error(format!("member {} is running{evidence}", label(lost))).advice(
             "Only a member that has lost its data needs a new ID. To replace this one anyway, stop it first.",
         )
-        };
+    };
     if responding.iter().any(|member| member.id() == lost.id) {
         return Err(is_running(""));
     }
@@ -91,7 +87,7 @@ async fn running_without(
                 "cannot tell whether {} is running: no other member serves /metrics",
                 label(lost)
             );
-            return Err(Failure::new(Status::Error, text)
+            return Err(Failure::error(text)
                 .advice(format!("Nothing is changed. If it is stopped, {}.", steps(lost))));
         }
         let mut running: BTreeSet<u64> = reports.iter().flatten().flat_map(connected_peers).collect();
@@ -165,7 +161,7 @@ fn check_quorum(members: &[Member], running: &BTreeSet<u64>, lost: &Member) -> R
         voters.len(),
         label(lost)
     );
-    Err(Failure::new(Status::Error, text).advice(
+    Err(Failure::error(text).advice(
         "The other members may lack writes that were acknowledged. Start them first; if their data is lost too, see \
          `etcdutl recover`.",
     ))
@@ -201,7 +197,7 @@ async fn check_room_for_learner(
         learner.id,
         format!("the cluster has a learner already: {}", label(learner)),
     );
-    Err(Failure::new(Status::Error, text).advice(format!(
+    Err(Failure::error(text).advice(format!(
         "Nothing is changed. First run `etcdctl member promote {id:x}` or `etcdctl member remove {id:x}`. If \
          --max-learners permits another learner, {}.",
         steps(lost)

@@ -49,9 +49,7 @@ pub async fn run(
     if dry_run {
         let members = Observed::of(&client).await?.members()?;
         let steps = plan::all_steps(&wanted, members)?;
-        return steps
-            .iter()
-            .try_for_each(|step| print(format!("{step}\n").as_bytes()));
+        return steps.iter().try_for_each(|step| print(format!("{step}\n")));
     }
     let mut progress = Progress::default();
     let reached = tokio::time::timeout(
@@ -228,10 +226,8 @@ impl Observed {
             .find(|server| server.cluster_id() != cluster_id)
         {
             let endpoint = types::print::without_user(&other.endpoint);
-            return Err(
-                Failure::new(Status::Error, format!("{endpoint} leads to another cluster"))
-                    .advice("Set --endpoints to members of one cluster."),
-            );
+            return Err(Failure::error(format!("{endpoint} leads to another cluster"))
+                .advice("Set --endpoints to members of one cluster."));
         }
         let leader = self.leader();
         let members = self.list.members.iter().map(|member| Member {
@@ -292,7 +288,7 @@ impl From<Slip> for Failure {
                 "Correct the list; `etcdctl member list` shows the names and URLs.",
             ),
         };
-        Failure::new(Status::Error, text).advice(advice)
+        Failure::error(text).advice(advice)
     }
 }
 

@@ -8,7 +8,7 @@ use clap::{Command, CommandFactory};
 
 use super::context::{one_argument, print};
 use crate::arguments::{Arguments, OnlyGlobal, Shell};
-use crate::failure::{Failure, Status};
+use crate::failure::Failure;
 use crate::parse;
 
 /// The release of etcd's etcdctl that this one corresponds to.
@@ -29,7 +29,7 @@ const VALUES: [(&str, &[&str]); 6] = [
 ];
 
 pub fn completion(shell: Shell) -> Result<(), Failure> {
-    print(&script(shell))
+    print(script(shell))
 }
 
 fn script(shell: Shell) -> Vec<u8> {
@@ -66,22 +66,19 @@ pub fn manual(arguments: &Arguments) -> Result<(), Failure> {
     )?);
     let written =
         fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(parse::command(), directory));
-    written.map_err(|error| {
-        Failure::new(
-            Status::Error,
-            format!("cannot write to {}: {error}", directory.display()),
-        )
-    })
+    written.map_err(|error| Failure::error(format!("cannot write to {}: {error}", directory.display())))
 }
 
 pub fn options() -> Result<(), Failure> {
     let mut command = OnlyGlobal::command();
-    print(command.render_long_help().to_string().as_bytes())
+    print(command.render_long_help().to_string())
 }
 
 pub fn version() -> Result<(), Failure> {
     let keelson = env!("CARGO_PKG_VERSION");
-    print(format!("etcdctl version: {VERSION}\nAPI version: 3.7\nKeelson version: {keelson}\n").as_bytes())
+    print(format!(
+        "etcdctl version: {VERSION}\nAPI version: 3.7\nKeelson version: {keelson}\n"
+    ))
 }
 
 #[cfg(test)]

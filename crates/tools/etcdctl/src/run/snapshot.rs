@@ -69,7 +69,7 @@ async fn save(context: &Context, path: &Path) -> Result<(), Failure> {
     }
     match target {
         Target::Stdout => eprint!("{text}"),
-        _ => context::print(text.as_bytes())?,
+        _ => context::print(text)?,
     }
     Ok(())
 }

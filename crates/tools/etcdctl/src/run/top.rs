@@ -61,7 +61,7 @@ async fn print(
     loop {
         let mut report = sampler.next().await?;
         report.sort(sort);
-        context::print(printed(context, &report.filtered(&arguments.filter))?.as_bytes())?;
+        context::print(printed(context, &report.filtered(&arguments.filter))?)?;
         if arguments.once {
             return Ok(());
         }
@@ -73,7 +73,7 @@ async fn print(
 
 fn printed(context: &Context, report: &Report) -> Result<String, Failure> {
     if !context.is_simple() {
-        let json = serde_json::to_string(report).map_err(|error| Failure::new(Status::Error, error))?;
+        let json = serde_json::to_string(report).map_err(|error| Failure::error(error))?;
         return Ok(json + "\n");
     }
     let (is_terminal, has_color) = (terminal::is_interactive(), terminal::has_color());

@@ -166,7 +166,7 @@ async fn user_get(context: &Context, name: String, detail: bool) -> Result<(), F
     if !detail {
         return context.show(&Output::UserGet(name, response));
     }
-    context::print(format!("User: {name}\n").as_bytes())?;
+    context::print(format!("User: {name}\n"))?;
     for role in response.roles {
         let response = client.role_get(AuthRoleGetRequest { role: role.clone() }).await?;
         context::print(b"\n")?;

@@ -150,7 +150,7 @@ fn report_end(context: &Context, End { error, response }: End) -> Failure {
 async fn show(context: &Context, response: WatchResponse, exec: &[OsString]) -> Result<(), Failure> {
     let revision = response.header.map_or(0, |header| header.revision);
     if response.events.is_empty() {
-        context::print(format!("progress notify: {revision}\n").as_bytes())?;
+        context::print(format!("progress notify: {revision}\n"))?;
     }
     let output = Output::Watch(response);
     context.show(&output)?;

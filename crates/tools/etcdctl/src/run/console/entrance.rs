@@ -11,7 +11,7 @@ use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
 use subtle::ConstantTimeEq;
 
-use crate::failure::{Failure, Status};
+use crate::failure::Failure;
 
 const SECRET_BYTES: usize = 16;
 
@@ -28,7 +28,7 @@ impl Entrance {
     pub fn new() -> Result<Self, Failure> {
         let mut bytes = [0; SECRET_BYTES];
         getrandom::fill(&mut bytes)
-            .map_err(|error| Failure::new(Status::Error, error).with_context("cannot create a secret"))?;
+            .map_err(|error| Failure::error(error).with_context("cannot create a secret"))?;
         let secret = format!("{:032x}", u128::from_le_bytes(bytes));
         Ok(Entrance { secret })
     }

@@ -20,7 +20,7 @@ use types::ErrorKind;
 
 use super::keys::on_wire;
 use super::permissions::readable;
-use crate::failure::{Failure, Status};
+use crate::failure::Failure;
 use crate::run::moments::present;
 
 /// Changes in a response. The page requests older ones with an earlier end.
@@ -62,7 +62,7 @@ pub async fn readable_parts(
     };
     let ranges = ranges_under(prefix, &readable(client, user, prefix).await?);
     if ranges.is_empty() {
-        return Err(Failure::new(Status::Error, ErrorKind::PermissionDenied.text()));
+        return Err(Failure::error(ErrorKind::PermissionDenied.text()));
     }
     Ok(ranges
         .iter()

@@ -12,7 +12,7 @@ use proto::mvccpb::event::EventType;
 use types::{ErrorKind, KeyRange};
 
 use super::permissions::readable;
-use crate::failure::{Failure, Status};
+use crate::failure::Failure;
 use crate::ranges::{self, Range};
 
 /// Keys per call for the list of a directory. Those after the first of a subdirectory are wasted.
@@ -27,7 +27,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 const CHANGES_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn refused(error: ErrorKind) -> Failure {
-    Failure::new(Status::Error, error.text())
+    Failure::error(error.text())
 }
 
 pub fn on_wire(range: &KeyRange) -> Range {

@@ -11,7 +11,7 @@ use doctor::{Facts, Finding};
 use serde::Serialize;
 
 use super::collect::Collected;
-use crate::failure::{Failure, Status};
+use crate::failure::Failure;
 
 const LABELS: [&str; 26] = [
     "From",
@@ -61,9 +61,8 @@ pub fn write(path: &str, collected: &Collected, findings: &[Finding]) -> Result<
             .map(|(member, text)| (member.as_str(), harmless(text)))
             .collect(),
     };
-    let failed = |error: &dyn std::fmt::Display| {
-        Failure::new(Status::Error, format!("cannot write the bundle {path}: {error}"))
-    };
+    let failed =
+        |error: &dyn std::fmt::Display| Failure::error(format!("cannot write the bundle {path}: {error}"));
     let text = serde_json::to_string_pretty(&bundle).map_err(|error| failed(&error))?;
     fs::write(path, text + "\n").map_err(|error| failed(&error))
 }
