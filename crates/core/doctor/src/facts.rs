@@ -260,14 +260,7 @@ impl Member {
     /// Reads [`connected`](Self::connected) from the response to `/metrics`, of Keelson or etcd.
     pub fn connections(metrics: &Metrics) -> Option<BTreeSet<u64>> {
         metrics.value("etcd_server_has_leader")?;
-        let active = metrics
-            .all("etcd_network_active_peers")
-            .filter(|peer| peer.value > 0.0);
-        Some(
-            active
-                .filter_map(|peer| u64::from_str_radix(peer.label("Remote"), 16).ok())
-                .collect(),
-        )
+        Some(connected_peers(metrics).collect())
     }
 
     /// The name, or the ID if it has none.
@@ -345,4 +338,12 @@ impl Clock {
             ahead_max_secs: written + 1.0 - sent_secs,
         }
     }
+}
+
+/// The IDs of the members to which a member is connected, according to its metrics.
+pub fn connected_peers(metrics: &Metrics) -> impl Iterator<Item = u64> {
+    let active = metrics
+        .all("etcd_network_active_peers")
+        .filter(|peer| peer.value > 0.0);
+    active.filter_map(|peer| u64::from_str_radix(peer.label("Remote"), 16).ok())
 }

@@ -29,7 +29,7 @@ mod texts;
 pub use checks::{examine, relies_on_connections};
 pub use facts::{
     Alarm, Archive, Certificate, Clock, Directory, Facts, KeyHash, Measurements, Member, Port, SetAside,
-    Status, UrlFailure,
+    Status, UrlFailure, connected_peers,
 };
 pub use finding::{Finding, Gravity, Problem};
 pub use flags::{comparable_flags, setting};

@@ -66,7 +66,7 @@ impl Out {
             Output::Hashes(all) => {
                 for (endpoint, m) in all {
                     self.header(m.header);
-                    self.quoted("Endpoint", endpoint.as_bytes());
+                    self.quoted("Endpoint", endpoint);
                     self.line("Hash", m.hash);
                     self.line("HashRevision", m.hash_revision);
                     self.end();
@@ -85,8 +85,7 @@ impl Out {
             Output::RoleList(m) => {
                 self.header(m.header);
                 let roles = m.roles.iter().map(|role| format!(" {}", quoted(role.as_bytes())));
-                self.text
-                    .push_str(&format!("\"Roles\" :{}\n", roles.collect::<String>()));
+                self.text += &format!("\"Roles\" :{}\n", roles.collect::<String>());
             }
             Output::RoleRevoke { response, .. } => self.header(response.header),
             Output::Usage(all) => {
@@ -100,10 +99,10 @@ impl Out {
             Output::Diagnosis(diagnosis) => {
                 for finding in &diagnosis.findings {
                     let text = finding.text(doctor::Language::English);
-                    self.quoted("ID", finding.id.as_bytes());
-                    self.quoted("Problem", text.problem.as_bytes());
-                    self.quoted("Cause", text.cause.as_bytes());
-                    self.quoted("Cure", text.cure.as_bytes());
+                    self.quoted("ID", finding.id);
+                    self.quoted("Problem", &text.problem);
+                    self.quoted("Cause", &text.cause);
+                    self.quoted("Cure", &text.cure);
                     self.end();
                 }
             }
@@ -122,11 +121,11 @@ impl Out {
     }
 
     fn line(&mut self, name: &str, value: impl std::fmt::Display) {
-        self.text.push_str(&format!("\"{name}\" : {value}\n"));
+        self.text += &format!("\"{name}\" : {value}\n");
     }
 
-    fn quoted(&mut self, name: &str, value: &[u8]) {
-        self.line(name, quoted(value));
+    fn quoted(&mut self, name: &str, value: impl AsRef<[u8]>) {
+        self.line(name, quoted(value.as_ref()));
     }
 
     fn id(&mut self, name: &str, id: u64) {
@@ -214,18 +213,20 @@ impl Out {
         self.header(m.header);
         for member in &m.members {
             self.id("ID", member.id);
-            self.quoted("Name", member.name.as_bytes());
-            let urls = member.peer_ur_ls.iter();
-            urls.for_each(|url| self.quoted("PeerURL", url.as_bytes()));
-            let urls = member.client_ur_ls.iter();
-            urls.for_each(|url| self.quoted("ClientURL", url.as_bytes()));
+            self.quoted("Name", &member.name);
+            for url in &member.peer_ur_ls {
+                self.quoted("PeerURL", url);
+            }
+            for url in &member.client_ur_ls {
+                self.quoted("ClientURL", url);
+            }
             self.line("IsLearner", member.is_learner);
             self.end();
         }
     }
 
     fn health(&mut self, health: &Health) {
-        self.quoted("Endpoint", health.endpoint.as_bytes());
+        self.quoted("Endpoint", &health.endpoint);
         self.line("Health", health.error.is_none());
         self.line("Took", took(health.took));
         self.line("Error", health.error.as_deref().unwrap_or_default());
@@ -235,8 +236,8 @@ impl Out {
     fn status(&mut self, endpoint: &str, m: &pb::StatusResponse) {
         let downgrade = m.downgrade_info.clone().unwrap_or_default();
         self.header(m.header);
-        self.quoted("Version", m.version.as_bytes());
-        self.quoted("StorageVersion", m.storage_version.as_bytes());
+        self.quoted("Version", &m.version);
+        self.quoted("StorageVersion", &m.storage_version);
         self.line("DBSize", m.db_size);
         self.line("DBSizeInUse", m.db_size_in_use);
         self.line("DBSizeQuota", m.db_size_quota);
@@ -245,8 +246,8 @@ impl Out {
         self.line("RaftIndex", m.raft_index);
         self.line("RaftAppliedIndex", m.raft_applied_index);
         self.line("Errors", format_args!("[{}]", m.errors.join(" ")));
-        self.quoted("Endpoint", endpoint.as_bytes());
-        self.quoted("DowngradeTargetVersion", downgrade.target_version.as_bytes());
+        self.quoted("Endpoint", endpoint);
+        self.quoted("DowngradeTargetVersion", &downgrade.target_version);
         self.line("DowngradeEnabled", downgrade.enabled);
         self.end();
     }

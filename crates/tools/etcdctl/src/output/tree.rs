@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use doctor::{Finding, Gravity, Language, Text};
 use prost::Message;
-use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage};
+use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage, Value as Field};
 use proto::etcdserverpb as pb;
 
 use super::model::{Health, Output};
@@ -246,21 +246,18 @@ fn capitalized(name: &str) -> String {
     parts.collect()
 }
 
-fn value_of(value: &prost_reflect::Value) -> Value {
+fn value_of(value: &Field) -> Value {
     match value {
-        prost_reflect::Value::Bool(value) => Value::Bool(*value),
-        prost_reflect::Value::I32(value) => Value::Int((*value).into()),
-        prost_reflect::Value::I64(value) => Value::Int(*value),
-        prost_reflect::Value::U32(value) => Value::Uint((*value).into()),
-        prost_reflect::Value::U64(value) => Value::Uint(*value),
-        prost_reflect::Value::EnumNumber(value) => Value::Int((*value).into()),
-        prost_reflect::Value::String(value) => Value::Text(value.clone()),
-        prost_reflect::Value::Bytes(value) => Value::Bytes(value.clone()),
-        prost_reflect::Value::Message(value) => fields_of(value),
-        prost_reflect::Value::List(values) => list(values.iter().map(value_of)),
+        Field::Bool(value) => Value::Bool(*value),
+        Field::I32(value) | Field::EnumNumber(value) => Value::Int((*value).into()),
+        Field::I64(value) => Value::Int(*value),
+        Field::U32(value) => Value::Uint((*value).into()),
+        Field::U64(value) => Value::Uint(*value),
+        Field::String(value) => Value::Text(value.clone()),
+        Field::Bytes(value) => Value::Bytes(value.clone()),
+        Field::Message(value) => fields_of(value),
+        Field::List(values) => list(values.iter().map(value_of)),
         // No response of etcd's has fields of these types.
-        prost_reflect::Value::F32(_) | prost_reflect::Value::F64(_) | prost_reflect::Value::Map(_) => {
-            Value::Null
-        }
+        Field::F32(_) | Field::F64(_) | Field::Map(_) => Value::Null,
     }
 }

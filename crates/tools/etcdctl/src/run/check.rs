@@ -99,7 +99,7 @@ async fn perf(context: &Context, options: &CheckOptions, prefix: &str) -> Result
 
 /// Prints the results in etcd's format. Fails if one of them is beyond its limit.
 fn print_results(times: &Measured, took: Duration, rate: u64) -> Result<(), Failure> {
-    let throughput = times.count() as f64 / took.as_secs_f64();
+    let throughput = times.took.len() as f64 / took.as_secs_f64();
     let seconds = |duration: Duration| format!("{:.6}s", duration.as_secs_f64());
     let (slowest, deviation) = (times.slowest(), times.deviation());
     let mut lines = Vec::new();
@@ -295,17 +295,13 @@ impl Measured {
         }
     }
 
-    fn count(&self) -> usize {
-        self.took.len()
-    }
-
     fn slowest(&self) -> Duration {
         self.took.iter().max().copied().unwrap_or_default()
     }
 
     fn deviation(&self) -> Duration {
         let seconds = || self.took.iter().map(Duration::as_secs_f64);
-        let count = self.count().max(1) as f64;
+        let count = self.took.len().max(1) as f64;
         let mean = seconds().sum::<f64>() / count;
         let variance = seconds().map(|time| (time - mean).powi(2)).sum::<f64>() / count;
         Duration::from_secs_f64(variance.sqrt())

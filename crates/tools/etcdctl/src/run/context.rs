@@ -92,11 +92,7 @@ impl Context {
 
     /// Prints the result of a command.
     pub fn show(&self, output: &Output) -> Result<(), Failure> {
-        self.show_as(self.style, output)
-    }
-
-    pub fn show_as(&self, style: Style, output: &Output) -> Result<(), Failure> {
-        print(style.render(output)?)
+        print(self.style.render(output)?)
     }
 
     /// Whether the output is for people, so that commands may add texts to it.

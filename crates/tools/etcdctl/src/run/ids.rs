@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use client::Client;
 use proto::etcdserverpb::{Member, MemberListRequest};
 
-use super::context::text;
+use super::context::{one_argument, text};
 use crate::failure::Failure;
 
 /// Parses a hexadecimal number, or a decimal one if its digits are too many for a hexadecimal `u64`.
@@ -25,8 +25,8 @@ pub fn lease(word: &str) -> Result<i64, String> {
 }
 
 /// Reads the lease argument of a command.
-pub fn lease_argument(word: &OsString) -> Result<i64, Failure> {
-    lease(&text(word)?)
+pub fn lease_argument(words: &[OsString], message: &str) -> Result<i64, Failure> {
+    lease(&text(one_argument(words, message)?)?)
         .map_err(|why| Failure::arguments(format!("bad lease ID arg ({why}), expecting ID in Hex")))
 }
 

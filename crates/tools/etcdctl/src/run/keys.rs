@@ -43,7 +43,7 @@ pub async fn get(context: &Context, get: &Get) -> Result<(), Failure> {
         values_only: get.print_value_only,
         ..context.style
     };
-    context.show_as(style, &Output::Get(response))
+    context::print(style.render(&Output::Get(response))?)
 }
 
 async fn read(context: &Context, request: RangeRequest, is_streamed: bool) -> Result<RangeResponse, Failure> {

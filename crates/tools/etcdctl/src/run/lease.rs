@@ -29,10 +29,7 @@ pub async fn run(context: &Context, lease: Lease) -> Result<(), Failure> {
             context.show(&Output::Grant(granted))
         }
         Lease::Revoke(arguments) => {
-            let id = ids::lease_argument(one_argument(
-                &arguments.words,
-                "lease revoke command needs 1 argument",
-            )?)?;
+            let id = ids::lease_argument(&arguments.words, "lease revoke command needs 1 argument")?;
             let revoked = context
                 .connect()
                 .await?
@@ -43,10 +40,7 @@ pub async fn run(context: &Context, lease: Lease) -> Result<(), Failure> {
             context.show(&Output::Revoke(id, revoked))
         }
         Lease::Timetolive { words, keys } => {
-            let id = ids::lease_argument(one_argument(
-                &words,
-                "lease timetolive command needs lease ID as argument",
-            )?)?;
+            let id = ids::lease_argument(&words, "lease timetolive command needs lease ID as argument")?;
             let request = LeaseTimeToLiveRequest { id, keys };
             let response = context.connect().await?.lease_time_to_live(request).await;
             context.show(&Output::TimeToLive(response.map_err(connection_failure)?, keys))
@@ -69,10 +63,7 @@ fn connection_failure(error: client::Error) -> Failure {
 }
 
 async fn keep_alive(context: &Context, words: &[OsString], once: bool) -> Result<(), Failure> {
-    let id = ids::lease_argument(one_argument(
-        words,
-        "lease keep-alive command needs lease ID as argument",
-    )?)?;
+    let id = ids::lease_argument(words, "lease keep-alive command needs lease ID as argument")?;
     if once {
         let client = context.connect_without_leader().await?;
         let response = client.keep_alive_once(id).await.map_err(connection_failure)?;

@@ -78,8 +78,10 @@ async fn find_one(
     known: Option<Responding>,
 ) -> FoundMember {
     if let Some(known) = known {
-        let found = Ok(known);
-        return FoundMember { member, found };
+        return FoundMember {
+            member,
+            found: Ok(known),
+        };
     }
     let mut why = NoResponse::Other("it has not started yet, or announces no client URL".to_owned());
     for url in &member.client_ur_ls {
@@ -88,8 +90,10 @@ async fn find_one(
                 why = NoResponse::Other(format!("{url} leads to another cluster"))
             }
             Ok(response) if response.id() == member.id => {
-                let found = Ok(response);
-                return FoundMember { member, found };
+                return FoundMember {
+                    member,
+                    found: Ok(response),
+                };
             }
             Ok(other) => why = NoResponse::Other(format!("{url} leads to another member ({:x})", other.id())),
             Err(failure) => why = failure,
@@ -124,4 +128,9 @@ impl Responding {
     pub fn cluster_id(&self) -> u64 {
         self.status.header.map_or(0, |header| header.cluster_id)
     }
+}
+
+/// The members that have responded.
+pub fn responding(members: &[FoundMember]) -> impl Iterator<Item = &Responding> {
+    members.iter().filter_map(|member| member.found.as_ref().ok())
 }

@@ -90,7 +90,11 @@ async fn running_without(
             return Err(Failure::error(text)
                 .advice(format!("Nothing is changed. If it is stopped, {}.", steps(lost))));
         }
-        let mut running: BTreeSet<u64> = reports.iter().flatten().flat_map(connected_peers).collect();
+        let mut running: BTreeSet<u64> = reports
+            .iter()
+            .flatten()
+            .flat_map(doctor::connected_peers)
+            .collect();
         if running.contains(&lost.id) {
             let Some(first) = first_reports.as_deref().filter(|_| Instant::now() >= deadline) else {
                 first_reports.get_or_insert(reports);
@@ -115,14 +119,6 @@ async fn metrics_of(context: &Context, member: &Responding) -> Option<Metrics> {
     // A proxy has other metrics.
     metrics.all("etcd_server_id").next()?;
     Some(metrics)
-}
-
-/// The IDs of the members that a member counts as connected.
-fn connected_peers(metrics: &Metrics) -> impl Iterator<Item = u64> {
-    metrics
-        .all("etcd_network_active_peers")
-        .filter(|sample| sample.value > 0.0)
-        .filter_map(|sample| u64::from_str_radix(sample.label("Remote"), 16).ok())
 }
 
 /// Whether no member has received a message from `id` between two reports, although the leader is among them. A running

@@ -143,8 +143,9 @@ impl<'a> Survey<'a> {
                 .as_ref()
                 .map_or(true, |member| ids.insert(member.id()))
         });
-        let responding = found.iter().filter_map(|member| member.found.as_ref().ok());
-        let leaderless = responding.filter(|member| member.status.leader == 0).count();
+        let leaderless = members::responding(&found)
+            .filter(|member| member.status.leader == 0)
+            .count();
         self.is_leaderless = leaderless > 0 && leaderless == ids.len();
         (leaderless > 0).then_some(Members {
             found,

@@ -14,6 +14,7 @@ use crate::failure::Failure;
 use crate::run::context::Context;
 use crate::run::doctor::collect::collect_with;
 use crate::run::http;
+use crate::run::members::responding;
 use crate::run::survey::Survey;
 
 const PATH: &str = "/keelson/overview";
@@ -81,11 +82,7 @@ impl<'a> Overview<'a> {
     async fn find_source(&mut self, path: &str) -> Result<String, Failure> {
         let members = self.survey.members().await?;
         let given = self.context.endpoints().await?;
-        let mut responding: Vec<_> = members
-            .found
-            .iter()
-            .filter_map(|member| member.found.as_ref().ok())
-            .collect();
+        let mut responding: Vec<_> = responding(&members.found).collect();
         responding.sort_by_key(|member| {
             let is_given = given.iter().any(|given| member.endpoint.ends_with(given));
             (format!("{:x}", member.id()) != self.wanted, !is_given)

@@ -18,7 +18,7 @@ use super::machine;
 use crate::failure::Failure;
 use crate::run::context::Context;
 use crate::run::http::{self, Response};
-use crate::run::members::{FoundMember, NoResponse, Responding};
+use crate::run::members::{FoundMember, NoResponse, Responding, responding};
 use crate::run::survey::Survey;
 
 /// A member closes the connection to a silent peer after `--raft-read-timeout`, by default 5 seconds. The rest is a margin.
@@ -55,8 +55,8 @@ pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<
     let found = survey.members().await?;
     let survey = &*survey;
     let authorization = survey.authorization(&found);
-    let responding = found.found.iter().filter_map(|member| member.found.as_ref().ok());
-    let voting = responding.filter(|member| !member.status.is_learner && member.status.leader != 0);
+    let voting =
+        responding(&found.found).filter(|member| !member.status.is_learner && member.status.leader != 0);
     let mut revisions: Vec<_> = voting
         .filter_map(|member| Some((member.status.header?.revision, member.endpoint.clone())))
         .collect();
@@ -132,8 +132,7 @@ pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<
 
 /// The alarms that the member with the newest state knows.
 fn alarms(members: &[FoundMember]) -> Vec<Alarm> {
-    let responding = members.iter().filter_map(|member| member.found.as_ref().ok());
-    let newest = responding.max_by_key(|member| member.status.raft_applied_index);
+    let newest = responding(members).max_by_key(|member| member.status.raft_applied_index);
     let errors = newest.into_iter().flat_map(|member| &member.status.errors);
     errors
         .filter_map(|error| Alarm::from_status_error(error))

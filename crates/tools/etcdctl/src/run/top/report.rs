@@ -102,7 +102,7 @@ impl Report {
             }
         }
         report.members.sort_by(|a, b| a.member.name.cmp(&b.member.name));
-        report.slow.sort_by(|a, b| b.took_secs.total_cmp(&a.took_secs));
+        sort_descending(&mut report.slow, |slow| slow.took_secs);
         report.slow.truncate(SLOW_MAX);
         report
     }
@@ -153,33 +153,27 @@ impl Report {
 
     /// Sorts everything but the members, which stay where they are.
     pub fn sort(&mut self, sort: Sort) {
-        let by = |key: fn(&Requests) -> f64| move |a: &Requests, b: &Requests| key(b).total_cmp(&key(a));
         // Names first: what is equal otherwise stays in this order.
         self.requests.sort_by(|a, b| a.method.cmp(&b.method));
         self.prefixes.sort_by(|a, b| a.prefix.cmp(&b.prefix));
         self.callers
             .sort_by(|a, b| (&a.user, &a.address).cmp(&(&b.user, &b.address)));
-        let activity = |prefix: &Prefix| prefix.writes_per_sec + prefix.reads_per_sec;
-        match sort {
-            Sort::Rate => {
-                self.requests.sort_by(by(|requests| requests.per_sec));
-                self.prefixes.sort_by(|a, b| activity(b).total_cmp(&activity(a)));
-                self.callers.sort_by(|a, b| b.per_sec.total_cmp(&a.per_sec));
-            }
-            Sort::Size => {
-                self.requests.sort_by(by(|requests| requests.per_sec));
-                self.prefixes
-                    .sort_by_key(|prefix| std::cmp::Reverse(prefix.bytes));
-                self.callers
-                    .sort_by(|a, b| b.bytes_per_sec.total_cmp(&a.bytes_per_sec));
-            }
-            Sort::Latency => {
-                self.requests
-                    .sort_by(by(|requests| requests.p99_secs.unwrap_or_default()));
-                self.prefixes.sort_by(|a, b| activity(b).total_cmp(&activity(a)));
-                self.callers.sort_by(|a, b| b.per_sec.total_cmp(&a.per_sec));
-            }
-            Sort::Name => {}
+        if sort == Sort::Name {
+            return;
+        }
+        sort_descending(&mut self.requests, |requests| match sort {
+            Sort::Latency => requests.p99_secs.unwrap_or_default(),
+            _ => requests.per_sec,
+        });
+        if sort == Sort::Size {
+            self.prefixes
+                .sort_by_key(|prefix| std::cmp::Reverse(prefix.bytes));
+            sort_descending(&mut self.callers, |caller| caller.bytes_per_sec);
+        } else {
+            sort_descending(&mut self.prefixes, |prefix| {
+                prefix.writes_per_sec + prefix.reads_per_sec
+            });
+            sort_descending(&mut self.callers, |caller| caller.per_sec);
         }
     }
 
@@ -222,10 +216,11 @@ impl Report {
 }
 
 fn larger(one: Option<f64>, other: Option<f64>) -> Option<f64> {
-    match (one, other) {
-        (Some(one), Some(other)) => Some(one.max(other)),
-        (one, other) => one.or(other),
-    }
+    one.into_iter().chain(other).reduce(f64::max)
+}
+
+fn sort_descending<T>(rows: &mut [T], key: impl Fn(&T) -> f64) {
+    rows.sort_by(|a, b| key(b).total_cmp(&key(a)));
 }
 
 #[cfg(test)]
