@@ -60,12 +60,17 @@ impl Style {
 /// The encoded message, for those responses that etcd's etcdctl prints as protobuf.
 fn protobuf(output: &Output) -> Option<Vec<u8>> {
     match output {
-Output::Watch(m) => Some(pb::WatchResponse {header: m.header,
-            events: m.events.clone(),
-            compact_revision: m.compact_revision,
-            canceled: m.canceled,
-            created: m.created,
-            ..Default::default(),}.encode_to_vec()),
-_ => Some(output.response()?.1),
-}
+        Output::Watch(m) => Some(
+            pb::WatchResponse {
+                header: m.header,
+                events: m.events.clone(),
+                compact_revision: m.compact_revision,
+                canceled: m.canceled,
+                created: m.created,
+                ..Default::default()
+            }
+            .encode_to_vec(),
+        ),
+        _ => Some(output.response()?.1),
+    }
 }
