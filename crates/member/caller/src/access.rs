@@ -319,6 +319,18 @@ impl Access {
         Ok(identity)
     }
 
+    /// Admits a call that only root may make.
+    pub async fn admit_root(&self, head: &Head) -> Result<Principal, Status> {
+        self.refuse_learner()?;
+        self.admit_root_on_learner(head).await
+    }
+
+    /// Admits a call that only root may make, and that a learner serves too.
+    pub async fn admit_root_on_learner(&self, head: &Head) -> Result<Principal, Status> {
+        self.admit_on_learner(head)?;
+        self.require_root(head).await.map_err(status)
+    }
+
     /// Checks that the user may read all keys in `range`.
     #[inline]
     pub fn may_read(&self, identity: &Principal, range: &KeyRange) -> Result<(), ErrorKind> {

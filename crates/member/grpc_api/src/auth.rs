@@ -26,6 +26,22 @@ pub struct Auth {
     pub access: Arc<Access>,
 }
 
+/// Implements a method that proposes its request in the given field and returns only a header.
+macro_rules! change {
+    ($self:ident, $request:ident, $field:ident => $response:ident) => {{
+        let (head, request) = audit::split($request);
+        change!($self, head, request, $field => $response)
+    }};
+    ($self:ident, $head:ident, $request:ident, $field:ident => $response:ident) => {{
+        let request = InternalRaftRequest {
+            $field: Some($request),
+            ..Default::default()
+        };
+        let (header, _) = $self.propose(&$head, request).await?;
+        Ok(Response::new($response { header }))
+    }};
+}
+
 impl Auth {
     /// Proposes a request on behalf of the caller.
     async fn propose(
@@ -58,16 +74,6 @@ impl Auth {
         }
     }
 
-    /// Proposes a request whose response is only a header.
-    async fn change(
-        &self,
-        head: &Head,
-        request: InternalRaftRequest,
-    ) -> Result<Option<ResponseHeader>, Status> {
-        let (header, _) = self.propose(head, request).await?;
-        Ok(header)
-    }
-
     async fn propose_for_names(
         &self,
         head: &Head,
@@ -77,13 +83,6 @@ impl Auth {
             (header, auth::Response::Names(names)) => Ok((header, names)),
             (_, other) => Err(unexpected_response(&other)),
         }
-    }
-
-    /// Hashing a password is expensive, so only callers that may set passwords get that far.
-    async fn admit_root(&self, head: &Head) -> Result<(), Status> {
-        self.access.admit(head)?;
-        self.access.require_root(head).await.map_err(status)?;
-        Ok(())
     }
 
     /// Hashes a new password. Rejects passwords that are too short, and those of which bcrypt would ignore a
@@ -114,7 +113,7 @@ impl Auth {
         &self,
         head: &Head,
         request: AuthRoleGrantPermissionRequest,
-    ) -> Result<Option<ResponseHeader>, Status> {
+    ) -> Result<Response<AuthRoleGrantPermissionResponse>, Status> {
         self.access.admit(head)?;
         self.replica.read_barrier().await.map_err(status)?;
         let granted = request.perm.clone().unwrap_or_default();
@@ -145,11 +144,7 @@ impl Auth {
                 Err(error) => return Err(status(error)),
             }
         }
-        let grant = InternalRaftRequest {
-            auth_role_grant_permission: Some(request),
-            ..Default::default()
-        };
-        self.change(head, grant).await
+        change!(self, head, request, auth_role_grant_permission => AuthRoleGrantPermissionResponse)
     }
 
     /// Verifies the password and creates a token. Repeats this if users or roles have changed in between.
@@ -211,57 +206,20 @@ fn unexpected_response(response: &auth::Response) -> Status {
     Status::internal(format!("keelson: unexpected result type: {response:?}"))
 }
 
-/// Implements a method that proposes its request in the given field and returns only a header.
-macro_rules! change {
-    ($self:ident, $request:ident, $field:ident) => {{
-        let (head, request) = audit::split($request);
-        change!($self, head, request, $field)
-    }};
-    ($self:ident, $head:ident, $request:ident, $field:ident) => {{
-        let request = InternalRaftRequest {
-            $field: Some($request),
-            ..Default::default()
-        };
-        let header = $self.change(&$head, request).await?;
-        Ok(Response::new(header.into_response()))
-    }};
-}
-
-/// Converts a header into a response that contains nothing else.
-trait IntoResponse<R> {
-    fn into_response(self) -> R;
-}
-
-macro_rules! header_only {
-    ($($response:ident)*) => {$(
-        impl IntoResponse<$response> for Option<ResponseHeader> {
-            fn into_response(self) -> $response {
-                $response { header: self }
-            }
-        }
-    )*};
-}
-
-header_only! {
-    AuthEnableResponse AuthDisableResponse AuthUserAddResponse AuthUserDeleteResponse
-    AuthUserChangePasswordResponse AuthUserGrantRoleResponse AuthUserRevokeRoleResponse AuthRoleAddResponse
-    AuthRoleDeleteResponse AuthRoleGrantPermissionResponse AuthRoleRevokePermissionResponse
-}
-
 #[tonic::async_trait]
 impl auth_server::Auth for Auth {
     async fn auth_enable(
         &self,
         request: Request<AuthEnableRequest>,
     ) -> Result<Response<AuthEnableResponse>, Status> {
-        change!(self, request, auth_enable)
+        change!(self, request, auth_enable => AuthEnableResponse)
     }
 
     async fn auth_disable(
         &self,
         request: Request<AuthDisableRequest>,
     ) -> Result<Response<AuthDisableResponse>, Status> {
-        change!(self, request, auth_disable)
+        change!(self, request, auth_disable => AuthDisableResponse)
     }
 
     async fn auth_status(
@@ -311,7 +269,7 @@ impl auth_server::Auth for Auth {
         request: Request<AuthUserAddRequest>,
     ) -> Result<Response<AuthUserAddResponse>, Status> {
         let (head, mut user) = audit::split(request);
-        self.admit_root(&head).await?;
+        self.access.admit_root(&head).await?;
         check::name(&user.name).map_err(status)?;
         let password = std::mem::take(&mut user.password);
         user.hashed_password = if user.options.is_some_and(|options| options.no_password) {
@@ -319,7 +277,7 @@ impl auth_server::Auth for Auth {
         } else {
             self.hash(password).await?
         };
-        change!(self, head, user, auth_user_add)
+        change!(self, head, user, auth_user_add => AuthUserAddResponse)
     }
 
     async fn user_get(
@@ -352,7 +310,7 @@ impl auth_server::Auth for Auth {
         &self,
         request: Request<AuthUserDeleteRequest>,
     ) -> Result<Response<AuthUserDeleteResponse>, Status> {
-        change!(self, request, auth_user_delete)
+        change!(self, request, auth_user_delete => AuthUserDeleteResponse)
     }
 
     async fn user_change_password(
@@ -360,28 +318,28 @@ impl auth_server::Auth for Auth {
         request: Request<AuthUserChangePasswordRequest>,
     ) -> Result<Response<AuthUserChangePasswordResponse>, Status> {
         let (head, mut user) = audit::split(request);
-        self.admit_root(&head).await?;
+        self.access.admit_root(&head).await?;
         let password = std::mem::take(&mut user.password);
         user.hashed_password = if password.is_empty() && self.replica.config.auth_min_password_length == 0 {
             String::new()
         } else {
             self.hash(password).await?
         };
-        change!(self, head, user, auth_user_change_password)
+        change!(self, head, user, auth_user_change_password => AuthUserChangePasswordResponse)
     }
 
     async fn user_grant_role(
         &self,
         request: Request<AuthUserGrantRoleRequest>,
     ) -> Result<Response<AuthUserGrantRoleResponse>, Status> {
-        change!(self, request, auth_user_grant_role)
+        change!(self, request, auth_user_grant_role => AuthUserGrantRoleResponse)
     }
 
     async fn user_revoke_role(
         &self,
         request: Request<AuthUserRevokeRoleRequest>,
     ) -> Result<Response<AuthUserRevokeRoleResponse>, Status> {
-        change!(self, request, auth_user_revoke_role)
+        change!(self, request, auth_user_revoke_role => AuthUserRevokeRoleResponse)
     }
 
     async fn role_add(
@@ -390,7 +348,7 @@ impl auth_server::Auth for Auth {
     ) -> Result<Response<AuthRoleAddResponse>, Status> {
         let (head, role) = audit::split(request);
         check::name(&role.name).map_err(status)?;
-        change!(self, head, role, auth_role_add)
+        change!(self, head, role, auth_role_add => AuthRoleAddResponse)
     }
 
     async fn role_get(
@@ -427,7 +385,7 @@ impl auth_server::Auth for Auth {
         &self,
         request: Request<AuthRoleDeleteRequest>,
     ) -> Result<Response<AuthRoleDeleteResponse>, Status> {
-        change!(self, request, auth_role_delete)
+        change!(self, request, auth_role_delete => AuthRoleDeleteResponse)
     }
 
     async fn role_grant_permission(
@@ -435,14 +393,13 @@ impl auth_server::Auth for Auth {
         request: Request<AuthRoleGrantPermissionRequest>,
     ) -> Result<Response<AuthRoleGrantPermissionResponse>, Status> {
         let (head, request) = audit::split(request);
-        let header = self.grant(&head, request).await?;
-        Ok(Response::new(header.into_response()))
+        self.grant(&head, request).await
     }
 
     async fn role_revoke_permission(
         &self,
         request: Request<AuthRoleRevokePermissionRequest>,
     ) -> Result<Response<AuthRoleRevokePermissionResponse>, Status> {
-        change!(self, request, auth_role_revoke_permission)
+        change!(self, request, auth_role_revoke_permission => AuthRoleRevokePermissionResponse)
     }
 }

@@ -92,8 +92,7 @@ impl cluster_server::Cluster for Cluster {
         request: Request<MemberRemoveRequest>,
     ) -> Result<Response<MemberRemoveResponse>, Status> {
         let (head, request) = audit::split(request);
-        self.access.admit(&head)?;
-        self.access.require_root(&head).await.map_err(status)?;
+        self.access.admit_root(&head).await?;
         let id = MemberId(request.id);
         may_remove(&self.replica, id).map_err(status)?;
         let members = change(&self.replica, MemberChange::Remove(id)).await?;
@@ -127,14 +126,8 @@ impl cluster_server::Cluster for Cluster {
         request: Request<MemberPromoteRequest>,
     ) -> Result<Response<MemberPromoteResponse>, Status> {
         let (head, request) = audit::split(request);
-        self.access.admit(&head)?;
+        self.access.admit_root(&head).await?;
         let id = MemberId(request.id);
-        let identity = self.access.identify(&head).await.map_err(status)?;
-        self.replica
-            .status
-            .auth()
-            .require_root(&identity)
-            .map_err(status)?;
         let members = match promote_learner(&self.replica, id).await {
             // Only the leader knows how much of the log the learner has.
             Err(ErrorKind::NotLeader) => {

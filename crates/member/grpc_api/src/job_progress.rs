@@ -5,7 +5,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use caller::access::{self, Access};
-use caller::status;
 use futures_util::StreamExt;
 use grpc::keelson::v1::progress_server;
 use proto::keelson::v1::progress_request::Job;
@@ -25,8 +24,7 @@ impl progress_server::Progress for JobProgress {
 
     async fn watch(&self, request: Request<ProgressRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let (head, request) = access::split(request);
-        self.access.admit_on_learner(&head)?;
-        self.access.require_root(&head).await.map_err(status)?;
+        self.access.admit_root_on_learner(&head).await?;
         let job = match request.job() {
             Job::Defragmentation => &self.replica.defragmentation,
             Job::Compaction => &self.replica.compactions.progress,

@@ -20,7 +20,6 @@ use proto::etcdserverpb::{
 use proto::otlp::any_value::Value;
 use proto::raw;
 use replica::Proposer;
-use replica::pending::Done;
 use state_machine::check;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
@@ -116,8 +115,7 @@ impl kv_server::Kv for Kv {
         request: Request<CompactionRequest>,
     ) -> Result<Response<CompactionResponse>, Status> {
         let (head, request) = audit::split(request);
-        self.access.admit(&head)?;
-        let identity = self.access.require_root(&head).await.map_err(status)?;
+        let identity = self.access.admit_root(&head).await?;
         let CompactionRequest {
             physical,
             revision: compact_revision,
@@ -135,16 +133,12 @@ impl kv_server::Kv for Kv {
         let proposal = self
             .replica
             .propose_as(Proposer::user(identity, audit::witness(&head)), compaction);
-        match span.record_proposal(proposal).await {
-            Ok(Done { revision, .. }) => {
-                if physical {
-                    self.replica.compactions.wait(compact_revision).await;
-                }
-                Ok(Response::new(CompactionResponse {
-                    header: Some(self.replica.header(revision)),
-                }))
-            }
-            Err(error) => Err(status(error)),
+        let revision = span.record_proposal(proposal).await.map_err(status)?.revision;
+        if physical {
+            self.replica.compactions.wait(compact_revision).await;
         }
+        Ok(Response::new(CompactionResponse {
+            header: Some(self.replica.header(revision)),
+        }))
     }
 }

@@ -143,9 +143,8 @@ impl maintenance_server::Maintenance for Maintenance {
         request: Request<DefragmentRequest>,
     ) -> Result<Response<DefragmentResponse>, Status> {
         let (head, _) = access::split(request);
+        self.access.admit_root_on_learner(&head).await?;
         let replica = self.replica.clone();
-        self.access.admit_on_learner(&head)?;
-        self.access.require_root(&head).await.map_err(status)?;
         let turn = replica.defragmentation_lock.clone().lock_owned().await;
         // The work continues even if the client disconnects.
         let outcome = blocking(move || {
@@ -165,9 +164,8 @@ impl maintenance_server::Maintenance for Maintenance {
 
     async fn hash(&self, request: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
         let (head, _) = access::split(request);
+        self.access.admit_root(&head).await?;
         let replica = self.replica.clone();
-        self.access.admit(&head)?;
-        self.access.require_root(&head).await.map_err(status)?;
         let (header, began) = (Some(replica.header(0)), std::time::Instant::now());
         let hash = blocking({
             let replica = replica.clone();
@@ -194,9 +192,8 @@ impl maintenance_server::Maintenance for Maintenance {
 
     async fn hash_kv(&self, request: Request<HashKvRequest>) -> Result<Response<HashKvResponse>, Status> {
         let (head, request) = access::split(request);
+        self.access.admit_root(&head).await?;
         let replica = self.replica.clone();
-        self.access.admit(&head)?;
-        self.access.require_root(&head).await.map_err(status)?;
         let revision = request.revision;
         let hashed = corruption::own_hash(&replica, revision).await;
         let hashed = hashed.map_err(range_failed)?;
@@ -215,9 +212,8 @@ impl maintenance_server::Maintenance for Maintenance {
         request: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let (head, _) = access::split(request);
+        self.access.admit_root_on_learner(&head).await?;
         let replica = self.replica.clone();
-        self.access.admit_on_learner(&head)?;
-        self.access.require_root(&head).await.map_err(status)?;
         let version = replica.storage_version().unwrap_or_default();
         let (pieces, stream) = mpsc::channel(SNAPSHOT_QUEUE);
         let requested = std::time::Instant::now();
@@ -246,8 +242,7 @@ impl maintenance_server::Maintenance for Maintenance {
         request: Request<MoveLeaderRequest>,
     ) -> Result<Response<MoveLeaderResponse>, Status> {
         let (head, request) = audit::split(request);
-        self.access.admit(&head)?;
-        self.access.require_root(&head).await.map_err(status)?;
+        self.access.admit_root(&head).await?;
         let target = MemberId(request.target_id);
         self.replica.transfer_leader(target).await.map_err(status)?;
         Ok(Response::new(MoveLeaderResponse::default()))
@@ -258,8 +253,7 @@ impl maintenance_server::Maintenance for Maintenance {
         request: Request<DowngradeRequest>,
     ) -> Result<Response<DowngradeResponse>, Status> {
         let (head, request) = audit::split(request);
-        self.access.admit(&head)?;
-        self.access.require_root(&head).await.map_err(status)?;
+        self.access.admit_root(&head).await?;
         let DowngradeRequest { action, version } = request;
         let version = versions::downgrade(&self.replica, action, &version)
             .await

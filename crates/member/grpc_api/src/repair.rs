@@ -22,8 +22,7 @@ pub struct Repair {
 impl repair_server::Repair for Repair {
     async fn refetch(&self, request: Request<RefetchRequest>) -> Result<Response<RefetchResponse>, Status> {
         let (head, request) = audit::split(request);
-        self.access.admit_on_learner(&head)?;
-        self.access.require_root(&head).await.map_err(status)?;
+        self.access.admit_root_on_learner(&head).await?;
         let order = refetch::order(&self.replica, MemberId(request.donor)).await;
         let order = order.map_err(|reason| Status::failed_precondition(format!("keelson: {reason}")))?;
         let is_busy =
@@ -35,8 +34,7 @@ impl repair_server::Repair for Repair {
     async fn keep(&self, request: Request<KeepRequest>) -> Result<Response<KeepResponse>, Status> {
         let replica = self.replica.clone();
         let (head, _) = caller::access::split(request);
-        self.access.admit_on_learner(&head)?;
-        self.access.require_root(&head).await.map_err(status)?;
+        self.access.admit_root_on_learner(&head).await?;
         let kept = tasks::run_blocking(move || meetings::keep(&replica)).await;
         let kept = kept.map_err(|_| status(types::ErrorKind::Stopped))?;
         let dismissed =
