@@ -2,24 +2,19 @@
 //! until they have finished. etcd has no such service.
 
 use std::pin::Pin;
-use std::sync::Arc;
 
-use caller::access::{self, Access};
+use caller::access;
 use futures_util::StreamExt;
 use grpc::keelson::v1::progress_server;
 use proto::keelson::v1::progress_request::Job;
 use proto::keelson::v1::{ProgressRequest, ProgressResponse};
-use replica::Replica;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
-pub struct JobProgress {
-    pub replica: Arc<Replica>,
-    pub access: Arc<Access>,
-}
+use crate::maintenance::Maintenance;
 
 #[tonic::async_trait]
-impl progress_server::Progress for JobProgress {
+impl progress_server::Progress for Maintenance {
     type WatchStream = Pin<Box<dyn Stream<Item = Result<ProgressResponse, Status>> + Send>>;
 
     async fn watch(&self, request: Request<ProgressRequest>) -> Result<Response<Self::WatchStream>, Status> {

@@ -5,9 +5,8 @@
 
 use std::convert::Infallible;
 use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::Context;
 
 use archiver::Archiver;
 use archiver::times::Times;
@@ -21,7 +20,7 @@ use cluster::refetch::OrderSlot;
 use connections::RequestMemory;
 use connections::direct::BoxFuture;
 use connections::request_memory::{Decoder, Share};
-use futures_util::FutureExt;
+use futures_util::{FutureExt, TryFutureExt};
 use grpc::encoded::etcdserverpb::kv_server::{Kv as _, KvServer};
 use grpc::encoded::etcdserverpb::watch_server::WatchServer;
 use grpc::etcdserverpb::auth_server::{Auth as _, AuthServer};
@@ -52,7 +51,6 @@ use crate::cluster::Cluster;
 use crate::direct::DirectHandlers;
 use crate::election::Election;
 use crate::health::Health;
-use crate::job_progress::JobProgress;
 use crate::kv::{ChangeLimits, Kv};
 use crate::lease::Leases;
 use crate::lock::Lock;
@@ -83,7 +81,7 @@ pub struct Services {
     health: HealthServer<Health>,
     lock: LockServer<Lock>,
     election: ElectionServer<Election>,
-    job_progress: ProgressServer<JobProgress>,
+    job_progress: ProgressServer<Maintenance>,
     times: TimesServer<Past>,
     archive: ArchiveServer<Past>,
     repair: RepairServer<Repair>,
@@ -149,14 +147,10 @@ impl Services {
             replica: replica(),
             access: access(),
         };
-        let maintenance = Maintenance {
+        let maintenance = Arc::new(Maintenance {
             replica: replica(),
             access: access(),
-        };
-        let job_progress = JobProgress {
-            replica: replica(),
-            access: access(),
-        };
+        });
         let repair = Repair {
             replica: replica(),
             access: access(),
@@ -167,12 +161,12 @@ impl Services {
             watch: WatchServer::from_arc(watches.clone()).max_decoding_message_size(max),
             lease: LeaseServer::from_arc(leases.clone()).max_decoding_message_size(max),
             cluster: ClusterServer::new(cluster).max_decoding_message_size(max),
-            maintenance: MaintenanceServer::new(maintenance).max_decoding_message_size(max),
+            maintenance: MaintenanceServer::from_arc(maintenance.clone()).max_decoding_message_size(max),
             auth: AuthServer::from_arc(auth.clone()).max_decoding_message_size(max),
             health: HealthServer::new(Health { access: access() }).max_decoding_message_size(max),
             lock: LockServer::new(Lock(steps.clone())).max_decoding_message_size(max),
             election: ElectionServer::new(Election(steps)).max_decoding_message_size(max),
-            job_progress: ProgressServer::new(job_progress).max_decoding_message_size(max),
+            job_progress: ProgressServer::from_arc(maintenance).max_decoding_message_size(max),
             times: TimesServer::from_arc(past.clone()).max_decoding_message_size(max),
             archive: ArchiveServer::from_arc(past).max_decoding_message_size(max),
             repair: RepairServer::new(repair).max_decoding_message_size(max),
@@ -231,17 +225,16 @@ impl GrpcService for Services {
 }
 
 impl Services {
-    fn route(&self, request: Request<CallRequest>) -> ServiceFuture {
+    fn route(&self, request: Request<CallRequest>) -> GrpcFuture {
         let path = request.uri().path();
         let Some((service, method)) = path.trim_start_matches('/').rsplit_once('/') else {
-            let refusal = Status::unimplemented(format!("malformed method name: {path:?}"));
-            return ServiceFuture::ready(refusal, self.handlers.message_bytes_max);
+            return unimplemented(format!("malformed method name: {path:?}"));
         };
-        let method = Method {
-            path: format!("{method} for service {service}"),
-            message_bytes_max: self.handlers.message_bytes_max,
-        };
-        let future: GrpcFuture = match service {
+        let (method, max) = (
+            format!("{method} for service {service}"),
+            self.handlers.message_bytes_max,
+        );
+        let future = match service {
             "etcdserverpb.KV" => self.call_kv(request),
             "etcdserverpb.Watch" => call(&self.watch, request),
             "etcdserverpb.Lease" => call(&self.lease, request),
@@ -256,11 +249,13 @@ impl Services {
             "keelson.v1.Archive" => call(&self.archive, request),
             "keelson.v1.Repair" => call(&self.repair, request),
             unknown => {
-                let refusal = Status::unimplemented(format!("unknown service {unknown}"));
-                return ServiceFuture::ready(refusal, self.handlers.message_bytes_max);
+                return unimplemented(format!("unknown service {unknown}"));
             }
         };
-        ServiceFuture { future, method }
+        Box::pin(future.map_ok(move |mut response| {
+            reword(&mut response, &method, max);
+            response
+        }))
     }
 
     fn call_kv(&self, mut request: Request<CallRequest>) -> GrpcFuture {
@@ -316,68 +311,32 @@ async fn encode_elsewhere(
     })
 }
 
-/// The future response of a service. Replaces tonic's error texts.
-struct ServiceFuture {
-    future: GrpcFuture,
-    method: Method,
+fn unimplemented(message: String) -> GrpcFuture {
+    Box::pin(std::future::ready(Ok(Status::unimplemented(message).into_http())))
 }
 
-impl ServiceFuture {
-    fn ready(refusal: Status, message_bytes_max: usize) -> Self {
-        let future = Box::pin(std::future::ready(Ok(refusal.into_http())));
-        ServiceFuture {
-            future,
-            method: Method {
-                path: String::new(),
-                message_bytes_max,
-            },
+/// Start of tonic's error text for a message over the limit. The size follows.
+const TOO_LARGE: &str = "Error, decoded message length too large: found ";
+
+fn reword(response: &mut Response<Body>, method: &str, max: usize) {
+    let Some(status) = Status::from_header_map(response.headers()) else {
+        return;
+    };
+    let reworded = match (status.code(), status.message()) {
+        (Code::Unimplemented, "") => Status::unimplemented(format!("unknown method {method}")),
+        (Code::OutOfRange, text) if text.starts_with(TOO_LARGE) => {
+            let size: String = text[TOO_LARGE.len()..]
+                .chars()
+                .take_while(char::is_ascii_digit)
+                .collect();
+            Status::resource_exhausted(format!(
+                "grpc: received message larger than max ({size} vs. {max})"
+            ))
         }
-    }
-}
-
-struct Method {
-    path: String,
-    message_bytes_max: usize,
-}
-
-impl Future for ServiceFuture {
-    type Output = Result<Response<Body>, Infallible>;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let Ok(mut response) = ready!(self.future.as_mut().poll(context));
-        // The status is in the headers only if the response has no messages.
-        if response.headers().contains_key(Status::GRPC_STATUS) {
-            self.method.reword(&mut response);
-        }
-        Poll::Ready(Ok(response))
-    }
-}
-
-impl Method {
-    /// Start of tonic's error text for a message over the limit. The size follows.
-    const TOO_LARGE: &str = "Error, decoded message length too large: found ";
-
-    fn reword(&self, response: &mut Response<Body>) {
-        let Some(status) = Status::from_header_map(response.headers()) else {
-            return;
-        };
-        let reworded = match (status.code(), status.message()) {
-            (Code::Unimplemented, "") => Status::unimplemented(format!("unknown method {}", self.path)),
-            (Code::OutOfRange, text) if text.starts_with(Self::TOO_LARGE) => {
-                let size: String = text[Self::TOO_LARGE.len()..]
-                    .chars()
-                    .take_while(char::is_ascii_digit)
-                    .collect();
-                let max = self.message_bytes_max;
-                Status::resource_exhausted(format!(
-                    "grpc: received message larger than max ({size} vs. {max})"
-                ))
-            }
-            _ => return,
-        };
-        let headers = response.headers_mut();
-        headers.remove(Status::GRPC_MESSAGE);
-        headers.insert(Status::GRPC_STATUS, HeaderValue::from(reworded.code() as i32));
-        let _only_fails_for_control_characters = reworded.add_header(headers);
-    }
+        _ => return,
+    };
+    let headers = response.headers_mut();
+    headers.remove(Status::GRPC_MESSAGE);
+    headers.insert(Status::GRPC_STATUS, HeaderValue::from(reworded.code() as i32));
+    let _only_fails_for_control_characters = reworded.add_header(headers);
 }
