@@ -11,6 +11,7 @@ use caller::access::login_limit::LoginAttempt;
 use caller::access::passwords::LoginError;
 use caller::access::{self, Access, Head};
 use caller::{audit, status};
+use grpc::Reply;
 use grpc::etcdserverpb::auth_server;
 use proto::etcdserverpb::*;
 use replica::pending::Done;
@@ -113,7 +114,7 @@ impl Auth {
         &self,
         head: &Head,
         request: AuthRoleGrantPermissionRequest,
-    ) -> Result<Response<AuthRoleGrantPermissionResponse>, Status> {
+    ) -> Reply<AuthRoleGrantPermissionResponse> {
         self.access.admit(head)?;
         self.replica.read_barrier().await.map_err(status)?;
         let granted = request.perm.clone().unwrap_or_default();
@@ -208,24 +209,15 @@ fn unexpected_response(response: &auth::Response) -> Status {
 
 #[tonic::async_trait]
 impl auth_server::Auth for Auth {
-    async fn auth_enable(
-        &self,
-        request: Request<AuthEnableRequest>,
-    ) -> Result<Response<AuthEnableResponse>, Status> {
+    async fn auth_enable(&self, request: Request<AuthEnableRequest>) -> Reply<AuthEnableResponse> {
         change!(self, request, auth_enable => AuthEnableResponse)
     }
 
-    async fn auth_disable(
-        &self,
-        request: Request<AuthDisableRequest>,
-    ) -> Result<Response<AuthDisableResponse>, Status> {
+    async fn auth_disable(&self, request: Request<AuthDisableRequest>) -> Reply<AuthDisableResponse> {
         change!(self, request, auth_disable => AuthDisableResponse)
     }
 
-    async fn auth_status(
-        &self,
-        request: Request<AuthStatusRequest>,
-    ) -> Result<Response<AuthStatusResponse>, Status> {
+    async fn auth_status(&self, request: Request<AuthStatusRequest>) -> Reply<AuthStatusResponse> {
         let (head, request) = access::split(request);
         let request = InternalRaftRequest {
             auth_status: Some(request),
@@ -241,10 +233,7 @@ impl auth_server::Auth for Auth {
         }
     }
 
-    async fn authenticate(
-        &self,
-        request: Request<AuthenticateRequest>,
-    ) -> Result<Response<AuthenticateResponse>, Status> {
+    async fn authenticate(&self, request: Request<AuthenticateRequest>) -> Reply<AuthenticateResponse> {
         let (head, request) = audit::split(request);
         self.access.admit(&head)?;
         let AuthenticateRequest { name, password } = request;
@@ -264,10 +253,7 @@ impl auth_server::Auth for Auth {
         Ok(Response::new(AuthenticateResponse { header, token }))
     }
 
-    async fn user_add(
-        &self,
-        request: Request<AuthUserAddRequest>,
-    ) -> Result<Response<AuthUserAddResponse>, Status> {
+    async fn user_add(&self, request: Request<AuthUserAddRequest>) -> Reply<AuthUserAddResponse> {
         let (head, mut user) = audit::split(request);
         self.access.admit_root(&head).await?;
         check::name(&user.name).map_err(status)?;
@@ -280,10 +266,7 @@ impl auth_server::Auth for Auth {
         change!(self, head, user, auth_user_add => AuthUserAddResponse)
     }
 
-    async fn user_get(
-        &self,
-        request: Request<AuthUserGetRequest>,
-    ) -> Result<Response<AuthUserGetResponse>, Status> {
+    async fn user_get(&self, request: Request<AuthUserGetRequest>) -> Reply<AuthUserGetResponse> {
         let (head, request) = access::split(request);
         let request = InternalRaftRequest {
             auth_user_get: Some(request),
@@ -293,10 +276,7 @@ impl auth_server::Auth for Auth {
         Ok(Response::new(AuthUserGetResponse { header, roles }))
     }
 
-    async fn user_list(
-        &self,
-        request: Request<AuthUserListRequest>,
-    ) -> Result<Response<AuthUserListResponse>, Status> {
+    async fn user_list(&self, request: Request<AuthUserListRequest>) -> Reply<AuthUserListResponse> {
         let (head, request) = access::split(request);
         let request = InternalRaftRequest {
             auth_user_list: Some(request),
@@ -306,17 +286,14 @@ impl auth_server::Auth for Auth {
         Ok(Response::new(AuthUserListResponse { header, users }))
     }
 
-    async fn user_delete(
-        &self,
-        request: Request<AuthUserDeleteRequest>,
-    ) -> Result<Response<AuthUserDeleteResponse>, Status> {
+    async fn user_delete(&self, request: Request<AuthUserDeleteRequest>) -> Reply<AuthUserDeleteResponse> {
         change!(self, request, auth_user_delete => AuthUserDeleteResponse)
     }
 
     async fn user_change_password(
         &self,
         request: Request<AuthUserChangePasswordRequest>,
-    ) -> Result<Response<AuthUserChangePasswordResponse>, Status> {
+    ) -> Reply<AuthUserChangePasswordResponse> {
         let (head, mut user) = audit::split(request);
         self.access.admit_root(&head).await?;
         let password = std::mem::take(&mut user.password);
@@ -331,30 +308,24 @@ impl auth_server::Auth for Auth {
     async fn user_grant_role(
         &self,
         request: Request<AuthUserGrantRoleRequest>,
-    ) -> Result<Response<AuthUserGrantRoleResponse>, Status> {
+    ) -> Reply<AuthUserGrantRoleResponse> {
         change!(self, request, auth_user_grant_role => AuthUserGrantRoleResponse)
     }
 
     async fn user_revoke_role(
         &self,
         request: Request<AuthUserRevokeRoleRequest>,
-    ) -> Result<Response<AuthUserRevokeRoleResponse>, Status> {
+    ) -> Reply<AuthUserRevokeRoleResponse> {
         change!(self, request, auth_user_revoke_role => AuthUserRevokeRoleResponse)
     }
 
-    async fn role_add(
-        &self,
-        request: Request<AuthRoleAddRequest>,
-    ) -> Result<Response<AuthRoleAddResponse>, Status> {
+    async fn role_add(&self, request: Request<AuthRoleAddRequest>) -> Reply<AuthRoleAddResponse> {
         let (head, role) = audit::split(request);
         check::name(&role.name).map_err(status)?;
         change!(self, head, role, auth_role_add => AuthRoleAddResponse)
     }
 
-    async fn role_get(
-        &self,
-        request: Request<AuthRoleGetRequest>,
-    ) -> Result<Response<AuthRoleGetResponse>, Status> {
+    async fn role_get(&self, request: Request<AuthRoleGetRequest>) -> Reply<AuthRoleGetResponse> {
         let (head, request) = access::split(request);
         let request = InternalRaftRequest {
             auth_role_get: Some(request),
@@ -368,10 +339,7 @@ impl auth_server::Auth for Auth {
         }
     }
 
-    async fn role_list(
-        &self,
-        request: Request<AuthRoleListRequest>,
-    ) -> Result<Response<AuthRoleListResponse>, Status> {
+    async fn role_list(&self, request: Request<AuthRoleListRequest>) -> Reply<AuthRoleListResponse> {
         let (head, request) = access::split(request);
         let request = InternalRaftRequest {
             auth_role_list: Some(request),
@@ -381,17 +349,14 @@ impl auth_server::Auth for Auth {
         Ok(Response::new(AuthRoleListResponse { header, roles }))
     }
 
-    async fn role_delete(
-        &self,
-        request: Request<AuthRoleDeleteRequest>,
-    ) -> Result<Response<AuthRoleDeleteResponse>, Status> {
+    async fn role_delete(&self, request: Request<AuthRoleDeleteRequest>) -> Reply<AuthRoleDeleteResponse> {
         change!(self, request, auth_role_delete => AuthRoleDeleteResponse)
     }
 
     async fn role_grant_permission(
         &self,
         request: Request<AuthRoleGrantPermissionRequest>,
-    ) -> Result<Response<AuthRoleGrantPermissionResponse>, Status> {
+    ) -> Reply<AuthRoleGrantPermissionResponse> {
         let (head, request) = audit::split(request);
         self.grant(&head, request).await
     }
@@ -399,7 +364,7 @@ impl auth_server::Auth for Auth {
     async fn role_revoke_permission(
         &self,
         request: Request<AuthRoleRevokePermissionRequest>,
-    ) -> Result<Response<AuthRoleRevokePermissionResponse>, Status> {
+    ) -> Reply<AuthRoleRevokePermissionResponse> {
         change!(self, request, auth_role_revoke_permission => AuthRoleRevokePermissionResponse)
     }
 }

@@ -13,6 +13,7 @@ use caller::access::{self, Access};
 use caller::{audit, status};
 use cluster::leader_requests;
 use cluster::learners::promote_learner;
+use grpc::Reply;
 use grpc::etcdserverpb::cluster_server;
 use proto::etcdserverpb::{
     self, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
@@ -38,10 +39,7 @@ pub struct Cluster {
 
 #[tonic::async_trait]
 impl cluster_server::Cluster for Cluster {
-    async fn member_list(
-        &self,
-        request: Request<MemberListRequest>,
-    ) -> Result<Response<MemberListResponse>, Status> {
+    async fn member_list(&self, request: Request<MemberListRequest>) -> Reply<MemberListResponse> {
         let (head, request) = access::split(request);
         self.access.refuse_learner()?;
         if request.linearizable {
@@ -55,10 +53,7 @@ impl cluster_server::Cluster for Cluster {
         }))
     }
 
-    async fn member_add(
-        &self,
-        request: Request<MemberAddRequest>,
-    ) -> Result<Response<MemberAddResponse>, Status> {
+    async fn member_add(&self, request: Request<MemberAddRequest>) -> Reply<MemberAddResponse> {
         let (head, request) = audit::split(request);
         self.access.admit(&head)?;
         let MemberAddRequest {
@@ -87,10 +82,7 @@ impl cluster_server::Cluster for Cluster {
         }))
     }
 
-    async fn member_remove(
-        &self,
-        request: Request<MemberRemoveRequest>,
-    ) -> Result<Response<MemberRemoveResponse>, Status> {
+    async fn member_remove(&self, request: Request<MemberRemoveRequest>) -> Reply<MemberRemoveResponse> {
         let (head, request) = audit::split(request);
         self.access.admit_root(&head).await?;
         let id = MemberId(request.id);
@@ -102,10 +94,7 @@ impl cluster_server::Cluster for Cluster {
         }))
     }
 
-    async fn member_update(
-        &self,
-        request: Request<MemberUpdateRequest>,
-    ) -> Result<Response<MemberUpdateResponse>, Status> {
+    async fn member_update(&self, request: Request<MemberUpdateRequest>) -> Reply<MemberUpdateResponse> {
         let (head, request) = audit::split(request);
         self.access.admit(&head)?;
         let MemberUpdateRequest { id, peer_ur_ls } = request;
@@ -121,10 +110,7 @@ impl cluster_server::Cluster for Cluster {
         }))
     }
 
-    async fn member_promote(
-        &self,
-        request: Request<MemberPromoteRequest>,
-    ) -> Result<Response<MemberPromoteResponse>, Status> {
+    async fn member_promote(&self, request: Request<MemberPromoteRequest>) -> Reply<MemberPromoteResponse> {
         let (head, request) = audit::split(request);
         self.access.admit_root(&head).await?;
         let id = MemberId(request.id);

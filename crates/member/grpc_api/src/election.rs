@@ -1,9 +1,9 @@
 //! `v3electionpb.Election`: each election has a leader, which publishes a value until it resigns or its lease
 //! ends.
 
-use std::pin::Pin;
 use std::sync::Arc;
 
+use grpc::Reply;
 use grpc::v3electionpb::election_server;
 use lock_queue::Queue;
 use proto::etcdserverpb::ResponseHeader;
@@ -12,7 +12,7 @@ use proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
 };
-use tokio_stream::Stream;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 use types::KeyRange;
 
@@ -24,10 +24,7 @@ pub struct Election(pub Arc<LockSteps>);
 
 #[tonic::async_trait]
 impl election_server::Election for Election {
-    async fn campaign(
-        &self,
-        request: Request<CampaignRequest>,
-    ) -> Result<Response<CampaignResponse>, Status> {
+    async fn campaign(&self, request: Request<CampaignRequest>) -> Reply<CampaignResponse> {
         let (client, CampaignRequest { name, lease, value }) = InternalClient::admit_write(&self.0, request)?;
         let options = AcquireOptions {
             name: name.clone(),
@@ -47,10 +44,7 @@ impl election_server::Election for Election {
         elected.await.map(Response::new)
     }
 
-    async fn proclaim(
-        &self,
-        request: Request<ProclaimRequest>,
-    ) -> Result<Response<ProclaimResponse>, Status> {
+    async fn proclaim(&self, request: Request<ProclaimRequest>) -> Reply<ProclaimResponse> {
         let (client, request) = InternalClient::admit_write(&self.0, request)?;
         let leader = leader_of(request.leader)?;
         let lease = client.lease_or_new(leader.lease).await?;
@@ -63,7 +57,7 @@ impl election_server::Election for Election {
         }
     }
 
-    async fn leader(&self, request: Request<LeaderRequest>) -> Result<Response<LeaderResponse>, Status> {
+    async fn leader(&self, request: Request<LeaderRequest>) -> Reply<LeaderResponse> {
         let (client, request) = InternalClient::admit(&self.0, request)?;
         match current_leader(&client, &Queue::of(&request.name)).await? {
             (header, Some(leader)) => Ok(Response::new(leader_response(header, leader))),
@@ -71,12 +65,9 @@ impl election_server::Election for Election {
         }
     }
 
-    type ObserveStream = Pin<Box<dyn Stream<Item = Result<LeaderResponse, Status>> + Send>>;
+    type ObserveStream = BoxStream<LeaderResponse>;
 
-    async fn observe(
-        &self,
-        request: Request<LeaderRequest>,
-    ) -> Result<Response<Self::ObserveStream>, Status> {
+    async fn observe(&self, request: Request<LeaderRequest>) -> Reply<Self::ObserveStream> {
         let (client, request) = InternalClient::admit(&self.0, request)?;
         let observer = Observer {
             client,
@@ -92,7 +83,7 @@ impl election_server::Election for Election {
         Ok(Response::new(Box::pin(leaders)))
     }
 
-    async fn resign(&self, request: Request<ResignRequest>) -> Result<Response<ResignResponse>, Status> {
+    async fn resign(&self, request: Request<ResignRequest>) -> Reply<ResignResponse> {
         let (client, request) = InternalClient::admit_write(&self.0, request)?;
         let leader = leader_of(request.leader)?;
         client.lease_or_new(leader.lease).await?;

@@ -1,18 +1,19 @@
 //! `grpc.health.v1.Health`. Only the empty service name has a status, which is always SERVING.
 
 use std::collections::HashMap;
-use std::pin::Pin;
 use std::sync::Arc;
 
 use caller::access::Access;
 use caller::status;
+use grpc::Reply;
 use grpc::grpc::health::v1::health_server;
 use proto::grpc::health::v1::health_check_response::ServingStatus;
 use proto::grpc::health::v1::{
     HealthCheckRequest, HealthCheckResponse, HealthListRequest, HealthListResponse,
 };
-use tokio_stream::{Stream, StreamExt};
-use tonic::{Request, Response, Status};
+use tokio_stream::StreamExt;
+use tonic::codegen::BoxStream;
+use tonic::{Request, Response};
 use types::ErrorKind;
 
 pub struct Health {
@@ -27,10 +28,7 @@ fn response(status: ServingStatus) -> HealthCheckResponse {
 
 #[tonic::async_trait]
 impl health_server::Health for Health {
-    async fn check(
-        &self,
-        request: Request<HealthCheckRequest>,
-    ) -> Result<Response<HealthCheckResponse>, Status> {
+    async fn check(&self, request: Request<HealthCheckRequest>) -> Reply<HealthCheckResponse> {
         self.access.refuse_learner()?;
         match request.get_ref().service.as_str() {
             "" => Ok(Response::new(response(ServingStatus::Serving))),
@@ -38,12 +36,9 @@ impl health_server::Health for Health {
         }
     }
 
-    type WatchStream = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
+    type WatchStream = BoxStream<HealthCheckResponse>;
 
-    async fn watch(
-        &self,
-        request: Request<HealthCheckRequest>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
+    async fn watch(&self, request: Request<HealthCheckRequest>) -> Reply<Self::WatchStream> {
         let first = match request.get_ref().service.as_str() {
             "" => ServingStatus::Serving,
             _ => ServingStatus::ServiceUnknown,
@@ -53,7 +48,7 @@ impl health_server::Health for Health {
         Ok(Response::new(Box::pin(updates)))
     }
 
-    async fn list(&self, _: Request<HealthListRequest>) -> Result<Response<HealthListResponse>, Status> {
+    async fn list(&self, _: Request<HealthListRequest>) -> Reply<HealthListResponse> {
         let statuses = HashMap::from([(String::new(), response(ServingStatus::Serving))]);
         Ok(Response::new(HealthListResponse { statuses }))
     }

@@ -1,21 +1,19 @@
 //! `keelson.v1.Progress`: the progress of `Defragment` and of a physical `Compact`, which return nothing
 //! until they have finished. etcd has no such service.
 
-use std::pin::Pin;
-
 use caller::access;
 use futures_util::StreamExt;
 use grpc::keelson::v1::progress_server;
 use proto::keelson::v1::progress_request::Job;
 use proto::keelson::v1::{ProgressRequest, ProgressResponse};
-use tokio_stream::Stream;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
 use crate::maintenance::Maintenance;
 
 #[tonic::async_trait]
 impl progress_server::Progress for Maintenance {
-    type WatchStream = Pin<Box<dyn Stream<Item = Result<ProgressResponse, Status>> + Send>>;
+    type WatchStream = BoxStream<ProgressResponse>;
 
     async fn watch(&self, request: Request<ProgressRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let (head, request) = access::split(request);

@@ -7,11 +7,10 @@ mod long_range;
 mod read;
 mod write;
 
-use std::pin::Pin;
-
 use caller::admission::fair_pool::Kind;
 use caller::admission::response_memory::Reserved;
 use caller::{access, audit, status, traces};
+use grpc::Reply;
 use grpc::encoded::etcdserverpb::kv_server;
 use proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest,
@@ -21,7 +20,7 @@ use proto::otlp::any_value::Value;
 use proto::raw;
 use replica::Proposer;
 use state_machine::check;
-use tokio_stream::Stream;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
 use call::KvCall;
@@ -46,7 +45,7 @@ impl KvCall<'_> {
 
 #[tonic::async_trait]
 impl kv_server::Kv for Kv {
-    async fn range(&self, request: Request<RangeRequest>) -> Result<Response<raw::RangeResponse>, Status> {
+    async fn range(&self, request: Request<RangeRequest>) -> Reply<raw::RangeResponse> {
         let (head, request) = access::split(request);
         match self.call(&head, None).range(request, Encoder::Tonic).await? {
             Found::Whole(response) => Ok(response.into()),
@@ -56,12 +55,9 @@ impl kv_server::Kv for Kv {
         }
     }
 
-    type RangeStreamStream = Pin<Box<dyn Stream<Item = Result<raw::RangeStreamResponse, Status>> + Send>>;
+    type RangeStreamStream = BoxStream<raw::RangeStreamResponse>;
 
-    async fn range_stream(
-        &self,
-        request: Request<RangeRequest>,
-    ) -> Result<Response<Self::RangeStreamStream>, Status> {
+    async fn range_stream(&self, request: Request<RangeRequest>) -> Reply<Self::RangeStreamStream> {
         let (head, request) = access::split(request);
         self.access.admit(&head)?;
         check::range_stream(&request).map_err(status)?;
@@ -92,28 +88,22 @@ impl kv_server::Kv for Kv {
         .into())
     }
 
-    async fn put(&self, request: Request<PutRequest>) -> Result<Response<raw::PutResponse>, Status> {
+    async fn put(&self, request: Request<PutRequest>) -> Reply<raw::PutResponse> {
         let (head, request) = access::split(request);
         self.call(&head, None).write(request).await.map(Response::from)
     }
 
-    async fn delete_range(
-        &self,
-        request: Request<DeleteRangeRequest>,
-    ) -> Result<Response<raw::DeleteRangeResponse>, Status> {
+    async fn delete_range(&self, request: Request<DeleteRangeRequest>) -> Reply<raw::DeleteRangeResponse> {
         let (head, request) = access::split(request);
         self.call(&head, None).write(request).await.map(Response::from)
     }
 
-    async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<raw::TxnResponse>, Status> {
+    async fn txn(&self, request: Request<TxnRequest>) -> Reply<raw::TxnResponse> {
         let (head, request) = access::split(request);
         self.call(&head, None).txn(request).await.map(Response::from)
     }
 
-    async fn compact(
-        &self,
-        request: Request<CompactionRequest>,
-    ) -> Result<Response<CompactionResponse>, Status> {
+    async fn compact(&self, request: Request<CompactionRequest>) -> Reply<CompactionResponse> {
         let (head, request) = audit::split(request);
         let identity = self.access.admit_root(&head).await?;
         let CompactionRequest {

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use grpc::Reply;
 use grpc::v3lockpb::lock_server;
 use proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use crate::lock_steps::{AcquireOptions, InternalClient, LockSteps, acquire};
 
@@ -12,7 +13,7 @@ pub struct Lock(pub Arc<LockSteps>);
 
 #[tonic::async_trait]
 impl lock_server::Lock for Lock {
-    async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
+    async fn lock(&self, request: Request<LockRequest>) -> Reply<LockResponse> {
         let (client, LockRequest { name, lease }) = InternalClient::admit_write(&self.0, request)?;
         let options = AcquireOptions {
             name,
@@ -27,7 +28,7 @@ impl lock_server::Lock for Lock {
         locked.await.map(Response::new)
     }
 
-    async fn unlock(&self, request: Request<UnlockRequest>) -> Result<Response<UnlockResponse>, Status> {
+    async fn unlock(&self, request: Request<UnlockRequest>) -> Reply<UnlockResponse> {
         let (client, request) = InternalClient::admit_write(&self.0, request)?;
         let deleted = client.delete(request.key).await?;
         Ok(Response::new(UnlockResponse {

@@ -1,11 +1,11 @@
 //! `etcdserverpb.Maintenance`.
 
-use std::pin::Pin;
 use std::sync::Arc;
 
 use caller::access::{self, Access};
 use caller::{audit, status};
 use cluster::{corruption, versions};
+use grpc::Reply;
 use grpc::etcdserverpb::maintenance_server;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{
@@ -20,8 +20,8 @@ use replica::{Proposer, Replica};
 use settings::VERSION;
 use state_machine::{Outcome, check};
 use tokio::sync::mpsc;
-use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 use types::{ErrorKind, MemberId};
 
@@ -45,7 +45,7 @@ pub struct Maintenance {
 
 #[tonic::async_trait]
 impl maintenance_server::Maintenance for Maintenance {
-    async fn alarm(&self, request: Request<AlarmRequest>) -> Result<Response<AlarmResponse>, Status> {
+    async fn alarm(&self, request: Request<AlarmRequest>) -> Reply<AlarmResponse> {
         let (head, mut alarm) = audit::split(request);
         self.access.admit(&head)?;
         let identity = if alarm.action == AlarmAction::Get as i32 {
@@ -89,7 +89,7 @@ impl maintenance_server::Maintenance for Maintenance {
         }
     }
 
-    async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
+    async fn status(&self, request: Request<StatusRequest>) -> Reply<StatusResponse> {
         let (head, _) = access::split(request);
         self.access.admit_on_learner(&head)?;
         self.access.require_user(&head).await.map_err(status)?;
@@ -138,10 +138,7 @@ impl maintenance_server::Maintenance for Maintenance {
         Ok(response)
     }
 
-    async fn defragment(
-        &self,
-        request: Request<DefragmentRequest>,
-    ) -> Result<Response<DefragmentResponse>, Status> {
+    async fn defragment(&self, request: Request<DefragmentRequest>) -> Reply<DefragmentResponse> {
         let (head, _) = access::split(request);
         self.access.admit_root_on_learner(&head).await?;
         let replica = self.replica.clone();
@@ -162,7 +159,7 @@ impl maintenance_server::Maintenance for Maintenance {
         Ok(Response::new(DefragmentResponse::default()))
     }
 
-    async fn hash(&self, request: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
+    async fn hash(&self, request: Request<HashRequest>) -> Reply<HashResponse> {
         let (head, _) = access::split(request);
         self.access.admit_root(&head).await?;
         let replica = self.replica.clone();
@@ -190,7 +187,7 @@ impl maintenance_server::Maintenance for Maintenance {
         }))
     }
 
-    async fn hash_kv(&self, request: Request<HashKvRequest>) -> Result<Response<HashKvResponse>, Status> {
+    async fn hash_kv(&self, request: Request<HashKvRequest>) -> Reply<HashKvResponse> {
         let (head, request) = access::split(request);
         self.access.admit_root(&head).await?;
         let replica = self.replica.clone();
@@ -205,12 +202,9 @@ impl maintenance_server::Maintenance for Maintenance {
         }))
     }
 
-    type SnapshotStream = Pin<Box<dyn Stream<Item = Result<SnapshotResponse, Status>> + Send>>;
+    type SnapshotStream = BoxStream<SnapshotResponse>;
 
-    async fn snapshot(
-        &self,
-        request: Request<SnapshotRequest>,
-    ) -> Result<Response<Self::SnapshotStream>, Status> {
+    async fn snapshot(&self, request: Request<SnapshotRequest>) -> Reply<Self::SnapshotStream> {
         let (head, _) = access::split(request);
         self.access.admit_root_on_learner(&head).await?;
         let replica = self.replica.clone();
@@ -237,10 +231,7 @@ impl maintenance_server::Maintenance for Maintenance {
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }
 
-    async fn move_leader(
-        &self,
-        request: Request<MoveLeaderRequest>,
-    ) -> Result<Response<MoveLeaderResponse>, Status> {
+    async fn move_leader(&self, request: Request<MoveLeaderRequest>) -> Reply<MoveLeaderResponse> {
         let (head, request) = audit::split(request);
         self.access.admit_root(&head).await?;
         let target = MemberId(request.target_id);
@@ -248,10 +239,7 @@ impl maintenance_server::Maintenance for Maintenance {
         Ok(Response::new(MoveLeaderResponse::default()))
     }
 
-    async fn downgrade(
-        &self,
-        request: Request<DowngradeRequest>,
-    ) -> Result<Response<DowngradeResponse>, Status> {
+    async fn downgrade(&self, request: Request<DowngradeRequest>) -> Reply<DowngradeResponse> {
         let (head, request) = audit::split(request);
         self.access.admit_root(&head).await?;
         let DowngradeRequest { action, version } = request;

@@ -1,6 +1,5 @@
 //! `keelson.v1.Times` and `keelson.v1.Archive`. etcd has neither.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +9,7 @@ use archiver::{Archiver, contained};
 use caller::access::{self, Access};
 use caller::status;
 use futures_util::{StreamExt, stream};
+use grpc::Reply;
 use grpc::keelson::v1::{archive_server, times_server};
 use proto::keelson::v1::{
     ArchiveCheck, ArchiveCheckRequest, ArchiveReadRequest, ArchiveReadResponse, ArchiveStatusRequest,
@@ -18,8 +18,8 @@ use proto::keelson::v1::{
 use replica::Replica;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
-use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 use types::{ErrorKind, KeyRange};
 
@@ -40,7 +40,7 @@ pub struct Past {
 
 #[tonic::async_trait]
 impl times_server::Times for Past {
-    async fn get(&self, request: Request<TimesRequest>) -> Result<Response<TimesResponse>, Status> {
+    async fn get(&self, request: Request<TimesRequest>) -> Reply<TimesResponse> {
         let (head, _) = access::split(request);
         self.access.admit_on_learner(&head)?;
         self.access.require_user(&head).await.map_err(status)?;
@@ -57,12 +57,9 @@ impl times_server::Times for Past {
 
 #[tonic::async_trait]
 impl archive_server::Archive for Past {
-    type ReadStream = Pin<Box<dyn Stream<Item = Result<ArchiveReadResponse, Status>> + Send>>;
+    type ReadStream = BoxStream<ArchiveReadResponse>;
 
-    async fn status(
-        &self,
-        request: Request<ArchiveStatusRequest>,
-    ) -> Result<Response<ArchiveStatusResponse>, Status> {
+    async fn status(&self, request: Request<ArchiveStatusRequest>) -> Reply<ArchiveStatusResponse> {
         let (head, _) = access::split(request);
         self.access.require_root(&head).await.map_err(status)?;
         let timeout = head.metadata().get("grpc-timeout");
@@ -73,7 +70,7 @@ impl archive_server::Archive for Past {
         report.map(Response::new).map_err(|error| refusal(&error, true))
     }
 
-    async fn check(&self, request: Request<ArchiveCheckRequest>) -> Result<Response<ArchiveCheck>, Status> {
+    async fn check(&self, request: Request<ArchiveCheckRequest>) -> Reply<ArchiveCheck> {
         self.access
             .require_root(&access::split(request).0)
             .await
@@ -90,7 +87,7 @@ impl archive_server::Archive for Past {
             .map_err(|error| refusal(&error, true))
     }
 
-    async fn read(&self, request: Request<ArchiveReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
+    async fn read(&self, request: Request<ArchiveReadRequest>) -> Reply<Self::ReadStream> {
         let (past, (head, request)) = (self.clone(), access::split(request));
         past.access.admit_on_learner(&head)?;
         if request.key.is_empty() {

@@ -6,6 +6,7 @@ use caller::access::Access;
 use caller::{audit, status};
 use cluster::meetings;
 use cluster::refetch::{self, OrderSlot};
+use grpc::Reply;
 use grpc::keelson::v1::repair_server;
 use proto::keelson::v1::{KeepRequest, KeepResponse, RefetchRequest, RefetchResponse};
 use replica::Replica;
@@ -20,7 +21,7 @@ pub struct Repair {
 
 #[tonic::async_trait]
 impl repair_server::Repair for Repair {
-    async fn refetch(&self, request: Request<RefetchRequest>) -> Result<Response<RefetchResponse>, Status> {
+    async fn refetch(&self, request: Request<RefetchRequest>) -> Reply<RefetchResponse> {
         let (head, request) = audit::split(request);
         self.access.admit_root_on_learner(&head).await?;
         let order = refetch::order(&self.replica, MemberId(request.donor)).await;
@@ -31,7 +32,7 @@ impl repair_server::Repair for Repair {
         Ok(Response::new(RefetchResponse {}))
     }
 
-    async fn keep(&self, request: Request<KeepRequest>) -> Result<Response<KeepResponse>, Status> {
+    async fn keep(&self, request: Request<KeepRequest>) -> Reply<KeepResponse> {
         let replica = self.replica.clone();
         let (head, _) = caller::access::split(request);
         self.access.admit_root_on_learner(&head).await?;

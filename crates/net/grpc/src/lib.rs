@@ -6,6 +6,9 @@ mod unary;
 
 pub use unary::{Precheck, decode_request};
 
+/// What the handler of a call returns.
+pub type Reply<T> = Result<tonic::Response<T>, tonic::Status>;
+
 include!("generated/all/services.rs");
 
 /// Server stubs of KV and Watch for responses that are mostly encoded already.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use client::leasing::Leasing;
 use client::{Client, Error};
 use futures_util::stream::{BoxStream, unfold};
+use grpc::Reply;
 use grpc::etcdserverpb::kv_server::Kv;
 use proto::etcdserverpb::request_op;
 use proto::etcdserverpb::*;
@@ -25,7 +26,7 @@ pub struct KvService {
 
 #[tonic::async_trait]
 impl Kv for KvService {
-    async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
+    async fn range(&self, request: Request<RangeRequest>) -> Reply<RangeResponse> {
         let client = for_call(&self.client, &request);
         let token = client.token().map(|token| token.as_bytes().to_vec());
         let range = request.into_inner();
@@ -51,10 +52,7 @@ impl Kv for KvService {
 
     type RangeStreamStream = BoxStream<'static, Result<RangeStreamResponse, Status>>;
 
-    async fn range_stream(
-        &self,
-        request: Request<RangeRequest>,
-    ) -> Result<Response<Self::RangeStreamStream>, Status> {
+    async fn range_stream(&self, request: Request<RangeRequest>) -> Reply<Self::RangeStreamStream> {
         let pieces = for_call(&self.client, &request).range_stream(request.into_inner());
         let pieces = unfold(pieces, async |mut pieces| {
             let next = pieces.next().await?;
@@ -63,7 +61,7 @@ impl Kv for KvService {
         Ok(Response::new(Box::pin(pieces)))
     }
 
-    async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
+    async fn put(&self, request: Request<PutRequest>) -> Reply<PutResponse> {
         let client = for_call(&self.client, &request);
         let put = request.into_inner();
         let key = put.key.clone();
@@ -75,10 +73,7 @@ impl Kv for KvService {
         )
     }
 
-    async fn delete_range(
-        &self,
-        request: Request<DeleteRangeRequest>,
-    ) -> Result<Response<DeleteRangeResponse>, Status> {
+    async fn delete_range(&self, request: Request<DeleteRangeRequest>) -> Reply<DeleteRangeResponse> {
         let client = for_call(&self.client, &request);
         let delete = request.into_inner();
         let (key, end) = (delete.key.clone(), delete.range_end.clone());
@@ -87,7 +82,7 @@ impl Kv for KvService {
         response(self.cache.change(upstream.delete_range(delete), invalidate).await)
     }
 
-    async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
+    async fn txn(&self, request: Request<TxnRequest>) -> Reply<TxnResponse> {
         let client = for_call(&self.client, &request);
         let txn = request.into_inner();
         let upstream = self.upstream(&client);
@@ -98,10 +93,7 @@ impl Kv for KvService {
         )
     }
 
-    async fn compact(
-        &self,
-        request: Request<CompactionRequest>,
-    ) -> Result<Response<CompactionResponse>, Status> {
+    async fn compact(&self, request: Request<CompactionRequest>) -> Reply<CompactionResponse> {
         let client = for_call(&self.client, &request);
         let compact = client.compact(request.into_inner());
         response(self.cache.change(compact, Cache::clear).await)

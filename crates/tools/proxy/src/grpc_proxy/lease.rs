@@ -6,6 +6,7 @@ use std::sync::Arc;
 use client::{Client, Error};
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
+use grpc::Reply;
 use grpc::etcdserverpb::lease_server::Lease;
 use proto::etcdserverpb::*;
 use tonic::{Request, Response, Status, Streaming};
@@ -23,10 +24,7 @@ pub struct LeaseService {
 
 #[tonic::async_trait]
 impl Lease for LeaseService {
-    async fn lease_grant(
-        &self,
-        request: Request<LeaseGrantRequest>,
-    ) -> Result<Response<LeaseGrantResponse>, Status> {
+    async fn lease_grant(&self, request: Request<LeaseGrantRequest>) -> Reply<LeaseGrantResponse> {
         response(
             for_call(&self.client, &request)
                 .lease_grant(request.into_inner())
@@ -34,10 +32,7 @@ impl Lease for LeaseService {
         )
     }
 
-    async fn lease_revoke(
-        &self,
-        request: Request<LeaseRevokeRequest>,
-    ) -> Result<Response<LeaseRevokeResponse>, Status> {
+    async fn lease_revoke(&self, request: Request<LeaseRevokeRequest>) -> Reply<LeaseRevokeResponse> {
         let client = for_call(&self.client, &request);
         let revoke = client.lease_revoke(request.into_inner());
         // The response doesn't contain the keys that were deleted with the lease, so the whole cache is
@@ -48,7 +43,7 @@ impl Lease for LeaseService {
     async fn lease_time_to_live(
         &self,
         request: Request<LeaseTimeToLiveRequest>,
-    ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
+    ) -> Reply<LeaseTimeToLiveResponse> {
         response(
             for_call(&self.client, &request)
                 .lease_time_to_live(request.into_inner())
@@ -56,10 +51,7 @@ impl Lease for LeaseService {
         )
     }
 
-    async fn lease_leases(
-        &self,
-        request: Request<LeaseLeasesRequest>,
-    ) -> Result<Response<LeaseLeasesResponse>, Status> {
+    async fn lease_leases(&self, request: Request<LeaseLeasesRequest>) -> Reply<LeaseLeasesResponse> {
         response(
             for_call(&self.client, &request)
                 .lease_leases(request.into_inner())
@@ -72,7 +64,7 @@ impl Lease for LeaseService {
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
-    ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
+    ) -> Reply<Self::LeaseKeepAliveStream> {
         let client = for_call(&self.client, &request);
         let renewals = request.into_inner().map(move |request| {
             let client = client.clone();

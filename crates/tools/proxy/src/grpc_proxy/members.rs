@@ -4,11 +4,12 @@
 use std::time::Duration;
 
 use client::{Client, Error, Session, prefix_end};
+use grpc::Reply;
 use grpc::etcdserverpb::cluster_server::Cluster;
 use proto::etcdserverpb::*;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 use tracing::{info, warn};
 
 use super::calls::{for_call, response};
@@ -49,10 +50,7 @@ struct Meta {
 
 #[tonic::async_trait]
 impl Cluster for ClusterService {
-    async fn member_list(
-        &self,
-        request: Request<MemberListRequest>,
-    ) -> Result<Response<MemberListResponse>, Status> {
+    async fn member_list(&self, request: Request<MemberListRequest>) -> Reply<MemberListResponse> {
         let Some(advertised) = &self.advertised else {
             return response(
                 for_call(&self.client, &request)
@@ -75,10 +73,7 @@ impl Cluster for ClusterService {
         }))
     }
 
-    async fn member_add(
-        &self,
-        request: Request<MemberAddRequest>,
-    ) -> Result<Response<MemberAddResponse>, Status> {
+    async fn member_add(&self, request: Request<MemberAddRequest>) -> Reply<MemberAddResponse> {
         response(
             for_call(&self.client, &request)
                 .member_add(request.into_inner())
@@ -86,10 +81,7 @@ impl Cluster for ClusterService {
         )
     }
 
-    async fn member_remove(
-        &self,
-        request: Request<MemberRemoveRequest>,
-    ) -> Result<Response<MemberRemoveResponse>, Status> {
+    async fn member_remove(&self, request: Request<MemberRemoveRequest>) -> Reply<MemberRemoveResponse> {
         response(
             for_call(&self.client, &request)
                 .member_remove(request.into_inner())
@@ -97,10 +89,7 @@ impl Cluster for ClusterService {
         )
     }
 
-    async fn member_update(
-        &self,
-        request: Request<MemberUpdateRequest>,
-    ) -> Result<Response<MemberUpdateResponse>, Status> {
+    async fn member_update(&self, request: Request<MemberUpdateRequest>) -> Reply<MemberUpdateResponse> {
         response(
             for_call(&self.client, &request)
                 .member_update(request.into_inner())
@@ -108,10 +97,7 @@ impl Cluster for ClusterService {
         )
     }
 
-    async fn member_promote(
-        &self,
-        request: Request<MemberPromoteRequest>,
-    ) -> Result<Response<MemberPromoteResponse>, Status> {
+    async fn member_promote(&self, request: Request<MemberPromoteRequest>) -> Reply<MemberPromoteResponse> {
         response(
             for_call(&self.client, &request)
                 .member_promote(request.into_inner())
