@@ -95,18 +95,23 @@ pub struct Counts {
 }
 
 impl Method {
+    /// The sum of one counter over all threads.
+    fn count(&self, counter: impl Fn(&Counts) -> &AtomicU64) -> u64 {
+        self.counts.sum(|counts| counter(counts).load(Relaxed))
+    }
+
     fn is_shown(&self) -> bool {
         self.always_shown || self.is_called()
     }
 
     fn is_called(&self) -> bool {
-        self.counts.sum(|counts| counts.started.load(Relaxed)) > 0
+        self.count(|counts| &counts.started) > 0
     }
 
     fn write_for_proxy(&self, text: &mut Text) {
         let mut write = |name, help, read: fn(&Counts) -> &AtomicU64| {
             text.family(name, Counter::KIND, help);
-            text.sample(self.counts.sum(|counts| read(counts).load(Relaxed)) as f64);
+            text.sample(self.count(read) as f64);
         };
         write(
             "grpc_server_started_total",
@@ -126,7 +131,7 @@ impl Method {
         let help = "Total number of RPCs completed on the server, regardless of success or failure.";
         text.family("grpc_server_handled_total", Counter::KIND, help);
         for (code, name) in CODE_NAMES.into_iter().enumerate() {
-            if let count @ 1.. = self.counts.sum(|counts| counts.handled[code].load(Relaxed)) {
+            if let count @ 1.. = self.count(|counts| &counts.handled[code]) {
                 text.with_label("grpc_code", name, |text| text.sample(count as f64));
             }
         }
@@ -144,16 +149,14 @@ impl Method {
     fn totals(&self) -> MethodTotals {
         let handled = |is_counted: fn(usize) -> bool| {
             let codes = (0..CODE_NAMES.len()).filter(|code| is_counted(*code));
-            codes
-                .map(|code| self.counts.sum(|counts| counts.handled[code].load(Relaxed)))
-                .sum()
+            codes.map(|code| self.count(|counts| &counts.handled[code])).sum()
         };
         MethodTotals {
             name: self.name,
             requests: if self.is_unary() {
                 handled(|_| true)
             } else {
-                self.counts.sum(|counts| counts.received.load(Relaxed))
+                self.count(|counts| &counts.received)
             },
             errors: handled(|code| code != 0 && code != Code::Canceled as usize),
             latencies: self.latencies.counts(),
@@ -202,16 +205,12 @@ impl Grpc {
 
     /// The calls of each method that was called, in a fixed order.
     pub fn totals(&self) -> Vec<MethodTotals> {
-        let known = self.methods.iter().filter(|method| method.is_known());
-        known
-            .filter(|method| method.is_called())
-            .map(Method::totals)
-            .collect()
+        self.called().map(Method::totals).collect()
     }
 
     pub fn write(&self, text: &mut Text) {
         let bytes = |read: fn(&Counts) -> &AtomicU64| {
-            let of_method = |method: &Method| method.counts.sum(|counts| read(counts).load(Relaxed));
+            let of_method = |method: &Method| method.count(read);
             self.methods.iter().map(of_method).sum::<u64>() as f64
         };
         text.family(
@@ -249,7 +248,7 @@ impl Grpc {
         );
         self.for_each_shown(text, |text, method| {
             for (code, name) in CODE_NAMES.into_iter().enumerate() {
-                let count = method.counts.sum(|counts| counts.handled[code].load(Relaxed));
+                let count = method.count(|counts| &counts.handled[code]);
                 text.with_label("grpc_code", name, |text| text.sample(count as f64));
             }
         });
@@ -267,13 +266,18 @@ impl Grpc {
 
     /// Writes the counts as etcd's proxy does: a series is shown after its first call.
     pub fn write_for_proxy(&self, text: &mut Text) {
-        let known = self.methods.iter().filter(|method| method.is_known());
-        for method in known.filter(|method| method.is_called()) {
+        for method in self.called() {
             let values = [method.call_type, method.service, method.name];
             text.with_labels(LABELS.into_iter().zip(values), |text| {
                 method.write_for_proxy(text)
             });
         }
+    }
+
+    fn called(&self) -> impl Iterator<Item = &Method> {
+        self.methods
+            .iter()
+            .filter(|method| method.is_known() && method.is_called())
     }
 
     fn write_family(
@@ -284,16 +288,14 @@ impl Grpc {
         read: fn(&Counts) -> &AtomicU64,
     ) {
         text.family(name, Counter::KIND, help);
-        self.for_each_shown(text, |text, method| {
-            text.sample(method.counts.sum(|counts| read(counts).load(Relaxed)) as f64)
-        });
+        self.for_each_shown(text, |text, method| text.sample(method.count(read) as f64));
     }
 
     fn for_each_shown(&self, text: &mut Text, write: impl Fn(&mut Text, &Method)) {
         for method in self
             .methods
             .iter()
-            .filter(|method| !method.service.is_empty() && method.is_shown())
+            .filter(|method| method.is_known() && method.is_shown())
         {
             let values = [method.call_type, method.service, method.name];
             text.with_labels(LABELS.into_iter().zip(values), |text| write(text, method));

@@ -1,6 +1,5 @@
 //! Counters, gauges and histograms, and families of them with labels.
 
-use std::cell::Cell;
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -11,6 +10,7 @@ use super::text::Text;
 use types::go;
 
 /// The declaration from which a metric is created.
+#[derive(Clone, Copy)]
 pub struct Spec {
     pub labels: &'static [&'static str],
     pub buckets: Buckets,
@@ -70,17 +70,9 @@ impl<T> Sharded<T> {
 
     /// The value of the calling thread.
     pub fn local(&self) -> &T {
-        thread_local!(static SHARD: Cell<Option<usize>> = const { Cell::new(None) });
         static NEXT: AtomicUsize = AtomicUsize::new(0);
-        let shard = SHARD.with(|shard| match shard.get() {
-            Some(known) => known,
-            None => {
-                let new = NEXT.fetch_add(1, Relaxed) % SHARDS;
-                shard.set(Some(new));
-                new
-            }
-        });
-        &self.0[shard].0
+        thread_local!(static SHARD: usize = NEXT.fetch_add(1, Relaxed) % SHARDS);
+        &self.0[SHARD.with(|shard| *shard)].0
     }
 
     /// The sum of what `read` returns for each value.
@@ -142,6 +134,7 @@ impl Metric for Counter {
 }
 
 /// A number that goes up and down.
+#[derive(Default)]
 pub struct Gauge {
     value: AtomicI64,
     value_fn: ValueFn,
@@ -172,10 +165,7 @@ impl Metric for Gauge {
     const KIND: &'static str = "gauge";
 
     fn new(_: &Spec) -> Self {
-        Gauge {
-            value: AtomicI64::new(0),
-            value_fn: ValueFn::new(),
-        }
+        Gauge::default()
     }
 
     fn write(&self, text: &mut Text) {
@@ -326,12 +316,8 @@ impl<M: Metric> Metric for Family<M> {
     const KIND: &'static str = M::KIND;
 
     fn new(spec: &Spec) -> Self {
-        let spec = Spec {
-            labels: spec.labels,
-            buckets: spec.buckets,
-        };
         Family {
-            spec,
+            spec: *spec,
             series: RwLock::default(),
         }
     }

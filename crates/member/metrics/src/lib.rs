@@ -81,10 +81,10 @@ macro_rules! metrics {
                     ranges: BySuccess::default(),
                     grpc: grpc::Grpc::new(extensive),
                     log_syncs: Latencies::default(),
-                    replaced_secs: Gauge::new(&Spec { labels: &[], buckets: Buckets::NONE }),
-                    memory_limit: Gauge::new(&Spec { labels: &[], buckets: Buckets::NONE }),
-                    contents_differ: Gauge::new(&Spec { labels: &[], buckets: Buckets::NONE }),
-                    store_damaged: Gauge::new(&Spec { labels: &[], buckets: Buckets::NONE }),
+                    replaced_secs: Gauge::default(),
+                    memory_limit: Gauge::default(),
+                    contents_differ: Gauge::default(),
+                    store_damaged: Gauge::default(),
                 }
             }
 
@@ -403,31 +403,36 @@ impl Metrics {
         text.with_labels([("git_sha", GIT_SHA), ("version", KEELSON_VERSION)], |text| {
             text.sample(1.0)
         });
-        if self.replaced_secs.get() > 0 {
-            let help = "Unix time at which this member replaced one that had lost its data.";
-            text.family("keelson_replaced_time_seconds", Gauge::KIND, help);
-            self.replaced_secs.write(&mut text);
-        }
-        if self.memory_limit.get() > 0 {
-            let help = "The memory limit of this member's cgroup at its start.";
-            text.family("keelson_memory_limit_bytes", Gauge::KIND, help);
-            self.memory_limit.write(&mut text);
-        }
-        if self.store_damaged.get() > 0 {
-            let help = "Whether this member has found damaged records in its store.";
-            text.family("keelson_store_damaged", Gauge::KIND, help);
-            self.store_damaged.write(&mut text);
-        }
-        if self.contents_differ.get() > 0 {
-            let help = "Whether the contents of this member differ from those of other members.";
-            text.family("keelson_contents_differ", Gauge::KIND, help);
-            self.contents_differ.write(&mut text);
+        let shown_if_set = [
+            (
+                &self.replaced_secs,
+                "keelson_replaced_time_seconds",
+                "Unix time at which this member replaced one that had lost its data.",
+            ),
+            (
+                &self.memory_limit,
+                "keelson_memory_limit_bytes",
+                "The memory limit of this member's cgroup at its start.",
+            ),
+            (
+                &self.store_damaged,
+                "keelson_store_damaged",
+                "Whether this member has found damaged records in its store.",
+            ),
+            (
+                &self.contents_differ,
+                "keelson_contents_differ",
+                "Whether the contents of this member differ from those of other members.",
+            ),
+        ];
+        for (gauge, name, help) in shown_if_set {
+            if gauge.get() > 0 {
+                text.family(name, Gauge::KIND, help);
+                gauge.write(&mut text);
+            }
         }
         self.grpc.write(&mut text);
-        for (metric, value) in diagnostics::process::values() {
-            text.family(metric.name, metric.kind, metric.help);
-            text.sample(value);
-        }
+        text.add_process();
         text.finish()
     }
 

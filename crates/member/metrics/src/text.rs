@@ -70,6 +70,14 @@ impl Text {
         (self.labels, self.formatted_labels) = (before, formatted_labels);
     }
 
+    /// Writes the metrics of this process.
+    pub fn add_process(&mut self) {
+        for (metric, value) in diagnostics::process::values() {
+            self.family(metric.name, metric.kind, metric.help);
+            self.sample(value);
+        }
+    }
+
     /// Returns the text, with the families ordered by name.
     pub fn finish(self) -> String {
         self.families.into_values().collect()

@@ -116,10 +116,7 @@ impl Pages {
             text.sample(value as f64);
         }
         self.calls.write_for_proxy(&mut text);
-        for (metric, value) in diagnostics::process::values() {
-            text.family(metric.name, metric.kind, metric.help);
-            text.sample(value);
-        }
+        text.add_process();
         text.finish()
     }
 
