@@ -3,6 +3,7 @@
 use std::fmt::{self, Write as _};
 use std::time::Duration;
 
+use jiff::Timestamp;
 use tracing::Event;
 use tracing::field::{Field, Visit};
 
@@ -172,34 +173,10 @@ pub fn harmless_json(value: &impl serde::Serialize) -> String {
 
 /// Formats a time since 1970 in UTC, as in etcd's log.
 pub fn timestamp(since_epoch: Duration) -> String {
-    let seconds = since_epoch.as_secs();
-    let (days, of_day) = (seconds / 86_400, seconds % 86_400);
-    let (year, month, day) = date(days);
-    format!(
-        "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{:06}Z",
-        of_day / 3600,
-        of_day / 60 % 60,
-        of_day % 60,
-        since_epoch.subsec_micros()
-    )
-}
-
-/// Converts the number of days since 1970-01-01 to year, month and day. Years are counted from March here, so
-/// that the leap day is the last one.
-fn date(days: u64) -> (u64, u64, u64) {
-    const ERA_DAYS: u64 = 146_097; // 400 years
-    let days = days + 719_468; // since 0000-03-01
-    let (era, day) = (days / ERA_DAYS, days % ERA_DAYS);
-    let year = (day - day / 1_460 + day / 36_524 - day / (ERA_DAYS - 1)) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let (month, next) = if month < 10 {
-        (month + 3, 0)
-    } else {
-        (month - 9, 1)
-    };
-    (era * 400 + year + next, month, day)
+    let time = Timestamp::UNIX_EPOCH
+        .checked_add(since_epoch)
+        .unwrap_or(Timestamp::MAX);
+    format!("{time:.6}")
 }
 
 #[cfg(test)]
