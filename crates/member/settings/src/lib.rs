@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use http::Uri;
 use initial_cluster::check_initial_cluster;
-use logging::fields;
+use logging::fields::json;
 use serde::Serialize;
 use types::go;
 
@@ -468,54 +468,51 @@ impl Config {
             AutoCompaction::Periodic(period) => ("periodic", go(period)),
             AutoCompaction::Revision(revisions) => ("revision", revisions.to_string()),
         };
-        let start = StartLine {
-            etcd_version: VERSION,
-            git_sha: GIT_SHA,
-            go_version: RUNTIME,
-            go_os: std::env::consts::OS,
-            go_arch: go_arch(),
-            max_cpu_available: std::thread::available_parallelism().map_or(1, usize::from),
-            member_initialized,
-            name: &self.name,
-            data_dir: self.data_dir.to_string_lossy().into(),
-            wal_dir: self
-                .wal_dir
-                .as_ref()
-                .map_or(String::new(), |dir| dir.to_string_lossy().into()),
-            member_dir: self.member_dir().to_string_lossy().into(),
-            heartbeat_interval: go(self.heartbeat_interval),
-            election_timeout: go(self.election_timeout),
-            initial_election_tick_advance: self.initial_election_tick_advance,
-            snapshot_count: self.snapshot_count,
-            max_wals: self.max_wals.unwrap_or(0),
-            max_snapshots: self.max_snapshots.unwrap_or(0),
-            snapshot_catchup_entries: self.snapshot_catchup_entries,
-            initial_advertise_peer_urls: &self.initial_advertise_peer_urls,
-            listen_peer_urls: &self.listen_peer_urls,
-            advertise_client_urls: &self.advertise_client_urls,
-            listen_client_urls: &self.listen_client_urls,
-            listen_metrics_urls: &self.listen_metrics_urls,
-            cors: self.cors.names(),
-            host_whitelist: self.host_whitelist.names(),
-            initial_cluster: show_cluster(&self.initial_cluster),
-            initial_cluster_state: self.initial_cluster_state,
-            initial_cluster_token: &self.initial_cluster_token,
-            quota_backend_bytes: self.quota_backend_bytes.unwrap_or(0),
-            max_request_bytes: self.max_request_bytes,
-            max_concurrent_streams: self.max_concurrent_streams,
-            pre_vote: self.pre_vote,
-            feature_gates: self.feature_gates.to_string(),
-            initial_corrupt_check: self.feature_gates.enabled(Gate::InitialCorruptCheck),
-            corrupt_check_time_interval: go(self.corrupt_check_time.unwrap_or_default()),
-            compact_check_time_interval: go(self.compact_hash_check_time),
-            auto_compaction_mode: mode,
-            auto_compaction_retention: retention,
-            downgrade_check_interval: go(self.downgrade_check_time),
-            max_learners: self.max_learners,
+        tracing::info!(
+            "etcd-version" = VERSION,
+            "git-sha" = GIT_SHA,
+            "go-version" = RUNTIME,
+            "go-os" = std::env::consts::OS,
+            "go-arch" = go_arch(),
+            "max-cpu-available" = std::thread::available_parallelism().map_or(1, usize::from),
+            "member-initialized" = member_initialized,
+            "name" = self.name,
+            "data-dir" = %self.data_dir.display(),
+            "wal-dir" = %self.wal_dir.clone().unwrap_or_default().display(),
+            "member-dir" = %self.member_dir().display(),
+            "heartbeat-interval" = go(self.heartbeat_interval),
+            "election-timeout" = go(self.election_timeout),
+            "initial-election-tick-advance" = self.initial_election_tick_advance,
+            "snapshot-count" = self.snapshot_count,
+            "max-wals" = self.max_wals.unwrap_or(0),
+            "max-snapshots" = self.max_snapshots.unwrap_or(0),
+            "snapshot-catchup-entries" = self.snapshot_catchup_entries,
+            "initial-advertise-peer-urls" = json(&self.initial_advertise_peer_urls),
+            "listen-peer-urls" = json(&self.listen_peer_urls),
+            "advertise-client-urls" = json(&self.advertise_client_urls),
+            "listen-client-urls" = json(&self.listen_client_urls),
+            "listen-metrics-urls" = json(&self.listen_metrics_urls),
+            "cors" = json(self.cors.names()),
+            "host-whitelist" = json(self.host_whitelist.names()),
+            "initial-cluster" = show_cluster(&self.initial_cluster),
+            "initial-cluster-state" = json(&self.initial_cluster_state),
+            "initial-cluster-token" = self.initial_cluster_token,
+            "quota-backend-bytes" = self.quota_backend_bytes.unwrap_or(0),
+            "max-request-bytes" = self.max_request_bytes,
+            "max-concurrent-streams" = self.max_concurrent_streams,
+            "pre-vote" = self.pre_vote,
+            "feature-gates" = %self.feature_gates,
+            "initial-corrupt-check" = self.feature_gates.enabled(Gate::InitialCorruptCheck),
+            "corrupt-check-time-interval" = go(self.corrupt_check_time.unwrap_or_default()),
+            "compact-check-time-interval" = go(self.compact_hash_check_time),
+            "auto-compaction-mode" = mode,
+            "auto-compaction-retention" = retention,
+            "downgrade-check-interval" = go(self.downgrade_check_time),
+            "max-learners" = self.max_learners,
             // This is the only supported phase. The flag's value is ignored.
             v2_deprecation: "write-only",
-        };
-        tracing::info!(fields = fields::json(&start), "starting an etcd server");
+            "starting an etcd server"
+        );
     }
 }
 
@@ -539,52 +536,6 @@ pub fn go_arch() -> &'static str {
         "powerpc64" => "ppc64le",
         other => other,
     }
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "kebab-case")]
-struct StartLine<'a> {
-    etcd_version: &'a str,
-    git_sha: &'a str,
-    go_version: &'a str,
-    go_os: &'a str,
-    go_arch: &'a str,
-    max_cpu_available: usize,
-    member_initialized: bool,
-    name: &'a str,
-    data_dir: String,
-    wal_dir: String,
-    member_dir: String,
-    heartbeat_interval: String,
-    election_timeout: String,
-    initial_election_tick_advance: bool,
-    snapshot_count: u64,
-    max_wals: usize,
-    max_snapshots: usize,
-    snapshot_catchup_entries: u64,
-    initial_advertise_peer_urls: &'a [Url],
-    listen_peer_urls: &'a [Url],
-    advertise_client_urls: &'a [Url],
-    listen_client_urls: &'a [Url],
-    listen_metrics_urls: &'a [Url],
-    cors: &'a [String],
-    host_whitelist: &'a [String],
-    initial_cluster: String,
-    initial_cluster_state: ClusterState,
-    initial_cluster_token: &'a str,
-    quota_backend_bytes: u64,
-    max_request_bytes: usize,
-    max_concurrent_streams: u32,
-    pre_vote: bool,
-    feature_gates: String,
-    initial_corrupt_check: bool,
-    corrupt_check_time_interval: String,
-    compact_check_time_interval: String,
-    auto_compaction_mode: &'a str,
-    auto_compaction_retention: String,
-    downgrade_check_interval: String,
-    max_learners: usize,
-    v2_deprecation: &'a str,
 }
 
 #[cfg(test)]
