@@ -21,7 +21,6 @@ pub mod passwords;
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use auth::{Auth, Principal, Tokens};
 use bytes::Bytes;
@@ -31,6 +30,7 @@ use parking_lot::Mutex;
 use replica::Replica;
 use settings::{AuthToken, Config};
 use state_machine::authorize::Caller;
+use tasks::unix_time;
 use tonic::{Request, Status};
 use types::{ErrorKind, Index, KeyRange};
 
@@ -151,10 +151,6 @@ impl TokenProvider {
             TokenProvider::None => Err(ErrorKind::AuthFailed),
         }
     }
-}
-
-fn unix_time() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 /// Identifies the callers of this member, and checks their calls.

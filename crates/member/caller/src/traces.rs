@@ -21,7 +21,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -116,7 +116,6 @@ impl Tracer {
 
     fn begin(self: &Arc<Self>, trace_id: u128, name: &str, kind: SpanKind) -> ActiveSpan {
         let span_id = self.next_random().max(1);
-        let start = SystemTime::now().duration_since(UNIX_EPOCH);
         ActiveSpan {
             context: TraceContext {
                 tracer: self.clone(),
@@ -129,7 +128,7 @@ impl Tracer {
                 span_id: id(&span_id.to_be_bytes()),
                 name: name.to_owned(),
                 kind: kind.into(),
-                start_time_unix_nano: start.map_or(0, |start| start.as_nanos() as u64),
+                start_time_unix_nano: tasks::unix_time().as_nanos() as u64,
                 ..Default::default()
             }),
         }

@@ -7,7 +7,7 @@
 //! the change.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use caller::access::{self, Access};
 use caller::{audit, status};
@@ -64,9 +64,8 @@ impl cluster_server::Cluster for Cluster {
         let peer_urls = peer_urls(&peer_ur_ls).map_err(status)?;
         self.access.require_root(&head).await.map_err(status)?;
         may_add(&self.replica, is_learner).map_err(status)?;
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let member = Member {
-            id: member_id(&peer_urls, "", Some(now.as_secs())),
+            id: member_id(&peer_urls, "", Some(tasks::unix_time().as_secs())),
             peer_urls,
             is_learner,
             promote_when_ready: is_learner && promote_when_ready,

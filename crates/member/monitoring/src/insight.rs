@@ -21,7 +21,7 @@ mod report;
 mod samples;
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use archiver::Archiver;
 use caller::audit::Audit;
@@ -120,9 +120,7 @@ async fn take_samples(insight: Arc<Insight>) {
             db_size: insight.replica.store.size(),
             db_size_in_use: insight.replica.store.size_in_use(),
         };
-        let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        let unix_secs = now.map_or(0, |now| now.as_secs());
-        insight.charts.lock().push(unix_secs, &sample);
+        insight.charts.lock().push(tasks::unix_time().as_secs(), &sample);
         insight.samples.lock().push(sample);
     }
 }

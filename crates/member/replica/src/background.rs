@@ -7,7 +7,7 @@ mod quota;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use cluster_policy::lineage::{Lineage, LineageIdentity, Origin, Publication};
 use proto::etcdserverpb::InternalRaftRequest;
@@ -95,7 +95,7 @@ pub async fn propose_publication(replica: &Replica, origin: Option<Origin>) -> P
         member_id: replica.id.0,
         member_attributes: Some(attributes(replica)),
     };
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now = tasks::unix_time();
     let publication = Publication {
         request: InternalRaftRequest {
             cluster_member_attr_set: Some(set),

@@ -18,7 +18,7 @@ use tokio::runtime::{Handle, Runtime};
 use tokio::task::JoinHandle;
 
 pub use eager::{eager, wake_eagerly};
-pub use periodic::next_period;
+pub use periodic::{next_period, unix_time};
 
 /// Runs a task on the current runtime.
 ///

@@ -3,17 +3,22 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Sleeps until the system's clock shows the next multiple of `period`, which must not be zero.
-#[allow(
-    clippy::disallowed_methods,
-    reason = "the clock only sets the phase of a timer"
-)]
 pub async fn next_period(period: Duration) {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now = unix_time();
     tokio::time::sleep(rest_of_period(now, period)).await;
 }
 
 fn rest_of_period(now: Duration, period: Duration) -> Duration {
     period - Duration::from_nanos((now.as_nanos() % period.as_nanos()) as u64)
+}
+
+/// The time since 1970.
+#[allow(
+    clippy::disallowed_methods,
+    reason = "this is the clock of the crates that do I/O"
+)]
+pub fn unix_time() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 #[cfg(test)]

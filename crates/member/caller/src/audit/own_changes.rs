@@ -1,7 +1,5 @@
 //! Lines for the changes of the membership that a member makes by itself, without a call.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use logging::QueuedLog;
 use state_machine::MemberChange;
 use types::print::without_user;
@@ -11,8 +9,7 @@ use super::line::Line;
 /// Adds the line that the equivalent call would have.
 pub fn add_own_change(log: &QueuedLog, change: &MemberChange) {
     let mut line = Line::default();
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    line.add("time", logging::timestamp(now));
+    line.add("time", logging::timestamp(tasks::unix_time()));
     for field in ["user", "certificate", "address"] {
         line.add(field, "");
     }

@@ -1,6 +1,6 @@
 //! The state that the page shows.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use connections::response::HttpResponse;
 use console_page::Query;
@@ -95,9 +95,7 @@ pub async fn respond(insight: &Insight, request: &Parts, hidden: Option<Denial>)
         }
     };
     json(&State {
-        time: SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .map_or(0, |time| time.as_secs()),
+        time: tasks::unix_time().as_secs(),
         cluster_id: insight.replica.cluster_id.to_string(),
         cluster_version: insight.replica.cluster_version(),
         members: replicated.members.iter().map(member).collect(),

@@ -2,7 +2,7 @@
 //! compactions. They are the differences between successive observations, and are kept in memory.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::Instant;
 
 use cluster_policy::replacement::Stamp;
 use serde::Serialize;
@@ -114,8 +114,7 @@ pub fn observe(insight: &Insight) {
         alarms: alarms.collect(),
         compact_revision: insight.replica.mvcc.compacted(),
     };
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    events.add(now.map_or(0, |now| now.as_secs()), observation);
+    events.add(tasks::unix_time().as_secs(), observation);
 }
 
 impl Events {

@@ -1,7 +1,5 @@
 //! Runs the checks of crate [`doctor`] on the reports of the members.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use cluster_policy::replacement::Stamp;
 use doctor::insight::MemberReport;
 use doctor::{Alarm, Clock, Facts, FindingReport, Measurements, Member, Port, Status};
@@ -58,9 +56,8 @@ pub fn find(insight: &Insight, statuses: &[(u64, MemberStatus)], shows_details: 
     };
     let mut members: Vec<_> = replicated.members.iter().map(member).collect();
     members.sort_by_key(Member::label);
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let facts = Facts {
-        now_secs: now.as_secs() as i64,
+        now_secs: tasks::unix_time().as_secs() as i64,
         members,
         unlisted: Vec::new(),
         alarms: replicated.alarms.iter().filter_map(alarm).collect(),

@@ -1,12 +1,12 @@
 //! The reports of all members, which this member requests from the others.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cluster::member_client::MemberClient;
 use doctor::insight::MemberReport;
 use http::StatusCode;
-use tasks::join_all;
+use tasks::{join_all, unix_time};
 
 use super::{Insight, member_report};
 use crate::routes::REPORT_PATH;
@@ -62,11 +62,11 @@ pub async fn member_reports(insight: &Insight) -> Statuses {
 }
 
 async fn request_report(client: &MemberClient, urls: &[String]) -> MemberStatus {
-    let sent_secs = unix_secs();
+    let sent_secs = unix_time().as_secs_f64();
     match client.get(urls, REPORT_PATH, Bytes::new()).await {
         Ok((StatusCode::OK, body)) => MemberStatus {
             report: serde_json::from_slice(&body).ok(),
-            exchange: Some((sent_secs, unix_secs())),
+            exchange: Some((sent_secs, unix_time().as_secs_f64())),
             ..MemberStatus::default()
         },
         Ok(_) => MemberStatus {
@@ -84,9 +84,4 @@ async fn request_version(client: &MemberClient, urls: &[String]) -> Option<Strin
     let (_, body) = client.get(urls, "/version", Bytes::new()).await.ok()?;
     let versions: serde_json::Value = serde_json::from_slice(&body).ok()?;
     versions["etcdserver"].as_str().map(str::to_owned)
-}
-
-fn unix_secs() -> f64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    now.unwrap_or_default().as_secs_f64()
 }

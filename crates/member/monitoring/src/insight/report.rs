@@ -1,6 +1,6 @@
 //! The response of `/keelson/insight`.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use caller::printable;
 use doctor::insight::{CallerRate, MemberReport, SlowRequest};
@@ -108,10 +108,9 @@ pub fn member_report(insight: &Insight) -> MemberReport {
     let two_histories = cluster::meetings::notice(&insight.replica);
     let samples = insight.samples.lock();
     let raft = insight.replica.status.raft();
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let (open_files, open_files_max) = diagnostics::process::open_files_and_limit();
     MemberReport {
-        time: now.map_or(0, |now| now.as_secs() as i64),
+        time: tasks::unix_time().as_secs() as i64,
         id: insight.replica.id.to_string(),
         name: insight.replica.config.name.clone(),
         version: VERSION.to_owned(),

@@ -2,7 +2,7 @@
 //! this machine if members run here. Every step has a deadline, and none needs a leader.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use client::srv::Target;
 use client::{Cause, Error, Unreachable};
@@ -11,6 +11,7 @@ use doctor::metrics::Metrics;
 use doctor::{Alarm, Certificate, Clock, Directory, Facts, Measurements, Member, Port, Status, UrlFailure};
 use futures_util::future::join_all;
 use proto::etcdserverpb::StatusResponse;
+use tasks::unix_time;
 use tokio::time::sleep;
 use types::print::without_user;
 
@@ -124,7 +125,7 @@ pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<
         collected.metrics.push((member.label(), http.metrics));
         collected.facts.members.push(member);
     }
-    collected.facts.now_secs = unix_secs() as i64;
+    collected.facts.now_secs = unix_time().as_secs() as i64;
     collected.facts.directories.dedup();
     collected.facts.members.sort_by_key(Member::label);
     Ok(collected)
@@ -256,10 +257,10 @@ async fn http_facts(context: &Context, responding: &Responding, authorization: O
         let response = http::get(context, &responding.endpoint, path, None).await.ok();
         response.filter(|response| response.status.is_success())
     };
-    let sent = unix_secs();
+    let sent = unix_time().as_secs_f64();
     // The small response first, since the time that a response takes is the error of the clock.
     let version = get("/version").await;
-    let clock = version.and_then(|response| clock(&response, sent, unix_secs()));
+    let clock = version.and_then(|response| clock(&response, sent, unix_time().as_secs_f64()));
     let (metrics, command_line, insight) = tokio::join!(
         get("/metrics"),
         http::command_line(context, &responding.endpoint),
@@ -276,11 +277,6 @@ async fn http_facts(context: &Context, responding: &Responding, authorization: O
 fn clock(response: &Response, sent: f64, received: f64) -> Option<Clock> {
     let written = response.date?.duration_since(UNIX_EPOCH).ok()?;
     Some(Clock::from_response(written.as_secs() as i64, sent, received))
-}
-
-fn unix_secs() -> f64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    now.map_or(0.0, |since| since.as_secs_f64())
 }
 
 /// Connects to a URL that a member announces. Returns its certificates if it uses TLS.

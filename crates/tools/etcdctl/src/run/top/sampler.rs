@@ -1,7 +1,7 @@
 //! Requests the load of all members.
 
 use std::collections::HashMap;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use doctor::metrics::Metrics;
 use futures_util::future::join_all;
@@ -165,7 +165,7 @@ impl<'a> Sampler<'a> {
         let (now, metrics) = (Instant::now(), Metrics::parse(&metrics.body));
         let earlier = self.readings.get(&responding.id());
         let earlier = earlier.map(|(read, earlier)| (earlier, now.duration_since(*read)));
-        let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let unix = tasks::unix_time();
         let insight = Insight::from_metrics(&responding.status, unix.as_secs_f64(), &metrics, earlier);
         Ok(Sampled {
             insight,
