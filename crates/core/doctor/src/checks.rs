@@ -177,7 +177,7 @@ fn responses(facts: &Facts) -> Vec<Finding> {
     if facts.is_partial {
         let failure = |member: &Member| Some((member.label(), member.failure.clone()?));
         let silent = facts.members.iter().filter_map(failure).collect();
-        return vec![Finding::new(Warning, Vec::new(), Problem::NoLogin { silent })];
+        return vec![Finding::of_cluster(Warning, Problem::NoLogin { silent })];
     }
     let (left, voters) = (responding_voters(facts), voters(facts).count());
     let has_quorum = has_quorum(facts);
@@ -292,7 +292,7 @@ fn quota_for_etcd(facts: &Facts) -> Vec<Finding> {
         let (status, bytes) = (member.status.as_ref()?, member.plain_bytes.saturating_mul(2));
         (member.plain_bytes > status.db_size && (1..bytes).contains(&status.quota)).then_some(bytes)
     });
-    let finding = |bytes| Finding::new(Note, Vec::new(), Problem::EtcdNeedsQuota { bytes });
+    let finding = |bytes| Finding::of_cluster(Note, Problem::EtcdNeedsQuota { bytes });
     needed.max().map(finding).into_iter().collect()
 }
 
@@ -435,7 +435,7 @@ fn learners(facts: &Facts) -> Vec<Finding> {
 fn member_count(facts: &Facts) -> Vec<Finding> {
     let voters = voters(facts).count();
     if !facts.is_partial && voters.is_multiple_of(2) && has_quorum(facts) {
-        vec![Finding::new(Warning, Vec::new(), Problem::EvenMembers { voters })]
+        vec![Finding::of_cluster(Warning, Problem::EvenMembers { voters })]
     } else {
         Vec::new()
     }
@@ -452,9 +452,8 @@ fn versions(facts: &Facts) -> Vec<Finding> {
     let minors: BTreeSet<_> = versions.iter().map(|(_, version)| minor(version)).collect();
     let gravity = if minors.len() > 1 { Warning } else { Note };
     if exact.len() > 1 {
-        vec![Finding::new(
+        vec![Finding::of_cluster(
             gravity,
-            Vec::new(),
             Problem::SeveralVersions { versions },
         )]
     } else {
@@ -549,7 +548,7 @@ fn flags(facts: &Facts) -> Vec<Finding> {
             flag: flag.clone(),
             values: values.clone(),
         };
-        (distinct.len() > 1).then(|| Finding::new(Warning, Vec::new(), problem))
+        (distinct.len() > 1).then(|| Finding::of_cluster(Warning, problem))
     });
     differing.collect()
 }
@@ -564,7 +563,7 @@ fn compaction(facts: &Facts) -> Vec<Finding> {
         let is_old = compacted <= 0 || facts.now_secs - since > COMPACTION_PAUSE_MAX_SECS;
         (is_old && revisions > HISTORY_MAX).then_some(revisions)
     });
-    let finding = |revisions| Finding::new(Warning, Vec::new(), Problem::NoCompaction { revisions });
+    let finding = |revisions| Finding::of_cluster(Warning, Problem::NoCompaction { revisions });
     longest.max().map(finding).into_iter().collect()
 }
 

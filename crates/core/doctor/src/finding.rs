@@ -206,6 +206,11 @@ impl Finding {
         }
     }
 
+    /// A finding that is about no member in particular.
+    pub(crate) fn of_cluster(gravity: Gravity, problem: Problem) -> Self {
+        Self::new(gravity, Vec::new(), problem)
+    }
+
     /// The problem, its cause and its cure, for people.
     pub fn text(&self, language: Language) -> Text {
         texts::text(self, language)

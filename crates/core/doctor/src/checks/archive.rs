@@ -40,7 +40,7 @@ pub(super) fn contents(facts: &Facts) -> Vec<Finding> {
             }
         });
     problem
-        .map(|(gravity, problem)| Finding::new(gravity, Vec::new(), problem))
+        .map(|(gravity, problem)| Finding::of_cluster(gravity, problem))
         .into_iter()
         .collect()
 }

@@ -57,7 +57,7 @@ pub fn hashes(facts: &Facts) -> Vec<Finding> {
         )),
     };
     let of_all =
-        (!hashes.is_empty()).then(|| Finding::new(Critical, Vec::new(), Problem::HashesDiffer { hashes }));
+        (!hashes.is_empty()).then(|| Finding::of_cluster(Critical, Problem::HashesDiffer { hashes }));
     facts.members.iter().filter_map(of_member).chain(of_all).collect()
 }
 
@@ -99,9 +99,5 @@ pub fn member_lists(facts: &Facts) -> Vec<Finding> {
         (member, format!("({})", labels.join(" ")))
     });
     let lists = lists.collect();
-    vec![Finding::new(
-        Warning,
-        Vec::new(),
-        Problem::MemberListsDiffer { lists },
-    )]
+    vec![Finding::of_cluster(Warning, Problem::MemberListsDiffer { lists })]
 }
