@@ -85,7 +85,7 @@ fn is_wrong_key(error: &Error) -> bool {
 
 fn check_free(file: &Path) -> Result<(), Failure> {
     let failure =
-        |problem, advice| Err(Failure::new(1, format!("{}: {problem}", file.display())).advice(Some(advice)));
+        |problem, advice| Err(Failure::new(1, format!("{}: {problem}", file.display())).advice(advice));
     match (file.symlink_metadata().is_ok(), disk::parent(file).is_dir()) {
         (true, _) => failure("the file exists", "Choose another name: nothing is overwritten."),
         (false, false) => failure(
@@ -201,7 +201,7 @@ fn verify(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
     } else {
         "Moments from the next base on can still be restored. `etcdctl archive check` makes the cluster write one."
     };
-    Err(Failure::new(1, "the archive has objects that are missing or cannot be read").advice(Some(advice)))
+    Err(Failure::new(1, "the archive has objects that are missing or cannot be read").advice(advice))
 }
 
 fn keygen(path: &Path) -> Result<String, Failure> {

@@ -26,7 +26,7 @@ pub fn run(backup: Backup) -> Result<String, Failure> {
     if let Some(error) = read.log_error {
         let text = format!("the raft log in {} cannot be used: {error}", wal.display());
         let advice = "`etcdutl snapshot restore` reads a data directory without its log, but may lose the last writes.";
-        return Err(Failure::new(1, text).advice(Some(advice)));
+        return Err(Failure::new(1, text).advice(advice));
     }
     restore_backup(Restore {
         file: vec![read.file],
@@ -55,7 +55,7 @@ fn log_of(member: &Path, wal_dir: String) -> Result<PathBuf, Failure> {
     };
     let found = wal.canonicalize().map_err(|error| {
         let text = format!("cannot read the raft log in {}: {error}", wal.display());
-        Failure::new(1, text).advice(Some("Give --data-dir and --wal-dir as the member had them."))
+        Failure::new(1, text).advice("Give --data-dir and --wal-dir as the member had them.")
     })?;
     if default.canonicalize().is_ok_and(|other| other != found) {
         let text = format!(
@@ -63,7 +63,7 @@ fn log_of(member: &Path, wal_dir: String) -> Result<PathBuf, Failure> {
             wal.display(),
             default.display()
         );
-        return Err(Failure::new(1, text).advice(Some("Move away the one that the member did not use.")));
+        return Err(Failure::new(1, text).advice("Move away the one that the member did not use."));
     }
     Ok(wal)
 }

@@ -91,7 +91,7 @@ pub fn scratch(data_dir: &str) -> Result<NewDir, Failure> {
     let parent = data_dir::temporary::directory();
     NewDir::temporary(parent, now).map_err(|error| {
         let text = format!("cannot create a directory in {}: {error}", parent.display());
-        Failure::new(1, text).advice(Some("Set TMPDIR to a directory with room for twice the data."))
+        Failure::new(1, text).advice("Set TMPDIR to a directory with room for twice the data.")
     })
 }
 
@@ -115,9 +115,7 @@ pub fn check_no_stream(file: &Path) -> Result<(), Failure> {
     };
     if is_stream {
         Err(
-            Failure::new(1, format!("{} is not a regular file", file.display())).advice(Some(
-                "A backup is not read in order, so it can't come from a pipe. Write it to a file first, or name `-`.",
-            )),
+            Failure::new(1, format!("{} is not a regular file", file.display())).advice("A backup is not read in order, so it can't come from a pipe. Write it to a file first, or name `-`."),
         )
     } else {
         Ok(())

@@ -71,8 +71,11 @@ impl Failure {
         Self::new(4, text)
     }
 
-    fn advice(self, advice: Option<&'static str>) -> Self {
-        Self { advice, ..self }
+    fn advice(self, advice: &'static str) -> Self {
+        Self {
+            advice: Some(advice),
+            ..self
+        }
     }
 }
 
@@ -86,16 +89,15 @@ impl<E: std::error::Error> From<E> for Failure {
 fn import_failure(error: ImportError) -> Failure {
     match error {
         ImportError::Read { file, error } => {
-            Failure::new(1, format!("cannot read {}: {error}", file.display())).advice(Some(
-                "The file is truncated, damaged or not a backup: save it again.",
-            ))
+            Failure::new(1, format!("cannot read {}: {error}", file.display()))
+                .advice("The file is truncated, damaged or not a backup: save it again.")
         }
         ImportError::NotEtcd(file) => {
             let text = format!(
                 "cannot read {}: it is a bbolt database, but not etcd's",
                 file.display()
             );
-            Failure::new(1, text).advice(Some("Use a file that `etcdctl snapshot save` has written."))
+            Failure::new(1, text).advice("Use a file that `etcdctl snapshot save` has written.")
         }
         other => Failure::new(1, other),
     }
@@ -103,10 +105,10 @@ fn import_failure(error: ImportError) -> Failure {
 
 /// The failure for invalid flags about the initial cluster, with advice.
 fn initial_cluster_failure(error: impl ToString) -> Failure {
-    Failure::new(1, error).advice(Some(
+    Failure::new(1, error).advice(
         "--initial-cluster names all members as name=URL,name=URL, including this one with its --name and \
          --initial-advertise-peer-urls.",
-    ))
+    )
 }
 
 /// The failure for a backup that can't be restored, with advice.
@@ -126,7 +128,7 @@ fn restore_failure(error: &RestoreError) -> Failure {
         RestoreError::InitialCluster(_) => return initial_cluster_failure(error),
         _ => return Failure::new(1, error),
     };
-    Failure::new(1, error).advice(Some(advice))
+    Failure::new(1, error).advice(advice)
 }
 
 fn main() -> ExitCode {
@@ -204,14 +206,12 @@ fn usage_failure(error: &clap::Error) -> Failure {
             .trim_end()
             .to_owned(),
     };
-    Failure::new(1, text).advice(Some(
-        "etcdutl --help lists commands, and etcdutl <command> --help their options.",
-    ))
+    Failure::new(1, text).advice("etcdutl --help lists commands, and etcdutl <command> --help their options.")
 }
 
 /// Runs a command, and returns what to print to standard output.
 fn run(arguments: Arguments) -> Result<String, Failure> {
-    let unsupported = || Failure::feature("unsupported output format").advice(Some(Format::ADVICE));
+    let unsupported = || Failure::feature("unsupported output format").advice(Format::ADVICE);
     let format = Format::parse(&arguments.write_out).ok_or_else(unsupported)?;
     match arguments.command {
         Command::Snapshot {
@@ -372,17 +372,17 @@ fn restore_backup(Restore { file, member: flags }: Restore) -> Result<String, Fa
     match (flags.bump_revision > 0, flags.mark_compacted) {
         (true, false) => {
             let text = "--mark-compacted required if --revision-bump > 0";
-            return Err(Failure::arguments(text).advice(Some(
+            return Err(Failure::arguments(text).advice(
                 "Add --mark-compacted: watches and caches of the old cluster are then notified that their \
                  revisions are compacted.",
-            )));
+            ));
         }
         (false, true) => {
             let text = "--bump-revision required if --mark-compacted";
-            return Err(Failure::arguments(text).advice(Some(
+            return Err(Failure::arguments(text).advice(
                 "Add --bump-revision with more revisions than the old cluster can have created since the \
                  backup, such as 1000000000.",
-            )));
+            ));
         }
         _ => {}
     }

@@ -66,6 +66,7 @@ fn fields(output: &Output) -> Vec<Field> {
         value,
         text,
     };
+    let number = |names, value: serde_json::Value| field(names, value.clone(), value.to_string());
     match output {
         Output::Status(status) => vec![
             field(
@@ -73,16 +74,8 @@ fn fields(output: &Output) -> Vec<Field> {
                 status.hash.into(),
                 format!("{:x}", status.hash),
             ),
-            field(
-                ["REVISION", "Revision", "revision"],
-                status.revision.into(),
-                status.revision.to_string(),
-            ),
-            field(
-                ["TOTAL KEYS", "Keys", "totalKey"],
-                status.keys.into(),
-                status.keys.to_string(),
-            ),
+            number(["REVISION", "Revision", "revision"], status.revision.into()),
+            number(["TOTAL KEYS", "Keys", "totalKey"], status.keys.into()),
             field(
                 ["TOTAL SIZE", "Size", "totalSize"],
                 status.bytes.into(),
@@ -95,16 +88,14 @@ fn fields(output: &Output) -> Vec<Field> {
             ),
         ],
         Output::Hash(hash) => vec![
-            field(["HASH", "Hash", "hash"], hash.hash.into(), hash.hash.to_string()),
-            field(
+            number(["HASH", "Hash", "hash"], hash.hash.into()),
+            number(
                 ["HASH REVISION", "Hash revision", "hashRevision"],
                 hash.revision.into(),
-                hash.revision.to_string(),
             ),
-            field(
+            number(
                 ["COMPACT REVISION", "Compact revision", "compactRevision"],
                 hash.compact_revision.into(),
-                hash.compact_revision.to_string(),
             ),
         ],
     }

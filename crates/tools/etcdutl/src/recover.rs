@@ -36,9 +36,9 @@ pub fn recover(flags: Recover, format: Format) -> Result<String, Failure> {
         return Err(Failure::feature(format.unsupported()));
     }
     if flags.bump_revision == 0 {
-        return Err(Failure::arguments("--bump-revision must be above 0").advice(Some(
+        return Err(Failure::arguments("--bump-revision must be above 0").advice(
             "Otherwise watches and caches of the old cluster would not notice that writes are missing.",
-        )));
+        ));
     }
     flags
         .sources
@@ -60,10 +60,8 @@ pub fn recover(flags: Recover, format: Format) -> Result<String, Failure> {
         [] => {
             let reasons = sources.failed.iter().map(|(_, reason)| format!("\n  {reason}"));
             let text = format!("nothing can be recovered:{}", reasons.collect::<String>());
-            return Err(Failure::new(1, text).advice(Some(
-                "If a store is damaged, try a copy of its data directory without member/kv. That works while the \
-                 raft log has its first file, but nothing then confirms that the result is complete.",
-            )));
+            return Err(Failure::new(1, text).advice("If a store is damaged, try a copy of its data directory without member/kv. That works while the \
+                 raft log has its first file, but nothing then confirms that the result is complete."));
         }
         [only] => backups[only.copies[0]],
         _ => {
@@ -122,9 +120,8 @@ fn several_lineages(backups: &[&Backup]) -> Failure {
         None => "the copies may be of different histories, so it is unknown which has the newest writes"
             .to_owned(),
     };
-    Failure::new(1, text).advice(Some(
-        "Nothing was created. Choose a history, and run the command again with only its sources.",
-    ))
+    Failure::new(1, text)
+        .advice("Nothing was created. Choose a history, and run the command again with only its sources.")
 }
 
 fn read_all(paths: &[PathBuf], scratch: &Path) -> Sources {
