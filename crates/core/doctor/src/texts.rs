@@ -22,12 +22,21 @@ pub struct Text {
     pub cure: String,
 }
 
+impl Text {
+    fn new(problem: impl Into<String>, cause: impl Into<String>, cure: impl Into<String>) -> Self {
+        Text {
+            problem: problem.into(),
+            cause: cause.into(),
+            cure: cure.into(),
+        }
+    }
+}
+
 pub fn text(finding: &Finding, language: Language) -> Text {
-    let [problem, cause, cure] = match language {
+    match language {
         Language::English => english::texts(&finding.problem, &finding.members),
         Language::TraditionalChinese => chinese::texts(&finding.problem, &finding.members),
-    };
-    Text { problem, cause, cure }
+    }
 }
 
 /// The flag that sets the URLs that a member announces.

@@ -2,115 +2,120 @@
 
 use types::print::size;
 
-use super::{certificate_flag, is_fragmented, pairs, sentences, span, url_flag};
+use super::{Text, certificate_flag, is_fragmented, pairs, sentences, span, url_flag};
 use crate::facts::Port;
 use crate::finding::Problem;
 
 const REPLACE_WRONG_MEMBERS: &str = "請對每個成員執行 `etcdctl get --consistency=s`，找出正確的資料。再替換每個錯誤的成員；若所有成員都是 Keelson，也可對它執行：etcdctl endpoint refetch --from=NAME";
 
-pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
+pub fn texts(problem: &Problem, members: &[String]) -> Text {
     let member = members.join("、");
-    let (what, cause, cure) = match problem {
-        Problem::NoLeader { are_enough_up } => (
+    match problem {
+        Problem::NoLeader { are_enough_up } => Text::new(
             format!("{member} 沒有領導者"),
-            "運作中且能透過 2380 連接埠互通的成員未達多數。沒有領導者就無法寫入，也無法線性一致讀取。"
-                .to_owned(),
+            "運作中且能透過 2380 連接埠互通的成員未達多數。沒有領導者就無法寫入，也無法線性一致讀取。",
             match are_enough_up {
-                true => "在所有成員之間開放 2380 連接埠，並查看它們的日誌。".to_owned(),
-                false => WITHOUT_QUORUM.to_owned(),
+                true => "在所有成員之間開放 2380 連接埠，並查看它們的日誌。",
+                false => WITHOUT_QUORUM,
             },
         ),
-        Problem::NoLogin { silent } => (
-            "只檢查了指定端點上的成員".to_owned(),
+        Problem::NoLogin { silent } => Text::new(
+            "只檢查了指定端點上的成員",
             format!(
                 "列出成員需要登入，而登入需要領導者。{}",
                 sentences(silent, |endpoint, why| format!("{endpoint} 沒有回應：{why}。"))
             ),
-            "請在 --endpoints 列出所有成員。".to_owned(),
+            "請在 --endpoints 列出所有成員。",
         ),
-        Problem::TwoLeaders { term } => (
+        Problem::TwoLeaders { term } => Text::new(
             match term {
                 Some(term) => format!("{member} 在任期 {term} 都是領導者"),
                 None => format!("{member} 是兩個不同叢集的領導者"),
             },
-            "叢集被重新建立、備份只還原到部分成員，或 --endpoints 含有兩個叢集的伺服器。兩方各有自己的資料。".to_owned(),
+            "叢集被重新建立、備份只還原到部分成員，或 --endpoints 含有兩個叢集的伺服器。兩方各有自己的資料。",
             format!("檢查 --endpoints，並以 etcdctl endpoint status 比較兩方。{CHOOSE_HISTORY}"),
         ),
-        Problem::MemberListsDiffer { lists } => (
+        Problem::MemberListsDiffer { lists } => Text::new(
             format!("成員清單不一致：{}", pairs(lists)),
-            "有成員尚未套用成員變更，或這些伺服器不屬於同一個叢集。".to_owned(),
-            "若持續如此，請檢查 --endpoints，並查看清單不同的成員的日誌。".to_owned(),
+            "有成員尚未套用成員變更，或這些伺服器不屬於同一個叢集。",
+            "若持續如此，請檢查 --endpoints，並查看清單不同的成員的日誌。",
         ),
-        Problem::TwoHistories { sides } => (
+        Problem::TwoHistories { sides } => Text::new(
             format!("{member} 遇到叢集的另一份歷史"),
             format!("兩方不交換任何資料。它回報：{sides}"),
-            CHOOSE_HISTORY.to_owned(),
+            CHOOSE_HISTORY,
         ),
-        Problem::ContentsDiffer { how } => (
+        Problem::ContentsDiffer { how } => Text::new(
             format!("{member} 的資料與其他成員不同"),
             format!("用戶端會從它們得到不同的結果。它回報：{how}"),
-            "請對每個成員執行 `etcdctl get --consistency=s`，找出正確的資料；多數不代表正確。再對每個錯誤的成員執行：etcdctl endpoint refetch --from=NAME".to_owned(),
+            "請對每個成員執行 `etcdctl get --consistency=s`，找出正確的資料；多數不代表正確。再對每個錯誤的成員執行：etcdctl endpoint refetch --from=NAME",
         ),
-        Problem::HashesDiffer { hashes } => (
-            "各成員的資料不同".to_owned(),
+        Problem::HashesDiffer { hashes } => Text::new(
+            "各成員的資料不同",
             format!("它們在同一修訂版本的雜湊值為：{}。", pairs(hashes)),
-            REPLACE_WRONG_MEMBERS.to_owned(),
+            REPLACE_WRONG_MEMBERS,
         ),
-        Problem::RevisionsMissing { count } => (
+        Problem::RevisionsMissing { count } => Text::new(
             format!("{member} 的資料與其他成員不同"),
             format!("它套用了相同的日誌項目，卻落後 {count} 個修訂版本。"),
-            REPLACE_WRONG_MEMBERS.to_owned(),
+            REPLACE_WRONG_MEMBERS,
         ),
-        Problem::OutOfService { reason } => (
+        Problem::OutOfService { reason } => Text::new(
             format!("{member} 已停止服務"),
             format!("它拒絕用戶端，並回報：{reason}"),
-            "請保留它的資料目錄，其中可能有其他成員缺少的寫入，並閱讀它的日誌。".to_owned(),
+            "請保留它的資料目錄，其中可能有其他成員缺少的寫入，並閱讀它的日誌。",
         ),
-        Problem::HashOverdue => (
+        Problem::HashOverdue => Text::new(
             format!("未比對 {member} 的資料"),
-            "它未能及時算出雜湊值。".to_owned(),
-            "請加長 --command-timeout，再執行一次 doctor。".to_owned(),
+            "它未能及時算出雜湊值。",
+            "請加長 --command-timeout，再執行一次 doctor。",
         ),
-        Problem::DamagedStore => (
+        Problem::DamagedStore => Text::new(
             format!("{member} 的儲存區已損壞"),
-            "磁碟上有紀錄未通過校驗。讀取這些鍵會傳回錯誤，它也無法備份，或將狀態傳送給其他成員。".to_owned(),
-            "請檢查它的磁碟。若其他 Keelson 成員有這些紀錄，它會自行修復。若問題持續，它的日誌會列出這些鍵：請以 `etcdctl member replace` 替換它；若它是唯一的成員，請還原備份。".to_owned(),
+            "磁碟上有紀錄未通過校驗。讀取這些鍵會傳回錯誤，它也無法備份，或將狀態傳送給其他成員。",
+            "請檢查它的磁碟。若其他 Keelson 成員有這些紀錄，它會自行修復。若問題持續，它的日誌會列出這些鍵：請以 `etcdctl member replace` 替換它；若它是唯一的成員，請還原備份。",
         ),
-        Problem::ArchiveFails { error, lag_secs } => (
+        Problem::ArchiveFails { error, lag_secs } => Text::new(
             format!("{member} 無法寫入封存"),
             format!(
                 "上一次成功的上傳開始於 {} 前。原因：{}。",
                 span(*lag_secs, UNITS),
                 error.as_deref().unwrap_or("儲存服務沒有回應")
             ),
-            "修正後以 etcd check-config 測試。在此之前，成員最多保留 1 GiB 已壓縮的變更；超過後封存會出現缺口。".to_owned(),
+            "修正後以 etcd check-config 測試。在此之前，成員最多保留 1 GiB 已壓縮的變更；超過後封存會出現缺口。",
         ),
-        Problem::ArchiveUnconfirmed { problem } => (
+        Problem::ArchiveUnconfirmed { problem } => Text::new(
             format!("{member} 無法確認封存能還原此叢集"),
             format!("原因：{problem}。"),
-            "請執行 etcdctl archive status。在它通過之前，請勿依賴封存。".to_owned(),
+            "請執行 etcdctl archive status。在它通過之前，請勿依賴封存。",
         ),
-        Problem::ArchiveDamaged { damage } => (
-            "部分時間點無法從封存還原".to_owned(),
+        Problem::ArchiveDamaged { damage } => Text::new(
+            "部分時間點無法從封存還原",
             format!("原因：{damage}。新的基準備份會讓之後的時間點可以還原。"),
-            "請查看 etcdctl archive status，並找出是什麼更動或刪除了物件，例如儲存桶的規則。".to_owned(),
+            "請查看 etcdctl archive status，並找出是什麼更動或刪除了物件，例如儲存桶的規則。",
         ),
-        Problem::ArchiveGrows { error } => (
+        Problem::ArchiveGrows { error } => Text::new(
             format!("{member} 無法刪除封存中的舊物件"),
             format!("原因：{error}。封存會持續變大，已刪除的值也仍可讀取。"),
-            "請允許成員刪除物件。".to_owned(),
+            "請允許成員刪除物件。",
         ),
-        Problem::ArchiveGaps { gaps } => (
+        Problem::ArchiveGaps { gaps } => Text::new(
             format!("封存有 {gaps} 個缺口"),
-            "在沒有成員能上傳的期間，變更已被壓縮並捨棄。".to_owned(),
-            "etcdctl archive status 會顯示時間。保留期過後缺口即消失。".to_owned(),
+            "在沒有成員能上傳的期間，變更已被壓縮並捨棄。",
+            "etcdctl archive status 會顯示時間。保留期過後缺口即消失。",
         ),
-        Problem::Replaced { ago_secs } => (
+        Problem::Replaced { ago_secs } => Text::new(
             format!("{member} 沒有資料，已於 {}前被替換", span(*ago_secs, UNITS)),
-            "它的磁碟遺失，或啟動時 --data-dir 有誤、未掛載磁碟區。預設情況下，一小時內遺失資料的另一個成員會等待管理員處理。".to_owned(),
-            "若非預期，請在重新啟動任何成員之前檢查 --data-dir 與掛載。它原本的資料目錄無法再使用。".to_owned(),
+            "它的磁碟遺失，或啟動時 --data-dir 有誤、未掛載磁碟區。預設情況下，一小時內遺失資料的另一個成員會等待管理員處理。",
+            "若非預期，請在重新啟動任何成員之前檢查 --data-dir 與掛載。它原本的資料目錄無法再使用。",
         ),
-        Problem::NoResponse { why, is_silent, has_quorum, left, voters } => (
+        Problem::NoResponse {
+            why,
+            is_silent,
+            has_quorum,
+            left,
+            voters,
+        } => Text::new(
             format!("{member} 沒有回應"),
             format!(
                 "原因：{why}。{voters} 個投票成員中有 {left} 個回應，至少需要 {} 個。",
@@ -119,66 +124,72 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             match (is_silent, has_quorum) {
                 (true, true) => MAY_BE_WAITING.to_owned(),
                 (true, false) => format!("{MAY_BE_WAITING}{WITHOUT_QUORUM}"),
-                (false, true) => format!("檢查它的程序、日誌，以及監控連接埠的 /health。若它的資料已遺失，請執行：etcdctl member replace {member}"),
+                (false, true) => format!(
+                    "檢查它的程序、日誌，以及監控連接埠的 /health。若它的資料已遺失，請執行：etcdctl member replace {member}"
+                ),
                 (false, false) => format!("檢查它的程序、日誌，以及監控連接埠的 /health。{WITHOUT_QUORUM}"),
             },
         ),
-        Problem::OutOfReach { why, witness } => (
+        Problem::OutOfReach { why, witness } => Text::new(
             format!("無法從這裡連上 {member}，因此未檢查"),
             match witness {
                 Some(witness) => format!("原因：{why}。但 {witness} 與它保持連線。"),
                 None => format!("原因：{why}。這無法說明它是否在運作。"),
             },
-            "在 --endpoints 加入能連到它的位址，或在成員所在的網路中執行 doctor。".to_owned(),
+            "在 --endpoints 加入能連到它的位址，或在成員所在的網路中執行 doctor。",
         ),
-        Problem::AuditDropped { lines } => (
+        Problem::AuditDropped { lines } => Text::new(
             format!("{member} 啟動後已捨棄 {lines} 行稽核日誌"),
-            "這些呼叫沒有紀錄。檔案已被刪除，或磁碟已滿或太慢。".to_owned(),
-            "成員的日誌會指出原因。請排除原因，再重新啟動成員。".to_owned(),
+            "這些呼叫沒有紀錄。檔案已被刪除，或磁碟已滿或太慢。",
+            "成員的日誌會指出原因。請排除原因，再重新啟動成員。",
         ),
-        Problem::RootPasswordUnused => (
+        Problem::RootPasswordUnused => Text::new(
             format!("{member} 設有 ETCD_ROOT_PASSWORD，但驗證未開啟"),
-            "這個變數只在建立叢集時生效。任何用戶端都能讀寫所有資料。".to_owned(),
-            "取消這個變數，或執行：etcdctl user add root && etcdctl auth enable".to_owned(),
+            "這個變數只在建立叢集時生效。任何用戶端都能讀寫所有資料。",
+            "取消這個變數，或執行：etcdctl user add root && etcdctl auth enable",
         ),
-        Problem::FutureWatch { start, revision } => (
+        Problem::FutureWatch { start, revision } => Text::new(
             format!("{member} 上有監看者在等待修訂版本 {start}，但叢集目前在 {revision}"),
-            "在那之前它收不到任何事件。還原時未使用 --bump-revision，用戶端就會如此。".to_owned(),
-            "重新啟動該用戶端。成員的日誌記有它的位址。".to_owned(),
+            "在那之前它收不到任何事件。還原時未使用 --bump-revision，用戶端就會如此。",
+            "重新啟動該用戶端。成員的日誌記有它的位址。",
         ),
-        Problem::NeverStarted { id, is_learner, has_quorum } => (
+        Problem::NeverStarted {
+            id,
+            is_learner,
+            has_quorum,
+        } => Text::new(
             format!("成員 {id:x} 已加入，但從未啟動"),
             match is_learner {
-                true => "它是學習者，不投票，但無法再加入其他學習者。".to_owned(),
-                false => "它仍計入多數，因此叢集能容忍的故障變少。".to_owned(),
+                true => "它是學習者，不投票，但無法再加入其他學習者。",
+                false => "它仍計入多數，因此叢集能容忍的故障變少。",
             },
             match has_quorum {
-                true => format!("以 --initial-cluster-state=existing 啟動它，或移除它：etcdctl member remove {id:x}"),
+                true => format!(
+                    "以 --initial-cluster-state=existing 啟動它，或移除它：etcdctl member remove {id:x}"
+                ),
                 false => format!("以 --initial-cluster-state=existing 啟動它。{WITHOUT_QUORUM}"),
             },
         ),
-        Problem::Lags { entries } => (
+        Problem::Lags { entries } => Text::new(
             format!("{member} 落後 {entries} 筆日誌"),
-            "它的磁碟、處理器或網路跟不上負載。".to_owned(),
-            "與其他成員比較磁碟同步時間與網路。".to_owned(),
+            "它的磁碟、處理器或網路跟不上負載。",
+            "與其他成員比較磁碟同步時間與網路。",
         ),
-        Problem::SpaceExceeded => (
+        Problem::SpaceExceeded => Text::new(
             format!("{member} 的配額或磁碟空間已用完：NOSPACE 警報"),
-            "叢集只接受讀取與刪除。".to_owned(),
-            "刪除鍵或壓縮歷史（etcd 還需重組），或提高 --quota-backend-bytes，或清出磁碟空間，然後執行：etcdctl alarm disarm"
-                .to_owned(),
+            "叢集只接受讀取與刪除。",
+            "刪除鍵或壓縮歷史（etcd 還需重組），或提高 --quota-backend-bytes，或清出磁碟空間，然後執行：etcdctl alarm disarm",
         ),
-        Problem::DataDiffers => (
+        Problem::DataDiffers => Text::new(
             format!("{member} 的資料損壞或與其他成員不同：CORRUPT 警報"),
-            "磁碟遺失或改變了資料，或某個成員使用了別人的資料目錄。".to_owned(),
-            "以 etcdctl endpoint hashkv --cluster 找出錯誤的成員並替換，然後執行：etcdctl alarm disarm"
-                .to_owned(),
+            "磁碟遺失或改變了資料，或某個成員使用了別人的資料目錄。",
+            "以 etcdctl endpoint hashkv --cluster 找出錯誤的成員並替換，然後執行：etcdctl alarm disarm",
         ),
         Problem::CertificateEnds {
             port,
             subject,
             left_secs,
-        } => (
+        } => Text::new(
             match left_secs {
                 ..=0 => format!("{member} 的{}憑證已過期", port_name(*port)),
                 left => format!(
@@ -197,89 +208,97 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             port,
             subject,
             in_secs,
-        } => (
+        } => Text::new(
             format!(
                 "{member} 的{}憑證要在 {}後才生效",
                 port_name(*port),
                 span(*in_secs, UNITS)
             ),
             format!("簽發 {subject} 的機器時鐘過快，或本機時鐘過慢。"),
-            "校正時鐘（NTP），或重新簽發憑證。".to_owned(),
+            "校正時鐘（NTP），或重新簽發憑證。",
         ),
-        Problem::ClocksApart { secs } => (
+        Problem::ClocksApart { secs } => Text::new(
             match members {
                 [one, other] => format!("{one} 與 {other} 的時鐘相差 {secs:.0} 秒"),
                 _ => format!("{member} 與本機的時鐘相差 {secs:.0} 秒"),
             },
-            "有時鐘未同步。憑證與權杖可能被拒絕，日誌也難以比對。".to_owned(),
-            "在每台機器上執行 NTP 用戶端，例如 chrony。".to_owned(),
+            "有時鐘未同步。憑證與權杖可能被拒絕，日誌也難以比對。",
+            "在每台機器上執行 NTP 用戶端，例如 chrony。",
         ),
-        Problem::SlowDisk { sync_p99_secs } => (
+        Problem::SlowDisk { sync_p99_secs } => Text::new(
             format!(
                 "{member} 的磁碟很慢：百分之一的同步需要 {:.0} 毫秒以上",
                 sync_p99_secs * 1000.0
             ),
-            "每次寫入都要等待同步。超過 10 毫秒寫入會變慢，超過 100 毫秒會更換領導者。".to_owned(),
-            "使用沒有其他程式寫入的 SSD；--wal-dir 可讓日誌使用獨立的磁碟。".to_owned(),
+            "每次寫入都要等待同步。超過 10 毫秒寫入會變慢，超過 100 毫秒會更換領導者。",
+            "使用沒有其他程式寫入的 SSD；--wal-dir 可讓日誌使用獨立的磁碟。",
         ),
-        Problem::FewOpenFiles { max, open } => (
+        Problem::FewOpenFiles { max, open } => Text::new(
             match open {
                 Some(open) => format!("{member} 已開啟 {open} 個檔案，上限為 {max}"),
                 None => format!("{member} 最多只能開啟 {max} 個檔案"),
             },
-            "每個連線都是一個開啟的檔案。達到上限後會拒絕新的用戶端。".to_owned(),
-            "提高上限：systemd 單元中的 LimitNOFILE=65536，或 ulimit -n。".to_owned(),
+            "每個連線都是一個開啟的檔案。達到上限後會拒絕新的用戶端。",
+            "提高上限：systemd 單元中的 LimitNOFILE=65536，或 ulimit -n。",
         ),
-        Problem::MemoryNearlyFull { used, limit } => (
+        Problem::MemoryNearlyFull { used, limit } => Text::new(
             format!("{member} 已使用 {} 記憶體，上限為 {}", size(*used), size(*limit)),
-            "所有鍵及其修訂版本的索引都在記憶體中。達到上限時，核心會終止該成員。".to_owned(),
-            "提高上限並重新啟動該成員，或刪除鍵並壓縮歷史。".to_owned(),
+            "所有鍵及其修訂版本的索引都在記憶體中。達到上限時，核心會終止該成員。",
+            "提高上限並重新啟動該成員，或刪除鍵並壓縮歷史。",
         ),
-        Problem::SeveralVersions { versions } => (
+        Problem::SeveralVersions { versions } => Text::new(
             format!("成員的版本不一致：{}", pairs(versions)),
-            "升級正在進行或尚未完成。叢集以最舊的版本運作。".to_owned(),
-            "逐一升級其餘成員。".to_owned(),
+            "升級正在進行或尚未完成。叢集以最舊的版本運作。",
+            "逐一升級其餘成員。",
         ),
-        Problem::EvenMembers { voters } => (
+        Problem::EvenMembers { voters } => Text::new(
             format!("叢集有 {voters} 個投票成員，為偶數"),
             format!(
                 "可容忍 {} 個成員故障，並不比 {} 個成員的叢集多。",
                 (voters - 1) / 2,
                 voters - 1
             ),
-            "加入或移除一個成員。".to_owned(),
+            "加入或移除一個成員。",
         ),
-        Problem::QuotaNearlyFull { used, in_use, quota } => (
+        Problem::QuotaNearlyFull { used, in_use, quota } => Text::new(
             format!("{member} 已使用 {}，配額為 {}", size(*used), size(*quota)),
-            if is_fragmented(*used, *in_use) { format!(
-                "實際使用 {}，其餘是資料庫內的可用空間。達到配額後叢集不再接受寫入。",
-                size(*in_use)
-            ) } else { "達到配額後叢集不再接受寫入。".to_owned() },
-            if is_fragmented(*used, *in_use) { "逐一對成員釋放空間：etcdctl defrag".to_owned() } else {
-                "查看佔用空間的鍵（etcdctl du），刪除或壓縮，或提高 --quota-backend-bytes。".to_owned()
+            if is_fragmented(*used, *in_use) {
+                format!(
+                    "實際使用 {}，其餘是資料庫內的可用空間。達到配額後叢集不再接受寫入。",
+                    size(*in_use)
+                )
+            } else {
+                "達到配額後叢集不再接受寫入。".to_owned()
+            },
+            if is_fragmented(*used, *in_use) {
+                "逐一對成員釋放空間：etcdctl defrag"
+            } else {
+                "查看佔用空間的鍵（etcdctl du），刪除或壓縮，或提高 --quota-backend-bytes。"
             },
         ),
-        Problem::EtcdNeedsQuota { bytes } => (
-            "資料可能只因經過壓縮才未超出配額".to_owned(),
-            "etcd 不壓縮資料，而只要一個成員達到配額，所有成員都無法寫入。".to_owned(),
-            format!("在 etcd 加入此叢集、接手其資料或還原備份之前，請為它設定 --quota-backend-bytes={bytes} 或更高。"),
+        Problem::EtcdNeedsQuota { bytes } => Text::new(
+            "資料可能只因經過壓縮才未超出配額",
+            "etcd 不壓縮資料，而只要一個成員達到配額，所有成員都無法寫入。",
+            format!(
+                "在 etcd 加入此叢集、接手其資料或還原備份之前，請為它設定 --quota-backend-bytes={bytes} 或更高。"
+            ),
         ),
-        Problem::NoCompaction { revisions } => (
+        Problem::NoCompaction { revisions } => Text::new(
             format!("歷史有 {revisions} 個修訂版本，沒有壓縮"),
-            "所有舊值都會保留，每次寫入都使資料庫增長，直到配額用完。".to_owned(),
-            "為所有成員設定 --auto-compaction-retention=1h，或定期執行 etcdctl compaction。".to_owned(),
+            "所有舊值都會保留，每次寫入都使資料庫增長，直到配額用完。",
+            "為所有成員設定 --auto-compaction-retention=1h，或定期執行 etcdctl compaction。",
         ),
-        Problem::LearnerLeft { id, is_ready: true } => (
+        Problem::LearnerLeft { id, is_ready: true } => Text::new(
             format!("{member} 仍是學習者"),
-            "它已有全部資料但不投票，其他成員故障時沒有幫助。".to_owned(),
+            "它已有全部資料但不投票，其他成員故障時沒有幫助。",
             format!("讓它投票：etcdctl member promote {id:x}"),
         ),
-        Problem::LearnerLeft { id, is_ready: false } => (
+        Problem::LearnerLeft { id, is_ready: false } => Text::new(
             format!("{member} 是學習者"),
-            "它正在接收資料，尚未投票。".to_owned(),
+            "它正在接收資料，尚未投票。",
             format!("資料跟上後執行：etcdctl member promote {id:x}"),
         ),
-        Problem::LocalAddress { url, port } => (
+        Problem::LocalAddress { url, port } => Text::new(
             format!("{member} 公布的 {url} 無法從其他機器連線"),
             format!("{} 的位址只在它自己的機器上有效。", url_flag(*port)),
             match port {
@@ -294,7 +313,7 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             port,
             why,
             observer,
-        } => (
+        } => Text::new(
             format!(
                 "從 {} 無法連線到 {member} 公布的 {url}",
                 observer.as_deref().unwrap_or("本機")
@@ -302,33 +321,32 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             format!("原因：{why}。"),
             format!("在防火牆開放它的連接埠，或更正 {}。", url_flag(*port)),
         ),
-        Problem::UnknownName { url, port } => (
+        Problem::UnknownName { url, port } => Text::new(
             format!("{member} 公布的 {url} 中的名稱在本機無法解析"),
-            "在容器的網路之外，這是常見的情況。".to_owned(),
+            "在容器的網路之外，這是常見的情況。",
             format!("若必須能從本機連線，請更正 DNS 或 {}。", url_flag(*port)),
         ),
-        Problem::FlagDiffers { flag, values } => (
+        Problem::FlagDiffers { flag, values } => Text::new(
             format!("--{flag} 不一致：{}", pairs(values)),
-            "成員以不同的設定啟動，因此行為不同。".to_owned(),
+            "成員以不同的設定啟動，因此行為不同。",
             format!("為所有成員設定相同的 --{flag}，並逐一重新啟動。"),
         ),
-        Problem::DiskNearlyFull { path, free } => (
+        Problem::DiskNearlyFull { path, free } => Text::new(
             format!("{member} 的 {path} 所在的磁碟只剩 {}", size(*free)),
-            "無法寫入的成員會停止。".to_owned(),
-            "釋放空間或擴充磁碟。".to_owned(),
+            "無法寫入的成員會停止。",
+            "釋放空間或擴充磁碟。",
         ),
-        Problem::VolatileData { path } => (
+        Problem::VolatileData { path } => Text::new(
             format!("{member} 的 {path} 在記憶體中，不在磁碟上"),
-            "機器重新啟動會刪除成員的資料，包括已確認的寫入。".to_owned(),
-            "將 --data-dir 移到磁碟。".to_owned(),
+            "機器重新啟動會刪除成員的資料，包括已確認的寫入。",
+            "將 --data-dir 移到磁碟。",
         ),
-        Problem::DataSetAside { path, bytes } => (
+        Problem::DataSetAside { path, bytes } => Text::new(
             format!("{member} 已將 {} 的資料移到一旁：{path}", size(*bytes)),
-            "成員不再使用這份資料，但它可能是某些鍵的唯一副本。原因記載於成員的日誌。".to_owned(),
-            "用 etcdutl snapshot status 查看其內容，再將它移出資料目錄。".to_owned(),
+            "成員不再使用這份資料，但它可能是某些鍵的唯一副本。原因記載於成員的日誌。",
+            "用 etcdutl snapshot status 查看其內容，再將它移出資料目錄。",
         ),
-    };
-    [what, cause, cure]
+    }
 }
 
 const WITHOUT_QUORUM: &str = "啟動停止的成員。若多數成員已永久遺失，請停止其餘成員，並以它們的資料建立新叢集：etcdutl recover DIRECTORY... --data-dir=NEW --name=NAME --initial-cluster=NAME=PEER_URL --initial-advertise-peer-urls=PEER_URL";

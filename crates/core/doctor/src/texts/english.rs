@@ -2,93 +2,90 @@
 
 use types::print::size;
 
-use super::{certificate_flag, is_fragmented, pairs, sentences, span, url_flag};
+use super::{Text, certificate_flag, is_fragmented, pairs, sentences, span, url_flag};
 use crate::facts::Port;
 use crate::finding::Problem;
 
 const REPLACE_WRONG_MEMBERS: &str = "Find the right data with `etcdctl get --consistency=s` at each member. Then replace \
     each wrong member, or if all run Keelson, run at it: etcdctl endpoint refetch --from=NAME";
 
-pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
+pub fn texts(problem: &Problem, members: &[String]) -> Text {
     let member = members.join(", ");
-    let (what, cause, cure) = match problem {
-        Problem::NoLeader { are_enough_up } => (
+    match problem {
+        Problem::NoLeader { are_enough_up } => Text::new(
             format!("{member} has no leader"),
             "A leader needs a majority of members that run and reach each other on port 2380. \
-             Without one there are no writes and no linearizable reads."
-                .to_owned(),
+             Without one there are no writes and no linearizable reads.",
             match are_enough_up {
-                true => "Open port 2380 between all members, and look at their logs.".to_owned(),
-                false => WITHOUT_QUORUM.to_owned(),
+                true => "Open port 2380 between all members, and look at their logs.",
+                false => WITHOUT_QUORUM,
             },
         ),
-        Problem::NoLogin { silent } => (
-            "Only the members at the given endpoints were examined".to_owned(),
+        Problem::NoLogin { silent } => Text::new(
+            "Only the members at the given endpoints were examined",
             format!(
                 "The list of members needs a login, and a login needs a leader.{}",
                 sentences(silent, |endpoint, why| format!(
                     " {endpoint} does not respond: {why}."
                 ))
             ),
-            "Name all members in --endpoints.".to_owned(),
+            "Name all members in --endpoints.",
         ),
-        Problem::TwoLeaders { term } => (
+        Problem::TwoLeaders { term } => Text::new(
             match term {
                 Some(term) => format!("{member} both lead in term {term}"),
                 None => format!("{member} lead two different clusters"),
             },
             "The cluster was bootstrapped again or restored on some members only, or --endpoints has servers of two \
-             clusters. Each side has its own data."
-                .to_owned(),
-            format!("Check --endpoints, and compare the sides with etcdctl endpoint status. {CHOOSE_HISTORY}"),
+             clusters. Each side has its own data.",
+            format!(
+                "Check --endpoints, and compare the sides with etcdctl endpoint status. {CHOOSE_HISTORY}"
+            ),
         ),
-        Problem::MemberListsDiffer { lists } => (
+        Problem::MemberListsDiffer { lists } => Text::new(
             format!("The member lists differ: {}", pairs(lists)),
-            "A member has not applied a change of the members yet, or the servers are not one cluster.".to_owned(),
-            "If it stays so, check --endpoints, and look at the log of the member with the odd list.".to_owned(),
+            "A member has not applied a change of the members yet, or the servers are not one cluster.",
+            "If it stays so, check --endpoints, and look at the log of the member with the odd list.",
         ),
-        Problem::TwoHistories { sides } => (
+        Problem::TwoHistories { sides } => Text::new(
             format!("{member} has met another history of the cluster"),
             format!("The two sides exchange nothing. It reports: {sides}"),
-            CHOOSE_HISTORY.to_owned(),
+            CHOOSE_HISTORY,
         ),
-        Problem::ContentsDiffer { how } => (
+        Problem::ContentsDiffer { how } => Text::new(
             format!("The data of {member} differs from that of other members"),
             format!("Clients get different answers from them. It reports: {how}."),
             "Find the right data with `etcdctl get --consistency=s` at each member; a majority is no proof. Then run at each \
-             wrong one: etcdctl endpoint refetch --from=NAME"
-                .to_owned(),
+             wrong one: etcdctl endpoint refetch --from=NAME",
         ),
-        Problem::HashesDiffer { hashes } => (
-            "The members have different data".to_owned(),
+        Problem::HashesDiffer { hashes } => Text::new(
+            "The members have different data",
             format!("Their hashes at the same revision are: {}.", pairs(hashes)),
-            REPLACE_WRONG_MEMBERS.to_owned(),
+            REPLACE_WRONG_MEMBERS,
         ),
-        Problem::RevisionsMissing { count } => (
+        Problem::RevisionsMissing { count } => Text::new(
             format!("The data of {member} differs from that of the others"),
             format!("It has applied the same entries, but is {count} revisions behind."),
-            REPLACE_WRONG_MEMBERS.to_owned(),
+            REPLACE_WRONG_MEMBERS,
         ),
-        Problem::OutOfService { reason } => (
+        Problem::OutOfService { reason } => Text::new(
             format!("{member} is out of service"),
             format!("It refuses clients, and reports: {reason}"),
-            "Keep its data directory, which may have writes that the others lack, and read its log.".to_owned(),
+            "Keep its data directory, which may have writes that the others lack, and read its log.",
         ),
-        Problem::HashOverdue => (
+        Problem::HashOverdue => Text::new(
             format!("The data of {member} was not compared"),
-            "It has not computed its hash in time.".to_owned(),
-            "Run doctor again with a longer --command-timeout.".to_owned(),
+            "It has not computed its hash in time.",
+            "Run doctor again with a longer --command-timeout.",
         ),
-        Problem::DamagedStore => (
+        Problem::DamagedStore => Text::new(
             format!("The store of {member} is damaged"),
             "Records on its disk fail their checksums. It returns errors for their keys, and can neither be backed up \
-             nor send its state to another member."
-                .to_owned(),
+             nor send its state to another member.",
             "Check its disk. It repairs itself if another member of Keelson has the records. If this finding remains, its log \
-             names the keys: replace it with `etcdctl member replace`, or restore a backup if it is the only member."
-                .to_owned(),
+             names the keys: replace it with `etcdctl member replace`, or restore a backup if it is the only member.",
         ),
-        Problem::ArchiveFails { error, lag_secs } => (
+        Problem::ArchiveFails { error, lag_secs } => Text::new(
             format!("{member} cannot write the archive"),
             format!(
                 "Its last upload that succeeded began {} ago. Reason: {}.",
@@ -96,39 +93,45 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
                 error.as_deref().unwrap_or("the storage does not respond")
             ),
             "Correct that, and test it with etcd check-config. Until then the member keeps up to 1 GiB of compacted \
-             changes; after that the archive gets a gap."
-                .to_owned(),
+             changes; after that the archive gets a gap.",
         ),
-        Problem::ArchiveUnconfirmed { problem } => (
+        Problem::ArchiveUnconfirmed { problem } => Text::new(
             format!("{member} cannot confirm that the archive restores this cluster"),
             format!("Reason: {problem}."),
-            "Run etcdctl archive status. Until that passes, do not rely on the archive.".to_owned(),
+            "Run etcdctl archive status. Until that passes, do not rely on the archive.",
         ),
-        Problem::ArchiveDamaged { damage } => (
-            "Some moments cannot be restored from the archive".to_owned(),
+        Problem::ArchiveDamaged { damage } => Text::new(
+            "Some moments cannot be restored from the archive",
             format!("Reason: {damage}. A new base makes the later ones restorable again."),
-            "See etcdctl archive status. Find out what has changed or removed objects, such as a rule of the bucket.".to_owned(),
+            "See etcdctl archive status. Find out what has changed or removed objects, such as a rule of the bucket.",
         ),
-        Problem::ArchiveGrows { error } => (
+        Problem::ArchiveGrows { error } => Text::new(
             format!("{member} cannot remove old objects from the archive"),
             format!("Reason: {error}. The archive keeps growing, and deleted values stay readable."),
-            "Permit the members to delete objects.".to_owned(),
+            "Permit the members to delete objects.",
         ),
-        Problem::ArchiveGaps { gaps } => (
+        Problem::ArchiveGaps { gaps } => Text::new(
             format!("The archive has gaps: {gaps}"),
-            "Changes were compacted and dropped while no member could upload them.".to_owned(),
-            "etcdctl archive status shows the times. A gap ends with the retention.".to_owned(),
+            "Changes were compacted and dropped while no member could upload them.",
+            "etcdctl archive status shows the times. A gap ends with the retention.",
         ),
-        Problem::Replaced { ago_secs } => (
-            format!("{member} had no data, and was replaced {} ago", span(*ago_secs, UNITS)),
+        Problem::Replaced { ago_secs } => Text::new(
+            format!(
+                "{member} had no data, and was replaced {} ago",
+                span(*ago_secs, UNITS)
+            ),
             "Its disk was lost, or it was started with a wrong --data-dir or without its volume. By default, another \
-             member that loses its data within an hour waits for an operator."
-                .to_owned(),
+             member that loses its data within an hour waits for an operator.",
             "If you did not expect it, check --data-dir and the mounts before you restart any member. Its old data \
-             directory can't be used again."
-                .to_owned(),
+             directory can't be used again.",
         ),
-        Problem::NoResponse { why, is_silent, has_quorum, left, voters } => (
+        Problem::NoResponse {
+            why,
+            is_silent,
+            has_quorum,
+            left,
+            voters,
+        } => Text::new(
             format!("{member} does not respond"),
             format!(
                 "Reason: {why}. {left} of {voters} voting members respond, and {} are needed.",
@@ -140,37 +143,43 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
                 (false, true) => format!(
                     "Look at its process, its log, and /health on its metrics port. If its data is lost, run: etcdctl member replace {member}"
                 ),
-                (false, false) => format!("Look at its process, its log, and /health on its metrics port. {WITHOUT_QUORUM}"),
+                (false, false) => {
+                    format!("Look at its process, its log, and /health on its metrics port. {WITHOUT_QUORUM}")
+                }
             },
         ),
-        Problem::OutOfReach { why, witness } => (
+        Problem::OutOfReach { why, witness } => Text::new(
             format!("{member} can't be reached from here, and was not examined"),
             match witness {
                 Some(witness) => format!("Reason: {why}. But {witness} is connected to it."),
                 None => format!("Reason: {why}. That does not show whether it runs."),
             },
-            "Add an address that leads to it to --endpoints, or run doctor in the network of the members.".to_owned(),
+            "Add an address that leads to it to --endpoints, or run doctor in the network of the members.",
         ),
-        Problem::AuditDropped { lines } => (
+        Problem::AuditDropped { lines } => Text::new(
             format!("{member} has dropped lines of its audit log: {lines} since its start"),
-            "The calls of these lines have no record. The file was removed, or its disk was full or too slow.".to_owned(),
-            "The member's log names the cause. Correct it, and restart the member.".to_owned(),
+            "The calls of these lines have no record. The file was removed, or its disk was full or too slow.",
+            "The member's log names the cause. Correct it, and restart the member.",
         ),
-        Problem::RootPasswordUnused => (
+        Problem::RootPasswordUnused => Text::new(
             format!("{member} has ETCD_ROOT_PASSWORD, but authentication is disabled"),
-            "The variable takes effect only when a cluster is bootstrapped. Every client may read and write everything.".to_owned(),
-            "Unset it, or run: etcdctl user add root && etcdctl auth enable".to_owned(),
+            "The variable takes effect only when a cluster is bootstrapped. Every client may read and write everything.",
+            "Unset it, or run: etcdctl user add root && etcdctl auth enable",
         ),
-        Problem::FutureWatch { start, revision } => (
+        Problem::FutureWatch { start, revision } => Text::new(
             format!("A watcher at {member} waits for revision {start}, but the cluster is at {revision}"),
-            "It gets no event until then. Clients do this after a restore without --bump-revision.".to_owned(),
-            "Restart the client. The member's log has its address.".to_owned(),
+            "It gets no event until then. Clients do this after a restore without --bump-revision.",
+            "Restart the client. The member's log has its address.",
         ),
-        Problem::NeverStarted { id, is_learner, has_quorum } => (
+        Problem::NeverStarted {
+            id,
+            is_learner,
+            has_quorum,
+        } => Text::new(
             format!("Member {id:x} was added, but has never started"),
             match is_learner {
-                true => "It is a learner, so it does not vote, but no other learner may be added.".to_owned(),
-                false => "It counts for the majority, so the cluster tolerates fewer failures.".to_owned(),
+                true => "It is a learner, so it does not vote, but no other learner may be added.",
+                false => "It counts for the majority, so the cluster tolerates fewer failures.",
             },
             match has_quorum {
                 true => format!(
@@ -179,32 +188,29 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
                 false => format!("Start it with --initial-cluster-state=existing. {WITHOUT_QUORUM}"),
             },
         ),
-        Problem::Lags { entries } => (
+        Problem::Lags { entries } => Text::new(
             format!("{member} is {entries} log entries behind"),
-            "Its disk, processor or network is slower than the load requires.".to_owned(),
-            "Compare its disk sync time and network with those of the other members.".to_owned(),
+            "Its disk, processor or network is slower than the load requires.",
+            "Compare its disk sync time and network with those of the other members.",
         ),
-        Problem::SpaceExceeded => (
+        Problem::SpaceExceeded => Text::new(
             format!("The quota or the disk of {member} is used up: alarm NOSPACE"),
-            "The cluster accepts only reads and deletions.".to_owned(),
+            "The cluster accepts only reads and deletions.",
             "Delete keys or compact (on etcd also defragment), or raise \
-             --quota-backend-bytes, or free disk space. Then: etcdctl alarm disarm"
-                .to_owned(),
+             --quota-backend-bytes, or free disk space. Then: etcdctl alarm disarm",
         ),
-        Problem::DataDiffers => (
+        Problem::DataDiffers => Text::new(
             format!("The data of {member} is damaged or differs from the others': alarm CORRUPT"),
             "A disk lost or changed data, or a member has the data directory of another \
-             one."
-                .to_owned(),
+             one.",
             "Find the wrong member with etcdctl endpoint hashkv --cluster, replace it, then: \
-             etcdctl alarm disarm"
-                .to_owned(),
+             etcdctl alarm disarm",
         ),
         Problem::CertificateEnds {
             port,
             subject,
             left_secs,
-        } => (
+        } => Text::new(
             match left_secs {
                 ..=0 => format!(
                     "The certificate of {member} on its {} port has ended",
@@ -226,7 +232,7 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             port,
             subject,
             in_secs,
-        } => (
+        } => Text::new(
             format!(
                 "The certificate of {member} on its {} port is valid only in {}",
                 port_name(*port),
@@ -236,98 +242,104 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
                 "{subject} was issued by a machine whose clock is ahead, or the clock \
              here is behind."
             ),
-            "Set the clocks (NTP), or issue the certificate again.".to_owned(),
+            "Set the clocks (NTP), or issue the certificate again.",
         ),
-        Problem::ClocksApart { secs } => (
+        Problem::ClocksApart { secs } => Text::new(
             match members {
                 [one, other] => format!("The clocks of {one} and {other} are {secs:.0} s apart"),
                 _ => format!("The clocks of {member} and of this machine are {secs:.0} s apart"),
             },
             "A clock is not synchronized. Certificates and tokens may be refused, and logs \
-             are hard to compare."
-                .to_owned(),
-            "Run an NTP client, such as chrony, on every machine.".to_owned(),
+             are hard to compare.",
+            "Run an NTP client, such as chrony, on every machine.",
         ),
-        Problem::SlowDisk { sync_p99_secs } => (
+        Problem::SlowDisk { sync_p99_secs } => Text::new(
             format!(
                 "The disk of {member} is slow: one sync in a hundred takes {:.0} ms or \
              more",
                 sync_p99_secs * 1000.0
             ),
             "Every write waits for a sync. Above 10 ms writes are slow, and above 100 ms \
-             leaders change."
-                .to_owned(),
+             leaders change.",
             "Use an SSD that no other program writes to; --wal-dir gives the log a disk of \
-             its own."
-                .to_owned(),
+             its own.",
         ),
-        Problem::FewOpenFiles { max, open } => (
+        Problem::FewOpenFiles { max, open } => Text::new(
             match open {
                 Some(open) => format!("{member} has {open} of at most {max} files open"),
                 None => format!("{member} may open only {max} files"),
             },
-            "Every connection is an open file. At the limit, new clients are rejected.".to_owned(),
-            "Raise the limit: LimitNOFILE=65536 in the systemd unit, or ulimit -n.".to_owned(),
+            "Every connection is an open file. At the limit, new clients are rejected.",
+            "Raise the limit: LimitNOFILE=65536 in the systemd unit, or ulimit -n.",
         ),
-        Problem::MemoryNearlyFull { used, limit } => (
-            format!("{member} uses {} of its memory limit of {}", size(*used), size(*limit)),
-            "All keys and their revisions are indexed in memory. At the limit, the kernel kills the member.".to_owned(),
-            "Raise the limit and restart the member, or delete keys and compact.".to_owned(),
+        Problem::MemoryNearlyFull { used, limit } => Text::new(
+            format!(
+                "{member} uses {} of its memory limit of {}",
+                size(*used),
+                size(*limit)
+            ),
+            "All keys and their revisions are indexed in memory. At the limit, the kernel kills the member.",
+            "Raise the limit and restart the member, or delete keys and compact.",
         ),
-        Problem::SeveralVersions { versions } => (
+        Problem::SeveralVersions { versions } => Text::new(
             format!("The members have several versions: {}", pairs(versions)),
             "An upgrade is in progress or was not finished. The cluster acts as the oldest \
-             version."
-                .to_owned(),
-            "Upgrade the remaining members, one after the other.".to_owned(),
+             version.",
+            "Upgrade the remaining members, one after the other.",
         ),
-        Problem::EvenMembers { voters } => (
+        Problem::EvenMembers { voters } => Text::new(
             format!("The cluster has {voters} voting members, an even number"),
             format!(
                 "It tolerates {} failed members, no more than a cluster of {}.",
                 (voters - 1) / 2,
                 voters - 1
             ),
-            "Add a member, or remove one.".to_owned(),
+            "Add a member, or remove one.",
         ),
-        Problem::QuotaNearlyFull { used, in_use, quota } => (
+        Problem::QuotaNearlyFull { used, in_use, quota } => Text::new(
             format!("{member} uses {} of its quota of {}", size(*used), size(*quota)),
-            if is_fragmented(*used, *in_use) { format!(
-                "Only {} are in use, the rest is free space inside the \
+            if is_fragmented(*used, *in_use) {
+                format!(
+                    "Only {} are in use, the rest is free space inside the \
              database. At the quota, the cluster accepts no more writes.",
-                size(*in_use)
-            ) } else { "At the quota, the cluster accepts no more writes.".to_owned() },
-            if is_fragmented(*used, *in_use) { "Free the space, one member after the other: etcdctl defrag".to_owned() } else { "See what fills it (etcdctl du), delete or compact, or raise \
+                    size(*in_use)
+                )
+            } else {
+                "At the quota, the cluster accepts no more writes.".to_owned()
+            },
+            if is_fragmented(*used, *in_use) {
+                "Free the space, one member after the other: etcdctl defrag"
+            } else {
+                "See what fills it (etcdctl du), delete or compact, or raise \
             --quota-backend-bytes."
-               .to_owned() },
+            },
         ),
-        Problem::EtcdNeedsQuota { bytes } => (
-            "The data may fit the quota only because it is compressed".to_owned(),
-            "etcd does not compress, and one member at its quota stops the writes of all.".to_owned(),
-            format!("Before etcd joins this cluster, or gets its data or a backup, give it --quota-backend-bytes={bytes} or more."),
+        Problem::EtcdNeedsQuota { bytes } => Text::new(
+            "The data may fit the quota only because it is compressed",
+            "etcd does not compress, and one member at its quota stops the writes of all.",
+            format!(
+                "Before etcd joins this cluster, or gets its data or a backup, give it --quota-backend-bytes={bytes} or more."
+            ),
         ),
-        Problem::NoCompaction { revisions } => (
+        Problem::NoCompaction { revisions } => Text::new(
             format!("The history has {revisions} revisions and is not compacted"),
             "Every old value is kept, so the database grows with each write until the quota \
-             is used up."
-                .to_owned(),
+             is used up.",
             "Set --auto-compaction-retention=1h for all members, or run etcdctl compaction \
-             regularly."
-                .to_owned(),
+             regularly.",
         ),
-        Problem::LearnerLeft { id, is_ready: true } => (
+        Problem::LearnerLeft { id, is_ready: true } => Text::new(
             format!("{member} is still a learner"),
             "It has all data, but does not vote, so it does not help when another member \
-             fails."
-                .to_owned(),
+             fails.",
             format!("Let it vote: etcdctl member promote {id:x}"),
         ),
-        Problem::LearnerLeft { id, is_ready: false } => (
+        Problem::LearnerLeft { id, is_ready: false } => Text::new(
             format!("{member} is a learner"),
-            "It is receiving the data and does not vote yet.".to_owned(),
+            "It is receiving the data and does not vote yet.",
             format!("When it has caught up: etcdctl member promote {id:x}"),
         ),
-        Problem::LocalAddress { url, port } => (
+        Problem::LocalAddress { url, port } => Text::new(
             format!("{member} announces {url}, which other machines can't reach"),
             format!(
                 "{} has an address that is valid on its own machine only.",
@@ -345,7 +357,7 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             port,
             why,
             observer,
-        } => (
+        } => Text::new(
             format!(
                 "{url}, which {member} announces, can't be reached from {}",
                 observer.as_deref().unwrap_or("here")
@@ -353,38 +365,37 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             format!("Reason: {why}."),
             format!("Open its port in the firewall, or correct {}.", url_flag(*port)),
         ),
-        Problem::UnknownName { url, port } => (
+        Problem::UnknownName { url, port } => Text::new(
             format!("The name in {url}, which {member} announces, does not resolve here"),
-            "That is usual outside the network of containers.".to_owned(),
-            format!("If it has to work from here, correct the DNS or {}.", url_flag(*port)),
+            "That is usual outside the network of containers.",
+            format!(
+                "If it has to work from here, correct the DNS or {}.",
+                url_flag(*port)
+            ),
         ),
-        Problem::FlagDiffers { flag, values } => (
+        Problem::FlagDiffers { flag, values } => Text::new(
             format!("--{flag} differs: {}", pairs(values)),
             "The members were started with different settings, so they behave \
-             differently."
-                .to_owned(),
+             differently.",
             format!("Set the same --{flag} for all members, and restart them one after the other."),
         ),
-        Problem::DiskNearlyFull { path, free } => (
+        Problem::DiskNearlyFull { path, free } => Text::new(
             format!("The disk of {member} with {path} has only {} free", size(*free)),
-            "A member that can't write stops.".to_owned(),
-            "Free space, or enlarge the disk.".to_owned(),
+            "A member that can't write stops.",
+            "Free space, or enlarge the disk.",
         ),
-        Problem::VolatileData { path } => (
+        Problem::VolatileData { path } => Text::new(
             format!("{path} of {member} is in memory, not on a disk"),
             "A restart of the machine deletes the member's data, including writes that were \
-             acknowledged."
-                .to_owned(),
-            "Move --data-dir to a disk.".to_owned(),
+             acknowledged.",
+            "Move --data-dir to a disk.",
         ),
-        Problem::DataSetAside { path, bytes } => (
+        Problem::DataSetAside { path, bytes } => Text::new(
             format!("{member} has moved {} of data aside: {path}", size(*bytes)),
-            "The member does not use it, but it may be the only copy of some keys. Its log says why."
-                .to_owned(),
-            "See what it has with etcdutl snapshot status, and move it out of the data directory.".to_owned(),
+            "The member does not use it, but it may be the only copy of some keys. Its log says why.",
+            "See what it has with etcdutl snapshot status, and move it out of the data directory.",
         ),
-    };
-    [what, cause, cure]
+    }
 }
 
 const WITHOUT_QUORUM: &str = "Start the members that are down. If a majority is lost for good, stop the rest and \
