@@ -178,7 +178,7 @@ impl Observer {
         if let Some(leader) = leader {
             return Ok(leader_response(header, leader));
         }
-        let from = header.map_or(0, |header| header.revision);
+        let from = header.unwrap_or_default().revision;
         let range = KeyRange::from_wire(self.queue.prefix().clone(), self.queue.end());
         let mut watch = self.client.watch(range, from).await?;
         loop {
@@ -196,7 +196,7 @@ impl Observer {
 
     async fn watch_leader(&self, leader: &LeaderResponse) -> Result<InternalWatch, Status> {
         let key = leader.kv.as_ref().map(|kv| kv.key.clone()).unwrap_or_default();
-        let seen = leader.header.map_or(0, |header| header.revision);
+        let seen = leader.header.unwrap_or_default().revision;
         self.client.watch(KeyRange::One(key), seen + 1).await
     }
 }

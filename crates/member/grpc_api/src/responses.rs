@@ -12,7 +12,7 @@ use types::ErrorKind;
 
 /// Adds the cluster ID, member ID and term to a header that has only a revision.
 pub fn complete_header(header: &mut Option<ResponseHeader>, replica: &Replica) {
-    let revision = header.as_ref().map_or(0, |header| header.revision);
+    let revision = header.unwrap_or_default().revision;
     *header = Some(replica.header(revision));
 }
 

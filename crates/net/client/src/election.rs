@@ -144,8 +144,7 @@ impl Followed {
                     return Ok(found);
                 }
             }
-            let (Some(Watched::WholeQueue(watcher)) | Some(Watched::Leader(watcher))) = &mut self.watched
-            else {
+            let Some(Watched::WholeQueue(watcher) | Watched::Leader(watcher)) = &mut self.watched else {
                 match self.look_up_leader().await? {
                     Some(found) => return Ok(found),
                     None => continue,
@@ -194,7 +193,7 @@ impl Followed {
     /// Looks up the leader and watches its key, or the whole queue if there is no leader.
     async fn look_up_leader(&mut self) -> Result<Option<RangeResponse>, Error> {
         let mut found = self.client.range(self.queue.first()).await?;
-        let seen = found.header.as_ref().map_or(0, |header| header.revision);
+        let seen = found.header.unwrap_or_default().revision;
         if let Some(kv) = found.kvs.pop() {
             self.watch_leader(kv.key.clone(), seen).await?;
             return Ok(Some(elected(found.header, kv)));

@@ -278,7 +278,7 @@ fn cacheable(response: &RangeResponse) -> Option<RangeResponse> {
 }
 
 fn revision(response: &RangeResponse) -> i64 {
-    response.header.as_ref().map_or(0, |header| header.revision)
+    response.header.unwrap_or_default().revision
 }
 
 /// Writes in progress, until this is dropped.
@@ -636,7 +636,7 @@ impl Leasing {
         if !response.succeeded {
             return Ok(());
         }
-        let asked = response.header.map_or(0, |header| header.revision);
+        let asked = response.header.unwrap_or_default().revision;
         self.client.wait_for_deletion(owner.key, asked).await
     }
 }

@@ -3,7 +3,6 @@
 
 use bytes::Bytes;
 use lock_queue::{Contender, Grant, Queue, Step, resign};
-use proto::etcdserverpb::TxnRequest;
 use tokio::sync::oneshot;
 use tracing::warn;
 use types::ErrorKind;
@@ -110,8 +109,7 @@ impl QueuePosition {
                 }
             }
             State::Held { key, created } => {
-                let resign: TxnRequest = resign(key.clone(), *created);
-                self.client.repeatable_txn(resign).await?;
+                self.client.repeatable_txn(resign(key.clone(), *created)).await?;
             }
             State::Left => {}
         }

@@ -175,7 +175,7 @@ impl Stm {
             }
             response => response?,
         };
-        let revision = response.header.map_or(0, |header| header.revision);
+        let revision = response.header.unwrap_or_default().revision;
         if self.isolation.is_serializable() && self.read_revision == 0 {
             self.read_revision = revision;
         }
@@ -200,7 +200,7 @@ impl Stm {
 
     /// Stores the response of a transaction that has read `keys`. Its revision becomes that of all reads.
     fn prefetch(&mut self, keys: Vec<Bytes>, response: TxnResponse) {
-        let revision = response.header.as_ref().map_or(0, |header| header.revision);
+        let revision = response.header.unwrap_or_default().revision;
         let found = ranges(response).map(|range| (range.kvs.into_iter().next(), revision));
         self.prefetched.extend(keys.into_iter().zip(found));
         if self.isolation.is_serializable() {

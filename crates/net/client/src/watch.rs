@@ -521,7 +521,7 @@ fn request(union: RequestUnion) -> WatchRequest {
 }
 
 fn revision(response: &WatchResponse) -> i64 {
-    response.header.as_ref().map_or(0, |header| header.revision)
+    response.header.unwrap_or_default().revision
 }
 
 /// Converts the server's reason for canceling a watcher into an error.

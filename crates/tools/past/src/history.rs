@@ -343,7 +343,7 @@ impl Reader<'_> {
                 continue;
             };
             let response = next.unwrap_or(Err(client::Error::Closed))?;
-            let mut reached = response.header.map_or(0, |header| header.revision);
+            let mut reached = response.header.unwrap_or_default().revision;
             for event in response.events {
                 let is_deletion = event.r#type() == EventType::Delete;
                 let kv = event.kv.unwrap_or_default();

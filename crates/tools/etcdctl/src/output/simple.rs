@@ -290,5 +290,5 @@ impl Out {
 }
 
 fn cluster(header: Option<pb::ResponseHeader>) -> u64 {
-    header.map_or(0, |header| header.cluster_id)
+    header.unwrap_or_default().cluster_id
 }

@@ -83,7 +83,7 @@ pub fn statuses(all: &[(String, pb::StatusResponse)]) -> Table {
 }
 
 fn status(endpoint: &str, m: &pb::StatusResponse) -> Vec<String> {
-    let member = m.header.map_or(0, |header| header.member_id);
+    let member = m.header.unwrap_or_default().member_id;
     let downgrade = m.downgrade_info.clone().unwrap_or_default();
     let used = (i128::from(m.db_size_in_use) * 100).checked_div(m.db_size.into());
     vec![

@@ -180,7 +180,7 @@ fn put(prefix: &str, [key, value]: [usize; 2]) -> PutRequest {
 async fn clean(client: &Client, range: &Range, options: &CheckOptions) -> Result<(), Failure> {
     let client = client.with_timeout(CLEANUP_TIMEOUT);
     let deleted = client.delete_range(range.clone().into()).await?;
-    let revision = deleted.header.map_or(0, |header| header.revision);
+    let revision = deleted.header.unwrap_or_default().revision;
     if options.auto_compact {
         context::print(format!("Compacting with revision {revision}\n"))?;
         let request = CompactionRequest {

@@ -297,5 +297,5 @@ async fn current_revision(client: &client::Client) -> Result<i64, Failure> {
         ..Default::default()
     };
     let response = client.range(request).await?;
-    Ok(response.header.map_or(0, |header| header.revision))
+    Ok(response.header.unwrap_or_default().revision)
 }

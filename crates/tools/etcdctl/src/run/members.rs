@@ -60,7 +60,7 @@ pub async fn find(client: &Client) -> Result<(Vec<FoundMember>, Vec<Responding>)
     let request = MemberListRequest { linearizable: false };
     let list = lister.member_list(request).await?;
     // A server of another cluster has the same member ID if it has the same URL and token.
-    let cluster_id = list.header.map_or(0, |header| header.cluster_id);
+    let cluster_id = list.header.unwrap_or_default().cluster_id;
     let found = list.members.into_iter().map(|member| {
         let known = responding
             .iter()
@@ -122,11 +122,11 @@ async fn call(client: &Client, endpoint: &str) -> Result<Responding, NoResponse>
 
 impl Responding {
     pub fn id(&self) -> u64 {
-        self.status.header.map_or(0, |header| header.member_id)
+        self.status.header.unwrap_or_default().member_id
     }
 
     pub fn cluster_id(&self) -> u64 {
-        self.status.header.map_or(0, |header| header.cluster_id)
+        self.status.header.unwrap_or_default().cluster_id
     }
 }
 

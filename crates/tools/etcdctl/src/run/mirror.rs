@@ -112,7 +112,7 @@ impl Mirror {
             ..range.clone().into()
         };
         let counted = self.source.range(count).await?;
-        let revision = counted.header.map_or(0, |header| header.revision);
+        let revision = counted.header.unwrap_or_default().revision;
         let mut progress = Progress::new("copying", Unit::Keys, counted.count.max(0) as u64);
         let source = self.source.clone();
         let mut pages = Pages::new(&source, range, revision, false);

@@ -37,7 +37,7 @@ impl<'a> Pages<'a> {
         let page = self.client.range(request.clone()).await?;
         if let (true, Some(last)) = (page.more, page.kvs.last()) {
             let after = [&last.key[..], &[0]].concat();
-            let read_at = page.header.map_or(0, |header| header.revision);
+            let read_at = page.header.unwrap_or_default().revision;
             self.next = Some(RangeRequest {
                 key: after.into(),
                 revision: if request.revision > 0 {

@@ -219,7 +219,7 @@ impl Observed {
     }
 
     fn members(&self) -> Result<Vec<Member>, Failure> {
-        let cluster_id = self.list.header.map_or(0, |header| header.cluster_id);
+        let cluster_id = self.list.header.unwrap_or_default().cluster_id;
         if let Some(other) = self
             .others
             .iter()

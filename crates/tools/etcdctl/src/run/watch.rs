@@ -148,7 +148,7 @@ fn report_end(context: &Context, End { error, response }: End) -> Failure {
 }
 
 async fn show(context: &Context, response: WatchResponse, exec: &[OsString]) -> Result<(), Failure> {
-    let revision = response.header.map_or(0, |header| header.revision);
+    let revision = response.header.unwrap_or_default().revision;
     if response.events.is_empty() {
         context::print(format!("progress notify: {revision}\n"))?;
     }

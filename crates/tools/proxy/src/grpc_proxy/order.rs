@@ -22,7 +22,7 @@ pub struct Order(AtomicI64);
 impl Order {
     /// Remembers the revision of a response. Later responses must not be older.
     pub fn record(&self, found: RangeResponse) -> RangeResponse {
-        let revision = found.header.as_ref().map_or(0, |header| header.revision);
+        let revision = found.header.unwrap_or_default().revision;
         self.0.fetch_max(revision, Relaxed);
         found
     }
@@ -34,7 +34,7 @@ impl Order {
     {
         for _ in 0..=READS_PER_MEMBER * members.max(1) {
             let found = read().await.map_err(status)?;
-            let revision = found.header.as_ref().map_or(0, |header| header.revision);
+            let revision = found.header.unwrap_or_default().revision;
             if self.0.fetch_max(revision, Relaxed) <= revision {
                 return Ok(found);
             }

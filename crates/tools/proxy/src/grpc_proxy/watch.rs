@@ -495,7 +495,7 @@ async fn feed(
 /// The last revision for which a response contains all events.
 fn last_revision(response: &WatchResponse) -> i64 {
     let last = response.events.last().and_then(|event| event.kv.as_ref());
-    let header = response.header.as_ref().map_or(0, |header| header.revision);
+    let header = response.header.unwrap_or_default().revision;
     last.map_or(header, |kv| kv.mod_revision)
 }
 

@@ -41,7 +41,7 @@ pub fn on_wire(range: &KeyRange) -> Range {
 }
 
 fn revision_of(response: &RangeResponse) -> i64 {
-    response.header.map_or(0, |header| header.revision)
+    response.header.unwrap_or_default().revision
 }
 
 pub async fn list(client: &Client, user: Option<&str>, query: &Query) -> Result<Page, Failure> {
