@@ -74,7 +74,6 @@ pub struct Principal {
 
 /// The kind of access to keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum Access {
     Read,
     Write,

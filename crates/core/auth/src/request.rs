@@ -8,7 +8,6 @@ use proto::etcdserverpb::InternalAuthenticateRequest;
 /// A request from the log about users, roles, or authentication itself. Names are bytes, because Go members
 /// up to 3.6 accept names that are not UTF-8.
 #[derive(Clone, Debug, PartialEq)]
-#[allow(missing_docs)]
 pub enum Request {
     Enable,
     Disable,

@@ -12,7 +12,6 @@ pub struct Refusal {
     pub message: String,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks by reference")]
 fn is_zero(code: &i32) -> bool {
     *code == 0
 }

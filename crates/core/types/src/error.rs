@@ -8,7 +8,6 @@ use std::fmt;
 
 /// The status codes of gRPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[allow(missing_docs)]
 #[repr(u8)]
 pub enum Code {
     Canceled = 1,
@@ -59,7 +58,6 @@ macro_rules! error_kinds {
     ($($(#[$doc:meta])* $kind:ident,)*) => {
         /// The errors, named as in etcd.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-        #[allow(missing_docs)]
         pub enum ErrorKind {
             $($(#[$doc])* $kind,)*
         }

@@ -44,7 +44,6 @@ pub struct Hub {
 
 /// The fields of a response header that don't depend on the revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub struct HeaderFields {
     pub cluster_id: u64,
     pub member_id: u64,

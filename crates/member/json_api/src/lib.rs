@@ -541,7 +541,6 @@ fn error_response(refusal: &Refusal) -> Response<ResponseBody> {
 }
 
 /// A stream whose only line is an error.
-#[expect(clippy::needless_pass_by_value, reason = "it ends here")]
 fn stream_error_response(refusal: Refusal) -> Response<ResponseBody> {
     let only = stream::iter([Bytes::from(refusal.line())]);
     error_with_body(&refusal, lines(only))

@@ -9,7 +9,6 @@ pub const RESERVED_FILES: u64 = 150;
 
 /// Why the server can't listen on its ports.
 #[derive(Debug, Error)]
-#[allow(missing_docs)]
 pub enum ListenError {
     /// The beginning of the message is Go's, because scripts search for it.
     #[error("listen {address}: bind: {problem} ({flag}: {advice})")]

@@ -75,7 +75,6 @@ impl fmt::Debug for Credentials {
 
 /// Why a member can't join the cluster. Temporary errors are retried and not reported.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[allow(missing_docs)]
 pub enum JoinError {
     #[error("discovery: size key not found")]
     SizeNotFound,

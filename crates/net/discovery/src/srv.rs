@@ -47,7 +47,6 @@ pub struct PeerUrl {
 
 /// The protocol between members. Each has a service of its own in the DNS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum Scheme {
     Https,
     Http,

@@ -8,7 +8,6 @@ use rustls::{CipherSuite, SupportedCipherSuite, SupportedProtocolVersion};
 use thiserror::Error;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[allow(missing_docs)]
 pub enum Version {
     Tls12,
     Tls13,

@@ -11,7 +11,6 @@ use super::ELECTION_MAX_MS;
 use crate::flags::{Settings, Source};
 
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[allow(missing_docs)]
 pub enum Invalid {
     #[error("expected IP in URL for binding ({0})")]
     ListenHost(Url),

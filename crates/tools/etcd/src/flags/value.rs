@@ -205,7 +205,6 @@ impl Value for ClusterState {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum DiscoveryFallback {
     Exit,
     Proxy,
