@@ -170,7 +170,7 @@ impl Auth {
                         .then_some("this password is longer than 72 bytes; if etcd before 3.5.7 set it, its first 72 bytes are the password");
                     // A client may have taken all of `name:password` for the name.
                     let user = name.split_inclusive(':').next().unwrap_or_default();
-                    tracing::warn!(user, error = %error, cure = hint, "invalid authentication was requested");
+                    tracing::warn!(user, %error, cure = hint, "invalid authentication was requested");
                     return Err(error.status());
                 }
             };

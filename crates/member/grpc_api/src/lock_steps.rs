@@ -257,7 +257,7 @@ impl QueueEntry {
         while let Err(error) = self.try_to_leave().await {
             if matches!(error, ErrorKind::Stopped | ErrorKind::Corrupt) {
                 return tracing::warn!(
-                    error = %error,
+                    %error,
                     "cannot remove a canceled call from the queue; it stays until its lease ends"
                 );
             }

@@ -304,7 +304,7 @@ fn defragment(replica: &Replica) -> Result<(), store::RewriteError> {
         .metrics
         .disk_backend_defrag_duration_seconds
         .observe_duration(started.elapsed());
-    outcome.inspect_err(|error| tracing::error!(error = %error, "failed to rewrite the store"))
+    outcome.inspect_err(|error| tracing::error!(%error, "failed to rewrite the store"))
 }
 
 /// An alarm in Go's text format for protobuf messages.

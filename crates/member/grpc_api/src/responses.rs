@@ -23,7 +23,7 @@ pub fn count_failure(replica: &Replica, api: &str, error: &Status) {
         let failures = &replica.metrics.network_server_stream_failures_total;
         failures.with(&["receive", api]).inc();
         let what = api.replace('-', " ");
-        tracing::warn!(error = %error, "failed to receive {what} request from gRPC stream");
+        tracing::warn!(%error, "failed to receive {what} request from gRPC stream");
     }
 }
 
@@ -45,7 +45,7 @@ pub fn range_failed(error: RangeError) -> Status {
     match error.kind() {
         Some(kind) => status(kind),
         None => {
-            tracing::error!(error = %error, "cannot read a value; the data files of this member are damaged");
+            tracing::error!(%error, "cannot read a value; the data files of this member are damaged");
             status(ErrorKind::Corrupt)
         }
     }

@@ -74,7 +74,7 @@ pub async fn publish(replica: Arc<Replica>) {
                 tokio::time::sleep(PUBLISH_PAUSE).await
             }
             Err(error) => {
-                tracing::warn!(error = %error, "failed to publish local member to cluster through raft");
+                tracing::warn!(%error, "failed to publish local member to cluster through raft");
                 tokio::time::sleep(PUBLISH_PAUSE).await;
             }
         }

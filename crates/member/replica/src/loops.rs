@@ -46,7 +46,7 @@ impl Failure {
 
     fn report_as(&self, is_of_entry: bool, what: &str, error: impl std::fmt::Display) {
         let text = format!("{what}: {error}");
-        tracing::error!(error = %error, "{what}; this member stops");
+        tracing::error!(%error, "{what}; this member stops");
         let _ = self.0.set(FailureReason { text, is_of_entry });
     }
 

@@ -97,7 +97,7 @@ impl Peers {
                         receiver.snapshot_sent(to, false);
                     }
                     Err(error) => {
-                        tracing::error!("remote-peer-id" = %to, error = %error, "cannot send a snapshot");
+                        tracing::error!("remote-peer-id" = %to, %error, "cannot send a snapshot");
                         receiver.snapshot_sent(to, false);
                     }
                 }

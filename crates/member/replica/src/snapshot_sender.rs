@@ -115,13 +115,13 @@ impl SnapshotSender {
                 done += chunk.len() as u64;
                 let sent = send_piece(&store, &chunk_sender, chunk);
                 if let Err(error @ Aborted::DiskFull) = sent {
-                    tracing::warn!(error = %error, "stopped sending a database to another member");
+                    tracing::warn!(%error, "stopped sending a database to another member");
                 }
                 transfer.report(done, len);
                 sent.is_ok()
             });
             if let Err(error) = written {
-                tracing::error!(error = %error, "cannot read the store to send it to another member");
+                tracing::error!(%error, "cannot read the store to send it to another member");
             }
             drop((permit, transfer));
         });

@@ -79,7 +79,7 @@ impl<T: Send + Sync + 'static> Reloading<T> {
                 Err(error) => error,
             };
             tracing::warn!(
-                error = %error,
+                %error,
                 "TLS files have changed and cannot be used; the previous ones stay in use"
             );
             if !contents.restore(&error.files(), used) {

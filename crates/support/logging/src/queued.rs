@@ -181,7 +181,7 @@ impl Writer {
     /// Logs the first of a run of failures.
     fn note(&mut self, written: io::Result<()>) -> io::Result<()> {
         if let (Err(error), false) = (&written, self.has_failed) {
-            tracing::error!(error = %error, "cannot write the audit log; its lines are dropped");
+            tracing::error!(%error, "cannot write the audit log; its lines are dropped");
         }
         self.has_failed = written.is_err();
         written

@@ -406,7 +406,7 @@ fn advertised(
         .any(|flag| flag.field == field && flag.default == join(advertised));
     match (port, has_default_value.then(&default_host).flatten()) {
         (Some(port), Some(host)) => {
-            info!(host = %host, "detected default host for advertise");
+            info!(%host, "detected default host for advertise");
             vec![Url::http(&host.to_string(), port)]
         }
         _ => advertised.to_vec(),

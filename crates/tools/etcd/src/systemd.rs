@@ -67,7 +67,7 @@ impl Systemd {
         match self.send(state, Some(TIMEOUT)) {
             Ok(false) => {}
             Ok(true) => tracing::info!(state, "notified init daemon"),
-            Err(error) => tracing::warn!(error = %error, "failed to notify init daemon"),
+            Err(error) => tracing::warn!(%error, "failed to notify init daemon"),
         }
     }
 

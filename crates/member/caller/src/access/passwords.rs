@@ -144,7 +144,7 @@ impl Passwords {
             let from = attempt
                 .network()
                 .map_or_else(|| "@".to_owned(), |from| from.to_string());
-            tracing::warn!("remote-addr" = from, limit = %limit, "refusing logins after too many wrong passwords");
+            tracing::warn!("remote-addr" = from, %limit, "refusing logins after too many wrong passwords");
         }
         Ok(false)
     }

@@ -106,7 +106,7 @@ impl Inner {
             }
             Some(_) => {
                 self.metrics.server_health_failures.inc();
-                tracing::warn!("status-code" = 503, reason = %reason, "serving /health false");
+                tracing::warn!("status-code" = 503, %reason, "serving /health false");
                 unhealthy(&reason)
             }
         }
@@ -199,7 +199,7 @@ impl Inner {
                 Ok(()) => format!("[+]{} ok\n", check.name()),
                 Err(error) => {
                     failed = true;
-                    tracing::warn!(path = set, check = check.name(), error = %error, "Health check error");
+                    tracing::warn!(path = set, check = check.name(), %error, "Health check error");
                     format!("[-]{} failed: {error}\n", check.name())
                 }
             };

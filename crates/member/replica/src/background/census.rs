@@ -32,7 +32,7 @@ pub async fn count_prefixes(replica: Arc<Replica>) {
             match tasks::run_blocking(census).await {
                 Ok(Ok(())) => counted = Some(revision),
                 // It can be repeated, unless the files are damaged. Then the next reader of the value reports it.
-                Ok(Err(error)) => tracing::debug!(error = %error, "could not count the keys by prefix"),
+                Ok(Err(error)) => tracing::debug!(%error, "could not count the keys by prefix"),
                 Err(_) => return,
             }
             pause = pause.max(counted_at.elapsed() * CENSUS_PAUSE_FACTOR);

@@ -110,7 +110,7 @@ async fn compact_to(replica: &Replica, revision: i64) -> bool {
             true
         }
         Err(error) => {
-            tracing::warn!("revision" = revision, error = %error, "failed auto compaction; will try again");
+            tracing::warn!("revision" = revision, %error, "failed auto compaction; will try again");
             false
         }
     }

@@ -66,7 +66,7 @@ async fn revoke(replica: &Replica, term: Term, lease: LeaseId, report: &impl Fn(
         // The client has revoked the lease, another member leads, or this one stops. After any other error,
         // the lessor returns the lease again.
         Err(ErrorKind::LeaseNotFound | ErrorKind::NotPrimary | ErrorKind::Stopped) => return,
-        Err(error) => tracing::warn!("lease-id" = %lease, error = %error, "failed to revoke lease"),
+        Err(error) => tracing::warn!("lease-id" = %lease, %error, "failed to revoke lease"),
     }
     report(lease, &result);
 }
@@ -79,7 +79,7 @@ pub async fn checkpoint_leases(replica: Arc<Replica>) {
     loop {
         tokio::time::sleep(CHECKPOINT_INTERVAL).await;
         if let Err(error) = checkpoint_all(&replica, CHECKPOINT_INTERVAL).await {
-            tracing::warn!(error = %error, "failed to checkpoint leases; will try again");
+            tracing::warn!(%error, "failed to checkpoint leases; will try again");
         }
     }
 }

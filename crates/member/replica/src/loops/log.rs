@@ -165,7 +165,7 @@ impl LogLoop {
             Ok(0) => {}
             Ok(_) => self.maintenance.push_unbounded(MaintenanceTask::FreeLogFiles),
             Err(error) => {
-                tracing::warn!(error = %error, "failed to remove old log files; will try again");
+                tracing::warn!(%error, "failed to remove old log files; will try again");
             }
         }
         // In etcd, only the leader's snapshots have this failpoint.
@@ -179,7 +179,7 @@ impl LogLoop {
         if let Some(kept) = self.replica.config.max_snapshots
             && let Err(error) = self.snaps.purge(snapshot, kept)
         {
-            tracing::warn!(error = %error, "failed to remove old snapshot files");
+            tracing::warn!(%error, "failed to remove old snapshot files");
         }
     }
 

@@ -167,7 +167,7 @@ impl MaintenanceLoop {
         self.needs_log_file = false;
         if let Err(error) = prepared {
             tracing::warn!(
-                error = %error,
+                %error,
                 "failed to prepare the next log file; it will be created when needed"
             );
         }
@@ -280,7 +280,7 @@ impl MaintenanceLoop {
             // A snapshot was installed meanwhile.
             Err(RangeError::Compacted) => {}
             Err(error) => {
-                tracing::warn!(error = %error, revision, "failed to hash the history of a compaction")
+                tracing::warn!(%error, revision, "failed to hash the history of a compaction")
             }
         }
     }
@@ -296,7 +296,7 @@ impl MaintenanceLoop {
             Ok(()) => {}
             Err(SyncError::NoSpace(error)) => {
                 tracing::warn!(
-                    error = %error,
+                    %error,
                     "cannot save a raft snapshot because the disk is full; log entries are kept until the next one"
                 );
                 return;
@@ -305,7 +305,7 @@ impl MaintenanceLoop {
         }
         // This member may have got the same changes from the log.
         if let Err(error) = self.replica.received.remove_installed(&self.replica.store) {
-            tracing::warn!(error = %error, "failed to remove received changes that are no longer needed");
+            tracing::warn!(%error, "failed to remove received changes that are no longer needed");
         }
         debug_assert!(self.replica.store.synced().applied_index >= metadata.index);
         tracing::info!(
@@ -322,7 +322,7 @@ impl MaintenanceLoop {
         };
         if let Err(error) = save_snapshot(&self.snaps, &snapshot, &self.replica.metrics) {
             tracing::warn!(
-                error = %error,
+                %error,
                 "failed to save a raft snapshot; log entries are kept until the next one"
             );
             return;

@@ -134,7 +134,7 @@ pub fn run(store: Arc<Store>, signals: Arc<SyncSignals>, metrics: Arc<Metrics>, 
             // Nothing is lost, because the raft log has it. The apply loop waits when the backlog is full.
             Err(SyncError::NoSpace(error)) if !signals.is_stopping() => {
                 tracing::error!(
-                    error = %error,
+                    %error,
                     "the disk is full; free some space, the store then continues automatically"
                 );
                 signals.retry_later();

@@ -49,7 +49,7 @@ impl Replica {
             ),
             Err(error) => tracing::warn!(
                 "transferee-member-id" = %successor,
-                error = %error,
+                %error,
                 "failed to transfer leadership"
             ),
         }

@@ -325,13 +325,13 @@ impl Driver {
     /// Logs a message that raft refused. A contradiction between two logs is logged once per term.
     fn log_ignored(&mut self, term: Term, from: MemberId, error: &StepError) {
         if !error.is_divergence() {
-            tracing::debug!("remote-peer-id" = %from, error = %error, "ignored a raft message");
+            tracing::debug!("remote-peer-id" = %from, %error, "ignored a raft message");
         } else if self.contradictions.record(from, term, error) {
             tracing::error!(
                 "local-member-id" = %self.id,
                 "remote-peer-id" = %from,
                 term,
-                error = %error,
+                %error,
                 cure = "if the others have no quorum without that member, stop all and run `etcdutl recover DIRECTORY... \
                         --data-dir=NEW`",
                 "the raft logs of two members contradict each other: one of them has lost acknowledged \
