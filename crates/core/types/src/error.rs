@@ -53,9 +53,9 @@ pub const CODE_NAMES: [&str; 17] = [
     "Unauthenticated",
 ];
 
-/// Declares [`ErrorKind`] together with the list of its variants, so that none is missing there.
+/// Declares [`ErrorKind`] from rows that give the name, the code and the text of an error.
 macro_rules! error_kinds {
-    ($($(#[$doc:meta])* $kind:ident,)*) => {
+    ($($(#[$doc:meta])* $kind:ident: $code:ident, $text:literal;)*) => {
         /// The errors, named as in etcd.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         pub enum ErrorKind {
@@ -63,113 +63,125 @@ macro_rules! error_kinds {
         }
 
         const KINDS: &[ErrorKind] = &[$(ErrorKind::$kind,)*];
+
+        impl ErrorKind {
+            /// The code and the text that a client receives.
+            pub fn parts(self) -> (Code, &'static str) {
+                match self {
+                    $(Self::$kind => (Code::$code, $text),)*
+                }
+            }
+        }
     };
 }
 
 error_kinds! {
-    EmptyKey,
-    KeyNotFound,
-    ValueProvided,
-    LeaseProvided,
-    TooManyOps,
-    DuplicateKey,
-    InvalidClientAPIVersion,
-    InvalidSortOption,
-    Compacted,
-    FutureRev,
-    NoSpace,
-    LeaseNotFound,
-    LeaseExist,
-    LeaseTTLTooLarge,
-    WatchCanceled,
-    MemberExist,
-    PeerURLExist,
-    MemberBadURLs,
-    MemberNotFound,
-    MemberNotLearner,
-    LearnerNotReady,
-    TooManyLearners,
-    ClusterIDMismatch,
-    RequestTooLarge,
-    RootUserNotExist,
-    RootRoleNotExist,
-    UserAlreadyExist,
-    UserEmpty,
-    UserNotFound,
-    RoleAlreadyExist,
-    RoleNotFound,
-    RoleEmpty,
-    AuthFailed,
-    PermissionNotGiven,
-    PermissionDenied,
-    RoleNotGranted,
-    PermissionNotGranted,
-    AuthNotEnabled,
-    InvalidAuthToken,
-    InvalidAuthMgmt,
-    AuthOldRevision,
-    NoLeader,
-    NotLeader,
-    LeaderChanged,
-    NotCapable,
-    Stopped,
-    Timeout,
-    TimeoutDueToLeaderFail,
-    TimeoutDueToConnectionLost,
-    TimeoutWaitAppliedIndex,
-    Unhealthy,
-    Corrupt,
-    NotSupportedForLearner,
-    BadLeaderTransferee,
-    WrongDowngradeVersionFormat,
-    InvalidDowngradeTargetVersion,
-    ClusterVersionUnavailable,
-    DowngradeInProcess,
-    NoInflightDowngrade,
+    EmptyKey: InvalidArgument, "etcdserver: key is not provided";
+    KeyNotFound: InvalidArgument, "etcdserver: key not found";
+    ValueProvided: InvalidArgument, "etcdserver: value is provided";
+    LeaseProvided: InvalidArgument, "etcdserver: lease is provided";
+    TooManyOps: InvalidArgument, "etcdserver: too many operations in txn request";
+    DuplicateKey: InvalidArgument, "etcdserver: duplicate key given in txn request";
+    InvalidClientAPIVersion: InvalidArgument, "etcdserver: invalid client api version";
+    InvalidSortOption: InvalidArgument, "etcdserver: invalid sort option";
+    Compacted: OutOfRange, "etcdserver: mvcc: required revision has been compacted";
+    FutureRev: OutOfRange, "etcdserver: mvcc: required revision is a future revision";
+    NoSpace: ResourceExhausted, "etcdserver: mvcc: database space exceeded";
+    LeaseNotFound: NotFound, "etcdserver: requested lease not found";
+    LeaseExist: FailedPrecondition, "etcdserver: lease already exists";
+    LeaseTTLTooLarge: OutOfRange, "etcdserver: too large lease TTL";
+    WatchCanceled: Canceled, "etcdserver: watch canceled";
+    MemberExist: FailedPrecondition, "etcdserver: member ID already exist";
+    PeerURLExist: FailedPrecondition, "etcdserver: Peer URLs already exists";
+    MemberBadURLs: InvalidArgument, "etcdserver: given member URLs are invalid";
+    MemberNotFound: NotFound, "etcdserver: member not found";
+    MemberNotLearner: FailedPrecondition, "etcdserver: can only promote a learner member";
+    LearnerNotReady: FailedPrecondition,
+        "etcdserver: can only promote a learner member which is in sync with leader";
+    TooManyLearners: FailedPrecondition, "etcdserver: too many learner members in cluster";
+    ClusterIDMismatch: FailedPrecondition, "etcdserver: cluster ID mismatch";
+    RequestTooLarge: InvalidArgument, "etcdserver: request is too large";
+    RootUserNotExist: FailedPrecondition, "etcdserver: root user does not exist";
+    RootRoleNotExist: FailedPrecondition, "etcdserver: root user does not have root role";
+    UserAlreadyExist: FailedPrecondition, "etcdserver: user name already exists";
+    UserEmpty: InvalidArgument, "etcdserver: user name is empty";
+    UserNotFound: FailedPrecondition, "etcdserver: user name not found";
+    RoleAlreadyExist: FailedPrecondition, "etcdserver: role name already exists";
+    RoleNotFound: FailedPrecondition, "etcdserver: role name not found";
+    RoleEmpty: InvalidArgument, "etcdserver: role name is empty";
+    AuthFailed: InvalidArgument, "etcdserver: authentication failed, invalid user ID or password";
+    PermissionNotGiven: InvalidArgument, "etcdserver: permission not given";
+    PermissionDenied: PermissionDenied, "etcdserver: permission denied";
+    RoleNotGranted: FailedPrecondition, "etcdserver: role is not granted to the user";
+    PermissionNotGranted: FailedPrecondition, "etcdserver: permission is not granted to the role";
+    AuthNotEnabled: FailedPrecondition, "etcdserver: authentication is not enabled";
+    InvalidAuthToken: Unauthenticated, "etcdserver: invalid auth token";
+    InvalidAuthMgmt: InvalidArgument, "etcdserver: invalid auth management";
+    AuthOldRevision: InvalidArgument, "etcdserver: revision of auth store is old";
+    NoLeader: Unavailable, "etcdserver: no leader";
+    NotLeader: FailedPrecondition, "etcdserver: not leader";
+    LeaderChanged: Unavailable, "etcdserver: leader changed";
+    NotCapable: FailedPrecondition, "etcdserver: not capable";
+    Stopped: Unavailable, "etcdserver: server stopped";
+    Timeout: Unavailable, "etcdserver: request timed out";
+    TimeoutDueToLeaderFail: Unavailable,
+        "etcdserver: request timed out, possibly due to previous leader failure";
+    TimeoutDueToConnectionLost: Unavailable, "etcdserver: request timed out, possibly due to connection lost";
+    TimeoutWaitAppliedIndex: Unavailable,
+        "etcdserver: request timed out, waiting for the applied index took too long";
+    Unhealthy: Unavailable, "etcdserver: unhealthy cluster";
+    Corrupt: DataLoss, "etcdserver: corrupt cluster";
+    NotSupportedForLearner: FailedPrecondition, "etcdserver: rpc not supported for learner";
+    BadLeaderTransferee: FailedPrecondition, "etcdserver: bad leader transferee";
+    WrongDowngradeVersionFormat: InvalidArgument, "etcdserver: wrong downgrade target version format";
+    InvalidDowngradeTargetVersion: InvalidArgument, "etcdserver: invalid downgrade target version";
+    ClusterVersionUnavailable: FailedPrecondition, "etcdserver: cluster version not found during downgrade";
+    DowngradeInProcess: FailedPrecondition, "etcdserver: cluster has a downgrade job in progress";
+    NoInflightDowngrade: FailedPrecondition, "etcdserver: no inflight downgrade job";
     /// After a member change, too few of the members would be started. The code on the wire is `Unknown`.
-    NotEnoughStarted,
+    NotEnoughStarted: Unknown, "etcdserver: re-configuration failed due to not enough started members";
     /// Too many committed entries are waiting to be applied. The code on the wire is `Unknown`.
-    TooManyRequests,
+    TooManyRequests: Unknown, "etcdserver: too many requests";
     /// The client cancelled its request while it was being handled.
-    ContextCanceled,
+    ContextCanceled: Canceled, "context canceled";
     /// A proposal has waited for a leader in vain, and raft never took it. Go's client repeats every call that
     /// ends with this code.
-    ContextDeadlineExceeded,
+    ContextDeadlineExceeded: DeadlineExceeded, "context deadline exceeded";
     /// Raft refused the proposal.
-    ProposalDropped,
+    ProposalDropped: Unknown, "raft proposal dropped";
     /// A lease request reached a member that is no longer the leader.
-    NotPrimary,
+    NotPrimary: Unknown, "not a primary lessor";
     /// MoveLeader did not finish in time.
-    LeaderTransferTimeout,
+    LeaderTransferTimeout: Unknown, "etcdserver: request timed out, leader transfer took too long";
     /// A password was given for a user that has none.
-    NoPasswordUser,
+    NoPasswordUser: Unknown, "auth: authentication failed, password was given for no password user";
     /// This member has no key for signing tokens.
-    VerifyOnly,
+    VerifyOnly: Unknown, "auth: token signing attempted with verify-only key";
     /// A password is longer than bcrypt supports.
-    PasswordTooLong,
+    PasswordTooLong: Unknown, "bcrypt: password length exceeds 72 bytes";
     /// The request names an action that does not exist.
-    UnknownMethod,
+    UnknownMethod: Unknown, "etcdserver: unknown method";
     /// A new user or role has a name that Go members cannot store.
-    NameTooLong,
+    NameTooLong: InvalidArgument, "etcdserver: the name of a user or role is longer than 32768 bytes";
     /// The request names a type of alarm that does not exist.
-    UnknownAlarm,
+    UnknownAlarm: InvalidArgument, "etcdserver: there is no such type of alarm";
     /// A RangeStream request has a sort order.
-    StreamSortUnsupported,
+    StreamSortUnsupported: Unimplemented, "RangeStream does not support custom sort orders";
     /// A RangeStream request has revision bounds.
-    StreamFilterUnsupported,
+    StreamFilterUnsupported: Unimplemented, "RangeStream does not support revision filters";
     /// The health service was asked about a service. It knows only the empty name.
-    UnknownService,
+    UnknownService: NotFound, "unknown service";
     /// This member's log and its leader's contradict each other, so it follows no leader. Other members can
     /// respond.
-    LogsContradict,
+    LogsContradict: Unavailable, "etcdserver: the log of this member contradicts that of its leader";
     /// This member is the only voter of its lineage, and has met another one that counts it as a member.
-    TwoLineages,
+    TwoLineages: Unavailable, "etcdserver: another member has a different history of this cluster";
     /// A watcher needs a change whose record is damaged. Other members can respond.
-    HistoryUnreadable,
+    HistoryUnreadable: Unavailable, "etcdserver: a change that the watch needs is damaged on this member";
     /// For health checks: a write to this member's raft log does not end.
-    LogStalled,
+    LogStalled: Unavailable, "etcdserver: the disk of this member does not finish writing the raft log";
     /// For health checks: this member leads, and no quorum acknowledges its entries.
-    CommitStalled,
+    CommitStalled: Unavailable, "etcdserver: no quorum of the members finishes writing the raft log";
 }
 
 impl ErrorKind {
@@ -181,195 +193,6 @@ impl ErrorKind {
         ErrorKind::TimeoutDueToConnectionLost,
         ErrorKind::Stopped,
     ];
-
-    /// The code and the text that a client receives.
-    pub fn parts(self) -> (Code, &'static str) {
-        use ErrorKind::*;
-        match self {
-            EmptyKey => (Code::InvalidArgument, "etcdserver: key is not provided"),
-            KeyNotFound => (Code::InvalidArgument, "etcdserver: key not found"),
-            ValueProvided => (Code::InvalidArgument, "etcdserver: value is provided"),
-            LeaseProvided => (Code::InvalidArgument, "etcdserver: lease is provided"),
-            TooManyOps => (
-                Code::InvalidArgument,
-                "etcdserver: too many operations in txn request",
-            ),
-            DuplicateKey => (
-                Code::InvalidArgument,
-                "etcdserver: duplicate key given in txn request",
-            ),
-            InvalidClientAPIVersion => (Code::InvalidArgument, "etcdserver: invalid client api version"),
-            InvalidSortOption => (Code::InvalidArgument, "etcdserver: invalid sort option"),
-            Compacted => (
-                Code::OutOfRange,
-                "etcdserver: mvcc: required revision has been compacted",
-            ),
-            FutureRev => (
-                Code::OutOfRange,
-                "etcdserver: mvcc: required revision is a future revision",
-            ),
-            NoSpace => (
-                Code::ResourceExhausted,
-                "etcdserver: mvcc: database space exceeded",
-            ),
-            LeaseNotFound => (Code::NotFound, "etcdserver: requested lease not found"),
-            LeaseExist => (Code::FailedPrecondition, "etcdserver: lease already exists"),
-            LeaseTTLTooLarge => (Code::OutOfRange, "etcdserver: too large lease TTL"),
-            WatchCanceled => (Code::Canceled, "etcdserver: watch canceled"),
-            MemberExist => (Code::FailedPrecondition, "etcdserver: member ID already exist"),
-            PeerURLExist => (Code::FailedPrecondition, "etcdserver: Peer URLs already exists"),
-            MemberBadURLs => (Code::InvalidArgument, "etcdserver: given member URLs are invalid"),
-            MemberNotFound => (Code::NotFound, "etcdserver: member not found"),
-            MemberNotLearner => (
-                Code::FailedPrecondition,
-                "etcdserver: can only promote a learner member",
-            ),
-            LearnerNotReady => (
-                Code::FailedPrecondition,
-                "etcdserver: can only promote a learner member which is in sync with leader",
-            ),
-            TooManyLearners => (
-                Code::FailedPrecondition,
-                "etcdserver: too many learner members in cluster",
-            ),
-            ClusterIDMismatch => (Code::FailedPrecondition, "etcdserver: cluster ID mismatch"),
-            RequestTooLarge => (Code::InvalidArgument, "etcdserver: request is too large"),
-            RootUserNotExist => (Code::FailedPrecondition, "etcdserver: root user does not exist"),
-            RootRoleNotExist => (
-                Code::FailedPrecondition,
-                "etcdserver: root user does not have root role",
-            ),
-            UserAlreadyExist => (Code::FailedPrecondition, "etcdserver: user name already exists"),
-            UserEmpty => (Code::InvalidArgument, "etcdserver: user name is empty"),
-            UserNotFound => (Code::FailedPrecondition, "etcdserver: user name not found"),
-            RoleAlreadyExist => (Code::FailedPrecondition, "etcdserver: role name already exists"),
-            RoleNotFound => (Code::FailedPrecondition, "etcdserver: role name not found"),
-            RoleEmpty => (Code::InvalidArgument, "etcdserver: role name is empty"),
-            AuthFailed => (
-                Code::InvalidArgument,
-                "etcdserver: authentication failed, invalid user ID or password",
-            ),
-            PermissionNotGiven => (Code::InvalidArgument, "etcdserver: permission not given"),
-            PermissionDenied => (Code::PermissionDenied, "etcdserver: permission denied"),
-            RoleNotGranted => (
-                Code::FailedPrecondition,
-                "etcdserver: role is not granted to the user",
-            ),
-            PermissionNotGranted => (
-                Code::FailedPrecondition,
-                "etcdserver: permission is not granted to the role",
-            ),
-            AuthNotEnabled => (
-                Code::FailedPrecondition,
-                "etcdserver: authentication is not enabled",
-            ),
-            InvalidAuthToken => (Code::Unauthenticated, "etcdserver: invalid auth token"),
-            InvalidAuthMgmt => (Code::InvalidArgument, "etcdserver: invalid auth management"),
-            AuthOldRevision => (Code::InvalidArgument, "etcdserver: revision of auth store is old"),
-            NoLeader => (Code::Unavailable, "etcdserver: no leader"),
-            NotLeader => (Code::FailedPrecondition, "etcdserver: not leader"),
-            LeaderChanged => (Code::Unavailable, "etcdserver: leader changed"),
-            NotCapable => (Code::FailedPrecondition, "etcdserver: not capable"),
-            Stopped => (Code::Unavailable, "etcdserver: server stopped"),
-            Timeout => (Code::Unavailable, "etcdserver: request timed out"),
-            TimeoutDueToLeaderFail => (
-                Code::Unavailable,
-                "etcdserver: request timed out, possibly due to previous leader failure",
-            ),
-            TimeoutDueToConnectionLost => (
-                Code::Unavailable,
-                "etcdserver: request timed out, possibly due to connection lost",
-            ),
-            TimeoutWaitAppliedIndex => (
-                Code::Unavailable,
-                "etcdserver: request timed out, waiting for the applied index took too long",
-            ),
-            Unhealthy => (Code::Unavailable, "etcdserver: unhealthy cluster"),
-            Corrupt => (Code::DataLoss, "etcdserver: corrupt cluster"),
-            NotSupportedForLearner => (
-                Code::FailedPrecondition,
-                "etcdserver: rpc not supported for learner",
-            ),
-            BadLeaderTransferee => (Code::FailedPrecondition, "etcdserver: bad leader transferee"),
-            WrongDowngradeVersionFormat => (
-                Code::InvalidArgument,
-                "etcdserver: wrong downgrade target version format",
-            ),
-            InvalidDowngradeTargetVersion => (
-                Code::InvalidArgument,
-                "etcdserver: invalid downgrade target version",
-            ),
-            ClusterVersionUnavailable => (
-                Code::FailedPrecondition,
-                "etcdserver: cluster version not found during downgrade",
-            ),
-            DowngradeInProcess => (
-                Code::FailedPrecondition,
-                "etcdserver: cluster has a downgrade job in progress",
-            ),
-            NoInflightDowngrade => (Code::FailedPrecondition, "etcdserver: no inflight downgrade job"),
-            NotEnoughStarted => (
-                Code::Unknown,
-                "etcdserver: re-configuration failed due to not enough started members",
-            ),
-            TooManyRequests => (Code::Unknown, "etcdserver: too many requests"),
-            ContextCanceled => (Code::Canceled, "context canceled"),
-            ContextDeadlineExceeded => (Code::DeadlineExceeded, "context deadline exceeded"),
-            ProposalDropped => (Code::Unknown, "raft proposal dropped"),
-            NotPrimary => (Code::Unknown, "not a primary lessor"),
-            LeaderTransferTimeout => (
-                Code::Unknown,
-                "etcdserver: request timed out, leader transfer took too long",
-            ),
-            NoPasswordUser => (
-                Code::Unknown,
-                "auth: authentication failed, password was given for no password user",
-            ),
-            VerifyOnly => (
-                Code::Unknown,
-                "auth: token signing attempted with verify-only key",
-            ),
-            PasswordTooLong => (Code::Unknown, "bcrypt: password length exceeds 72 bytes"),
-            UnknownMethod => (Code::Unknown, "etcdserver: unknown method"),
-            NameTooLong => (
-                Code::InvalidArgument,
-                "etcdserver: the name of a user or role is longer than 32768 bytes",
-            ),
-            UnknownAlarm => (
-                Code::InvalidArgument,
-                "etcdserver: there is no such type of alarm",
-            ),
-            StreamSortUnsupported => (
-                Code::Unimplemented,
-                "RangeStream does not support custom sort orders",
-            ),
-            StreamFilterUnsupported => (
-                Code::Unimplemented,
-                "RangeStream does not support revision filters",
-            ),
-            UnknownService => (Code::NotFound, "unknown service"),
-            LogsContradict => (
-                Code::Unavailable,
-                "etcdserver: the log of this member contradicts that of its leader",
-            ),
-            TwoLineages => (
-                Code::Unavailable,
-                "etcdserver: another member has a different history of this cluster",
-            ),
-            HistoryUnreadable => (
-                Code::Unavailable,
-                "etcdserver: a change that the watch needs is damaged on this member",
-            ),
-            LogStalled => (
-                Code::Unavailable,
-                "etcdserver: the disk of this member does not finish writing the raft log",
-            ),
-            CommitStalled => (
-                Code::Unavailable,
-                "etcdserver: no quorum of the members finishes writing the raft log",
-            ),
-        }
-    }
 
     pub fn code(self) -> Code {
         self.parts().0

@@ -206,7 +206,7 @@ const NO_ACTION: &str = include_str!("../no_action.txt");
 
 fn every_error() -> Told {
     let source = read("crates/core/types/src/error.rs")?;
-    let row = Regex::new(r#"\(\s*Code::\w+,\s*"([^"]+)",?\s*\)"#).expect("a pattern");
+    let row = Regex::new(r#"\w+: \w+,\s+"([^"]+)";"#).expect("a pattern");
     let texts: Vec<_> = row
         .captures_iter(&source)
         .map(|found| found[1].to_owned())
