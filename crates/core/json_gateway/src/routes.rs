@@ -3,116 +3,78 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-use prost_reflect::{DescriptorPool, MessageDescriptor, MethodDescriptor};
+use prost_reflect::{DescriptorPool, MessageDescriptor};
 
-/// A method and its paths.
-type Routes = (&'static str, &'static [&'static str]);
-
-/// All routes, by service.
-const ROUTES: &[(&str, &[Routes])] = &[
+/// All paths, with the service and the method that they call.
+const ROUTES: &[(&str, &str)] = &[
+    ("/v3/kv/range", "etcdserverpb.KV/Range"),
+    ("/v3/kv/put", "etcdserverpb.KV/Put"),
+    ("/v3/kv/deleterange", "etcdserverpb.KV/DeleteRange"),
+    ("/v3/kv/txn", "etcdserverpb.KV/Txn"),
+    ("/v3/kv/compaction", "etcdserverpb.KV/Compact"),
+    ("/v3/watch", "etcdserverpb.Watch/Watch"),
+    ("/v3/lease/grant", "etcdserverpb.Lease/LeaseGrant"),
+    ("/v3/lease/revoke", "etcdserverpb.Lease/LeaseRevoke"),
+    ("/v3/kv/lease/revoke", "etcdserverpb.Lease/LeaseRevoke"),
+    ("/v3/lease/keepalive", "etcdserverpb.Lease/LeaseKeepAlive"),
+    ("/v3/lease/timetolive", "etcdserverpb.Lease/LeaseTimeToLive"),
+    ("/v3/kv/lease/timetolive", "etcdserverpb.Lease/LeaseTimeToLive"),
+    ("/v3/lease/leases", "etcdserverpb.Lease/LeaseLeases"),
+    ("/v3/kv/lease/leases", "etcdserverpb.Lease/LeaseLeases"),
+    ("/v3/cluster/member/add", "etcdserverpb.Cluster/MemberAdd"),
+    ("/v3/cluster/member/remove", "etcdserverpb.Cluster/MemberRemove"),
+    ("/v3/cluster/member/update", "etcdserverpb.Cluster/MemberUpdate"),
+    ("/v3/cluster/member/list", "etcdserverpb.Cluster/MemberList"),
+    ("/v3/cluster/member/promote", "etcdserverpb.Cluster/MemberPromote"),
+    ("/v3/maintenance/alarm", "etcdserverpb.Maintenance/Alarm"),
+    ("/v3/maintenance/status", "etcdserverpb.Maintenance/Status"),
     (
-        "etcdserverpb.KV",
-        &[
-            ("Range", &["/v3/kv/range"]),
-            ("Put", &["/v3/kv/put"]),
-            ("DeleteRange", &["/v3/kv/deleterange"]),
-            ("Txn", &["/v3/kv/txn"]),
-            ("Compact", &["/v3/kv/compaction"]),
-        ],
+        "/v3/maintenance/defragment",
+        "etcdserverpb.Maintenance/Defragment",
     ),
-    ("etcdserverpb.Watch", &[("Watch", &["/v3/watch"])]),
+    ("/v3/maintenance/hash", "etcdserverpb.Maintenance/Hash"),
+    ("/v3/maintenance/hashkv", "etcdserverpb.Maintenance/HashKV"),
+    ("/v3/maintenance/snapshot", "etcdserverpb.Maintenance/Snapshot"),
     (
-        "etcdserverpb.Lease",
-        &[
-            ("LeaseGrant", &["/v3/lease/grant"]),
-            ("LeaseRevoke", &["/v3/lease/revoke", "/v3/kv/lease/revoke"]),
-            ("LeaseKeepAlive", &["/v3/lease/keepalive"]),
-            (
-                "LeaseTimeToLive",
-                &["/v3/lease/timetolive", "/v3/kv/lease/timetolive"],
-            ),
-            ("LeaseLeases", &["/v3/lease/leases", "/v3/kv/lease/leases"]),
-        ],
+        "/v3/maintenance/transfer-leadership",
+        "etcdserverpb.Maintenance/MoveLeader",
     ),
-    (
-        "etcdserverpb.Cluster",
-        &[
-            ("MemberAdd", &["/v3/cluster/member/add"]),
-            ("MemberRemove", &["/v3/cluster/member/remove"]),
-            ("MemberUpdate", &["/v3/cluster/member/update"]),
-            ("MemberList", &["/v3/cluster/member/list"]),
-            ("MemberPromote", &["/v3/cluster/member/promote"]),
-        ],
-    ),
-    (
-        "etcdserverpb.Maintenance",
-        &[
-            ("Alarm", &["/v3/maintenance/alarm"]),
-            ("Status", &["/v3/maintenance/status"]),
-            ("Defragment", &["/v3/maintenance/defragment"]),
-            ("Hash", &["/v3/maintenance/hash"]),
-            ("HashKV", &["/v3/maintenance/hashkv"]),
-            ("Snapshot", &["/v3/maintenance/snapshot"]),
-            ("MoveLeader", &["/v3/maintenance/transfer-leadership"]),
-            ("Downgrade", &["/v3/maintenance/downgrade"]),
-        ],
-    ),
-    (
-        "etcdserverpb.Auth",
-        &[
-            ("AuthEnable", &["/v3/auth/enable"]),
-            ("AuthDisable", &["/v3/auth/disable"]),
-            ("AuthStatus", &["/v3/auth/status"]),
-            ("Authenticate", &["/v3/auth/authenticate"]),
-            ("UserAdd", &["/v3/auth/user/add"]),
-            ("UserGet", &["/v3/auth/user/get"]),
-            ("UserList", &["/v3/auth/user/list"]),
-            ("UserDelete", &["/v3/auth/user/delete"]),
-            ("UserChangePassword", &["/v3/auth/user/changepw"]),
-            ("UserGrantRole", &["/v3/auth/user/grant"]),
-            ("UserRevokeRole", &["/v3/auth/user/revoke"]),
-            ("RoleAdd", &["/v3/auth/role/add"]),
-            ("RoleGet", &["/v3/auth/role/get"]),
-            ("RoleList", &["/v3/auth/role/list"]),
-            ("RoleDelete", &["/v3/auth/role/delete"]),
-            ("RoleGrantPermission", &["/v3/auth/role/grant"]),
-            ("RoleRevokePermission", &["/v3/auth/role/revoke"]),
-        ],
-    ),
-    (
-        "v3lockpb.Lock",
-        &[("Lock", &["/v3/lock/lock"]), ("Unlock", &["/v3/lock/unlock"])],
-    ),
-    (
-        "v3electionpb.Election",
-        &[
-            ("Campaign", &["/v3/election/campaign"]),
-            ("Proclaim", &["/v3/election/proclaim"]),
-            ("Leader", &["/v3/election/leader"]),
-            ("Observe", &["/v3/election/observe"]),
-            ("Resign", &["/v3/election/resign"]),
-        ],
-    ),
+    ("/v3/maintenance/downgrade", "etcdserverpb.Maintenance/Downgrade"),
+    ("/v3/auth/enable", "etcdserverpb.Auth/AuthEnable"),
+    ("/v3/auth/disable", "etcdserverpb.Auth/AuthDisable"),
+    ("/v3/auth/status", "etcdserverpb.Auth/AuthStatus"),
+    ("/v3/auth/authenticate", "etcdserverpb.Auth/Authenticate"),
+    ("/v3/auth/user/add", "etcdserverpb.Auth/UserAdd"),
+    ("/v3/auth/user/get", "etcdserverpb.Auth/UserGet"),
+    ("/v3/auth/user/list", "etcdserverpb.Auth/UserList"),
+    ("/v3/auth/user/delete", "etcdserverpb.Auth/UserDelete"),
+    ("/v3/auth/user/changepw", "etcdserverpb.Auth/UserChangePassword"),
+    ("/v3/auth/user/grant", "etcdserverpb.Auth/UserGrantRole"),
+    ("/v3/auth/user/revoke", "etcdserverpb.Auth/UserRevokeRole"),
+    ("/v3/auth/role/add", "etcdserverpb.Auth/RoleAdd"),
+    ("/v3/auth/role/get", "etcdserverpb.Auth/RoleGet"),
+    ("/v3/auth/role/list", "etcdserverpb.Auth/RoleList"),
+    ("/v3/auth/role/delete", "etcdserverpb.Auth/RoleDelete"),
+    ("/v3/auth/role/grant", "etcdserverpb.Auth/RoleGrantPermission"),
+    ("/v3/auth/role/revoke", "etcdserverpb.Auth/RoleRevokePermission"),
+    ("/v3/lock/lock", "v3lockpb.Lock/Lock"),
+    ("/v3/lock/unlock", "v3lockpb.Lock/Unlock"),
+    ("/v3/election/campaign", "v3electionpb.Election/Campaign"),
+    ("/v3/election/proclaim", "v3electionpb.Election/Proclaim"),
+    ("/v3/election/leader", "v3electionpb.Election/Leader"),
+    ("/v3/election/observe", "v3electionpb.Election/Observe"),
+    ("/v3/election/resign", "v3electionpb.Election/Resign"),
 ];
 
 static DESCRIPTORS: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(proto::DESCRIPTORS).expect("made from our own .proto files"));
 
 static METHODS: LazyLock<HashMap<&str, Method>> = LazyLock::new(|| {
-    let mut methods = HashMap::new();
-    for (service, calls) in ROUTES {
-        for (name, paths) in *calls {
-            let method = find(service, name).expect("a test finds all of them");
-            methods.extend(paths.iter().map(|path| (*path, Method::new(service, &method))));
-        }
-    }
-    methods
+    ROUTES
+        .iter()
+        .map(|&(path, name)| (path, Method::find(name).expect("a test finds all of them")))
+        .collect()
 });
-
-fn find(service: &str, method: &str) -> Option<MethodDescriptor> {
-    let service = DESCRIPTORS.get_service_by_name(service)?;
-    service.methods().find(|known| known.name() == method)
-}
 
 /// A gRPC method that has a route.
 #[derive(Debug)]
@@ -128,14 +90,17 @@ pub struct Method {
 }
 
 impl Method {
-    fn new(service: &str, method: &MethodDescriptor) -> Self {
-        Method {
-            rpc: format!("/{service}/{}", method.name()),
+    fn find(name: &str) -> Option<Self> {
+        let (service, method) = name.split_once('/')?;
+        let service = DESCRIPTORS.get_service_by_name(service)?;
+        let method = service.methods().find(|known| known.name() == method)?;
+        Some(Method {
+            rpc: format!("/{name}"),
             client_streaming: method.is_client_streaming(),
             server_streaming: method.is_server_streaming(),
             request: method.input(),
             response: method.output(),
-        }
+        })
     }
 
     /// Returns the method that a path calls.
