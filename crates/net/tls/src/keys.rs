@@ -33,22 +33,20 @@ pub fn signing_key(
 const RSA: Oid<'static> = oid!(1.2.840.113549.1.1.1);
 
 /// Kinds of keys that people create but that TLS doesn't support, or not in certificates.
-fn unsupported_kinds() -> [(Oid<'static>, &'static str); 12] {
-    [
-        (oid!(1.2.840.113549.1.1.10), "RSA-PSS"),
-        (oid!(1.2.840.113549.1.3.1), "Diffie-Hellman"),
-        (oid!(1.2.840.10040.4.1), "DSA"),
-        (oid!(1.3.101.110), "X25519"),
-        (oid!(1.3.101.111), "X448"),
-        (oid!(1.3.101.113), "Ed448"),
-        (oid!(1.2.840.10045.3.1.1), "ECDSA over P-192"),
-        (oid!(1.3.132.0.33), "ECDSA over P-224"),
-        (oid!(1.3.132.0.10), "ECDSA over secp256k1"),
-        (oid!(1.3.36.3.3.2.8.1.1.7), "ECDSA over brainpoolP256r1"),
-        (oid!(1.3.36.3.3.2.8.1.1.11), "ECDSA over brainpoolP384r1"),
-        (oid!(1.3.36.3.3.2.8.1.1.13), "ECDSA over brainpoolP512r1"),
-    ]
-}
+const UNSUPPORTED_KINDS: &[(&str, &str)] = &[
+    ("1.2.840.113549.1.1.10", "RSA-PSS"),
+    ("1.2.840.113549.1.3.1", "Diffie-Hellman"),
+    ("1.2.840.10040.4.1", "DSA"),
+    ("1.3.101.110", "X25519"),
+    ("1.3.101.111", "X448"),
+    ("1.3.101.113", "Ed448"),
+    ("1.2.840.10045.3.1.1", "ECDSA over P-192"),
+    ("1.3.132.0.33", "ECDSA over P-224"),
+    ("1.3.132.0.10", "ECDSA over secp256k1"),
+    ("1.3.36.3.3.2.8.1.1.7", "ECDSA over brainpoolP256r1"),
+    ("1.3.36.3.3.2.8.1.1.11", "ECDSA over brainpoolP384r1"),
+    ("1.3.36.3.3.2.8.1.1.13", "ECDSA over brainpoolP512r1"),
+];
 
 /// The kind of an RSA key, from the elements of its PKCS#1 form.
 fn rsa_kind(parts: &[Any<'_>]) -> Option<String> {
@@ -57,7 +55,7 @@ fn rsa_kind(parts: &[Any<'_>]) -> Option<String> {
     Some(format!("RSA with {bits} bits"))
 }
 
-/// The kind of a key, if it is RSA or one of `kinds`.
+/// The kind of a key, if it is RSA or one of [`UNSUPPORTED_KINDS`].
 fn kind(key: &PrivateKeyDer<'_>) -> Option<String> {
     let (_, whole) = Any::from_der(key.secret_der()).ok()?;
     let parts = elements(whole.data)?;
