@@ -68,8 +68,11 @@ fn kind(key: &PrivateKeyDer<'_>) -> Option<String> {
         let (_, inside) = Any::from_der(parts.get(2)?.data).ok()?;
         return rsa_kind(&elements(inside.data)?);
     }
-    let names = names.into_iter().rev().filter_map(|name| name.oid().ok());
-    let mut known =
-        names.filter_map(|name| unsupported_kinds().into_iter().find(|(known, _)| *known == name));
-    known.next().map(|(_, kind)| kind.to_owned())
+    let mut names = names.into_iter().rev().filter_map(|name| name.oid().ok());
+    let (_, kind) = names.find_map(|name| {
+        UNSUPPORTED_KINDS
+            .iter()
+            .find(|(known, _)| *known == name.to_id_string())
+    })?;
+    Some(kind.to_string())
 }
