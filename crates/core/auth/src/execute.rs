@@ -384,8 +384,8 @@ pub fn hash_in_request(hash: &str) -> String {
 
 /// Names for a response, where they have to be UTF-8.
 fn names<'a>(names: impl IntoIterator<Item = &'a Bytes>) -> Vec<String> {
-    let names = names.into_iter();
     names
+        .into_iter()
         .map(|name| String::from_utf8_lossy(name).into_owned())
         .collect()
 }

@@ -298,8 +298,7 @@ impl Auth {
     }
 
     fn permissions_of(&self, user: &User) -> EffectivePermissions {
-        let roles = user.roles.iter();
-        let roles = roles.filter_map(|role| self.roles.get(role).cloned());
+        let roles = user.roles.iter().filter_map(|role| self.roles.get(role).cloned());
         EffectivePermissions::new(roles.collect(), self.tree_order)
     }
 

@@ -95,8 +95,10 @@ fn damaged_stores(facts: &Facts) -> Vec<Finding> {
         let status = member.status.as_ref();
         status.is_some_and(|status| Notice::DamagedStore.find(&status.errors).is_some())
     };
-    let damaged = facts.members.iter().filter(is_damaged);
-    damaged
+    facts
+        .members
+        .iter()
+        .filter(is_damaged)
         .map(|member| about(member, Critical, Problem::DamagedStore))
         .collect()
 }
@@ -261,8 +263,11 @@ fn alarms(facts: &Facts) -> Vec<Finding> {
             Alarm::NoSpace { member } => (*member, Problem::SpaceExceeded),
             Alarm::Corrupt { member } => (*member, Problem::DataDiffers),
         };
-        let member = facts.members.iter().find(|member| member.id == id);
-        let label = member.map_or_else(|| format!("{id:x}"), Member::label);
+        let label = facts
+            .members
+            .iter()
+            .find(|member| member.id == id)
+            .map_or_else(|| format!("{id:x}"), Member::label);
         Finding::new(Critical, vec![label], problem)
     };
     facts.alarms.iter().map(finding).collect()
@@ -271,8 +276,10 @@ fn alarms(facts: &Facts) -> Vec<Finding> {
 fn quota(facts: &Facts) -> Vec<Finding> {
     each_member(facts, |member| {
         let status = member.status.as_ref()?;
-        let known = Some(status.quota).filter(|quota| *quota > 0);
-        let quota = known.or(member.measurements.quota).filter(|quota| *quota > 0)?;
+        let quota = Some(status.quota)
+            .filter(|quota| *quota > 0)
+            .or(member.measurements.quota)
+            .filter(|quota| *quota > 0)?;
         let share = status.db_size as f64 / quota as f64;
         let gravity = if share >= ALMOST_FULL { Critical } else { Warning };
         (share >= NEARLY_FULL).then_some((
@@ -298,8 +305,10 @@ fn quota_for_etcd(facts: &Facts) -> Vec<Finding> {
 
 fn certificates(facts: &Facts) -> Vec<Finding> {
     let of_member = |member: &Member| {
-        let problems = member.certificates.iter();
-        let problems = problems.filter_map(|certificate| validity(certificate, facts.now_secs));
+        let problems = member
+            .certificates
+            .iter()
+            .filter_map(|certificate| validity(certificate, facts.now_secs));
         problems
             .map(|(gravity, problem)| about(member, gravity, problem))
             .collect::<Vec<_>>()
@@ -407,8 +416,12 @@ fn clocks(facts: &Facts) -> Vec<Finding> {
 
 /// Entries that a member has not applied yet, compared with the longest log.
 fn entries_behind(facts: &Facts, member: &Member) -> Option<u64> {
-    let logs = facts.members.iter().filter_map(|member| member.status.as_ref());
-    let longest = logs.map(|status| status.raft_index).max()?;
+    let longest = facts
+        .members
+        .iter()
+        .filter_map(|member| member.status.as_ref())
+        .map(|status| status.raft_index)
+        .max()?;
     Some(longest.saturating_sub(member.status.as_ref()?.applied_index))
 }
 
@@ -533,14 +546,15 @@ fn is_unspecified(url: &str) -> bool {
 }
 
 fn flags(facts: &Facts) -> Vec<Finding> {
-    let known = facts.members.iter();
-    let known: Vec<_> = known
+    let known: Vec<_> = facts
+        .members
+        .iter()
         .filter_map(|member| Some((member.label(), normalized(member.flags.as_ref()?))))
         .collect();
     let names: BTreeSet<_> = known.iter().flat_map(|(_, flags)| flags.keys()).collect();
     let differing = names.into_iter().filter_map(|flag| {
-        let values = known.iter();
-        let values: Vec<_> = values
+        let values: Vec<_> = known
+            .iter()
             .filter_map(|(member, flags)| Some((member.clone(), flags.get(flag)?.clone())))
             .collect();
         let distinct: BTreeSet<_> = values.iter().map(|(_, value)| value).collect();

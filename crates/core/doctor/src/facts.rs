@@ -342,8 +342,8 @@ impl Clock {
 
 /// The IDs of the members to which a member is connected, according to its metrics.
 pub fn connected_peers(metrics: &Metrics) -> impl Iterator<Item = u64> {
-    let active = metrics
+    metrics
         .all("etcd_network_active_peers")
-        .filter(|peer| peer.value > 0.0);
-    active.filter_map(|peer| u64::from_str_radix(peer.label("Remote"), 16).ok())
+        .filter(|peer| peer.value > 0.0)
+        .filter_map(|peer| u64::from_str_radix(peer.label("Remote"), 16).ok())
 }

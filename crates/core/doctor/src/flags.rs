@@ -72,8 +72,8 @@ pub fn normalized(flags: &BTreeMap<String, String>) -> BTreeMap<String, String> 
         }
         _ => Some(go::parse_int(text).map_or_else(|_| text.to_owned(), |number| number.to_string())),
     };
-    let values = flags.iter();
-    values
+    flags
+        .iter()
         .filter_map(|(flag, text)| Some((flag.clone(), value(flag, text)?)))
         .collect()
 }

@@ -68,8 +68,10 @@ impl Sample {
 
     /// The value of a label; empty if there is none.
     pub fn label(&self, name: &str) -> &str {
-        let found = self.labels.iter().find(|(known, _)| known == name);
-        found.map_or("", |(_, value)| value)
+        self.labels
+            .iter()
+            .find(|(known, _)| known == name)
+            .map_or("", |(_, value)| value)
     }
 }
 

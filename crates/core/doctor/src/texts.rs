@@ -80,8 +80,10 @@ fn is_fragmented(used: u64, in_use: u64) -> bool {
 fn span(secs: i64, units: [&str; 4]) -> String {
     // Two units of the larger kind are the smallest amount that is shown in it.
     let lengths = [1, 60, 3600, 86_400];
-    let fits = lengths.iter().rposition(|length| secs >= 2 * length);
-    let index = fits.unwrap_or_default();
+    let index = lengths
+        .iter()
+        .rposition(|length| secs >= 2 * length)
+        .unwrap_or_default();
     format!("{} {}", secs / lengths[index], units[index])
 }
 

@@ -177,8 +177,9 @@ impl<'a> Reader<'a> {
         name: &RawValue,
     ) -> Result<Option<FieldDescriptor>, Refusal> {
         let name: String = self.string(name)?;
-        let field = descriptor.get_field_by_json_name(&name);
-        Ok(field.or_else(|| descriptor.get_field_by_name(&name)))
+        Ok(descriptor
+            .get_field_by_json_name(&name)
+            .or_else(|| descriptor.get_field_by_name(&name)))
     }
 
     fn items(&self, list: &'a RawValue) -> Result<Vec<&'a RawValue>, Refusal> {

@@ -229,8 +229,11 @@ fn hex_escape(before: &[u8]) -> Option<usize> {
 
 /// Describes a misspelled literal, with the letter that was expected.
 fn in_literal(before: &[u8]) -> String {
-    let letters = before.iter().rev().take_while(|byte| byte.is_ascii_alphabetic());
-    let count = letters.count();
+    let count = before
+        .iter()
+        .rev()
+        .take_while(|byte| byte.is_ascii_alphabetic())
+        .count();
     let first = before.get(before.len() - count).copied().unwrap_or_default();
     let literal = match first {
         b't' => "true",

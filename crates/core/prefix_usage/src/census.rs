@@ -71,8 +71,12 @@ impl Census {
         let others_max = max.saturating_sub(1);
         loop {
             // The empty directory always stays, because there is none above it.
-            let others = self.directories.iter().filter(|(path, _)| !path.is_empty());
-            let mut weights: Vec<_> = others.map(|(_, size)| size.weight()).collect();
+            let mut weights: Vec<_> = self
+                .directories
+                .iter()
+                .filter(|(path, _)| !path.is_empty())
+                .map(|(_, size)| size.weight())
+                .collect();
             let Some(excess @ 1..) = weights.len().checked_sub(others_max) else {
                 return;
             };

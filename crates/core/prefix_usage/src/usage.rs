@@ -121,8 +121,9 @@ impl Usage {
             |totals: Option<&Totals>, number: usize| totals.map(|totals| totals.by_prefix[number].writes);
         let is_written =
             move |number| writes(self.totals.front(), number) != writes(self.totals.back(), number);
-        let names = self.prefixes.names().enumerate();
-        names
+        self.prefixes
+            .names()
+            .enumerate()
             .filter(move |(number, name)| level(name) <= LEVELS && is_written(*number))
             .map(|(_, name)| name)
     }
@@ -248,8 +249,10 @@ impl Usage {
     /// The prefix whose keys have grown most in the last hour. `None` if none has grown, or in the first minute.
     pub fn grew_most(&self, now_ms: u64) -> Option<PrefixUsage> {
         let grown = |usage: &PrefixUsage| usage.growth.map_or(0, |growth| growth.bytes);
-        let most = self.report(now_ms).into_iter().max_by_key(grown);
-        most.filter(|usage| grown(usage) > 0)
+        self.report(now_ms)
+            .into_iter()
+            .max_by_key(grown)
+            .filter(|usage| grown(usage) > 0)
     }
 }
 

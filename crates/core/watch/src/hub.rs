@@ -182,8 +182,9 @@ impl Hub {
 
     /// The ranges of the watchers in these slots, as `key` and `range_end` of a request. Some slots are free.
     pub fn ranges(&self, slots: Range<usize>) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let watchers = slots.filter_map(|slot| self.watchers.get(slot));
-        watchers.map(|watcher| watcher.range.to_wire())
+        slots
+            .filter_map(|slot| self.watchers.get(slot))
+            .map(|watcher| watcher.range.to_wire())
     }
 
     /// Number of slots for watchers.

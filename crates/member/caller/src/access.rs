@@ -67,8 +67,9 @@ pub fn token_in(headers: &HeaderMap) -> Option<&str> {
 /// Whether the client wants an error instead of a response from a member without a leader.
 #[inline]
 pub fn requires_leader(head: &Head) -> bool {
-    let insists = head.metadata().get("hasleader");
-    insists.is_some_and(|value| value == "true")
+    head.metadata()
+        .get("hasleader")
+        .is_some_and(|value| value == "true")
 }
 
 /// The client's IP address. `None` for calls that did not arrive over the network.

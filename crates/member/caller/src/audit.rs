@@ -276,10 +276,10 @@ impl Shared {
         state.details.write(&mut line);
         let response = state.response.unwrap_or_else(|| Status::cancelled(""));
         let is_abandoned = matches!(response.code(), Code::Cancelled | Code::DeadlineExceeded);
-        let proposal = state
+        let result = state
             .proposal
-            .filter(|_| is_abandoned && self.kind == Kind::Single);
-        let result = proposal.unwrap_or(response);
+            .filter(|_| is_abandoned && self.kind == Kind::Single)
+            .unwrap_or(response);
         line.add("result", types::CODE_NAMES[result.code() as usize]);
         // The text of an internal error may have parts of a message.
         if !result.message().is_empty() && result.code() != Code::Internal {

@@ -168,8 +168,10 @@ fn client_label(version: Option<&[u8]>) -> &'static str {
         Some([b'.', patch @ ..]) => !patch.is_empty() && patch.iter().all(u8::is_ascii_digit),
         _ => false,
     };
-    let known = CLIENT_VERSIONS.into_iter().find(|known| is_of(known));
-    known.unwrap_or(OTHER_VERSION)
+    CLIENT_VERSIONS
+        .into_iter()
+        .find(|known| is_of(known))
+        .unwrap_or(OTHER_VERSION)
 }
 
 impl Clone for Metered {

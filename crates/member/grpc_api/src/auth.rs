@@ -239,8 +239,11 @@ impl auth_server::Auth for Auth {
         let AuthenticateRequest { name, password } = request;
         let attempt = LoginAttempt::new(&name, access::address(&head));
         // The limit comes first, so that rejected attempts cost little.
-        let allowed = self.access.passwords.admit(attempt, self.replica.now_ms());
-        allowed.await.map_err(LoginError::status)?;
+        self.access
+            .passwords
+            .admit(attempt, self.replica.now_ms())
+            .await
+            .map_err(LoginError::status)?;
         match self.replica.read_barrier().await {
             // A halted member takes logins, for `etcdctl endpoint keep`.
             Ok(()) | Err(ErrorKind::TwoLineages) => {}

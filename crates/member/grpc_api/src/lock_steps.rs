@@ -111,8 +111,13 @@ impl InternalClient {
             key,
             ..Default::default()
         });
-        let deleted = self.steps.kv.delete_range(delete).await;
-        Ok(deleted.map_err(as_client_error)?.into_inner())
+        Ok(self
+            .steps
+            .kv
+            .delete_range(delete)
+            .await
+            .map_err(as_client_error)?
+            .into_inner())
     }
 
     /// Watches a range, beginning with revision `from`.

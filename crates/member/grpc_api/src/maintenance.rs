@@ -192,8 +192,9 @@ impl maintenance_server::Maintenance for Maintenance {
         self.access.admit_root(&head).await?;
         let replica = self.replica.clone();
         let revision = request.revision;
-        let hashed = corruption::own_hash(&replica, revision).await;
-        let hashed = hashed.map_err(range_failed)?;
+        let hashed = corruption::own_hash(&replica, revision)
+            .await
+            .map_err(range_failed)?;
         Ok(Response::new(HashKvResponse {
             header: Some(replica.header(0)),
             hash: hashed.hash,

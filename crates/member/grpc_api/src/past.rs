@@ -62,12 +62,17 @@ impl archive_server::Archive for Past {
     async fn status(&self, request: Request<ArchiveStatusRequest>) -> Reply<ArchiveStatusResponse> {
         let (head, _) = access::split(request);
         self.access.require_root(&head).await.map_err(status)?;
-        let timeout = head.metadata().get("grpc-timeout");
-        let timeout = timeout.and_then(|it| grpc_encoding::parse_timeout(it.as_bytes()));
+        let timeout = head
+            .metadata()
+            .get("grpc-timeout")
+            .and_then(|it| grpc_encoding::parse_timeout(it.as_bytes()));
         // The response names the cause of a delay, so it has to arrive before the deadline.
         let limit = timeout.map_or(STATUS_WAIT, |it| it / 5 * 4);
-        let report = archiver(self)?.status(limit).await;
-        report.map(Response::new).map_err(|error| refusal(&error, true))
+        archiver(self)?
+            .status(limit)
+            .await
+            .map(Response::new)
+            .map_err(|error| refusal(&error, true))
     }
 
     async fn check(&self, request: Request<ArchiveCheckRequest>) -> Reply<ArchiveCheck> {

@@ -24,8 +24,9 @@ impl repair_server::Repair for Repair {
     async fn refetch(&self, request: Request<RefetchRequest>) -> Reply<RefetchResponse> {
         let (head, request) = audit::split(request);
         self.access.admit_root_on_learner(&head).await?;
-        let order = refetch::order(&self.replica, MemberId(request.donor)).await;
-        let order = order.map_err(|reason| Status::failed_precondition(format!("keelson: {reason}")))?;
+        let order = refetch::order(&self.replica, MemberId(request.donor))
+            .await
+            .map_err(|reason| Status::failed_precondition(format!("keelson: {reason}")))?;
         let is_busy =
             |_| Status::failed_precondition("keelson: this member is about to fetch a state already");
         self.refetch_order.set(order).map_err(is_busy)?;

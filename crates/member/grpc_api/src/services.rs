@@ -267,8 +267,11 @@ impl Services {
             request.extensions_mut().insert(grpc::Precheck(Arc::new(check)));
         }
         // The gateway has reserved the memory of its requests.
-        let memory = self.request_memory.as_ref();
-        let Some(memory) = memory.filter(|_| request.extensions().get::<AsJson>().is_none()) else {
+        let Some(memory) = self
+            .request_memory
+            .as_ref()
+            .filter(|_| request.extensions().get::<AsJson>().is_none())
+        else {
             return Box::pin(encode_elsewhere(admission, call(&self.kv, request)));
         };
         let share = Share::new(memory, Decoder::Tonic);

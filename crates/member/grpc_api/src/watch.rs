@@ -80,8 +80,10 @@ async fn forward_requests(
     // One check for each stream, so that a client cannot start any number of tasks.
     let mut has_checked_start = false;
     loop {
-        let request = requests.message().await;
-        let Some(request) = request.inspect_err(|error| count_failure(&access.replica, "watch", error))?
+        let Some(request) = requests
+            .message()
+            .await
+            .inspect_err(|error| count_failure(&access.replica, "watch", error))?
         else {
             stream.send(watch_loop::Request::HalfClose(stream.id));
             return Ok(());

@@ -112,10 +112,11 @@ pub fn parse_initial_cluster(text: &str) -> Result<InitialCluster, UrlError> {
 
 /// Formats a cluster as in `--initial-cluster`.
 pub fn show_cluster(cluster: &InitialCluster) -> String {
-    let pairs = cluster
+    cluster
         .iter()
-        .flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")));
-    pairs.collect::<Vec<_>>().join(",")
+        .flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")))
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 /// Whether a URL is listed more than once.
@@ -141,8 +142,11 @@ pub fn same_addresses(a: &[Url], b: &[Url]) -> bool {
 
 /// The peer URLs of a member. Invalid ones are left out.
 pub fn peer_urls(member: &Member) -> Vec<Url> {
-    let urls = member.peer_urls.iter();
-    urls.filter_map(|url| Url::parse(url).ok()).collect()
+    member
+        .peer_urls
+        .iter()
+        .filter_map(|url| Url::parse(url).ok())
+        .collect()
 }
 
 /// Whether a member has these peer URLs, or others that resolve to the same addresses.

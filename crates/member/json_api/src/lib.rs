@@ -369,8 +369,9 @@ async fn convert<T: Send + 'static>(
     if bytes.len() <= INLINE_BYTES_MAX {
         return task(bytes);
     }
-    let done = tasks::run_blocking(move || task(bytes)).await;
-    done.unwrap_or_else(|_| Err(server_stopped()))
+    tasks::run_blocking(move || task(bytes))
+        .await
+        .unwrap_or_else(|_| Err(server_stopped()))
 }
 
 fn server_stopped() -> Refusal {
@@ -394,8 +395,10 @@ impl Call {
         let (request, path) = self.request(request);
         let limits = self.limits.clone();
         let response = limits.run(async {
-            let response = self.grpc.unary(request, path, EncodedCodec).await;
-            response.map_err(to_refusal)
+            self.grpc
+                .unary(request, path, EncodedCodec)
+                .await
+                .map_err(to_refusal)
         });
         let (_, message, mut extensions) = response.await?.into_parts();
         // The response stays in memory until its JSON has been sent. Under a memory limit, its reservation lasts as long.

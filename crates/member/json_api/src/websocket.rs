@@ -40,11 +40,10 @@ pub fn is_requested(headers: &HeaderMap) -> bool {
 }
 
 fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
-    let values = headers
+    headers
         .get_all(name)
         .iter()
-        .filter_map(|value| value.to_str().ok());
-    values
+        .filter_map(|value| value.to_str().ok())
         .flat_map(|value| value.split(','))
         .any(|word| word.trim().eq_ignore_ascii_case(token))
 }
@@ -133,8 +132,9 @@ pub fn authorization(headers: &HeaderMap) -> HeaderMap {
         .get_all(COOKIE)
         .iter()
         .filter_map(|cookies| cookies.to_str().ok());
-    let mut cookies = cookies.flat_map(|cookies| cookies.split(';'));
-    let cookie = cookies.find_map(|cookie| cookie.trim().strip_prefix("token="));
+    let cookie = cookies
+        .flat_map(|cookies| cookies.split(';'))
+        .find_map(|cookie| cookie.trim().strip_prefix("token="));
     let protocol = || protocols(headers)?.split_once("Bearer,").map(|(_, token)| token);
     let token = cookie
         .or_else(protocol)

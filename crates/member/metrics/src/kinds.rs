@@ -277,10 +277,10 @@ impl<M: Metric> Family<M> {
     pub fn with(&self, values: &[&str]) -> Arc<M> {
         debug_assert_eq!(values.len(), self.spec.labels.len());
         let find = |series: &[Series<M>]| {
-            let found = series
+            series
                 .iter()
-                .find(|(known, _)| known.iter().zip(values).all(|(a, b)| a == b));
-            found.map(|(_, metric)| Arc::clone(metric))
+                .find(|(known, _)| known.iter().zip(values).all(|(a, b)| a == b))
+                .map(|(_, metric)| Arc::clone(metric))
         };
         if let Some(metric) = find(&self.series.read()) {
             return metric;

@@ -22,9 +22,9 @@ pub fn for_other_members(config: &Config) -> Option<String> {
         .initial_advertise_peer_urls
         .iter()
         .all(|url| is_loopback(url.host()));
-    let mut urls = urls(config);
-    let usable = urls.find(|(host, _)| is_cluster_local || !is_loopback(host));
-    usable.map(|(_, url)| url)
+    urls(config)
+        .find(|(host, _)| is_cluster_local || !is_loopback(host))
+        .map(|(_, url)| url)
 }
 
 /// Each URL with its host. The host that is announced to clients stands for "all addresses".

@@ -30,8 +30,9 @@ pub fn is_known(request: &Parts, config: &Config) -> bool {
         &config.initial_advertise_peer_urls,
     ];
     let is_own = || {
-        let mut urls = urls.into_iter().flatten();
-        urls.any(|url| url.host().eq_ignore_ascii_case(&host))
+        urls.into_iter()
+            .flatten()
+            .any(|url| url.host().eq_ignore_ascii_case(&host))
     };
     is_address
         || host == "localhost"

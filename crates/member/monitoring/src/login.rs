@@ -69,8 +69,9 @@ pub async fn identify(
         } else {
             TOKEN_TIMEOUT
         };
-        let checked = timeout(limit, check).await;
-        checked.unwrap_or_else(|_| Ok(Principal::default()))?
+        timeout(limit, check)
+            .await
+            .unwrap_or_else(|_| Ok(Principal::default()))?
     };
     if let Some(load) = request.extensions.get::<Arc<ClientLoad>>() {
         load.set_user(&identity.user);

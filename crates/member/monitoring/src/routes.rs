@@ -109,7 +109,9 @@ impl Route {
             Some(beginning) => path.starts_with(beginning),
             None => path == pattern,
         };
-        let found = ROUTES.iter().find(|(pattern, _)| matches(pattern));
-        found.map(|(_, route)| *route)
+        ROUTES
+            .iter()
+            .find(|(pattern, _)| matches(pattern))
+            .map(|(_, route)| *route)
     }
 }

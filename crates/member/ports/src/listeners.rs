@@ -209,8 +209,13 @@ fn contains_address(urls: &[Url], url: &Url) -> bool {
 
 fn log_tls(message: &str, tls: &Tls) {
     if tls.settings.identity.is_some() {
-        let suites = tls.settings.protocols.suites.iter();
-        let suites: Vec<_> = suites.map(|suite| suite.name()).collect();
+        let suites: Vec<_> = tls
+            .settings
+            .protocols
+            .suites
+            .iter()
+            .map(|suite| suite.name())
+            .collect();
         tracing::info!("tls-info" = %tls.settings, "cipher-suites" = json(&suites), "{message}");
     }
 }
@@ -232,8 +237,8 @@ impl Listener {
         let (network, bound) = match url.port() {
             None => ("unix", BoundSocket::bind_unix(url.address())),
             Some(port) => {
-                let found = dialer::blocking::addresses(url.host(), port);
-                let found = found.map_err(|error| ListenError::Lookup { error, flag })?;
+                let found = dialer::blocking::addresses(url.host(), port)
+                    .map_err(|error| ListenError::Lookup { error, flag })?;
                 let address = dialer::listen_address(&found).ok_or(io::ErrorKind::AddrNotAvailable.into());
                 (
                     "tcp",
@@ -278,8 +283,12 @@ fn go_text(error: &io::Error) -> String {
     };
     let text = text.split(" (os error").next().unwrap_or_default();
     let mut chars = text.chars();
-    let first = chars.next().map(|first| first.to_ascii_lowercase());
-    first.into_iter().chain(chars).collect()
+    chars
+        .next()
+        .map(|first| first.to_ascii_lowercase())
+        .into_iter()
+        .chain(chars)
+        .collect()
 }
 
 /// The cure for the error, for the operator.

@@ -55,8 +55,10 @@ pub fn make_auto_tls_certificates(config: &mut Config) -> Result<(), ListenError
 }
 
 fn hosts<'a>(urls: impl Iterator<Item = &'a Url>) -> Vec<String> {
-    let tcp = urls.filter(|url| !url.scheme().is_unix());
-    let mut hosts: Vec<_> = tcp.map(|url| url.host().to_owned()).collect();
+    let mut hosts: Vec<_> = urls
+        .filter(|url| !url.scheme().is_unix())
+        .map(|url| url.host().to_owned())
+        .collect();
     hosts.sort_unstable();
     hosts.dedup();
     hosts

@@ -59,8 +59,9 @@ pub async fn publish(replica: Arc<Replica>) {
             LineageIdentity::Founding(origin) => {
                 // A leader that is founding too drops the proposals of members that have not confirmed it yet.
                 let proposed = propose_publication(&replica, Some(origin));
-                let timed = tokio::time::timeout(replica.config.election_timeout, proposed).await;
-                timed.map_or(Ok(false), |result| result.map(|_| true))
+                tokio::time::timeout(replica.config.election_timeout, proposed)
+                    .await
+                    .map_or(Ok(false), |result| result.map(|_| true))
             }
             _ if is_known() => replica.read_barrier().await.map(|()| is_known()),
             _ => propose_publication(&replica, None).await.map(|_| true),

@@ -43,8 +43,9 @@ pub async fn send(sources: &Sources, transport: &Transport, message: &Message) -
         part_bytes_max,
     } = sources;
     let to = MemberId(message.to);
-    let sender = transport.changes_sender(to);
-    let sender = sender.ok_or_else(|| failed("the member is unknown"))?;
+    let sender = transport
+        .changes_sender(to)
+        .ok_or_else(|| failed("the member is unknown"))?;
     let Recipient {
         mut position,
         accepts_compression,
@@ -143,8 +144,10 @@ async fn blocking<T: Send + 'static, E: std::fmt::Display + Send + 'static>(
     work: impl FnOnce(&Store) -> Result<T, E> + Send + 'static,
 ) -> Result<T, ChangesError> {
     let store = Arc::clone(store);
-    let done = tasks::run_blocking(move || work(&store)).await;
-    done.map_err(failed)?.map_err(failed)
+    tasks::run_blocking(move || work(&store))
+        .await
+        .map_err(failed)?
+        .map_err(failed)
 }
 
 fn failed(error: impl std::fmt::Display) -> ChangesError {

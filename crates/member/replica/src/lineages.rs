@@ -308,8 +308,11 @@ impl Lineages {
     /// Whether a member can compare its data with this one's, and needs to, because one of the two has no identity.
     pub fn needs_comparison(&self, id: MemberId) -> bool {
         let state = self.state.lock();
-        let summary = state.contacts.get(&id).and_then(|contact| contact.summary);
-        summary.is_some_and(|other| state.identity.lineage().is_none() || other.identity != state.identity)
+        state
+            .contacts
+            .get(&id)
+            .and_then(|contact| contact.summary)
+            .is_some_and(|other| state.identity.lineage().is_none() || other.identity != state.identity)
     }
 
     /// Whether this member is the only voter, and has never heard of that one.

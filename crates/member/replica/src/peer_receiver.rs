@@ -136,8 +136,8 @@ impl Incoming for PeerReceiver {
         if let Some(snapshot) = &mut message.snapshot {
             let named = snapshot.metadata.take().unwrap_or_default();
             let named_index = named.index;
-            let position = snapshot_db::received_position(&*self.disk, database, named);
-            let position = position.map_err(|error| error.to_string())?;
+            let position = snapshot_db::received_position(&*self.disk, database, named)
+                .map_err(|error| error.to_string())?;
             if position.index > named_index {
                 tracing::info!(
                     "snapshot-index" = named_index,

@@ -93,8 +93,10 @@ impl SnapshotSender {
         if self.permits.available_permits() == 0 {
             SENDING.delays();
         }
-        let permit = Arc::clone(&self.permits).acquire_owned().await;
-        permit.map_err(|_| SendError::Stopping)
+        Arc::clone(&self.permits)
+            .acquire_owned()
+            .await
+            .map_err(|_| SendError::Stopping)
     }
 
     /// Prepares the database for `message`, a `MsgSnap`. Waits while [`SENDING_MAX`] others are being sent. A

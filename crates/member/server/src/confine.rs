@@ -201,8 +201,8 @@ pub fn probe_landlock() -> ExitCode {
 fn create_directories(config: &Config) -> Result<(), ConfineError> {
     let log_directory = disk::parent(&config.wal_path()).to_owned();
     for directory in [config.member_dir(), log_directory] {
-        let made = disk::create_dir(&disk::RealDisk, &directory);
-        made.map_err(|cause| ConfineError::CreateDirectory { directory, cause })?;
+        disk::create_dir(&disk::RealDisk, &directory)
+            .map_err(|cause| ConfineError::CreateDirectory { directory, cause })?;
     }
     Ok(())
 }
@@ -247,8 +247,12 @@ impl AllowedPaths {
             &config.listen_client_urls,
             &config.listen_client_http_urls,
         ];
-        let urls = urls.into_iter().flatten().chain(&config.listen_metrics_urls);
-        let sockets = urls.filter(|url| url.scheme().is_unix()).map(Url::address);
+        let sockets = urls
+            .into_iter()
+            .flatten()
+            .chain(&config.listen_metrics_urls)
+            .filter(|url| url.scheme().is_unix())
+            .map(Url::address);
         paths
             .remove
             .extend(sockets.map(|path| directory_of(Path::new(path))));
@@ -396,8 +400,9 @@ fn directories_of_file(file: &Path) -> BTreeSet<PathBuf> {
 /// this process has started. Rules need a directory that exists, so the nearest one above it is used, but not the root.
 fn directories_of_resolver_file(file: &Path) -> BTreeSet<PathBuf> {
     let existing = |path: PathBuf| path.ancestors().find_map(|above| above.canonicalize().ok());
-    let directories = directories_of_file(file).into_iter().filter_map(existing);
-    directories
+    directories_of_file(file)
+        .into_iter()
+        .filter_map(existing)
         .filter(|directory| directory.parent().is_some())
         .collect()
 }

@@ -433,8 +433,10 @@ impl Config {
     /// machines can reach. `None`: the system chooses one.
     pub fn peer_source_ip(&self) -> Option<IpAddr> {
         let is_enabled = self.feature_gates.enabled(Gate::SetMemberLocalAddr);
-        let mut advertised = self.initial_advertise_peer_urls.iter().filter_map(Url::ip);
-        advertised.find(|ip| is_enabled && !ip.is_loopback() && !ip.is_unspecified())
+        self.initial_advertise_peer_urls
+            .iter()
+            .filter_map(Url::ip)
+            .find(|ip| is_enabled && !ip.is_loopback() && !ip.is_unspecified())
     }
 
     /// `--initial-advertise-peer-urls`, as a list of members has them.

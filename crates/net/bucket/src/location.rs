@@ -52,9 +52,12 @@ pub enum Location {
 pub fn credential_files() -> Vec<PathBuf> {
     let of_gcloud = env::var_os("HOME")
         .map(|home| Path::new(&home).join(".config/gcloud/application_default_credentials.json"));
-    let values = FILE_VARIABLES.iter().filter_map(|name| env::var(name).ok());
-    let named = values.map(|path| PathBuf::from(path.trim()));
-    named.chain(of_gcloud.filter(|file| file.exists())).collect()
+    FILE_VARIABLES
+        .iter()
+        .filter_map(|name| env::var(name).ok())
+        .map(|path| PathBuf::from(path.trim()))
+        .chain(of_gcloud.filter(|file| file.exists()))
+        .collect()
 }
 
 impl Location {

@@ -93,8 +93,9 @@ impl Client {
         let Some(deadline) = deadline else {
             return work.await;
         };
-        let response = timeout_at(deadline.into(), work).await;
-        response.unwrap_or_else(|_| Err(Error::Deadline(self.core.channel.last_failure())))
+        timeout_at(deadline.into(), work)
+            .await
+            .unwrap_or_else(|_| Err(Error::Deadline(self.core.channel.last_failure())))
     }
 
     async fn call_with_retries(

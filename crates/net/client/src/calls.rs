@@ -151,8 +151,10 @@ impl Client {
     pub async fn status_with_notices(&self) -> Result<(StatusResponse, Vec<String>), Error> {
         let path = "/etcdserverpb.Maintenance/Status";
         let response = self.call_encoded(path, Default::default(), Retry::Always).await?;
-        let notices = response.metadata().get_all(NOTICE_KEY).iter();
-        let notices = notices
+        let notices = response
+            .metadata()
+            .get_all(NOTICE_KEY)
+            .iter()
             .filter_map(|notice| Some(notice.to_str().ok()?.to_owned()))
             .collect();
         Ok((decode(response.into_inner())?, notices))

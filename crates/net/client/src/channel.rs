@@ -141,8 +141,9 @@ impl Channel {
             .iter()
             .cycle()
             .skip(next_index % subchannels.len().max(1));
-        let mut order = order.take(subchannels.len());
-        order.find_map(|subchannel| Some((subchannel.clone(), subchannel.sender()?)))
+        order
+            .take(subchannels.len())
+            .find_map(|subchannel| Some((subchannel.clone(), subchannel.sender()?)))
     }
 
     /// The next connected member in turn, as soon as there is one.
@@ -207,8 +208,9 @@ fn subchannels(
     dialer: &Arc<Dialer>,
 ) -> Arc<[Arc<Subchannel>]> {
     let subchannel = |endpoint: Endpoint| {
-        let known = current.iter().find(|subchannel| subchannel.endpoint == endpoint);
-        known
+        current
+            .iter()
+            .find(|subchannel| subchannel.endpoint == endpoint)
             .cloned()
             .unwrap_or_else(|| Subchannel::new(endpoint, dialer.clone()))
     };

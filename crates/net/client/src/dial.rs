@@ -94,8 +94,9 @@ impl Dialer {
             return connected;
         }
         overdue(cause());
-        let connected = timeout(ATTEMPT_MIN.saturating_sub(self.timeout), attempt).await;
-        connected.unwrap_or_else(|_| Err(cause()))
+        timeout(ATTEMPT_MIN.saturating_sub(self.timeout), attempt)
+            .await
+            .unwrap_or_else(|_| Err(cause()))
     }
 
     async fn handshake(&self, endpoint: &Endpoint, socket: Box<dyn Socket>) -> Result<Connection, Cause> {
@@ -151,8 +152,10 @@ impl Dialer {
                 time => time,
             })
             .keep_alive_while_idle(self.keep_alive_while_idle);
-        let handshake = builder.handshake(TokioIo::new(socket)).await;
-        let (sender, mut connection) = handshake.map_err(|error| Cause::NotGrpc(last_source(&error)))?;
+        let (sender, mut connection) = builder
+            .handshake(TokioIo::new(socket))
+            .await
+            .map_err(|error| Cause::NotGrpc(last_source(&error)))?;
         // Nothing is received unless the connection is polled.
         let first = tokio::select! {
             first = &mut first_byte_read => first,
@@ -284,8 +287,9 @@ impl Dialer {
             reason: error.problem.to_string(),
         };
         let addresses = dialer::addresses(host, port).await.map_err(unknown)?;
-        let reached = dialer::connect_any(None, &addresses).await;
-        let socket = reached.map_err(|error| io_cause(&error))?;
+        let socket = dialer::connect_any(None, &addresses)
+            .await
+            .map_err(|error| io_cause(&error))?;
         socket.set_nodelay(true).map_err(|error| io_cause(&error))?;
         Ok(Box::new(socket))
     }

@@ -31,8 +31,9 @@ impl Session {
     /// Waits to become the leader, and proclaims `value`. A session that is the leader already only proclaims
     /// the value.
     pub async fn campaign(&self, name: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Result<Office, Error> {
-        let elected = self.enter_queue(name.as_ref(), value.into(), IfLocked::Wait);
-        let (position, grant) = elected.await?;
+        let (position, grant) = self
+            .enter_queue(name.as_ref(), value.into(), IfLocked::Wait)
+            .await?;
         position.keep();
         Ok(Office {
             client: self.client.clone(),

@@ -103,10 +103,9 @@ impl Client {
         let next = kept.next();
         let confirmation = match self.timeout {
             None => next.await,
-            Some(timeout) => {
-                let next = tokio::time::timeout(timeout, next).await;
-                next.map_err(|_| Error::Deadline(self.core.channel.last_failure()))?
-            }
+            Some(timeout) => tokio::time::timeout(timeout, next)
+                .await
+                .map_err(|_| Error::Deadline(self.core.channel.last_failure()))?,
         };
         confirmation.unwrap_or(Err(Error::Closed))
     }

@@ -195,8 +195,11 @@ impl State {
         if self.owned.len() <= KEYS_MAX {
             return None;
         }
-        let oldest = self.owned.iter().min_by_key(|(_, owned)| owned.used);
-        let oldest = oldest.map(|(key, _)| key.clone())?;
+        let oldest = self
+            .owned
+            .iter()
+            .min_by_key(|(_, owned)| owned.used)
+            .map(|(key, _)| key.clone())?;
         let owned = self.owned.remove(&oldest)?;
         Some((oldest, owned.revision))
     }
@@ -425,11 +428,12 @@ impl Shared {
             let kv = event.kv.as_ref()?;
             Some((kv.key.strip_prefix(&self.prefix[..])?, event))
         };
-        let wanted = events
+        events
             .iter()
             .filter_map(named)
-            .filter(|(key, event)| state.process(key, event));
-        wanted.filter_map(|(_, event)| event.kv.clone()).collect()
+            .filter(|(key, event)| state.process(key, event))
+            .filter_map(|(_, event)| event.kv.clone())
+            .collect()
     }
 
     /// Whether the lease has to be checked. This is reported only once.

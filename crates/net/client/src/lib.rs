@@ -154,8 +154,9 @@ impl Client {
             };
             client.renew_token(self.token_generation()).await
         };
-        let signed_in = dial::within(self.core.config.dial_timeout, work).await;
-        signed_in.unwrap_or_else(|| Err(Error::Deadline(self.core.channel.last_failure())))
+        dial::within(self.core.config.dial_timeout, work)
+            .await
+            .unwrap_or_else(|| Err(Error::Deadline(self.core.channel.last_failure())))
     }
 
     /// The same client, restricted to one endpoint: for calls to a certain member, such as
@@ -339,8 +340,10 @@ fn endpoints(
         .first()
         .ok_or_else(|| Error::Config("no endpoints".into()))?;
     let default_tls = parse(first, default_tls)?.is_secure;
-    let endpoints = texts.iter().map(|text| parse(text, default_tls));
-    let mut endpoints = endpoints.collect::<Result<Vec<_>, _>>()?;
+    let mut endpoints = texts
+        .iter()
+        .map(|text| parse(text, default_tls))
+        .collect::<Result<Vec<_>, _>>()?;
     endpoints.dedup();
     Ok(endpoints)
 }

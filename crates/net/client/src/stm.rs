@@ -122,15 +122,13 @@ impl Stm {
             Some(Write::Delete) => return Ok(Bytes::new()),
             None => {}
         }
-        let found = self.read(key).await?;
-        Ok(found.map(|kv| kv.value).unwrap_or_default())
+        Ok(self.read(key).await?.map(|kv| kv.value).unwrap_or_default())
     }
 
     /// Returns the revision at which a key was last changed, or 0 if the key does not exist. Writes of this
     /// transaction do not count.
     pub async fn revision(&mut self, key: impl Into<Bytes>) -> Result<i64, Error> {
-        let found = self.read(key.into()).await?;
-        Ok(found.map_or(0, |kv| kv.mod_revision))
+        Ok(self.read(key.into()).await?.map_or(0, |kv| kv.mod_revision))
     }
 
     /// Writes a key when the transaction is committed.

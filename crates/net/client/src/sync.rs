@@ -17,8 +17,10 @@ impl Client {
     /// have not started yet.
     pub async fn sync(&self) -> Result<(), Error> {
         let request = MemberListRequest { linearizable: true };
-        let members = self.member_list(request).await?.members;
-        let members = members
+        let members = self
+            .member_list(request)
+            .await?
+            .members
             .into_iter()
             .filter(|member| !member.name.is_empty() && !member.is_learner);
         let endpoints: Vec<String> = members.flat_map(|member| member.client_ur_ls).collect();

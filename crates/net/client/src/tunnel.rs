@@ -108,8 +108,9 @@ impl Tunnel {
         let (host, port) = dialer::split_host_port(&self.proxy())
             .map(|(host, port)| (host.to_owned(), port))
             .unwrap_or_default();
-        let socket = dialer::connect(&host, port).await;
-        let socket = socket.map_err(|error| error.to_string())?;
+        let socket = dialer::connect(&host, port)
+            .await
+            .map_err(|error| error.to_string())?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(socket)).await.map_err(said)?;
         tasks::spawn(async move {
             let _ = connection.with_upgrades().await;

@@ -427,8 +427,11 @@ impl Hub {
         let Some(mut response) = entry.join(response) else {
             return;
         };
-        let last = response.events.last().and_then(|event| event.kv.as_ref());
-        let seen = last.map_or(revision(&response), |kv| kv.mod_revision);
+        let seen = response
+            .events
+            .last()
+            .and_then(|event| event.kv.as_ref())
+            .map_or(revision(&response), |kv| kv.mod_revision);
         if entry.has_room() {
             if let Some(namespace) = &self.client.core.namespace {
                 response.remove_prefix(namespace);
@@ -452,11 +455,11 @@ impl Hub {
             error if self.may_renew(error) => self.reopen.renew_token = true,
             error if error.kind() == Some(ErrorKind::NoLeader) => return self.end(error),
             error if error.kind() == Some(ErrorKind::HistoryUnreadable) => {
-                let recent = self
+                let count = self
                     .unreadable
                     .take()
-                    .filter(|(_, at)| at.elapsed() < UNREADABLE_FORGOTTEN_AFTER);
-                let count = recent.map_or(0, |(count, _)| count);
+                    .filter(|(_, at)| at.elapsed() < UNREADABLE_FORGOTTEN_AFTER)
+                    .map_or(0, |(count, _)| count);
                 if count == UNREADABLE_MAX {
                     return self.end(error);
                 }

@@ -31,8 +31,9 @@ pub fn connect_any(from: Option<IpAddr>, addresses: &[SocketAddr]) -> BoxFuture<
         let fits = |to: &SocketAddr| from.is_none_or(|from| from.is_ipv4() == to.is_ipv4());
         let usable = addresses.iter().copied().filter(fits).collect();
         let attempts = alternate(usable).into_iter().map(|to| connect_one(from, to));
-        let reached = race(attempts, HEAD_START).await;
-        reached.unwrap_or_else(|| Err(io::ErrorKind::AddrNotAvailable.into()))
+        race(attempts, HEAD_START)
+            .await
+            .unwrap_or_else(|| Err(io::ErrorKind::AddrNotAvailable.into()))
     })
 }
 

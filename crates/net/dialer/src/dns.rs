@@ -70,8 +70,11 @@ impl Dns {
 
     /// Returns the names of an address, without the dots at their ends.
     pub async fn names(&self, address: IpAddr) -> Result<Vec<String>, NameError> {
-        let named = self.entries().filter(|(ip, _)| *ip == address);
-        let names: Vec<_> = named.map(|(_, name)| without_dot(name)).collect();
+        let names: Vec<_> = self
+            .entries()
+            .filter(|(ip, _)| *ip == address)
+            .map(|(_, name)| without_dot(name))
+            .collect();
         if names.is_empty() && address.is_loopback() {
             return Ok(vec!["localhost".into()]);
         }
@@ -101,8 +104,7 @@ impl Dns {
 
     fn in_hosts(&self, host: &str) -> Vec<IpAddr> {
         let host = without_dot(host);
-        let entries = self.entries();
-        entries
+        self.entries()
             .filter(|(_, name)| without_dot(name).eq_ignore_ascii_case(&host))
             .map(|(ip, _)| ip)
             .collect()
@@ -139,8 +141,9 @@ impl Dns {
 
     async fn look_up_full_names(&self, name: &str, types: &[RecordType]) -> Result<Vec<Record>, NameError> {
         let mut problem = Problem::NoSuchHost;
-        let names = self.full_names(name);
-        let in_dns = names.filter(|full| !NOT_IN_DNS.contains(&top_level_domain(full).as_str()));
+        let in_dns = self
+            .full_names(name)
+            .filter(|full| !NOT_IN_DNS.contains(&top_level_domain(full).as_str()));
         // A name that is invalid in the DNS has no records.
         for full in in_dns.filter_map(|full| Name::parse(&full)) {
             match self.records(&full, types).await {
@@ -164,8 +167,7 @@ impl Dns {
             format!("{name}.")
         };
         let search = if is_full { &[] } else { &self.search[..] };
-        let searched = search.iter().map(|domain| format!("{itself}{domain}."));
-        let mut names: Vec<_> = searched.collect();
+        let mut names: Vec<_> = search.iter().map(|domain| format!("{itself}{domain}.")).collect();
         let place = if dots >= self.ndots { 0 } else { names.len() };
         names.insert(place, itself.clone());
         names.into_iter()
@@ -189,8 +191,12 @@ fn reverse_name(address: IpAddr) -> String {
         }
         IpAddr::V6(v6) => {
             let digits = format!("{:032x}", u128::from(v6));
-            let labels = digits.chars().rev().flat_map(|digit| [digit, '.']);
-            labels.chain("ip6.arpa.".chars()).collect()
+            digits
+                .chars()
+                .rev()
+                .flat_map(|digit| [digit, '.'])
+                .chain("ip6.arpa.".chars())
+                .collect()
         }
     }
 }

@@ -78,8 +78,11 @@ pub async fn addresses(host: &str, port: u16) -> Result<Vec<SocketAddr>, NameErr
 
 /// Chooses the address to listen on: the first one of IPv4 if there is any, as in Go.
 pub fn listen_address(addresses: &[SocketAddr]) -> Option<SocketAddr> {
-    let v4 = addresses.iter().find(|address| address.is_ipv4());
-    v4.or(addresses.first()).copied()
+    addresses
+        .iter()
+        .find(|address| address.is_ipv4())
+        .or(addresses.first())
+        .copied()
 }
 
 /// Splits `host:port`, and removes the brackets around an address.
@@ -94,8 +97,10 @@ pub fn split_host_port(authority: &str) -> Option<(&str, u16)> {
 
 /// Parses a host that is an address.
 fn parse_address(host: &str, port: u16) -> Option<SocketAddr> {
-    let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    let host = bare.unwrap_or(host);
+    let host = host
+        .strip_prefix('[')
+        .and_then(|host| host.strip_suffix(']'))
+        .unwrap_or(host);
     match host.split_once('%') {
         Some((ip, zone)) => Some(SocketAddrV6::new(ip.parse().ok()?, port, 0, interface_index(zone)?).into()),
         None => Some(SocketAddr::new(host.parse().ok()?, port)),

@@ -140,8 +140,8 @@ impl<'a> Service<'a> {
         let endpoints = settings
             .endpoints
             .iter()
-            .map(|text| endpoint(text, settings.tls.is_some()));
-        let endpoints = endpoints.collect::<Result<Vec<_>, _>>()?;
+            .map(|text| endpoint(text, settings.tls.is_some()))
+            .collect::<Result<Vec<_>, _>>()?;
         Ok(Self {
             settings,
             endpoints,
@@ -285,8 +285,9 @@ impl<'a> Service<'a> {
             .dial_timeout
             .saturating_add(self.settings.request_timeout);
         let work = async { call(self.connect().await?).await.map_err(Failed::Temporary) };
-        let response = timeout(time, work).await;
-        response.unwrap_or(Err(Failed::Temporary(Error::Deadline(None))))
+        timeout(time, work)
+            .await
+            .unwrap_or(Err(Failed::Temporary(Error::Deadline(None))))
     }
 
     /// Connects to the current endpoint, and authenticates if there are credentials.

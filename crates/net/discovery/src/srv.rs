@@ -192,8 +192,10 @@ fn name_members(
 async fn own_addresses(dns: &Dns, advertised: &[PeerUrl]) -> Result<HashMap<SocketAddr, Scheme>, SrvError> {
     let mut own = HashMap::new();
     for url in advertised {
-        let addresses = dns.addresses(&url.host, url.port).await;
-        let addresses = addresses.map_err(SrvError::Advertised)?;
+        let addresses = dns
+            .addresses(&url.host, url.port)
+            .await
+            .map_err(SrvError::Advertised)?;
         own.extend(addresses.into_iter().map(|address| (address, url.scheme)));
     }
     Ok(own)

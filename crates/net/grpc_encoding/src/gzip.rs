@@ -28,10 +28,10 @@ pub enum Problem {
 pub fn decompress(message: &[u8], bytes_max: usize) -> Result<Vec<u8>, Problem> {
     let mut decompressed = Vec::new();
     let limit = (bytes_max as u64).saturating_add(1);
-    let read = MultiGzDecoder::new(message)
+    MultiGzDecoder::new(message)
         .take(limit)
-        .read_to_end(&mut decompressed);
-    read.map_err(Problem::Damaged)?;
+        .read_to_end(&mut decompressed)
+        .map_err(Problem::Damaged)?;
     if decompressed.len() > bytes_max {
         Err(Problem::TooLarge)
     } else {

@@ -82,10 +82,18 @@ impl ChangesSender {
             request.headers_mut().insert(RAFT_TO, to);
         }
         let result = async {
-            let response = peer.shared.client.send(&url, request).await;
-            let (head, body) = response.map_err(|error| failed(error.to_string()))?.into_parts();
-            let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
-            let body = body.map_err(|error| failed(error.to_string()))?.to_bytes();
+            let (head, body) = peer
+                .shared
+                .client
+                .send(&url, request)
+                .await
+                .map_err(|error| failed(error.to_string()))?
+                .into_parts();
+            let body = Limited::new(body, RESPONSE_BYTES_MAX)
+                .collect()
+                .await
+                .map_err(|error| failed(error.to_string()))?
+                .to_bytes();
             let text = || String::from_utf8_lossy(&body).trim_end().to_owned();
             match head.status {
                 StatusCode::OK => Ok(body),

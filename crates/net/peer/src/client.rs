@@ -121,8 +121,7 @@ impl Client {
         let work = async move {
             let response = self.send(base_url, request.map(full_body)).await?;
             let (head, body) = response.into_parts();
-            let body = Limited::new(body, body_limit).collect().await;
-            let body = body.map_err(|error| {
+            let body = Limited::new(body, body_limit).collect().await.map_err(|error| {
                 if error.is::<LengthLimitError>() {
                     CallError::TooLong
                 } else {
@@ -209,8 +208,9 @@ impl tower_service::Service<Uri> for Connector {
     fn call(&mut self, url: Uri) -> Self::Future {
         let connector = self.clone();
         Box::pin(async move {
-            let connected = tokio::time::timeout(connector.timeout, connector.connect(&url)).await;
-            let socket = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
+            let socket = tokio::time::timeout(connector.timeout, connector.connect(&url))
+                .await
+                .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
             Ok(TokioIo::new(Socket(socket)))
         })
     }

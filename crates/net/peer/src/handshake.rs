@@ -77,8 +77,11 @@ impl Version {
 
 /// A header's value; empty if the header is missing or not text.
 pub(crate) fn text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
-    let value = headers.get(name).map(HeaderValue::to_str);
-    value.and_then(Result::ok).unwrap_or_default()
+    headers
+        .get(name)
+        .map(HeaderValue::to_str)
+        .and_then(Result::ok)
+        .unwrap_or_default()
 }
 
 /// The headers of every request that this member makes.
@@ -142,8 +145,10 @@ pub(crate) fn check(
 /// Parses an ID in Go's format, which is hexadecimal.
 pub(crate) fn parse_id(text: &str) -> Option<MemberId> {
     let is_hex = text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let id = u64::from_str_radix(text, 16).ok().filter(|_| is_hex);
-    id.map(MemberId)
+    u64::from_str_radix(text, 16)
+        .ok()
+        .filter(|_| is_hex)
+        .map(MemberId)
 }
 
 /// The member that sent a request.
@@ -153,9 +158,12 @@ pub fn sender(headers: &HeaderMap) -> Option<MemberId> {
 
 /// The URLs at which the sender of a request can be reached.
 pub(crate) fn sender_urls(headers: &HeaderMap) -> Vec<String> {
-    let urls = text(headers, PEER_URLS).split(',');
-    let urls = urls.filter(|url| !url.is_empty()).take(SENDER_URLS_MAX);
-    urls.map(str::to_owned).collect()
+    text(headers, PEER_URLS)
+        .split(',')
+        .filter(|url| !url.is_empty())
+        .take(SENDER_URLS_MAX)
+        .map(str::to_owned)
+        .collect()
 }
 
 #[cfg(test)]

@@ -39,11 +39,11 @@ pub(crate) async fn probe(peer: Arc<Peer>) {
 async fn request_time(peer: &Peer, url: &str) -> Result<Option<Timestamp>, CallError> {
     let mut request = Request::new(Bytes::new());
     *request.uri_mut() = http::Uri::from_static("/raft/probing");
-    let call = peer
+    let response = peer
         .shared
         .client
-        .call(url, request, STREAM_TIMEOUT, RESPONSE_BYTES_MAX);
-    let response = call.await?;
+        .call(url, request, STREAM_TIMEOUT, RESPONSE_BYTES_MAX)
+        .await?;
     let response: Option<serde_json::Value> = serde_json::from_slice(response.body()).ok();
     Ok(response.and_then(|response| response["Now"].as_str()?.parse().ok()))
 }

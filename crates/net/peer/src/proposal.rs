@@ -56,8 +56,10 @@ impl Proposer {
         *request.method_mut() = Method::POST;
         *request.uri_mut() = http::Uri::from_static("/raft");
         *request.headers_mut() = handshake::identity_headers(self.id, self.cluster_id, self.version);
-        let response = client.call(url, request, timeout, RESPONSE_BYTES_MAX).await;
-        let response = response.map_err(|error: CallError| error.to_string())?;
+        let response = client
+            .call(url, request, timeout, RESPONSE_BYTES_MAX)
+            .await
+            .map_err(|error: CallError| error.to_string())?;
         match response.status() {
             StatusCode::OK | StatusCode::NO_CONTENT => Ok(()),
             status => Err(format!(

@@ -155,9 +155,11 @@ async fn post(peer: &Peer, message: &Message, len: u64, body: mpsc::Receiver<Byt
     let exchange = async {
         let response = peer.shared.client.send(&url, request).await?;
         let (head, body) = response.into_parts();
-        let body = timeout(STREAM_TIMEOUT, Limited::new(body, RESPONSE_BYTES_MAX).collect()).await;
-        let body = body.map_err(|_| "the response was incomplete")?;
-        let body = body.map_err(|error| error.to_string())?.to_bytes();
+        let body = timeout(STREAM_TIMEOUT, Limited::new(body, RESPONSE_BYTES_MAX).collect())
+            .await
+            .map_err(|_| "the response was incomplete")?
+            .map_err(|error| error.to_string())?
+            .to_bytes();
         peer.check_response(&http::Response::from_parts(head, body))
     };
     let result = exchange.await;
@@ -223,8 +225,10 @@ impl Receiver {
                 Some(Ok(frame)) => Portion::Bytes(frame.into_data().unwrap_or_default()),
             };
         }
-        let written = writer.await.map_err(|error| error.to_string())?;
-        written.map_err(|error| error.to_string())
+        writer
+            .await
+            .map_err(|error| error.to_string())?
+            .map_err(|error| error.to_string())
     }
 
     fn write(
@@ -238,8 +242,10 @@ impl Receiver {
         let temporary = disk::with_suffix(&announced, &format!(".{number}.tmp"));
         let written =
             write_file(&*self.disk, &temporary, received, &*self.metrics).and_then(|(file, len)| {
-                let inspected = self.incoming.inspect(message, &temporary);
-                let message = inspected.map_err(io::Error::other)?;
+                let message = self
+                    .incoming
+                    .inspect(message, &temporary)
+                    .map_err(io::Error::other)?;
                 let path = self.incoming.snapshot_path(&message);
                 disk::publish(&*self.disk, &*file, &temporary, &path, disk::IfTaken::Replace)?;
                 self.metrics.database_saved(began.elapsed());

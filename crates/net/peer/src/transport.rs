@@ -82,8 +82,12 @@ impl Transport {
     pub fn send(&self, messages: Vec<Message>) {
         let mut wakers = Vec::new();
         let mut unreachable = BTreeSet::new();
-        let entries = messages.iter().flat_map(|message| &message.entries);
-        let bytes: usize = entries.flat_map(|entry| &entry.data).map(Bytes::len).sum();
+        let bytes: usize = messages
+            .iter()
+            .flat_map(|message| &message.entries)
+            .flat_map(|entry| &entry.data)
+            .map(Bytes::len)
+            .sum();
         let members = self.members.read();
         for message in messages {
             let to = MemberId(message.to);

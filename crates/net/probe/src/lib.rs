@@ -51,11 +51,12 @@ impl Server {
     pub async fn connect(&self) -> Result<TcpStream, Error> {
         let connect = async {
             let addresses = dialer::addresses(&self.host, self.port).await?;
-            let socket = dialer::connect_any(None, &addresses).await;
-            socket.map_err(|error| match error.kind() {
-                io::ErrorKind::ConnectionRefused => Error::Refused,
-                _ => other(error),
-            })
+            dialer::connect_any(None, &addresses)
+                .await
+                .map_err(|error| match error.kind() {
+                    io::ErrorKind::ConnectionRefused => Error::Refused,
+                    _ => other(error),
+                })
         };
         timeout(self.connect_timeout, connect)
             .await

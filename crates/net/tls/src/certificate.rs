@@ -250,8 +250,10 @@ pub fn serial_number(raw: &[u8]) -> Vec<u8> {
 /// The last common name, if there are several. If it can't be decoded, the certificate is rejected, since the
 /// name could be mistaken for another one.
 fn common_name(subject: &X509Name<'_>) -> Result<Option<String>, Malformed> {
-    let last = subject.iter_common_name().last();
-    last.map(|name| decode_text(name.attr_value()).ok_or(Malformed))
+    subject
+        .iter_common_name()
+        .last()
+        .map(|name| decode_text(name.attr_value()).ok_or(Malformed))
         .transpose()
 }
 

@@ -182,8 +182,11 @@ impl Authorities {
     }
 
     fn of<'a>(&'a self, subject: &[u8]) -> impl Iterator<Item = &'a Certificate> {
-        let places = self.by_subject.get(subject).into_iter().flatten();
-        places.map(|place| &self.all[*place])
+        self.by_subject
+            .get(subject)
+            .into_iter()
+            .flatten()
+            .map(|place| &self.all[*place])
     }
 
     /// Checks the certificate `presented`. `others` are the intermediate certificates that came with it.

@@ -43,11 +43,12 @@ pub fn store_reason(refusal: Refusal) {
 /// Runs a handshake, and adds the reason that was stored by [`store_reason`] to its error.
 pub async fn with_reason<T>(handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let noted = async {
-        let done = handshake.await;
-        done.map_err(|error| match REFUSAL.with(RefCell::take) {
-            Some(refusal) => io::Error::new(error.kind(), Refused { error, refusal }),
-            None => error,
-        })
+        handshake
+            .await
+            .map_err(|error| match REFUSAL.with(RefCell::take) {
+                Some(refusal) => io::Error::new(error.kind(), Refused { error, refusal }),
+                None => error,
+            })
     };
     REFUSAL.scope(RefCell::default(), noted).await
 }

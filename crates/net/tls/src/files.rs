@@ -178,8 +178,9 @@ fn revoked_serials(der: &[u8]) -> Option<Vec<Vec<u8>>> {
 /// Logs a warning if a certificate is not valid now or has a weak key.
 fn warn_of_problems(file: &Path, certificate: &Certificate) {
     let (file, name) = (file.display(), certificate.name());
-    let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    let now = since_1970.map_or(0, |time| time.as_secs() as i64);
+    let now = SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .map_or(0, |time| time.as_secs() as i64);
     if let Err(refusal) = check_validity(certificate, now) {
         tracing::warn!(
             %file,

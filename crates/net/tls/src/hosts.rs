@@ -96,8 +96,9 @@ impl Constraints {
             }
         }
         for uri in &names.uris {
-            let host = uri_host(uri).filter(|host| host.parse::<IpAddr>().is_err() && !host.starts_with('['));
-            let host = host.ok_or_else(|| format!("URI {uri:?} cannot be matched against constraints"))?;
+            let host = uri_host(uri)
+                .filter(|host| host.parse::<IpAddr>().is_err() && !host.starts_with('['))
+                .ok_or_else(|| format!("URI {uri:?} cannot be matched against constraints"))?;
             self.check_syntax("URI", uri, host)?;
             self.check_name("URI", uri, |subtrees| {
                 holds(&subtrees.uris, |subtree| ends_with(host, subtree))

@@ -123,18 +123,21 @@ pub fn read(content: &[u8]) -> Parts {
 impl Parts {
     /// The DER of all parts of one kind.
     pub fn of(&self, kind: Kind) -> impl Iterator<Item = &[u8]> {
-        let parts = self.parts.iter().filter(move |part| part.kind == kind);
-        parts.map(|part| part.der.as_slice())
+        self.parts
+            .iter()
+            .filter(move |part| part.kind == kind)
+            .map(|part| part.der.as_slice())
     }
 
     pub fn certificates(&self) -> Vec<CertificateDer<'static>> {
-        let certificates = self.of(Kind::Certificate);
-        certificates.map(|der| der.to_vec().into()).collect()
+        self.of(Kind::Certificate)
+            .map(|der| der.to_vec().into())
+            .collect()
     }
 
     pub fn private_keys(&self) -> Vec<PrivateKeyDer<'static>> {
-        let keys = self.of(Kind::PrivateKey);
-        keys.filter_map(|der| PrivateKeyDer::try_from(der.to_vec()).ok())
+        self.of(Kind::PrivateKey)
+            .filter_map(|der| PrivateKeyDer::try_from(der.to_vec()).ok())
             .collect()
     }
 
@@ -175,8 +178,10 @@ impl Parts {
             Kind::PrivateKey => matches!(kind, Kind::EncryptedKey | Kind::CutOff | Kind::Damaged),
             _ => matches!(kind, Kind::TrustSettings | Kind::CutOff | Kind::Damaged),
         };
-        let first = kinds().find(is_likely).or_else(|| kinds().find(is_relevant));
-        first.or_else(|| kinds().next())
+        kinds()
+            .find(is_likely)
+            .or_else(|| kinds().find(is_relevant))
+            .or_else(|| kinds().next())
     }
 }
 
@@ -544,8 +549,10 @@ fn classify(der: &[u8]) -> Kind {
         };
     };
     let inner = |place: usize| {
-        let inner = outer.get(place).filter(|child| child.tag() == Tag::Sequence);
-        let inner = inner.and_then(|child| elements(child.data));
+        let inner = outer
+            .get(place)
+            .filter(|child| child.tag() == Tag::Sequence)
+            .and_then(|child| elements(child.data));
         inner.map_or(vec![], |inner| tags(&inner))
     };
     match *tags(&outer) {

@@ -118,8 +118,10 @@ pub fn are_valid(chain: &[(&Policies, bool)]) -> bool {
 fn next(held: &[ActivePolicy], policies: &Policies, counts_any: bool) -> Vec<ActivePolicy> {
     let holds_any = held.iter().any(|held| held.name == ANY_POLICY);
     let holds = |name: &Oid| holds_any || held.iter().any(|held| held.next.contains(name));
-    let names = policies.names.iter().filter(|name| *name != ANY_POLICY);
-    let mut next: Vec<_> = names
+    let mut next: Vec<_> = policies
+        .names
+        .iter()
+        .filter(|name| *name != ANY_POLICY)
         .filter(|name| holds(name))
         .map(|name| ActivePolicy::new(name))
         .collect();
@@ -141,8 +143,11 @@ fn apply_mappings(held: &mut Vec<ActivePolicy>, mappings: &[(Oid, Oid)], is_allo
         return;
     }
     for (issuer, _) in mappings {
-        let names = mappings.iter().filter(|(other, _)| other == issuer);
-        let names = names.map(|(_, subject)| subject.clone()).collect();
+        let names = mappings
+            .iter()
+            .filter(|(other, _)| other == issuer)
+            .map(|(_, subject)| subject.clone())
+            .collect();
         if let Some(held) = held.iter_mut().find(|held| held.name == *issuer) {
             held.next = names;
         } else if held.iter().any(|held| held.name == ANY_POLICY) {

@@ -54,8 +54,10 @@ pub fn check(
 ) -> Result<(), BadSignature> {
     let is_named = |name: &AlgorithmIdentifier| *name.as_ref() == *signed.algorithm;
     if let Some(key) = key.small_rsa() {
-        let scheme = RSA.iter().find(|(name, _)| is_named(name));
-        let (_, scheme) = scheme.ok_or_else(|| unknown(&signed.algorithm))?;
+        let (_, scheme) = RSA
+            .iter()
+            .find(|(name, _)| is_named(name))
+            .ok_or_else(|| unknown(&signed.algorithm))?;
         let is_good = key.has_signed(*scheme, &signed.signed, &signed.signature);
         return is_good.then_some(()).ok_or(BadSignature::Wrong);
     }
@@ -63,15 +65,18 @@ pub fn check(
         is_named(&algorithm.signature_alg_id()) && *algorithm.public_key_alg_id().as_ref() == *key.algorithm
     });
     let fitting = fitting.next().ok_or_else(|| unknown(&signed.algorithm))?;
-    let verified = fitting.verify_signature(&key.bits, &signed.signed, &signed.signature);
-    verified.map_err(|_| BadSignature::Wrong)
+    fitting
+        .verify_signature(&key.bits, &signed.signed, &signed.signature)
+        .map_err(|_| BadSignature::Wrong)
 }
 
 fn unknown(algorithm: &[u8]) -> BadSignature {
     // The object identifier comes after its tag and its length.
     let name = algorithm.get(2..).unwrap_or_default();
-    let insecure = INSECURE.iter().find(|(_, known)| name.starts_with(known));
-    insecure.map_or(BadSignature::Unknown, |(name, _)| BadSignature::Insecure(name))
+    INSECURE
+        .iter()
+        .find(|(_, known)| name.starts_with(known))
+        .map_or(BadSignature::Unknown, |(name, _)| BadSignature::Insecure(name))
 }
 
 /// Checks the signature in a TLS 1.2 handshake, which proves that the other end has the key of its
@@ -85,11 +90,11 @@ pub fn check_tls12(
     let is_good = match key.small_rsa() {
         Some(key) => key.has_signed(signed.scheme, message, signed.signature()),
         None => {
-            let offered = algorithms
+            let mut fitting = algorithms
                 .mapping
                 .iter()
-                .filter(|(scheme, _)| *scheme == signed.scheme);
-            let mut fitting = offered.flat_map(|(_, algorithms)| algorithms.iter());
+                .filter(|(scheme, _)| *scheme == signed.scheme)
+                .flat_map(|(_, algorithms)| algorithms.iter());
             let fitting = fitting.find(|algorithm| *algorithm.public_key_alg_id().as_ref() == *key.algorithm);
             let verified = fitting.map(|it| it.verify_signature(&key.bits, message, signed.signature()));
             verified.is_some_and(|verified| verified.is_ok())

@@ -112,8 +112,9 @@ pub fn is_certificate(der: &[u8]) -> bool {
 
 /// Checks the value of an extension.
 pub fn is_extension(extension: &X509Extension<'_>) -> bool {
-    let mut forms = EXTENSIONS.iter();
-    forms.all(|(name, form)| *name != extension.oid || form.skip(extension.value).is_some())
+    EXTENSIONS
+        .iter()
+        .all(|(name, form)| *name != extension.oid || form.skip(extension.value).is_some())
 }
 
 impl Form {
@@ -143,8 +144,7 @@ impl Form {
     }
 
     fn fits_all(&self, elements: &[u8]) -> bool {
-        let mut rests = std::iter::successors(Some(elements), |rest| self.skip(rest));
-        rests.any(<[u8]>::is_empty)
+        std::iter::successors(Some(elements), |rest| self.skip(rest)).any(<[u8]>::is_empty)
     }
 }
 

@@ -42,8 +42,11 @@ fn check_allowed(allowed: &Allowed, certificate: &Certificate) -> Result<(), Err
 }
 
 pub fn serials(presented: &[CertificateDer<'_>]) -> BTreeSet<Vec<u8>> {
-    let read = presented.iter().filter_map(|der| Certificate::read(der).ok());
-    read.map(|certificate| certificate.serial).collect()
+    presented
+        .iter()
+        .filter_map(|der| Certificate::read(der).ok())
+        .map(|certificate| certificate.serial)
+        .collect()
 }
 
 /// Parses the presented certificates. All of them have to be readable, as in Go: an unreadable one can't be

@@ -39,8 +39,8 @@ mod calls {
             l_len: 0,
             l_pid: 0,
         };
-        let set = fcntl(file.as_raw_fd(), FcntlArg::F_OFD_SETLK(&lock));
-        set.map(drop)
+        fcntl(file.as_raw_fd(), FcntlArg::F_OFD_SETLK(&lock))
+            .map(drop)
             .map_err(|error| Errno::from_raw_os_error(error as i32))
     }
 }

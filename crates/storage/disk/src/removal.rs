@@ -62,8 +62,11 @@ impl RemovedFiles {
     /// The space that cannot be freed yet because the files have readers.
     pub fn bytes_in_use(&self) -> u64 {
         let files = self.0.lock();
-        let in_use = files.iter().filter(|file| file.has_readers());
-        in_use.map(|file| file.len).sum()
+        files
+            .iter()
+            .filter(|file| file.has_readers())
+            .map(|file| file.len)
+            .sum()
     }
 
     /// Frees up to `bytes` of a file that has no readers. Returns whether there was one.

@@ -81,6 +81,7 @@ pub fn is_blank(disk: &dyn Disk, path: &Path) -> Result<bool, ImportError> {
 pub fn auth_revision(tables: &Tables) -> u64 {
     let rows = tables.get(&Table::Auth);
     let row = rows.and_then(|rows| rows.get(AUTH_REVISION.as_bytes()));
-    let number = row.and_then(|row| row[..].try_into().ok());
-    number.map_or(1, u64::from_be_bytes).max(1)
+    row.and_then(|row| row[..].try_into().ok())
+        .map_or(1, u64::from_be_bytes)
+        .max(1)
 }

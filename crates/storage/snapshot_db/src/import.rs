@@ -120,8 +120,9 @@ pub struct LogPosition {
 pub fn log_position(disk: &dyn Disk, db: &Path) -> Result<LogPosition, ImportError> {
     let source = Source::open(disk, db)?;
     let mut tables = source.tables()?;
-    let meta = tables.get(&Table::Meta);
-    let has_term = meta.is_some_and(|rows| rows.contains_key(TERM.as_bytes()));
+    let has_term = tables
+        .get(&Table::Meta)
+        .is_some_and(|rows| rows.contains_key(TERM.as_bytes()));
     let commit = source.take_commit(&mut tables, &LogPosition::default())?;
     Ok(LogPosition {
         index: Some(commit.applied_index),
@@ -268,9 +269,11 @@ impl Source {
         bucket: &str,
         start: &[u8],
     ) -> Result<impl Iterator<Item = Result<(Bytes, Bytes), ImportError>> + use<'_>, ImportError> {
-        let rows = self.reader.bucket_from(bucket, start);
-        let rows = rows.map_err(|error| self.unread(error))?;
-        Ok(rows.map(|row| row.map_err(|error| self.unread(error))))
+        Ok(self
+            .reader
+            .bucket_from(bucket, start)
+            .map_err(|error| self.unread(error))?
+            .map(|row| row.map_err(|error| self.unread(error))))
     }
 
     /// Reads all small buckets.
@@ -320,8 +323,10 @@ impl Source {
         meta.remove(BUMP_ROW);
         let mut number = |key: &'static str| {
             let value = meta.remove(key.as_bytes());
-            let number = value.map(|value| value[..].try_into().map(u64::from_be_bytes));
-            number.transpose().map_err(|_| damaged(key, "invalid number"))
+            value
+                .map(|value| value[..].try_into().map(u64::from_be_bytes))
+                .transpose()
+                .map_err(|_| damaged(key, "invalid number"))
         };
         let (index, term) = (number(CONSISTENT_INDEX)?, number(TERM)?);
         let conf_state = match meta.remove(CONF_STATE.as_bytes()) {
@@ -444,8 +449,9 @@ impl Source {
 
     /// Checks a row of bucket `key` that skips revisions, and returns the last one that it skips.
     pub(crate) fn skipped(&self, key: &Bytes, last: Revision) -> Result<Revision, ImportError> {
-        let revision = Revision::from_bolt_key(key).filter(|revision| *revision > last && key.len() == 17);
-        revision.ok_or_else(|| self.damaged(KEY_BUCKET, key, "revision out of order"))
+        Revision::from_bolt_key(key)
+            .filter(|revision| *revision > last && key.len() == 17)
+            .ok_or_else(|| self.damaged(KEY_BUCKET, key, "revision out of order"))
     }
 
     /// Checks a row of bucket `key` with a change. Returns its revision, and whether it is a tombstone.

@@ -95,13 +95,18 @@ pub fn received_position(
 fn group(disk: &dyn Disk, db: &Path, saved: Option<ConfState>) -> Result<Option<ConfState>, ImportError> {
     let tables = Source::open(disk, db)?.tables()?;
     let rows = |table| tables.get(&table).into_iter().flatten();
-    let members = rows(Table::Members).map(|(_, row)| serde_json::from_slice::<state_machine::Member>(row));
-    let Ok(members) = members.collect::<Result<Vec<_>, _>>() else {
+    let Ok(members) = rows(Table::Members)
+        .map(|(_, row)| serde_json::from_slice::<state_machine::Member>(row))
+        .collect::<Result<Vec<_>, _>>()
+    else {
         return Ok(None);
     };
     let ids = |learners: bool| {
-        let members = members.iter().filter(|member| member.is_learner == learners);
-        let mut ids: Vec<u64> = members.map(|member| member.id.0).collect();
+        let mut ids: Vec<u64> = members
+            .iter()
+            .filter(|member| member.is_learner == learners)
+            .map(|member| member.id.0)
+            .collect();
         ids.sort_unstable();
         ids
     };

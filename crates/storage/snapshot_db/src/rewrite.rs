@@ -121,8 +121,7 @@ fn last_revision(source: &Source, tables: &Tables) -> Result<i64, ImportError> {
         let (key, _) = row?;
         last = Revision::from_bolt_key(&key).map_or(last, |revision| revision.main);
     }
-    let meta = rows_of(tables, Table::Meta.name());
-    Ok(meta
+    Ok(rows_of(tables, Table::Meta.name())
         .filter_map(|(key, value)| compact_revision(key, value))
         .fold(last, i64::max))
 }

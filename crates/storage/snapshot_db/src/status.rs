@@ -28,8 +28,9 @@ pub struct Status {
 /// Returns the release that wrote a file. Older releases than 3.6 do not store it.
 pub fn storage_version(disk: &dyn Disk, path: &Path) -> Result<Option<String>, ImportError> {
     let tables = Source::open(disk, path)?.tables()?;
-    let meta = tables.get(&Table::Meta);
-    let version = meta.and_then(|rows| rows.get(STORAGE_VERSION.as_bytes()));
+    let version = tables
+        .get(&Table::Meta)
+        .and_then(|rows| rows.get(STORAGE_VERSION.as_bytes()));
     Ok(version.map(|version| String::from_utf8_lossy(version).into_owned()))
 }
 

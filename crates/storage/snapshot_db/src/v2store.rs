@@ -25,16 +25,19 @@ pub fn raft_snapshot(state: &store::Snapshot) -> serde_json::Result<Snapshot> {
 /// Encodes the members and the cluster version in a store's tables as a v2 store.
 pub fn of_tables(tables: &Tables) -> serde_json::Result<Vec<u8>> {
     let rows = tables.get(&Table::Members).into_iter().flatten();
-    let members = rows.map(|(_, row)| serde_json::from_slice::<state_machine::Member>(row));
-    let members = members
+    let members = rows
+        .map(|(_, row)| serde_json::from_slice::<state_machine::Member>(row))
         .map(|member| member.map(|member| Member::from(&member)))
         .collect::<Result<Vec<_>, _>>()?;
     let version = tables
         .get(&Table::Cluster)
         .and_then(|rows| rows.get(&b"clusterVersion"[..]))
         .map(|version| String::from_utf8_lossy(version));
-    let removed = tables.get(&Table::MembersRemoved).into_iter().flatten();
-    let removed = removed.map(|(id, _)| String::from_utf8_lossy(id).into_owned());
+    let removed = tables
+        .get(&Table::MembersRemoved)
+        .into_iter()
+        .flatten()
+        .map(|(id, _)| String::from_utf8_lossy(id).into_owned());
     Ok(encode(&members, removed, version.as_deref()))
 }
 

@@ -360,15 +360,18 @@ impl Received {
 
     /// Size of all parts.
     fn bytes(&self) -> io::Result<u64> {
-        let names = self.names()?.into_iter().filter(|name| name.ends_with(PART));
-        let sizes = names.map(|name| self.disk.open(&self.dir.join(name))?.len());
-        sizes.sum()
+        self.names()?
+            .into_iter()
+            .filter(|name| name.ends_with(PART))
+            .map(|name| self.disk.open(&self.dir.join(name))?.len())
+            .sum()
     }
 
     fn read(&self, name: &str) -> Result<Request, LoadError> {
         let file = self.disk.open(&self.dir.join(name));
-        let bytes = file.and_then(|file| disk::read_file(&*file));
-        let bytes = bytes.map_err(|error| self.unreadable(name, error))?;
+        let bytes = file
+            .and_then(|file| disk::read_file(&*file))
+            .map_err(|error| self.unreadable(name, error))?;
         decode(bytes.into()).map_err(|error| self.damaged(name, error))
     }
 

@@ -73,6 +73,8 @@ pub fn read_records(store: &Store, request: Bytes) -> Result<Bytes, FormatError>
 /// The `KeyValue`s in a response.
 pub fn decode_records(response: Bytes) -> Result<BTreeMap<Revision, Bytes>, FormatError> {
     let Records { records } = decode(response)?;
-    let records = records.into_iter();
-    Ok(records.map(|it| (it.position.revision(), it.kv)).collect())
+    Ok(records
+        .into_iter()
+        .map(|it| (it.position.revision(), it.kv))
+        .collect())
 }

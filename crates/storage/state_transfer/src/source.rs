@@ -116,8 +116,11 @@ impl Source {
     }
 
     fn bytes_from(&self, position: Revision) -> u64 {
-        let sizes = self.snapshot.sizes().filter(|size| size.rev >= position);
-        sizes.map(|size: ChangeSize| size.kv_len as u64).sum()
+        self.snapshot
+            .sizes()
+            .filter(|size| size.rev >= position)
+            .map(|size: ChangeSize| size.kv_len as u64)
+            .sum()
     }
 
     /// Returns the request that completes the state. `message` is a `MsgSnap` for this snapshot. Its compaction

@@ -108,8 +108,10 @@ pub fn commands_first(
     let mut first = usize::from(!tree.is_no_binary_name_set());
     let mut path = vec![tree];
     while let Some(rest) = words.get_mut(first..) {
-        let found = Search::as_cobra(&path, added).next(rest);
-        let Some((at, command)) = found.or_else(|| Search::for_switches(&path, added).next(rest)) else {
+        let Some((at, command)) = Search::as_cobra(&path, added)
+            .next(rest)
+            .or_else(|| Search::for_switches(&path, added).next(rest))
+        else {
             break;
         };
         rest[..=at].rotate_right(1);

@@ -8,8 +8,12 @@ use clap::{Arg, ArgAction, Command};
 /// Lists what is only in the table, after `-`, and what is only in the tree, after `+`.
 pub fn differences(tree: &Command, table: &str) -> Vec<String> {
     let mut built = BTreeMap::new();
-    let global = tree.get_arguments().filter_map(Arg::get_long);
-    let global = global.map(str::to_owned).chain(["help".to_owned()]).collect();
+    let global = tree
+        .get_arguments()
+        .filter_map(Arg::get_long)
+        .map(str::to_owned)
+        .chain(["help".to_owned()])
+        .collect();
     collect(&mut tree.clone(), "", &global, &mut built);
     let (built, wanted) = (flat(&built), flat(&read(table)));
     let missing = wanted.difference(&built).map(|line| format!("- {line}"));
@@ -35,8 +39,10 @@ fn read(table: &str) -> Surface {
 
 fn flat(surface: &Surface) -> BTreeSet<String> {
     let lines = surface.iter().flat_map(|(command, flags)| {
-        let flags = flags.iter().map(move |flag| format!("{command} {flag}"));
-        flags.chain([command.clone()])
+        flags
+            .iter()
+            .map(move |flag| format!("{command} {flag}"))
+            .chain([command.clone()])
     });
     lines.collect()
 }
@@ -48,8 +54,9 @@ fn collect(command: &mut Command, path: &str, global: &BTreeSet<String>, surface
     let is_of_root = |arg: &Arg| arg.get_long().is_some_and(|name| global.contains(name));
     let flags = command
         .get_arguments()
-        .filter(|arg| path.is_empty() || !is_of_root(arg));
-    let flags = flags.filter_map(flag).collect();
+        .filter(|arg| path.is_empty() || !is_of_root(arg))
+        .filter_map(flag)
+        .collect();
     let parts: Vec<_> = command.get_subcommands_mut().collect();
     if parts.is_empty() || path.is_empty() {
         surface.insert(path.to_owned(), flags);

@@ -33,8 +33,12 @@ pub fn warnings(mut matches: &ArgMatches) -> Vec<String> {
         matches = below;
     }
     let surplus = matches.try_get_many::<OsString>(ID).ok().flatten();
-    let visible = surplus.into_iter().flatten().filter(|word| !is_blank(word));
-    visible.map(warning).collect()
+    surplus
+        .into_iter()
+        .flatten()
+        .filter(|word| !is_blank(word))
+        .map(warning)
+        .collect()
 }
 
 /// The warning for an ignored argument. It does not show just any word, which may be part of a password.

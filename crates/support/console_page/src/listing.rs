@@ -137,8 +137,10 @@ impl Listing {
 
 /// The parts of the ranges whose keys begin with the prefix, in order and without overlaps.
 pub fn ranges_under(prefix: &[u8], ranges: &[KeyRange]) -> Vec<KeyRange> {
-    let prefix_end = prefix.iter().rposition(|byte| *byte != 0xff);
-    let prefix_end = prefix_end.map(|last| [&prefix[..last], &[prefix[last] + 1]].concat());
+    let prefix_end = prefix
+        .iter()
+        .rposition(|byte| *byte != 0xff)
+        .map(|last| [&prefix[..last], &[prefix[last] + 1]].concat());
     let part = |range: &KeyRange| {
         // No key is empty.
         let start = range.start().max(prefix).max(&[0][..]).to_vec();

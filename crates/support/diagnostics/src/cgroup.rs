@@ -29,8 +29,9 @@ fn limit(read: ReadFile<'_>) -> Option<u64> {
     } else {
         &["memory.max", "memory.high"]
     };
-    let paths = visible.flat_map(|directory| files.iter().map(|file| directory.join(file)));
-    let limits = paths.filter_map(|path| number(&read(&path)?));
+    let limits = visible
+        .flat_map(|directory| files.iter().map(|file| directory.join(file)))
+        .filter_map(|path| number(&read(&path)?));
     // Version 1 also reports the limit of groups above the mount point.
     let statistics = read(&group.directory.join("memory.stat")).unwrap_or_default();
     let inherited = statistics

@@ -45,8 +45,9 @@ pub async fn cpu(duration: Duration) -> Result<Vec<u8>, ProfileError> {
     prepare_unwinder();
     tokio::time::sleep(duration).await;
     // Function names are read from the binary, which blocks.
-    let report = tokio::task::spawn_blocking(move || guard.report().build()).await;
-    let report = report.map_err(|_| ProfileError::Stopping)??;
+    let report = tokio::task::spawn_blocking(move || guard.report().build())
+        .await
+        .map_err(|_| ProfileError::Stopping)??;
     Ok(encode(&report).encode_to_vec())
 }
 
@@ -123,8 +124,12 @@ fn encode(report: &Report) -> Profile {
     let (samples, cpu) = (tables.kind("samples", "count"), tables.kind("cpu", "nanoseconds"));
     let thread = tables.text("thread");
     for (frames, count) in &report.data {
-        let symbols = frames.frames.iter().flatten();
-        let location_id = symbols.map(|symbol| tables.location(symbol)).collect();
+        let location_id = frames
+            .frames
+            .iter()
+            .flatten()
+            .map(|symbol| tables.location(symbol))
+            .collect();
         let name = tables.text(&frames.thread_name);
         let count = *count as i64;
         tables.profile.sample.push(Sample {

@@ -107,8 +107,9 @@ async fn profile(query: &str) -> Page {
 
 /// Duration of the profile. An invalid value is ignored, as in Go.
 fn seconds(query: &str) -> Duration {
-    let asked = form_urlencoded::parse(query.as_bytes()).find(|(name, _)| name == "seconds");
-    let seconds = asked.and_then(|(_, value)| value.parse().ok());
+    let seconds = form_urlencoded::parse(query.as_bytes())
+        .find(|(name, _)| name == "seconds")
+        .and_then(|(_, value)| value.parse().ok());
     seconds
         .filter(|seconds| *seconds > 0)
         .map_or(PROFILE_DEFAULT, Duration::from_secs)

@@ -19,8 +19,9 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 fn known(name: &str) -> Result<&'static str, String> {
-    let known = NAMES.iter().find(|known| **known == name);
-    known
+    NAMES
+        .iter()
+        .find(|known| **known == name)
         .copied()
         .ok_or_else(|| "failpoint: failpoint does not exist".to_owned())
 }
@@ -54,8 +55,9 @@ pub fn clear(name: &str) -> Result<(), String> {
 pub fn status(name: &str) -> Result<(String, u64), String> {
     let name = known(name)?;
     let actions = lock(&ACTIONS);
-    let status = actions.get(name);
-    Ok(status.map_or_else(Default::default, |set| (set.text().to_owned(), set.executed())))
+    Ok(actions
+        .get(name)
+        .map_or_else(Default::default, |set| (set.text().to_owned(), set.executed())))
 }
 
 /// The action that a failpoint has to carry out now.

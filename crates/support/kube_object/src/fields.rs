@@ -81,12 +81,10 @@ fn convert(value: &prost_reflect::Value) -> Value {
         Stored::String(value) => value.as_str().into(),
         Stored::Bytes(value) => STANDARD.encode(value).into(),
         Stored::List(values) => values.iter().map(convert).collect(),
-        Stored::Map(entries) => {
-            let entries = entries.iter();
-            entries
-                .map(|(name, value)| (name.as_str().unwrap_or_default(), convert(value)))
-                .collect()
-        }
+        Stored::Map(entries) => entries
+            .iter()
+            .map(|(name, value)| (name.as_str().unwrap_or_default(), convert(value)))
+            .collect(),
         Stored::Message(message) => special(message).unwrap_or_else(|| named(message).into()),
     }
 }

@@ -112,14 +112,17 @@ impl Plan {
     /// Whether the outputs can probably be opened. Creates no files, because `check-config` must not.
     pub fn check(&self) -> Result<(), String> {
         self.destinations.iter().try_for_each(Destination::check)?;
-        let audit_log = self.audit_log.iter().try_for_each(Destination::check);
-        audit_log.map_err(|problem| format!("cannot write the file of --audit-log: {problem}"))
+        self.audit_log
+            .iter()
+            .try_for_each(Destination::check)
+            .map_err(|problem| format!("cannot write the file of --audit-log: {problem}"))
     }
 
     /// Logs warnings about the settings of rotation. Call it once the log is started.
     pub fn advise(&self) {
-        let mut destinations = self.destinations.iter().chain(&self.audit_log);
-        destinations
+        self.destinations
+            .iter()
+            .chain(&self.audit_log)
             .find_map(Destination::rotation)
             .into_iter()
             .for_each(Rotation::advise);
@@ -238,8 +241,11 @@ impl Subscriber for Log {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let metadata = event.metadata();
         let mut line = Line::of(event);
-        let given = line.level.as_deref().and_then(Severity::parse);
-        let severity = given.unwrap_or_else(|| Severity::of(metadata.level()));
+        let severity = line
+            .level
+            .as_deref()
+            .and_then(Severity::parse)
+            .unwrap_or_else(|| Severity::of(metadata.level()));
         if severity < self.min_severity {
             return;
         }

@@ -144,8 +144,12 @@ impl Destination {
     /// `mode` is that of a new file that is not rotated.
     pub(crate) fn open(&self, mode: u32) -> Result<Output, String> {
         let open = |path: &String| {
-            let file = OpenOptions::new().create(true).append(true).mode(mode).open(path);
-            file.map_err(|error| format!("open {path}: {error}"))
+            OpenOptions::new()
+                .create(true)
+                .append(true)
+                .mode(mode)
+                .open(path)
+                .map_err(|error| format!("open {path}: {error}"))
         };
         Ok(match self {
             Destination::Stderr => Output::Stream(Box::new(io::stderr())),

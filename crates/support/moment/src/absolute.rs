@@ -272,10 +272,10 @@ fn offset(word: &str) -> Option<Offset> {
 
 /// The position of a name, or of its first three letters or more.
 fn position(names: &str, word: &str) -> Option<i8> {
-    let position = names
+    names
         .split(' ')
-        .position(|name| word.len() >= 3 && name.starts_with(word));
-    position.map(|it| it as i8)
+        .position(|name| word.len() >= 3 && name.starts_with(word))
+        .map(|it| it as i8)
 }
 
 fn is_number(word: &str) -> bool {

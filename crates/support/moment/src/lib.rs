@@ -38,8 +38,10 @@ pub fn format(secs: i64) -> String {
 pub fn age(secs: i64, now: i64) -> String {
     let age = now.saturating_sub(secs).max(0);
     let units = [(DAY_SECS as i64, "day"), (3600, "hour"), (60, "minute")];
-    let unit = units.into_iter().find(|(length, _)| age >= 2 * length);
-    let (length, unit) = unit.unwrap_or((1, "second"));
+    let (length, unit) = units
+        .into_iter()
+        .find(|(length, _)| age >= 2 * length)
+        .unwrap_or((1, "second"));
     format!("{} {unit}{} ago", age / length, if age == 1 { "" } else { "s" })
 }
 

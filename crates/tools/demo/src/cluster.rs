@@ -147,12 +147,14 @@ impl Cluster {
 
     /// Carries out a command on the member with this number, which counts from 1.
     pub fn carry_out(&mut self, verb: Verb, number: usize) -> Result<(), String> {
-        let others = self
+        let is_replaceable = self
             .members
             .iter()
             .enumerate()
-            .filter(|(at, _)| *at != number - 1);
-        let is_replaceable = others.filter(|(_, it)| it.has_leader()).count() > self.members.len() / 2;
+            .filter(|(at, _)| *at != number - 1)
+            .filter(|(_, it)| it.has_leader())
+            .count()
+            > self.members.len() / 2;
         let member = &mut self.members[number - 1];
         match verb {
             Verb::Kill | Verb::Stop if member.child.is_none() => {
@@ -284,8 +286,11 @@ impl Drop for Cluster {
 /// Starts a member's process, in a process group of its own so that Ctrl-C in the terminal does not signal
 /// it.
 fn spawn(plan: &Plan, planned: &PlannedMember) -> Result<Child, String> {
-    let log = File::options().create(true).append(true).open(plan.log(planned));
-    let log = log.map_err(|error| error.to_string())?;
+    let log = File::options()
+        .create(true)
+        .append(true)
+        .open(plan.log(planned))
+        .map_err(|error| error.to_string())?;
     let program = env::current_exe().map_err(|error| error.to_string())?;
     let mut process = Process::new(program);
     process.arg(MEMBER_COMMAND).args(plan.flags(planned));

@@ -129,8 +129,8 @@ impl Plan {
     }
 
     fn archive_url(&self) -> String {
-        let absolute = std::path::absolute(self.archive_dir()).ok();
-        absolute
+        std::path::absolute(self.archive_dir())
+            .ok()
             .and_then(|path| url::Url::from_file_path(path).ok())
             .map(String::from)
             .unwrap_or_default()
@@ -161,8 +161,9 @@ impl Plan {
         let cluster = self
             .planned_members
             .iter()
-            .map(|member| format!("{}={}", member.name, self.url(member.peer)));
-        let cluster = cluster.collect::<Vec<_>>().join(",");
+            .map(|member| format!("{}={}", member.name, self.url(member.peer)))
+            .collect::<Vec<_>>()
+            .join(",");
         let mut flags = vec![
             format!("--name={}", member.name),
             format!("--data-dir={}", self.data_dir(member).display()),
@@ -212,14 +213,16 @@ fn lock_directory(directory: &Path) -> io::Result<File> {
 
 /// Removes the directories that killed demos of this user have left behind. Returns their paths.
 pub fn remove_leftovers(parent: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(parent).into_iter().flatten().flatten();
-    let named = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(DIRECTORY_PREFIX));
+    let named = fs::read_dir(parent)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter(|entry| entry.file_name().to_string_lossy().starts_with(DIRECTORY_PREFIX));
     let own = named.filter(|entry| {
         let is_own = |found: fs::Metadata| found.is_dir() && found.uid() == geteuid().as_raw();
         entry.metadata().is_ok_and(is_own)
     });
-    let directories = own.map(|entry| entry.path());
-    directories
+    own.map(|entry| entry.path())
         .filter(|directory| is_left_over(directory) && fs::remove_dir_all(directory).is_ok())
         .collect()
 }
@@ -242,8 +245,9 @@ fn plan_members(members: usize) -> io::Result<(Vec<PlannedMember>, Vec<TcpListen
         Ok(port)
     };
     let mut plan_member = |number: usize| {
-        let known = CLIENT_PORTS.get(number);
-        let known = known.and_then(|client| Some((*client, bind_well_known_ports(*client)?, client + 2)));
+        let known = CLIENT_PORTS
+            .get(number)
+            .and_then(|client| Some((*client, bind_well_known_ports(*client)?, client + 2)));
         let (client, peer, metrics) = match known {
             Some(known) => known,
             None => (any()?, bind(0)?, any()?),

@@ -156,8 +156,10 @@ impl Relays {
 fn sender_of(state: &State, from: SocketAddr, to: SocketAddr) -> Option<usize> {
     let table = fs::read_to_string("/proc/net/tcp").ok()?;
     let socket = format!("socket:[{}]", inode(&table, from.port(), to.port())?);
-    let mut processes = state.processes.iter();
-    processes.position(|process| process.is_some_and(|process| has_open(process, &socket)))
+    state
+        .processes
+        .iter()
+        .position(|process| process.is_some_and(|process| has_open(process, &socket)))
 }
 
 /// Inode of the socket with this local and remote port in the kernel's table. The local port is not enough:

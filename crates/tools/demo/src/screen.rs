@@ -238,8 +238,11 @@ fn member_row(number: usize, member: &Member, planned: &PlannedMember, plan: &Pl
         (member.has_slow_disk, ", slow disk"),
         (member.is_full, ", full"),
     ];
-    let faults = faults.into_iter().filter(|(is_so, _)| *is_so);
-    let faults: String = faults.map(|(_, name)| name).collect();
+    let faults: String = faults
+        .into_iter()
+        .filter(|(is_so, _)| *is_so)
+        .map(|(_, name)| name)
+        .collect();
     let (state, style) = state(member.role);
     let row = row(
         &number.to_string(),

@@ -49,10 +49,11 @@ pub fn show(settings: &Settings, config: &Config, output_format: OutputFormat) -
 }
 
 fn rows(settings: &Settings, config: &Config) -> Vec<Row> {
-    let flags = FLAGS
+    FLAGS
         .iter()
-        .filter(|flag| !matches!(flag.field, "version" | "config_file"));
-    flags.map(|flag| row(flag, settings, config)).collect()
+        .filter(|flag| !matches!(flag.field, "version" | "config_file"))
+        .map(|flag| row(flag, settings, config))
+        .collect()
 }
 
 fn row(flag: &Flag, settings: &Settings, config: &Config) -> Row {
@@ -110,14 +111,18 @@ fn table(report: &Report<'_>) -> String {
     // A value longer than this widens only its own line, not the column.
     const WIDEST: usize = 48;
     let width = |column: usize| {
-        let widths = lines.iter().map(|line| line[column].chars().count());
-        widths.filter(|width| *width <= WIDEST).max().unwrap_or(0)
+        lines
+            .iter()
+            .map(|line| line[column].chars().count())
+            .filter(|width| *width <= WIDEST)
+            .max()
+            .unwrap_or(0)
     };
     let (names, values) = (width(0), width(1));
-    let lines = lines
+    lines
         .iter()
-        .map(|[name, value, from]| format!("{name:names$}  {value:values$}  {from}\n"));
-    lines.collect()
+        .map(|[name, value, from]| format!("{name:names$}  {value:values$}  {from}\n"))
+        .collect()
 }
 
 impl Row {

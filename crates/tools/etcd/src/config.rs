@@ -399,8 +399,10 @@ fn advertised(
     field: &str,
     default_host: impl Fn() -> Option<IpAddr>,
 ) -> Vec<Url> {
-    let on_every = listened.first().filter(|url| url.host() == "0.0.0.0");
-    let port = on_every.and_then(Url::port);
+    let port = listened
+        .first()
+        .filter(|url| url.host() == "0.0.0.0")
+        .and_then(Url::port);
     let has_default_value = FLAGS
         .iter()
         .any(|flag| flag.field == field && flag.default == join(advertised));

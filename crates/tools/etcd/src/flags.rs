@@ -616,8 +616,10 @@ impl Parser {
                     let path = path.clone();
                     self.note(Note::KeyOverridden { path, line, key });
                 }
-                let mut entries = document.entries.iter();
-                entries.try_for_each(|entry| self.set_entry(&path, entry))
+                document
+                    .entries
+                    .iter()
+                    .try_for_each(|entry| self.set_entry(&path, entry))
             });
             set.map_err(|problem| format!("{path}: {problem}"))
         });

@@ -124,8 +124,10 @@ fn wait_for<T, E: ToString>(
         address: server.authority(),
         error: error.to_string(),
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| no_response(&error))?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| no_response(&error))?;
     let result = runtime.block_on(async { tokio::time::timeout(TIMEOUT, call).await });
     result
         .map_err(|_| no_response(&"timed out"))?

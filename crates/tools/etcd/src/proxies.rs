@@ -252,12 +252,12 @@ impl DownstreamFlags {
                     .rsplit_once(':')
                     .map_or(listen, |(host, _)| host)
                     .to_owned();
-                let made = tls::self_signed(
+                tls::self_signed(
                     &data.join("fixtures/proxy"),
                     &[host],
                     self.self_signed_cert_validity,
-                );
-                made.map_err(|error| ProxyError::Tls(error.to_string()))?
+                )
+                .map_err(|error| ProxyError::Tls(error.to_string()))?
             }
             None if self.trusted_ca_file.is_empty() => return Ok(None),
             None => {

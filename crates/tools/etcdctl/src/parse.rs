@@ -66,10 +66,11 @@ pub fn parse(
         return Err(given_twice(both));
     }
     let globals = CommandLine::command();
-    let globals = globals.get_arguments().map(|arg| arg.get_id().to_string());
-    let given = globals.filter(|flag| is_on_command_line(flag) || from_variables.contains(flag));
-    let line = CommandLine::from_arg_matches(&matches);
-    let mut line = line.map_err(|error| Failure::error(error))?;
+    let given = globals
+        .get_arguments()
+        .map(|arg| arg.get_id().to_string())
+        .filter(|flag| is_on_command_line(flag) || from_variables.contains(flag));
+    let mut line = CommandLine::from_arg_matches(&matches).map_err(|error| Failure::error(error))?;
     surplus::warnings(&matches).into_iter().for_each(&mut *warn);
     remove_surplus(&mut line.command, &words, warn);
     let endpoints = client::written_endpoints(&line.global.endpoints);
@@ -260,10 +261,11 @@ fn without_global_options(help: String) -> String {
         "  `etcdctl options` lists --endpoints, --user and the other options of all commands.\n";
     match help.split_once(HEADING) {
         Some((before, options)) if !before.contains("Usage: etcdctl [OPTIONS]") => {
-            let after = options
+            let after: String = options
                 .lines()
-                .skip_while(|line| line.is_empty() || line.starts_with(' '));
-            let after: String = after.flat_map(|line| [line, "\n"]).collect();
+                .skip_while(|line| line.is_empty() || line.starts_with(' '))
+                .flat_map(|line| [line, "\n"])
+                .collect();
             let gap = if after.is_empty() { "" } else { "\n" };
             format!("{before}{HEADING}{POINTER}{gap}{after}")
         }
@@ -297,10 +299,15 @@ fn explain(error: &clap::Error, words: &[OsString]) -> (String, Option<String>) 
             )
         }
         ErrorKind::InvalidSubcommand => {
-            let usage = error.get(ContextKind::Usage).map(ToString::to_string);
-            let usage = usage.unwrap_or_default();
-            let group = usage.trim_start_matches("Usage: ").split([' ', '\n']);
-            let group: Vec<_> = group.take_while(|word| !word.starts_with(['[', '<'])).collect();
+            let usage = error
+                .get(ContextKind::Usage)
+                .map(ToString::to_string)
+                .unwrap_or_default();
+            let group: Vec<_> = usage
+                .trim_start_matches("Usage: ")
+                .split([' ', '\n'])
+                .take_while(|word| !word.starts_with(['[', '<']))
+                .collect();
             let command = text(ContextKind::InvalidSubcommand);
             let text = format!("unknown command {command:?} for {:?}", group.join(" "));
             (text, suggest_command(&group, &command))

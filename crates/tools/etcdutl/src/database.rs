@@ -59,8 +59,9 @@ impl Database {
     fn from_stdin(data_dir: &str) -> Result<Database, Failure> {
         let scratch = scratch(data_dir)?;
         let file = scratch.path().join("stdin");
-        let copied = File::create(&file).and_then(|mut copy| io::copy(&mut io::stdin(), &mut copy));
-        copied.map_err(disk::error_at(&file))?;
+        File::create(&file)
+            .and_then(|mut copy| io::copy(&mut io::stdin(), &mut copy))
+            .map_err(disk::error_at(&file))?;
         Ok(Database {
             file,
             _scratch: Some(scratch),

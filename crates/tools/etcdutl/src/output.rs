@@ -33,8 +33,11 @@ pub fn render(format: Format, output: &Output) -> Result<String, &'static str> {
             .iter()
             .map(|field| {
                 // Strings are printed without quotes.
-                let value = field.value.as_str().map(str::to_owned);
-                let value = value.unwrap_or_else(|| field.value.to_string());
+                let value = field
+                    .value
+                    .as_str()
+                    .map(str::to_owned)
+                    .unwrap_or_else(|| field.value.to_string());
                 format!("\"{}\" : {value}\n", field.field)
             })
             .collect()),

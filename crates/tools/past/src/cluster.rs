@@ -173,8 +173,12 @@ impl<'a> Members<'a> {
     async fn connect(&mut self, endpoint: &str) -> Option<Client> {
         let member = self.client.at(endpoint).ok()?;
         member.reached().await.ok()?;
-        let list = member.member_list(MemberListRequest::default()).await;
-        let header = list.ok()?.header.filter(|it| it.cluster_id == self.cluster_id)?;
+        let header = member
+            .member_list(MemberListRequest::default())
+            .await
+            .ok()?
+            .header
+            .filter(|it| it.cluster_id == self.cluster_id)?;
         let position = self.untried.iter().position(|(id, _)| *id == header.member_id)?;
         self.untried.remove(position);
         // A single endpoint was the first item.

@@ -331,8 +331,10 @@ async fn shared_leases(client: &Client, steps: &[Step]) -> Result<Vec<Option<Rea
             wanted: step.wanted.as_ref().map(|_| Content { value, lease }),
             ..step.clone()
         };
-        let result = client.txn(transaction(&[probe])).await;
-        result.is_err_and(|it| is_kind(&it, ErrorKind::PermissionDenied))
+        client
+            .txn(transaction(&[probe]))
+            .await
+            .is_err_and(|it| is_kind(&it, ErrorKind::PermissionDenied))
     };
     let mut reasons = Vec::new();
     for step in steps {

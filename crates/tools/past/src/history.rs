@@ -229,8 +229,11 @@ impl Reader<'_> {
             return Ok(());
         }
         // A deletion has no value, so it takes the name from the put before it.
-        let known = self.names.remove(&kv.key[..]).filter(|_| is_deletion);
-        let object = known.or_else(|| kubernetes::object_name(&kv.key, &kv.value));
+        let object = self
+            .names
+            .remove(&kv.key[..])
+            .filter(|_| is_deletion)
+            .or_else(|| kubernetes::object_name(&kv.key, &kv.value));
         if let Some(name) = object
             .as_ref()
             .filter(|_| !is_deletion && self.names.len() < NAMES_MAX)
@@ -387,8 +390,10 @@ impl Reader<'_> {
         self.note_compacted(state.revision);
         let (mut pages, mut backlog) = (state.pages(false), Backlog::default());
         while let Some(page) = pages.next().await? {
-            let mut wanted = page.kvs.iter().filter(|kv| self.is_wanted(kv));
-            wanted.try_for_each(|kv| backlog.push(kv, false))?;
+            page.kvs
+                .iter()
+                .filter(|kv| self.is_wanted(kv))
+                .try_for_each(|kv| backlog.push(kv, false))?;
         }
         self.pass_on_up_to(backlog, i64::MAX).map(drop)
     }
@@ -464,8 +469,9 @@ async fn open_watch(
         start_revision: after + 1,
         ..Default::default()
     };
-    let created = tokio::time::timeout(timeout, client.watch(request)).await;
-    Ok(created.map_err(|_| Error::SilentWatch(timeout))??)
+    Ok(tokio::time::timeout(timeout, client.watch(request))
+        .await
+        .map_err(|_| Error::SilentWatch(timeout))??)
 }
 
 /// A stored deletion has only its key.

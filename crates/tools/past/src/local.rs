@@ -167,8 +167,8 @@ fn write_store(
             let fields = KvFields::parse(&change.kv).ok().filter(|_| rev > last);
             let damaged = || Error::Archive(format!("the archived change {rev} is damaged"));
             if selection.contains(fields.ok_or_else(damaged)?.key) {
-                let pushed = load.push_change(rev, change.tombstone, &change.kv);
-                pushed.map_err(io::Error::other)?;
+                load.push_change(rev, change.tombstone, &change.kv)
+                    .map_err(io::Error::other)?;
             }
             last = rev;
         }
@@ -182,8 +182,9 @@ fn write_store(
         compact_revision: revision,
         ..Commit::default()
     });
-    let adopted = load.push(&end).and_then(|()| load.finish()?.adopt(&empty.mvcc));
-    adopted.map_err(io::Error::other)?;
+    load.push(&end)
+        .and_then(|()| load.finish()?.adopt(&empty.mvcc))
+        .map_err(io::Error::other)?;
     Ok(empty.mvcc)
 }
 

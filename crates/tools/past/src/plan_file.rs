@@ -98,8 +98,9 @@ impl PlanFile {
             "undo-{}-{nanos:08x}.plan",
             time.get(.."20261226T140500".len()).unwrap_or_default()
         );
-        let in_state = state_directory().and_then(|directory| write(directory.join(&name)).ok());
-        in_state.map_or_else(|| write(temporary::directory().join(name)), Ok)
+        state_directory()
+            .and_then(|directory| write(directory.join(&name)).ok())
+            .map_or_else(|| write(temporary::directory().join(name)), Ok)
     }
 
     pub(crate) fn note(&self, steps: &[Step], revision: i64) -> Result<(), Error> {
@@ -455,8 +456,11 @@ impl Saved {
         is_wanted: fn(Outcome) -> bool,
     ) -> impl Stream<Item = Result<(Step, Outcome, Option<KeyValue>), Error>> {
         let outcome = |step: &Step| self.outcomes.get(&step.number).copied().unwrap_or_default();
-        let steps = self.steps.clone().into_steps();
-        let steps = steps.filter(move |it| it.as_ref().ok().is_none_or(|step| is_wanted(outcome(step))));
+        let steps = self
+            .steps
+            .clone()
+            .into_steps()
+            .filter(move |it| it.as_ref().ok().is_none_or(|step| is_wanted(outcome(step))));
         let read = move |step: io::Result<Step>| async move {
             let step = step?;
             let (outcome, now) = (outcome(&step), cluster::current(client, step.key.clone()).await?);

@@ -100,8 +100,9 @@ async fn why_nothing_differs(source: &Source, target: &State, moment: Moment) ->
     if target.has_keys().await? {
         return Ok(None);
     }
-    let meant = selection.likely_meant();
-    let meant = meant.map(|it| Alternative::new("other_selection", format!("For {it}"), &it, revision));
+    let meant = selection
+        .likely_meant()
+        .map(|it| Alternative::new("other_selection", format!("For {it}"), &it, revision));
     Ok(Some(
         Note::new("no_keys", "No key is selected, neither then nor now.", &[]).or(meant),
     ))

@@ -190,8 +190,10 @@ pub(crate) async fn locate(
         Err(error) => return Err(error),
     };
     let request = archived::request(selection, moment, since_revision);
-    let archived = Archived::of_cluster(client, &request).await?;
-    archived.map(Located::Archive).ok_or(error)
+    Archived::of_cluster(client, &request)
+        .await?
+        .map(Located::Archive)
+        .ok_or(error)
 }
 
 pub struct Pages {
@@ -229,8 +231,10 @@ impl Pages {
 
     /// Reads at least the selected ones of these adjacent keys.
     async fn with_values(&self, keys: &[KeyValue]) -> Result<Vec<KeyValue>, Error> {
-        let runs = keys.split(|kv| !self.state.selection.contains(&kv.key));
-        let mut runs: Vec<_> = runs.filter(|run| !run.is_empty()).collect();
+        let mut runs: Vec<_> = keys
+            .split(|kv| !self.state.selection.contains(&kv.key))
+            .filter(|run| !run.is_empty())
+            .collect();
         if runs.len() > RUNS_MAX {
             runs = vec![keys];
         }

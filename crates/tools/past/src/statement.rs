@@ -97,8 +97,9 @@ async fn time_of(state: &State, source: &Source) -> (Option<i64>, Option<i64>) {
 }
 
 fn bounds(times: &Timeline, archived: Option<Mark>, revision: i64) -> (Option<i64>, Option<i64>) {
-    let marks = archived.into_iter().chain(times.marks());
-    let before = marks
+    let before = archived
+        .into_iter()
+        .chain(times.marks())
         .filter(|mark| mark.revision <= revision)
         .max_by_key(|mark| mark.secs);
     let after = times.marks().find(|mark| mark.revision > revision);

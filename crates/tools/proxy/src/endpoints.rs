@@ -148,8 +148,9 @@ pub async fn refuse_loops(listen: &str, targets: &[Target]) -> Result<(), ProxyE
 }
 
 async fn addresses(host: &str, port: u16) -> Result<Vec<SocketAddr>, ProxyError> {
-    let found = dialer::addresses(host, port).await;
-    found.map_err(|error| ProxyError::Unresolved(error.name, error.problem.to_string()))
+    dialer::addresses(host, port)
+        .await
+        .map_err(|error| ProxyError::Unresolved(error.name, error.problem.to_string()))
 }
 
 #[cfg(test)]

@@ -261,8 +261,9 @@ impl Proxy {
         let no_client = |error: client::Error| ProxyError::Client(error.to_string());
         let no_tls = |error: tls::TlsError| ProxyError::Tls(error.to_string());
         let upstream = config.cluster.tls.as_ref();
-        let upstream_tls = upstream.map(|settings| tls::Client::new(settings, pages::HTTP1).map_err(no_tls));
-        let upstream_tls = upstream_tls.transpose()?;
+        let upstream_tls = upstream
+            .map(|settings| tls::Client::new(settings, pages::HTTP1).map_err(no_tls))
+            .transpose()?;
         refuse_common_name(upstream)?;
         let client = Client::connect(config.cluster.clone()).await.map_err(no_client)?;
         let own = match &config.advertised {
@@ -318,8 +319,10 @@ impl Proxy {
     }
 
     async fn handle(&self, request: Request<RequestBody>, port: Port) -> Response<ResponseBody> {
-        let content = request.headers().get(http::header::CONTENT_TYPE);
-        let is_call = content.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
+        let is_call = request
+            .headers()
+            .get(http::header::CONTENT_TYPE)
+            .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
         if !is_call || port == Port::Metrics {
             // The body is discarded, so that a client that is still sending it gets the response.
             let (head, _body) = request.map(DrainOnDrop::new).into_parts();

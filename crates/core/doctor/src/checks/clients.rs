@@ -14,11 +14,12 @@ pub fn root_password(facts: &Facts) -> Vec<Finding> {
 
 /// Compares the starts of watchers with the newest revision of any member, because a lagging member is behind its clients.
 pub fn future_watches(facts: &Facts) -> Vec<Finding> {
-    let revisions = facts
+    let Some(revision) = facts
         .members
         .iter()
-        .filter_map(|member| member.measurements.revision);
-    let Some(revision) = revisions.max() else {
+        .filter_map(|member| member.measurements.revision)
+        .max()
+    else {
         return Vec::new();
     };
     each_member(facts, |member| {

@@ -42,8 +42,8 @@ pub fn hashes(facts: &Facts) -> Vec<Finding> {
     let differs = |one: KeyHash| {
         known().any(|(_, it)| it.compact_revision == one.compact_revision && it.hash != one.hash)
     };
-    let differing = known().filter(|(_, it)| differs(*it));
-    let hashes: Vec<_> = differing
+    let hashes: Vec<_> = known()
+        .filter(|(_, it)| differs(*it))
         .map(|(member, it)| (member.label(), it.hash.to_string()))
         .collect();
     let of_member = |member: &Member| match member.missing_revisions {
@@ -63,8 +63,8 @@ pub fn hashes(facts: &Facts) -> Vec<Finding> {
 
 /// Finds two leaders that can't belong to one cluster. Leaders of different terms can, during an election.
 pub fn leaders(facts: &Facts) -> Vec<Finding> {
-    let leaders = servers(facts).filter_map(|member| Some((member, member.status.as_ref()?)));
-    let leaders: Vec<(&Member, &Status)> = leaders
+    let leaders: Vec<(&Member, &Status)> = servers(facts)
+        .filter_map(|member| Some((member, member.status.as_ref()?)))
         .filter(|(member, status)| status.leader == member.id)
         .collect();
     let lacks =
@@ -85,14 +85,16 @@ pub fn leaders(facts: &Facts) -> Vec<Finding> {
 }
 
 pub fn member_lists(facts: &Facts) -> Vec<Finding> {
-    let known = servers(facts).filter_map(|member| Some((member.label(), member.listed.as_ref()?)));
-    let known: Vec<(String, &BTreeSet<u64>)> = known.collect();
+    let known: Vec<(String, &BTreeSet<u64>)> = servers(facts)
+        .filter_map(|member| Some((member.label(), member.listed.as_ref()?)))
+        .collect();
     if known.windows(2).all(|pair| pair[0].1 == pair[1].1) {
         return Vec::new();
     }
     let label = |id: &u64| {
-        let member = servers(facts).find(|member| member.id == *id);
-        member.map_or_else(|| format!("{id:x}"), Member::label)
+        servers(facts)
+            .find(|member| member.id == *id)
+            .map_or_else(|| format!("{id:x}"), Member::label)
     };
     let lists = known.into_iter().map(|(member, ids)| {
         let labels: Vec<String> = ids.iter().map(label).collect();

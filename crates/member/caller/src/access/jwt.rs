@@ -223,15 +223,17 @@ impl Key {
         }
         let signer = private.map(|(file, content)| {
             let parts = pem::read(&content);
-            let signer = method.signer(&parts);
-            signer.ok_or_else(|| unusable(Kind::PrivateKey, file, &parts))
+            method
+                .signer(&parts)
+                .ok_or_else(|| unusable(Kind::PrivateKey, file, &parts))
         });
         let signer = signer.transpose()?;
         let parse = |key: Vec<u8>| ParsedPublicKey::new(method.verification(), key).ok();
         let public = public.map(|(file, content)| {
             let parts = pem::read(&content);
-            let key = public_key(&parts).and_then(parse);
-            key.ok_or_else(|| unusable(Kind::PublicKey, file, &parts))
+            public_key(&parts)
+                .and_then(parse)
+                .ok_or_else(|| unusable(Kind::PublicKey, file, &parts))
         });
         let public = public.transpose()?;
         let (signer, derived) = signer.unzip();
@@ -274,8 +276,12 @@ fn public_key(parts: &Parts) -> Option<Vec<u8>> {
         .chain(parts.of(Kind::RsaPublicKey))
         .next();
     bare.map(<[u8]>::to_vec).or_else(|| {
-        let certificate = tls::Certificate::read(parts.of(Kind::Certificate).next()?);
-        Some(certificate.ok()?.key.info)
+        Some(
+            tls::Certificate::read(parts.of(Kind::Certificate).next()?)
+                .ok()?
+                .key
+                .info,
+        )
     })
 }
 

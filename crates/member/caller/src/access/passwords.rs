@@ -184,8 +184,9 @@ async fn run<T: Send + 'static>(
     core: Permit,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<(T, Permit), ErrorKind> {
-    let done = tasks::run_blocking(move || (work(), core));
-    done.await.map_err(|_| ErrorKind::Stopped)
+    tasks::run_blocking(move || (work(), core))
+        .await
+        .map_err(|_| ErrorKind::Stopped)
 }
 
 /// The random part of a simple token.

@@ -71,8 +71,9 @@ impl Exporter {
         let flags = flags.into_iter().filter(|(_, value)| !value.is_empty());
         // Flags have precedence.
         others.retain(|name, _| flags.clone().all(|(of_flag, _)| of_flag != name));
-        let attributes = flags.chain(others.iter().map(|(name, value)| (name.as_str(), value)));
-        let attributes = attributes.map(|(name, value)| attribute(name, Value::StringValue(value.clone())));
+        let attributes = flags
+            .chain(others.iter().map(|(name, value)| (name.as_str(), value)))
+            .map(|(name, value)| attribute(name, Value::StringValue(value.clone())));
         Exporter {
             items,
             dropped,

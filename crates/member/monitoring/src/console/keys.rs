@@ -41,21 +41,31 @@ pub async fn respond(
         reader.check_auth_revision(&identity)?;
         Ok(response)
     });
-    let response = response.await.unwrap_or(Err(ErrorKind::Stopped));
-    response.unwrap_or_else(refused_with)
+    response
+        .await
+        .unwrap_or(Err(ErrorKind::Stopped))
+        .unwrap_or_else(refused_with)
 }
 
 fn list(access: &Access, identity: &Principal, query: &Query) -> Result<HttpResponse, ErrorKind> {
     let view = access.replica.mvcc.view();
     let mut listing = Listing::new(query, &access.replica.status.auth().readable(identity))?;
-    let counts = listing.ranges().iter().map(|range| view.count(range, Wait::Yes));
-    let count = counts.sum::<Result<i64, _>>().map_err(kind)?;
+    let count = listing
+        .ranges()
+        .iter()
+        .map(|range| view.count(range, Wait::Yes))
+        .sum::<Result<i64, _>>()
+        .map_err(kind)?;
     let limit = if listing.is_search() { SEARCH_BATCH_KEYS } else { 1 };
     while let Some(range) = listing.wanted() {
-        let found = view.chunk(&range, true, &mut Cursor::default(), limit, Wait::Yes);
-        let found = found.map_err(kind)?;
-        let keys = found.iter().map(|kv| KvRef::parse(kv).map(|kv| kv.key_bytes()));
-        let keys: Vec<_> = keys.collect::<Result<_, _>>().map_err(|_| ErrorKind::Corrupt)?;
+        let found = view
+            .chunk(&range, true, &mut Cursor::default(), limit, Wait::Yes)
+            .map_err(kind)?;
+        let keys: Vec<_> = found
+            .iter()
+            .map(|kv| KvRef::parse(kv).map(|kv| kv.key_bytes()))
+            .collect::<Result<_, _>>()
+            .map_err(|_| ErrorKind::Corrupt)?;
         listing.add(keys.iter().map(|key| &key[..]));
     }
     Ok(json(&listing.into_page(count, view.revision())))

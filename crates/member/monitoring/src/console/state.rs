@@ -74,12 +74,16 @@ pub async fn respond(insight: &Insight, request: &Parts, hidden: Option<Denial>)
     let shows_details = hidden.is_none();
     let events = insight::current_events(insight);
     let urls = |urls: &[String]| {
-        let shown = urls.iter().filter(|_| shows_details);
-        shown.map(|url| without_user(url)).collect()
+        urls.iter()
+            .filter(|_| shows_details)
+            .map(|url| without_user(url))
+            .collect()
     };
     let member = |member: &proto::etcdserverpb::Member| {
-        let known = members.iter().find(|(id, _)| *id == member.id);
-        let status = known.map(|(_, status)| status);
+        let status = members
+            .iter()
+            .find(|(id, _)| *id == member.id)
+            .map(|(_, status)| status);
         Member {
             id: MemberId(member.id).to_string(),
             name: member.name.clone(),

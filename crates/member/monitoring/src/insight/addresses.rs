@@ -51,8 +51,7 @@ impl Addresses {
             let (config, results) = (replica.config.clone(), self.0.clone());
             tasks::spawn(async move {
                 let responses = addresses.into_iter().map(async |address| {
-                    let response = tokio::time::timeout(TIMEOUT, connect(&config, &address));
-                    let response = response.await;
+                    let response = tokio::time::timeout(TIMEOUT, connect(&config, &address)).await;
                     (
                         address,
                         response.unwrap_or_else(|_| Err("connection timed out".into())),
@@ -72,8 +71,9 @@ fn announced(member: &etcdserverpb::Member) -> impl Iterator<Item = Address> + u
             .map(move |url| (port, url.clone()))
             .collect::<Vec<_>>()
     };
-    let clients = urls(Port::Client, &member.client_ur_ls);
-    clients.into_iter().chain(urls(Port::Peer, &member.peer_ur_ls))
+    urls(Port::Client, &member.client_ur_ls)
+        .into_iter()
+        .chain(urls(Port::Peer, &member.peer_ur_ls))
 }
 
 async fn connect(config: &Config, (port, url): &Address) -> Response {

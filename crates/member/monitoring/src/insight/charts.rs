@@ -67,19 +67,22 @@ impl Charts {
 
     /// The points after this time, in seconds since 1970.
     pub fn since(&self, unix_secs: u64) -> Vec<Point> {
-        let new = self.points.iter().filter(|point| point.time > unix_secs);
-        new.cloned().collect()
+        self.points
+            .iter()
+            .filter(|point| point.time > unix_secs)
+            .cloned()
+            .collect()
     }
 }
 
 fn p99(before: &Sample, now: &Sample, methods: &[&str]) -> Option<f64> {
     let counts = |sample: &Sample| {
         let mut sum = LatencyCounts::default();
-        let wanted = sample
+        sample
             .methods
             .iter()
-            .filter(|method| methods.contains(&method.name));
-        wanted.for_each(|method| sum.add(&method.latencies));
+            .filter(|method| methods.contains(&method.name))
+            .for_each(|method| sum.add(&method.latencies));
         sum
     };
     counts(now).since(&counts(before)).quantile_secs(0.99)

@@ -10,8 +10,11 @@ use settings::Config;
 /// The file system with the data directory, and that with the raft log if it has a directory of its own.
 pub fn directories(config: &Config) -> Vec<Directory> {
     let paths = [Some(config.data_dir.as_path()), config.wal_dir.as_deref()];
-    let paths = paths.into_iter().flatten();
-    paths.filter_map(|path| directory(path, &config.name)).collect()
+    paths
+        .into_iter()
+        .flatten()
+        .filter_map(|path| directory(path, &config.name))
+        .collect()
 }
 
 fn directory(path: &Path, member: &str) -> Option<Directory> {

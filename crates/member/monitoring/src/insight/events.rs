@@ -105,8 +105,10 @@ pub fn observe(insight: &Insight) {
         };
         (id, observed)
     });
-    let alarms = replicated.alarms.iter();
-    let alarms = alarms.map(|alarm| (MemberId(alarm.member_id), alarm.alarm().as_str_name()));
+    let alarms = replicated
+        .alarms
+        .iter()
+        .map(|alarm| (MemberId(alarm.member_id), alarm.alarm().as_str_name()));
     let observation = Observation {
         own_id: insight.replica.id,
         leader: raft.leader.map(|leader| (leader, raft.term)),
@@ -134,8 +136,9 @@ impl Events {
         };
         for (id, kind) in found {
             let mut known = [Some(&now), before.as_ref()].into_iter().flatten();
-            let name = known.find_map(|known| known.name(id));
-            let member = name.map_or_else(|| id.to_string(), str::to_owned);
+            let member = known
+                .find_map(|known| known.name(id))
+                .map_or_else(|| id.to_string(), str::to_owned);
             self.push(Event { time, kind, member });
         }
         // A new member has a name only after its first start.
@@ -151,8 +154,12 @@ impl Events {
     }
 
     fn of_members(&mut self, time: u64, before: &Observation, now: &Observation) -> Vec<(MemberId, Kind)> {
-        let removed = before.members.keys().filter(|id| !now.members.contains_key(id));
-        let mut found: Vec<_> = removed.map(|id| (*id, Kind::Removed)).collect();
+        let mut found: Vec<_> = before
+            .members
+            .keys()
+            .filter(|id| !now.members.contains_key(id))
+            .map(|id| (*id, Kind::Removed))
+            .collect();
         self.down_since.retain(|id, _| now.members.contains_key(id));
         for (&id, member) in &now.members {
             let earlier = before.members.get(&id);

@@ -24,8 +24,10 @@ pub fn find(insight: &Insight, statuses: &[(u64, MemberStatus)], shows_details: 
     let is_up = |member: &&etcdserverpb::Member| !member.name.is_empty() && status(member).failure.is_none();
     let up: Vec<_> = replicated.members.iter().filter(is_up).collect();
     let responses = insight.addresses.responses(&insight.replica, &up);
-    let directories = up.iter().filter_map(|member| status(member).report);
-    let directories = directories.flat_map(|report| with_details(report, shows_details).directories);
+    let directories = up
+        .iter()
+        .filter_map(|member| status(member).report)
+        .flat_map(|report| with_details(report, shows_details).directories);
     let member = |member: &etcdserverpb::Member| {
         let is_own = member.id == insight.replica.id.0;
         let mut facts = facts(&status(member));

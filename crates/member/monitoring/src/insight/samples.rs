@@ -98,8 +98,8 @@ impl Samples {
 
     /// Syncs of the raft log in the last minute.
     pub fn recent_syncs(&self) -> u64 {
-        let syncs = self.period(SYNC_INTERVALS);
-        syncs.map_or(0, |(before, now)| now.log_syncs.since(&before.log_syncs).total())
+        self.period(SYNC_INTERVALS)
+            .map_or(0, |(before, now)| now.log_syncs.since(&before.log_syncs).total())
     }
 
     /// The time that 99 % of the syncs of the raft log did not exceed. `None` without syncs in the last minute.

@@ -70,8 +70,9 @@ impl Replica {
     /// The number of voters that have been connected since then, including this member.
     pub fn connected_since(&self, since: Instant) -> usize {
         let replicated = self.status.replicated();
-        let voters = replicated.membership.voters();
-        voters
+        replicated
+            .membership
+            .voters()
             .filter(|voter| self.is_connected_since(voter.id, since))
             .count()
     }

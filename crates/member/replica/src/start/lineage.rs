@@ -177,8 +177,11 @@ impl Facts<'_> {
         if self.joined.is_some() || founder_count(self.restored).is_some() || self.founding().is_none() {
             return Progress::None;
         }
-        let mut entries = self.restored.entries.iter();
-        let proposed = entries.find_map(|entry| lineage::of_entry(entry.data.clone()?));
+        let proposed = self
+            .restored
+            .entries
+            .iter()
+            .find_map(|entry| lineage::of_entry(entry.data.clone()?));
         proposed.map_or(Progress::MayHaveVoted, |lineage| Progress::Proposed(lineage.id))
     }
 }

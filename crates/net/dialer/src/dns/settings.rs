@@ -43,8 +43,9 @@ impl Dns {
     pub fn new(hosts: String, resolv: &str) -> Self {
         // Lines with errors are ignored.
         let (config, _) = Config::parse_with_errors(resolv.as_bytes());
-        let search = config.get_last_search_or_domain();
-        let search = search.map(|domain| domain.trim_matches('.').to_owned());
+        let search = config
+            .get_last_search_or_domain()
+            .map(|domain| domain.trim_matches('.').to_owned());
         // The library knows neither interfaces like `br-lan`, nor the BSD names of `use-vc`, which Go takes too.
         let servers = values(resolv, "nameserver").filter_map(|mut words| parse_address(words.next()?, PORT));
         let mut servers: Vec<_> = servers.take(SERVERS_MAX).collect();
@@ -87,10 +88,10 @@ fn values<'a>(resolv: &'a str, keyword: &'a str) -> impl Iterator<Item = impl It
 /// Whether this `nsswitch.conf` has the DNS before the hosts file. If it does not name the DNS, any other source, such as
 /// `resolve`, stands for it, as in Go.
 fn is_dns_first(nsswitch: &str) -> bool {
-    let lines = nsswitch
+    let sources = nsswitch
         .lines()
-        .filter_map(|line| line.split('#').next()?.split_once(':'));
-    let sources = lines.filter(|(database, _)| database.trim() == "hosts");
+        .filter_map(|line| line.split('#').next()?.split_once(':'))
+        .filter(|(database, _)| database.trim() == "hosts");
     let sources = sources.flat_map(|(_, sources)| {
         sources.split(|letter: char| letter.is_whitespace() || matches!(letter, '[' | ']'))
     });

@@ -150,8 +150,9 @@ pub fn explain_problem(settings: &Settings, problem: &str) -> String {
 fn with_mentioned(settings: &Settings, problem: &str, fields: &[&str]) -> String {
     let names = |word: &str| {
         let goes_on = |next: char| next.is_alphanumeric() || "-_./".contains(next);
-        let mut found = problem.match_indices(word);
-        found.any(|(at, _)| !problem[at + word.len()..].starts_with(goes_on))
+        problem
+            .match_indices(word)
+            .any(|(at, _)| !problem[at + word.len()..].starts_with(goes_on))
     };
     let is_affected = |field: &str, text: &str| {
         let mut values = text.split([',', '=']).filter(|value| value.contains('/'));

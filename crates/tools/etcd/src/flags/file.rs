@@ -225,11 +225,13 @@ impl Entry {
         let flag = self.key.rsplit('.').next().and_then(Flag::find);
         let distance = |key: &str| strsim::damerau_levenshtein(key, &self.key);
         let similar = || {
-            let keys = FLAGS.iter().filter_map(Flag::key);
-            let near = keys
+            FLAGS
+                .iter()
+                .filter_map(Flag::key)
                 .map(|key| (distance(&key), key))
-                .filter(|(typos, _)| *typos <= TYPOS_MAX);
-            near.min().map(|(_, key)| key)
+                .filter(|(typos, _)| *typos <= TYPOS_MAX)
+                .min()
+                .map(|(_, key)| key)
         };
         let key = |flag: &Flag| {
             flag.key()
@@ -279,8 +281,10 @@ fn integer(word: &str) -> Option<i128> {
     /// Up to here, a float can represent every integer.
     const FLOAT_MAX: f64 = 9_007_199_254_740_992.0;
     let digits = word.replace('_', "");
-    let signed = go::parse_int(&digits).map(i128::from);
-    let exact = signed.or_else(|_| go::parse_uint(&digits).map(i128::from)).ok();
+    let exact = go::parse_int(&digits)
+        .map(i128::from)
+        .or_else(|_| go::parse_uint(&digits).map(i128::from))
+        .ok();
     let is_float = digits.starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c));
     let float = || digits.parse::<f64>().ok().filter(|_| is_float);
     let whole = |float: &f64| float.fract() == 0.0 && float.abs() <= FLOAT_MAX;

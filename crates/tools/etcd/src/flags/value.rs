@@ -145,10 +145,10 @@ pub fn without_url_extras(list: &str) -> String {
         let url = Url::parse(&format!("{scheme}://{address}")).ok()?;
         (!url.scheme().is_unix()).then(|| format!("{start}://{address}"))
     };
-    let items = list
-        .split(',')
-        .map(|item| bare(item).unwrap_or_else(|| item.to_owned()));
-    items.collect::<Vec<_>>().join(",")
+    list.split(',')
+        .map(|item| bare(item).unwrap_or_else(|| item.to_owned()))
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 /// Allowed origins of web pages: see [`NameSet::origins`].

@@ -22,15 +22,18 @@ pub fn find_server(proc: &Path, own_env: &[(String, String)]) -> Option<Process>
         return Some(first);
     }
     let own_group = fs::read(proc.join("self/cgroup")).ok()?;
-    let paths = fs::read_dir(proc).ok()?.flatten().map(|entry| entry.path());
-    let neighbours = paths.filter(|path| fs::read(path.join("cgroup")).is_ok_and(|group| group == own_group));
+    let neighbours = fs::read_dir(proc)
+        .ok()?
+        .flatten()
+        .map(|entry| entry.path())
+        .filter(|path| fs::read(path.join("cgroup")).is_ok_and(|group| group == own_group));
     let mut servers = neighbours.filter_map(|path| read_server(&path, own_env));
     let only = servers.next().filter(|_| servers.next().is_none())?;
     // Variables that name other listeners are about another server.
-    let mut named = own_env
+    let is_meant = own_env
         .iter()
-        .filter(|(name, _)| name.starts_with("ETCD_LISTEN_") || name == "ETCD_CONFIG_FILE");
-    let is_meant = named.all(|variable| only.env.contains(variable));
+        .filter(|(name, _)| name.starts_with("ETCD_LISTEN_") || name == "ETCD_CONFIG_FILE")
+        .all(|variable| only.env.contains(variable));
     is_meant.then_some(only)
 }
 
@@ -46,12 +49,11 @@ fn read_server(path: &Path, own_env: &[(String, String)]) -> Option<Process> {
     }
     // The variables of another user's process can't be read. The container gives both the same ones.
     let env = match read_words(&path.join("environ")) {
-        Some(words) => {
-            let pairs = words.iter().filter_map(|word| word.split_once('='));
-            pairs
-                .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                .collect()
-        }
+        Some(words) => words
+            .iter()
+            .filter_map(|word| word.split_once('='))
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect(),
         None => own_env.to_vec(),
     };
     Some(Process {

@@ -45,8 +45,10 @@ impl Diagnosis {
             lines.push(Line::default());
         }
         lines.push(Line::plain(&self.summary()));
-        let lines = lines.iter().map(|line| line.render(usize::MAX, has_color) + "\n");
-        lines.collect()
+        lines
+            .iter()
+            .map(|line| line.render(usize::MAX, has_color) + "\n")
+            .collect()
     }
 
     fn summary(&self) -> String {
@@ -65,11 +67,13 @@ impl Diagnosis {
             (count(Gravity::Warning), "warning"),
             (count(Gravity::Note), "note"),
         ];
-        let found = counts.iter().filter(|(count, _)| *count > 0);
-        let found = found.map(|(count, name)| match (count, *name) {
-            (1, _) | (_, "critical") => format!("{count} {name}"),
-            _ => format!("{count} {name}s"),
-        });
+        let found = counts
+            .iter()
+            .filter(|(count, _)| *count > 0)
+            .map(|(count, name)| match (count, *name) {
+                (1, _) | (_, "critical") => format!("{count} {name}"),
+                _ => format!("{count} {name}s"),
+            });
         match found.collect::<Vec<_>>().join(", ") {
             none if none.is_empty() => format!("{examined}: no problems found"),
             found => format!("{examined}: {found}"),

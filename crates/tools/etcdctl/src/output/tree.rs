@@ -240,8 +240,12 @@ fn fields_of(message: &DynamicMessage) -> Value {
 fn capitalized(name: &str) -> String {
     let parts = name.split('_').map(|part| {
         let mut characters = part.chars();
-        let first = characters.next().map(|first| first.to_ascii_uppercase());
-        first.into_iter().chain(characters).collect::<String>()
+        characters
+            .next()
+            .map(|first| first.to_ascii_uppercase())
+            .into_iter()
+            .chain(characters)
+            .collect::<String>()
     });
     parts.collect()
 }

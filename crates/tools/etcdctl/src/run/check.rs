@@ -156,8 +156,10 @@ async fn datascale(context: &Context, options: &CheckOptions, prefix: &str) -> R
     let after = memory::resident(context).await?;
     clean(&client, &range, options).await?;
     if !times.errors.is_empty() {
-        let errors = times.errors.iter();
-        let errors = errors.map(|(error, count)| format!("FAIL: ERROR({error}) -> {count}\n"));
+        let errors = times
+            .errors
+            .iter()
+            .map(|(error, count)| format!("FAIL: ERROR({error}) -> {count}\n"));
         context::print(format!("FAIL: too many errors\n{}", errors.collect::<String>()))?;
         return Err(Failure::silent(1));
     }

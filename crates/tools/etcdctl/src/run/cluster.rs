@@ -136,8 +136,10 @@ fn new_name(words: &[std::ffi::OsString]) -> Result<String, Failure> {
         [] => Err(Failure::arguments("member name not provided").advice(HELP)),
         [name] => text(name),
         words => {
-            let urls = words.iter().map(|word| word.to_string_lossy());
-            let urls = urls.filter(|word| word.to_lowercase().starts_with("http"));
+            let urls = words
+                .iter()
+                .map(|word| word.to_string_lossy())
+                .filter(|word| word.to_lowercase().starts_with("http"));
             let hints = urls.map(|url| format!(", did you mean --peer-urls={url}"));
             Err(Failure::arguments(format!(
                 "too many arguments{}",

@@ -159,8 +159,9 @@ impl Console<'_> {
             ("GET", "history") => json(&keys::versions(self.client().await?, query).await?),
             ("GET", "changes") => json(&keys::changes(self.client().await?, user, query).await?),
             ("PUT", "key") => {
-                let value = Limited::new(body, BODY_BYTES_MAX).collect().await;
-                let value = value
+                let value = Limited::new(body, BODY_BYTES_MAX)
+                    .collect()
+                    .await
                     .map_err(|error| Failure::new(Status::Input, error))?
                     .to_bytes();
                 json(&keys::write(self.client().await?, query, Some(value)).await?)

@@ -208,10 +208,9 @@ impl Context {
             ("user", user.unwrap_or(&global.user).to_owned()),
         ];
         let is_variable = |flag| std::env::var_os(variable_of(flag)).is_some_and(|value| !value.is_empty());
-        let given = flags
+        flags
             .iter()
-            .filter(|(flag, _)| self.given.has(flag) && !is_variable(*flag));
-        given
+            .filter(|(flag, _)| self.given.has(flag) && !is_variable(*flag))
             .map(|(flag, value)| format!("--{}={value}", flag.replace('_', "-")))
             .collect()
     }

@@ -165,8 +165,7 @@ impl<'a> Printer<'a> {
                     self.document = Document::after(fields, style, EVENTS)?;
                 }
                 let events = detailed_events(style.tree(&as_watch(&changes, header)), &changes);
-                let document = self.document.as_mut();
-                document.map_or(Ok(()), |it| {
+                self.document.as_mut().map_or(Ok(()), |it| {
                     events.into_iter().try_for_each(|event| it.push_value(event))
                 })
             }

@@ -32,8 +32,8 @@ pub async fn get(
     token: Option<&str>,
 ) -> Result<Response, String> {
     let server = server_at(context, endpoint)?;
-    let response = timeout(context.global.command_timeout, server.get(path, token)).await;
-    let response = response
+    let response = timeout(context.global.command_timeout, server.get(path, token))
+        .await
         .map_err(|_| "no response in time")?
         .map_err(|error| error.to_string())?;
     let date = response.headers().get(DATE).and_then(|date| date.to_str().ok());

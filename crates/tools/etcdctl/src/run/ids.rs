@@ -20,8 +20,9 @@ fn number(word: &str) -> Option<u64> {
 }
 
 pub fn lease(word: &str) -> Result<i64, String> {
-    let id = number(word).and_then(|id| i64::try_from(id).ok());
-    id.ok_or_else(|| format!("{word:?} is not a lease ID"))
+    number(word)
+        .and_then(|id| i64::try_from(id).ok())
+        .ok_or_else(|| format!("{word:?} is not a lease ID"))
 }
 
 /// Reads the lease argument of a command.

@@ -149,8 +149,11 @@ pub fn is_serializable(consistency: &str) -> Result<bool, Failure> {
 pub async fn put(context: &Context, put: &Put) -> Result<(), Failure> {
     let request = put_request(put, || {
         let mut value = Vec::new();
-        let read = std::io::stdin().read_to_end(&mut value);
-        read.ok().filter(|length| *length > 0).map(|_| value)
+        std::io::stdin()
+            .read_to_end(&mut value)
+            .ok()
+            .filter(|length| *length > 0)
+            .map(|_| value)
     })?;
     let response = context.connect().await?.put(request).await?;
     context.show(&Output::Put(response))

@@ -66,8 +66,10 @@ fn escape(characters: &mut impl Iterator<Item = char>, bytes: &mut Vec<u8>) -> R
             .collect();
         // `from_str_radix` alone would accept a sign.
         let has_sign = digits.starts_with('+');
-        let number = u32::from_str_radix(&digits, radix).ok().filter(|_| !has_sign);
-        number.ok_or_else(|| format!("{digits:?} is not a number"))
+        u32::from_str_radix(&digits, radix)
+            .ok()
+            .filter(|_| !has_sign)
+            .ok_or_else(|| format!("{digits:?} is not a number"))
     };
     let character = |number: u32| char::from_u32(number).ok_or("invalid character code");
     match kind {
@@ -137,8 +139,9 @@ pub fn comparison(bytes: &[u8]) -> Result<Compare, String> {
         "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number()?)),
         "val" | "value" => (CompareTarget::Value, TargetUnion::Value(value.clone().into())),
         "lease" => {
-            let lease = ids::lease(&String::from_utf8_lossy(&value)).ok();
-            let lease = lease.ok_or_else(|| format!("invalid txn compare request: {line}"))?;
+            let lease = ids::lease(&String::from_utf8_lossy(&value))
+                .ok()
+                .ok_or_else(|| format!("invalid txn compare request: {line}"))?;
             (CompareTarget::Lease, TargetUnion::Lease(lease))
         }
         other => return Err(malformed(&format!("unknown target {other}"))),

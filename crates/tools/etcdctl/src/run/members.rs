@@ -110,9 +110,10 @@ async fn call(client: &Client, endpoint: &str) -> Result<Responding, NoResponse>
         .at(endpoint)
         .map_err(|error| NoResponse::Other(error.to_string()))?;
     client.reached().await.map_err(NoResponse::Unreachable)?;
-    let status = client.status_with_notices().await;
-    let (status, notices) =
-        status.map_err(|error| NoResponse::Other(format!("{endpoint}: {}", Failure::from(error).text)))?;
+    let (status, notices) = client
+        .status_with_notices()
+        .await
+        .map_err(|error| NoResponse::Other(format!("{endpoint}: {}", Failure::from(error).text)))?;
     Ok(Responding {
         endpoint: endpoint.to_owned(),
         status,

@@ -51,8 +51,8 @@ pub async fn run(context: &Context, mirror: MakeMirror) -> Result<(), Failure> {
     };
     let destination = context
         .connect_for_long_job_as(&credentials, vec![destination], Duration::MAX)
-        .await;
-    let destination = destination.map_err(advice::for_destination)?;
+        .await
+        .map_err(advice::for_destination)?;
     let source = context.connect_for_long_job().await?;
     let dest_prefix = match (mirror.no_dest_prefix, mirror.dest_prefix.as_str()) {
         (false, "") => mirror.prefix.clone(),
@@ -213,8 +213,11 @@ fn is_too_large(error: &client::Error) -> bool {
 fn last_event_of_each_key(events: &[Event]) -> Vec<&Event> {
     let mut seen = HashSet::new();
     let key = |event: &Event| event.kv.as_ref().map(|pair| pair.key.clone());
-    let last = events.iter().rev().filter(|event| seen.insert(key(event)));
-    last.collect()
+    events
+        .iter()
+        .rev()
+        .filter(|event| seen.insert(key(event)))
+        .collect()
 }
 
 fn op(request: Request) -> RequestOp {

@@ -45,8 +45,8 @@ fn flag(name: &str, value: impl AsRef<OsStr>) -> OsString {
 /// Uses the `etcdutl` beside this binary, which has the same release, or else searches `PATH`.
 fn run(command: &str, flags: impl IntoIterator<Item = OsString>, files: &[OsString]) -> Failure {
     eprintln!("Deprecated: Use `etcdutl {command}` instead.");
-    let beside = std::env::current_exe().map(|etcdctl| etcdctl.with_file_name("etcdutl"));
-    let program = beside
+    let program = std::env::current_exe()
+        .map(|etcdctl| etcdctl.with_file_name("etcdutl"))
         .ok()
         .filter(|path| path.is_file())
         .unwrap_or_else(|| "etcdutl".into());

@@ -129,8 +129,10 @@ async fn metrics_of(context: &Context, member: &Responding) -> Option<Metrics> {
 fn was_silent(id: u64, before: &[Option<Metrics>], after: &[Option<Metrics>]) -> bool {
     let from = format!("{id:x}");
     let received = |metrics: &Metrics| {
-        let mut samples = metrics.all("etcd_network_peer_received_bytes_total");
-        samples.find(|it| it.label("From") == from).map(|it| it.value)
+        metrics
+            .all("etcd_network_peer_received_bytes_total")
+            .find(|it| it.label("From") == from)
+            .map(|it| it.value)
     };
     let leads = |metrics: &Metrics| metrics.value("etcd_server_is_leader") == Some(1.0);
     let pairs =

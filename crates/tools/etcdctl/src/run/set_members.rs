@@ -98,8 +98,10 @@ async fn reach(
                     return Ok(observed.list);
                 };
                 // The members at the given endpoints may all be removed.
-                let found = observed.voters().map(|voter| voter.endpoint.clone());
-                let found = found.filter(|endpoint| !given.contains(endpoint));
+                let found = observed
+                    .voters()
+                    .map(|voter| voter.endpoint.clone())
+                    .filter(|endpoint| !given.contains(endpoint));
                 client.set_endpoints(&given.iter().cloned().chain(found).collect::<Vec<_>>())?;
                 progress.begin(&step, wanted, &members);
                 take(client, &observed, wanted, &step).await
@@ -205,9 +207,10 @@ impl Observed {
 
     /// The ID of the leader of the newest term, or 0.
     fn leader(&self) -> u64 {
-        let statuses = self.voters().map(|voter| &voter.status);
-        let newest = statuses.max_by_key(|status| (status.raft_term, status.leader));
-        newest.map_or(0, |status| status.leader)
+        self.voters()
+            .map(|voter| &voter.status)
+            .max_by_key(|status| (status.raft_term, status.leader))
+            .map_or(0, |status| status.leader)
     }
 
     fn client_of_leader_or_voter(&self, client: &Client) -> Result<Client, client::Error> {
@@ -267,8 +270,11 @@ impl Progress {
     }
 
     fn reason(&self) -> String {
-        let parts = self.step.iter().chain(&self.error);
-        parts.flat_map(|part| [": ", part.as_str()]).collect()
+        self.step
+            .iter()
+            .chain(&self.error)
+            .flat_map(|part| [": ", part.as_str()])
+            .collect()
     }
 }
 

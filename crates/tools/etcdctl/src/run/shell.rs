@@ -44,8 +44,10 @@ fn script(shell: Shell) -> Vec<u8> {
 
 /// The values that a flag takes; empty if they can't be listed.
 pub fn values(flag: &str) -> &'static [&'static str] {
-    let known = VALUES.iter().find(|(known, _)| *known == flag);
-    known.map_or(&[], |(_, values)| values)
+    VALUES
+        .iter()
+        .find(|(known, _)| *known == flag)
+        .map_or(&[], |(_, values)| values)
 }
 
 fn with_values(command: Command) -> Command {

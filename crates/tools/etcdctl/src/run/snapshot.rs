@@ -52,8 +52,9 @@ async fn save(context: &Context, path: &Path) -> Result<(), Failure> {
         return Err(Failure::new(Status::Interrupted, text).advice("Choose one with --endpoints."));
     }
     let limit = context.long_job_timeout().unwrap_or(Duration::MAX);
-    let received = tokio::time::timeout(limit, receive(&client, &target)).await;
-    let received = received.unwrap_or_else(|_| Err(interrupted("context deadline exceeded")));
+    let received = tokio::time::timeout(limit, receive(&client, &target))
+        .await
+        .unwrap_or_else(|_| Err(interrupted("context deadline exceeded")));
     if let Target::File { part } = &target {
         match received {
             Ok(_) => publish(part, path).map_err(|error| write_failure(path, &error, None))?,

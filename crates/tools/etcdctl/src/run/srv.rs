@@ -8,8 +8,9 @@ use crate::failure::Failure;
 /// The endpoints that the records of `domain` name. Those without TLS are left out unless `allows_plain` is
 /// set.
 pub async fn endpoints(domain: &str, name: &str, allows_plain: bool) -> Result<Vec<String>, Failure> {
-    let found = srv::members(&Dns::system(), domain, name).await;
-    let found = found.map_err(|error| Failure::error(error.to_string()))?;
+    let found = srv::members(&Dns::system(), domain, name)
+        .await
+        .map_err(|error| Failure::error(error.to_string()))?;
     let (good, plain): (Vec<_>, Vec<_>) = found.iter().partition(|target| target.is_secure || allows_plain);
     for target in plain {
         eprintln!("ignoring discovered insecure endpoint {:?}", target.url());

@@ -83,10 +83,10 @@ fn printed(context: &Context, report: &Report) -> Result<String, Failure> {
         PIPE_WIDTH
     };
     let lines = view::text(report, width);
-    let lines = lines
+    Ok(lines
         .iter()
-        .map(|line| format!("{}\n", line.render(width, has_color).trim_end()));
-    Ok(lines.collect())
+        .map(|line| format!("{}\n", line.render(width, has_color).trim_end()))
+        .collect())
 }
 
 /// Draws reports on the terminal until the user quits.

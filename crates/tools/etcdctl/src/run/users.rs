@@ -184,8 +184,8 @@ fn password(name: &str, interactive: bool) -> Result<String, Failure> {
         return Ok(line.split_whitespace().next().unwrap_or_default().to_owned());
     }
     let read = |text: String| {
-        let password = prompt::password(&text);
-        password.map_err(|error| Failure::arguments(format!("failed to ask password: {error}")))
+        prompt::password(&text)
+            .map_err(|error| Failure::arguments(format!("failed to ask password: {error}")))
     };
     let first = read(format!("Password of {name}: "))?;
     if first.is_empty() {

@@ -14,11 +14,11 @@ const TLS_ALERT: u8 = 21;
 
 /// Whether the other members of the request's cluster respond, and are a quorum of it.
 pub fn have_quorum(request: &Restore) -> bool {
-    let others = request
+    let running = request
         .initial_cluster
         .iter()
-        .filter(|(name, _)| **name != request.name);
-    let running = others.filter(|(_, urls)| urls.iter().any(responds));
+        .filter(|(name, _)| **name != request.name)
+        .filter(|(_, urls)| urls.iter().any(responds));
     running.count() > request.initial_cluster.len() / 2
 }
 

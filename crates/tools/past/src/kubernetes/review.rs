@@ -92,8 +92,9 @@ impl Review {
                 .containers
                 .extend(self.objects_of(&step.key).map(|it| (name, it))),
             _ => {
-                let custom = path.and_then(|it| it.group.and(it.resource.split_once('/')));
-                let custom = custom.filter(|(group, _)| *group != "apiregistration.k8s.io");
+                let custom = path
+                    .and_then(|it| it.group.and(it.resource.split_once('/')))
+                    .filter(|(group, _)| *group != "apiregistration.k8s.io");
                 self.definitions
                     .extend(custom.map(|(group, plural)| format!("{plural}.{group}")));
             }
@@ -243,8 +244,7 @@ fn addresses(service: &Value) -> BTreeSet<String> {
     let list = |name| spec[name].as_array().into_iter().flatten();
     let ports = list("ports")
         .map(|port| &port[NODE_PORT])
-        .chain([&spec["healthCheckNodePort"]]);
-    let ports = ports
+        .chain([&spec["healthCheckNodePort"]])
         .filter_map(Value::as_u64)
         .map(|port| format!("{NODE_PORT} {port}"));
     let ips = list("clusterIPs")

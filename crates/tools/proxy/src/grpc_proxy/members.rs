@@ -135,10 +135,11 @@ fn member(name: String, url: String) -> Member {
 }
 
 fn meta_name(metadata: &serde_json::Value) -> String {
-    let meta = metadata
+    metadata
         .as_str()
-        .and_then(|text| serde_json::from_str::<Meta>(text).ok());
-    meta.unwrap_or_default().name
+        .and_then(|text| serde_json::from_str::<Meta>(text).ok())
+        .unwrap_or_default()
+        .name
 }
 
 fn host_name() -> String {

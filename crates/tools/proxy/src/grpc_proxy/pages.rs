@@ -205,8 +205,8 @@ impl Pages {
 /// Removes the metrics by prefix. The member shows these parts of keys to the proxy, which has a certificate, but not
 /// to everybody who can reach the proxy's port for metrics.
 fn without_prefixes(metrics: &str) -> String {
-    let lines = metrics.split_inclusive('\n');
-    lines
+    metrics
+        .split_inclusive('\n')
         .filter(|line| !line.starts_with("keelson_prefix_"))
         .collect()
 }

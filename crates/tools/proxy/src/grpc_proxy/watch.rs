@@ -388,8 +388,9 @@ impl Sources {
     /// The number of watchers that need none in the cluster, because they share the source of another one.
     pub fn coalescing(&self) -> usize {
         let ranges = self.ranges.lock();
-        let sources = ranges.values().filter_map(Weak::upgrade);
-        sources
+        ranges
+            .values()
+            .filter_map(Weak::upgrade)
             .filter_map(|source| source.events.upgrade())
             .map(|events| events.receiver_count().saturating_sub(1))
             .sum()

@@ -275,10 +275,10 @@ impl Applier {
             self.replica.config.memory_limit.0.is_some(),
         );
         let is_awaited = |id: u64| !has_memory_limit || pending.is_awaited(id);
-        let applied =
-            self.machine
-                .apply_for(&mut self.head, &self.replica.lessor, entry, now_ms, &is_awaited);
-        let mut applied = applied.map_err(|error| error.to_string())?;
+        let mut applied = self
+            .machine
+            .apply_for(&mut self.head, &self.replica.lessor, entry, now_ms, &is_awaited)
+            .map_err(|error| error.to_string())?;
         self.count_operations(&applied, self.head.pending_changes() - changes);
         if let Effect::ConfChange(change) = &applied.effect {
             let changed = consensus::apply_conf_change(&self.conf_state, change);

@@ -72,10 +72,10 @@ pub async fn readable_parts(
 }
 
 pub fn zone(query: &Query) -> Result<Zone, Failure> {
-    let zone = i32::try_from(query.number("offset"))
+    i32::try_from(query.number("offset"))
         .ok()
-        .and_then(Zone::east_of_utc);
-    zone.ok_or_else(|| Failure::arguments("no time zone has this offset"))
+        .and_then(Zone::east_of_utc)
+        .ok_or_else(|| Failure::arguments("no time zone has this offset"))
 }
 
 /// The moment in a parameter; `None` if that is empty. A number is a revision, unless the cluster has none so high.
@@ -190,9 +190,9 @@ fn change(change: &Change) -> Value {
 
 pub async fn differences(client: &Client, selection: &Selection, query: &Query) -> Result<Value, Failure> {
     let source = Source::Cluster(client.clone());
-    let since = moment_in(client, selection, query, "since").await?;
-    let since =
-        since.ok_or_else(|| Failure::arguments("a comparison needs a time or a revision to start from"))?;
+    let since = moment_in(client, selection, query, "since")
+        .await?
+        .ok_or_else(|| Failure::arguments("a comparison needs a time or a revision to start from"))?;
     let until = moment_in(client, selection, query, "until").await?;
     let before = State::open(&source, selection, since).await?;
     let after = State::open(&source, selection, until.unwrap_or_default()).await?;

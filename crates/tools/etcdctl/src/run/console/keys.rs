@@ -85,8 +85,12 @@ fn read_key(query: &Query) -> Result<RangeRequest, Failure> {
 }
 
 pub async fn value(client: &Client, query: &Query) -> Result<Value, Failure> {
-    let pair = client.range(read_key(query)?).await?.kvs.pop();
-    pair.map(Value::from)
+    client
+        .range(read_key(query)?)
+        .await?
+        .kvs
+        .pop()
+        .map(Value::from)
         .ok_or_else(|| refused(ErrorKind::KeyNotFound))
 }
 

@@ -133,8 +133,10 @@ pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<
 
 /// The alarms that the member with the newest state knows.
 fn alarms(members: &[FoundMember]) -> Vec<Alarm> {
-    let newest = responding(members).max_by_key(|member| member.status.raft_applied_index);
-    let errors = newest.into_iter().flat_map(|member| &member.status.errors);
+    let errors = responding(members)
+        .max_by_key(|member| member.status.raft_applied_index)
+        .into_iter()
+        .flat_map(|member| &member.status.errors);
     errors
         .filter_map(|error| Alarm::from_status_error(error))
         .collect()
@@ -259,8 +261,9 @@ async fn http_facts(context: &Context, responding: &Responding, authorization: O
     };
     let sent = unix_time().as_secs_f64();
     // The small response first, since the time that a response takes is the error of the clock.
-    let version = get("/version").await;
-    let clock = version.and_then(|response| clock(&response, sent, unix_time().as_secs_f64()));
+    let clock = get("/version")
+        .await
+        .and_then(|response| clock(&response, sent, unix_time().as_secs_f64()));
     let (metrics, command_line, insight) = tokio::join!(
         get("/metrics"),
         http::command_line(context, &responding.endpoint),
@@ -296,8 +299,8 @@ async fn probe_url(context: &Context, url: &str, port: Port) -> Result<Vec<Certi
         trust: tls::Trust::Anyone,
         ..context.tls().ok().flatten().unwrap_or_default()
     });
-    let server = http::server(context, target, tls, None);
-    let server = server.map_err(|error| failure(probe::Error::Other(error.to_string())))?;
+    let server = http::server(context, target, tls, None)
+        .map_err(|error| failure(probe::Error::Other(error.to_string())))?;
     let certificates = server.certificates().await.map_err(failure)?.into_iter();
     let certificates = certificates.map(|certificate| Certificate {
         port,

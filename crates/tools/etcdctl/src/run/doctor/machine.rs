@@ -28,8 +28,9 @@ pub async fn examine(command_line: Vec<String>, limit: Duration) -> Option<Local
         })
     };
     // Calls to a file system that hangs never return. The runtime would wait for one of its own threads.
-    let thread = thread::Builder::new().spawn(move || drop(done.send(examine())));
-    thread.ok()?;
+    thread::Builder::new()
+        .spawn(move || drop(done.send(examine())))
+        .ok()?;
     timeout(limit, result).await.ok()?.ok()?
 }
 

@@ -93,8 +93,10 @@ pub fn next_step(
     } else if let Some(member) = followers().next() {
         Step::Remove(member.clone())
     } else {
-        let successor = listed.iter().copied().find(|member| member.responds);
-        successor
+        listed
+            .iter()
+            .copied()
+            .find(|member| member.responds)
             .cloned()
             .map_or(Step::Wait(Condition::Quorum), Step::HandOver)
     };
@@ -115,8 +117,12 @@ pub fn all_steps(wanted: &InitialCluster, mut members: Vec<Member>) -> Result<Ve
 
 /// The peer URLs of a member in the list.
 pub fn urls_of(wanted: &InitialCluster, name: &str) -> Vec<String> {
-    let urls = wanted.get(name).into_iter().flatten();
-    urls.map(|url| url.as_str().to_owned()).collect()
+    wanted
+        .get(name)
+        .into_iter()
+        .flatten()
+        .map(|url| url.as_str().to_owned())
+        .collect()
 }
 
 /// The `--initial-cluster` with which a new member joins these members.
@@ -209,8 +215,10 @@ impl Member {
 
     /// The name under which the list has this member. Only URLs identify it, because it may have no name yet.
     fn listed_name<'a>(&self, wanted: &'a InitialCluster) -> Option<&'a str> {
-        let entry = wanted.iter().find(|(_, urls)| self.has_urls(urls));
-        entry.map(|(name, _)| name.as_str())
+        wanted
+            .iter()
+            .find(|(_, urls)| self.has_urls(urls))
+            .map(|(name, _)| name.as_str())
     }
 }
 

@@ -143,8 +143,9 @@ fn quantile(
         metrics.histogram(name, |sample| label.is_empty() || sample.label(label) == value)
     };
     let all = histogram(metrics);
-    let recent = earlier.and_then(|(earlier, _)| all.since(&histogram(earlier)).quantile(share));
-    recent.or_else(|| all.quantile(share))
+    earlier
+        .and_then(|(earlier, _)| all.since(&histogram(earlier)).quantile(share))
+        .or_else(|| all.quantile(share))
 }
 
 /// The requests by method. The metrics count a stream when it ends, so for streams the sent messages are
@@ -153,14 +154,15 @@ fn requests(metrics: &Metrics, earlier: Option<(&Metrics, Duration)>) -> Vec<Req
     const HANDLED: &str = "grpc_server_handled_total";
     const SENT: &str = "grpc_server_msg_sent_total";
     let is_stream = |metrics: &Metrics, method: &str| {
-        let mut sent = metrics.all(SENT);
-        sent.any(|sample| sample.label("grpc_method") == method && sample.label("grpc_type") != "unary")
+        metrics
+            .all(SENT)
+            .any(|sample| sample.label("grpc_method") == method && sample.label("grpc_type") != "unary")
     };
     let total = |metrics: &Metrics, name: &str, method: &str, only_errors: bool| -> f64 {
-        let of_method = metrics
+        let counted = metrics
             .all(name)
-            .filter(|sample| sample.label("grpc_method") == method);
-        let counted = of_method.filter(|sample| !only_errors || sample.label("grpc_code") != "OK");
+            .filter(|sample| sample.label("grpc_method") == method)
+            .filter(|sample| !only_errors || sample.label("grpc_code") != "OK");
         counted.map(|sample| sample.value).sum()
     };
     let rate = |name: &str, method: &str, only_errors: bool| {

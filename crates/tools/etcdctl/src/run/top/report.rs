@@ -64,16 +64,20 @@ impl Sort {
     }
 
     pub fn next(self) -> Self {
-        let next = Self::ALL.into_iter().skip_while(|sort| *sort != self).nth(1);
-        next.unwrap_or_default()
+        Self::ALL
+            .into_iter()
+            .skip_while(|sort| *sort != self)
+            .nth(1)
+            .unwrap_or_default()
     }
 }
 
 impl Report {
     /// Puts together what the members report, or why they do not respond.
     pub fn new(members: Vec<(MemberInsight, Result<Insight, String>)>) -> Self {
-        let longest = members.iter().filter_map(|(_, insight)| insight.as_ref().ok());
-        let longest = longest
+        let longest = members
+            .iter()
+            .filter_map(|(_, insight)| insight.as_ref().ok())
             .map(|insight| insight.member.raft_index)
             .max()
             .unwrap_or(0);

@@ -106,8 +106,10 @@ impl<'a> Sampler<'a> {
         });
         let sampled = join_all(sampled).await;
         let is_any = |has: fn(&Sampled) -> bool| {
-            let mut members = sampled.iter().filter_map(|(_, _, sampled)| sampled.as_ref().ok());
-            members.any(has)
+            sampled
+                .iter()
+                .filter_map(|(_, _, sampled)| sampled.as_ref().ok())
+                .any(has)
         };
         let has_accounts = is_any(|sampled| sampled.has_accounts);
         let hint = match is_any(|sampled| sampled.is_keelson) {
@@ -146,8 +148,9 @@ impl<'a> Sampler<'a> {
         let is_keelson = response
             .as_ref()
             .is_none_or(|response| response.status != StatusCode::NOT_FOUND);
-        let insight = response.filter(|response| response.status.is_success());
-        let insight = insight.and_then(|response| serde_json::from_str::<Insight>(&response.body).ok());
+        let insight = response
+            .filter(|response| response.status.is_success())
+            .and_then(|response| serde_json::from_str::<Insight>(&response.body).ok());
         let has_accounts = insight.as_ref().is_some_and(|insight| insight.prefixes.is_some());
         if !has_accounts && !is_partial && responding.status.leader != 0 {
             self.survey.refresh_token(endpoint).await;

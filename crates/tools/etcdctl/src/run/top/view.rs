@@ -179,8 +179,9 @@ fn members(report: &Report, width: usize) -> Vec<Line> {
             Some(why) => format!("  {why}"),
             None => {
                 let cells = member_cells(member);
-                let cells = cells.iter().zip(&columns[2..]);
                 cells
+                    .iter()
+                    .zip(&columns[2..])
                     .map(|(cell, (_, width))| format!(" {}", pad_left(cell, *width)))
                     .collect()
             }
@@ -337,9 +338,10 @@ impl Table {
         let offset = offset.min(self.rows.len().saturating_sub(rows));
         for row in self.rows.iter().skip(offset).take(rows) {
             let (name, figures) = row.split_first().expect("a row has a name");
-            let figures = figures.iter().zip(&self.columns[1..]);
-            let figures =
-                figures.map(|(cell, (_, width))| format!(" {}", pad_left(&pad_short(cell, *width), *width)));
+            let figures = figures
+                .iter()
+                .zip(&self.columns[1..])
+                .map(|(cell, (_, width))| format!(" {}", pad_left(&pad_short(cell, *width), *width)));
             lines.push(Line::plain(&format!(
                 "{}{}",
                 pad(name, first),
