@@ -31,6 +31,8 @@ pub mod raw_http2;
 pub mod relay;
 #[cfg(feature = "server")]
 pub mod server;
+#[cfg(feature = "surface")]
+pub mod surface;
 #[cfg(feature = "binaries")]
 pub mod tools;
 #[cfg(feature = "server")]

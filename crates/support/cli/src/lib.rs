@@ -7,14 +7,13 @@
 //! * a switch may be given as `--flag=false`, the value of a flag may begin with a dash, and the last of
 //!   several flags wins ([`with_go_flags`]).
 //!
-//! [`parse`] applies all of them. [`surplus`] handles arguments that a command does not need. [`completion`] makes completion scripts for shells, and [`surface`]
-//! compares a command tree with a table of the expected commands and flags, for tests. [`signals`] lets SIGINT and SIGTERM end
-//! a program as they end one in Go.
+//! [`parse`] applies all of them. [`surplus`] handles arguments that a command does not need. [`completion`]
+//! makes completion scripts for shells. [`signals`] lets SIGINT and SIGTERM end a program as they end one in
+//! Go.
 
 pub mod completion;
 pub mod signals;
 pub mod suggestion;
-pub mod surface;
 pub mod surplus;
 
 use std::ffi::OsString;

@@ -402,7 +402,7 @@ mod tests {
     #[test]
     fn etcdctl_commands_and_flags_match_surface_table() {
         let table = include_str!("../surface/etcdctl.txt");
-        let differences = cli::surface::differences(&command(), table);
+        let differences = testkit::surface::differences(&command(), table);
         assert!(differences.is_empty(), "{}", differences.join("\n"));
     }
 

@@ -444,7 +444,7 @@ mod tests {
     #[test]
     fn etcdutl_commands_and_flags_match_surface_table() {
         let table = include_str!("../surface/etcdutl.txt");
-        let differences = cli::surface::differences(&Arguments::command(), table);
+        let differences = testkit::surface::differences(&Arguments::command(), table);
         assert!(differences.is_empty(), "{}", differences.join("\n"));
     }
 }
