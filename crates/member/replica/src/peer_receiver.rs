@@ -127,9 +127,7 @@ impl Incoming for PeerReceiver {
     }
 
     fn snapshot_path(&self, message: &Message) -> PathBuf {
-        let snapshot = message.snapshot.as_ref();
-        let metadata = snapshot.and_then(|snapshot| snapshot.metadata.as_ref());
-        snapshot_db::received(&self.snapshot_dir, metadata.map_or(0, |metadata| metadata.index))
+        snapshot_db::received(&self.snapshot_dir, peer::snapshot_index(message))
     }
 
     fn inspect(&self, mut message: Message, database: &Path) -> Result<Message, String> {

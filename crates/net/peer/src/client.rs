@@ -4,7 +4,6 @@ use std::error::Error;
 use std::future::Future;
 use std::io;
 use std::net::IpAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -15,10 +14,11 @@ use http::{Request, Response, Uri};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::{Body, Incoming};
+use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 
 /// Time after which an idle connection is closed. Members of etcd close one after 5 s. Probes and requests for the
@@ -67,10 +67,9 @@ pub struct Client(Arc<SendRequest>);
 /// Sends a request with hyper. It is behind a pointer, so that hyper's client is compiled only in this crate.
 type SendRequest = dyn Fn(Request<RequestBody>) -> ResponseFuture + Send + Sync;
 
-type ResponseFuture =
-    Pin<Box<dyn Future<Output = Result<Response<Incoming>, hyper_util::client::legacy::Error>> + Send>>;
+type ResponseFuture = BoxFuture<'static, Result<Response<Incoming>, legacy::Error>>;
 
-type HyperClient = hyper_util::client::legacy::Client<Connector, RequestBody>;
+type HyperClient = legacy::Client<Connector, RequestBody>;
 
 impl Client {
     /// `connect_timeout` limits the time for opening a connection. `tls` is for `https` and `unixs`.
@@ -80,7 +79,7 @@ impl Client {
 
     /// A client that opens its connections with `connector`.
     pub fn with_connector(connector: Connector) -> Self {
-        let client = hyper_util::client::legacy::Client::builder(TokioExecutor::new())
+        let client = legacy::Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
@@ -95,7 +94,7 @@ impl Client {
         keepalive_interval: Option<Duration>,
         keepalive_timeout: Duration,
     ) -> Self {
-        let client = hyper_util::client::legacy::Client::builder(TokioExecutor::new())
+        let client = legacy::Client::builder(TokioExecutor::new())
             .timer(TokioTimer::new())
             .pool_timer(TokioTimer::new())
             .http2_only(true)
@@ -157,7 +156,7 @@ where
     B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
 {
     type Response = Response<Incoming>;
-    type Error = hyper_util::client::legacy::Error;
+    type Error = legacy::Error;
     type Future = ResponseFuture;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
@@ -199,7 +198,7 @@ pub struct Connector {
 impl tower_service::Service<Uri> for Connector {
     type Response = TokioIo<Socket>;
     type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<TokioIo<Socket>>> + Send>>;
+    type Future = BoxFuture<'static, io::Result<TokioIo<Socket>>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
@@ -211,7 +210,7 @@ impl tower_service::Service<Uri> for Connector {
             let socket = tokio::time::timeout(connector.timeout, connector.connect(&url))
                 .await
                 .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
-            Ok(TokioIo::new(Socket(socket)))
+            Ok(TokioIo::new(socket))
         })
     }
 }
@@ -233,12 +232,12 @@ impl Connector {
         self
     }
 
-    async fn connect(&self, url: &Uri) -> io::Result<Box<dyn Io>> {
+    async fn connect(&self, url: &Uri) -> io::Result<Socket> {
         let unusable = || io::Error::new(io::ErrorKind::InvalidInput, format!("cannot connect to {url}"));
         let authority = url.authority().ok_or_else(unusable)?;
         let host = authority.host().trim_matches(['[', ']']);
         let scheme = url.scheme_str().unwrap_or_default();
-        let socket: Box<dyn Io> = match scheme {
+        let socket: Socket = match scheme {
             "http" | "https" => {
                 let port = authority
                     .port_u16()
@@ -266,30 +265,16 @@ impl Connector {
     }
 }
 
-trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 /// A TCP or Unix connection, with or without TLS.
-pub struct Socket(Box<dyn Io>);
+pub type Socket = Box<dyn Io>;
 
 impl Connection for Socket {
     fn connected(&self) -> Connected {
         Connected::new()
     }
-}
-
-impl AsyncRead for Socket {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buf)
-    }
-}
-
-impl AsyncWrite for Socket {
-    tasks::forward_writes!(0);
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use prost::Message as _;
 use proto::raftpb::{ConfChange, Entry, EntryType, Message, MessageType};
 use types::{ClusterId, MemberId};
 
-use crate::client::{CallError, Client};
+use crate::client::Client;
 use crate::handshake;
 
 /// The limit for a response, which is one line.
@@ -56,10 +56,7 @@ impl Proposer {
         *request.method_mut() = Method::POST;
         *request.uri_mut() = http::Uri::from_static("/raft");
         *request.headers_mut() = handshake::identity_headers(self.id, self.cluster_id, self.version);
-        let response = client
-            .call(url, request, timeout, RESPONSE_BYTES_MAX)
-            .await
-            .map_err(|error: CallError| error.to_string())?;
+        let response = client.call(url, request, timeout, RESPONSE_BYTES_MAX).await?;
         match response.status() {
             StatusCode::OK | StatusCode::NO_CONTENT => Ok(()),
             status => Err(format!(

@@ -29,22 +29,6 @@ const RETRY_DELAYS: [Duration; 4] = [
     Duration::from_millis(200),
 ];
 
-/// Why a stream could not be opened.
-enum ConnectError {
-    /// No process listens at the URL.
-    Refused,
-    Other(String),
-}
-
-impl From<CallError> for ConnectError {
-    fn from(error: CallError) -> Self {
-        match error {
-            CallError::Refused => ConnectError::Refused,
-            other => ConnectError::Other(other.to_string()),
-        }
-    }
-}
-
 /// Reads one kind of stream from a peer. Runs until the peer is removed.
 pub(crate) async fn read(peer: Arc<Peer>, codec: Codec) {
     let (mut failed, mut refused) = (0, 0);
@@ -66,12 +50,8 @@ pub(crate) async fn read(peer: Arc<Peer>, codec: Codec) {
             }
             Err(error) => {
                 peer.switch_url(&url);
-                let reason = match error {
-                    ConnectError::Refused => "connection refused".to_owned(),
-                    ConnectError::Other(ref reason) => reason.clone(),
-                };
-                peer.log_once(&format!("{reason} ({url})"));
-                refused = if matches!(error, ConnectError::Refused) {
+                peer.log_once(&format!("{error} ({url})"));
+                refused = if matches!(error, CallError::Refused) {
                     refused + 1
                 } else {
                     0
@@ -103,13 +83,13 @@ fn path(codec: Codec) -> &'static str {
     }
 }
 
-async fn open_stream(peer: &Arc<Peer>, codec: Codec, url: &str) -> Result<Incoming, ConnectError> {
+async fn open_stream(peer: &Arc<Peer>, codec: Codec, url: &str) -> Result<Incoming, CallError> {
     let shared = &peer.shared;
     let mut request = Request::new(full_body(Bytes::new()));
     let target = format!("{}{}", path(codec), shared.config.id);
     *request.uri_mut() = target
         .parse()
-        .map_err(|_| ConnectError::Other("invalid path".to_owned()))?;
+        .map_err(|_| CallError::Broken("invalid path".to_owned()))?;
     *request.headers_mut() = shared.headers();
     if let Ok(to) = HeaderValue::try_from(peer.id.to_string()) {
         request.headers_mut().insert(RAFT_TO, to);
@@ -122,7 +102,7 @@ async fn open_stream(peer: &Arc<Peer>, codec: Codec, url: &str) -> Result<Incomi
     if let lineage @ Some(_) = head.headers.get(LINEAGE_HEADER)
         && !shared.incoming.admits(peer.id, peer.urls(), lineage)
     {
-        return Err(ConnectError::Other("the peer has another history".to_owned()));
+        return Err(CallError::Broken("the peer has another history".to_owned()));
     }
     if head.status == StatusCode::OK {
         return Ok(body);
@@ -130,7 +110,7 @@ async fn open_stream(peer: &Arc<Peer>, codec: Codec, url: &str) -> Result<Incomi
     let text = timeout(STREAM_TIMEOUT, Limited::new(body, ERROR_TEXT_BYTES_MAX).collect()).await;
     let text = text.ok().and_then(Result::ok).map(|text| text.to_bytes());
     let text = String::from_utf8_lossy(text.as_deref().unwrap_or_default()).into_owned();
-    Err(ConnectError::Other(match head.status {
+    Err(CallError::Broken(match head.status {
         StatusCode::GONE => {
             shared.incoming.removed_from_cluster();
             "this member was removed from the cluster".to_owned()

@@ -3,16 +3,15 @@
 //! Status codes and texts are etcd's, since members act on them.
 
 use std::convert::Infallible;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::header::{ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use http::request::Parts;
 use http::{HeaderName, Method, Request, Response, StatusCode};
-use http_body::{Body, Frame, SizeHint};
+use http_body::Body;
+use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
 use prost::Message as _;
 use proto::raftpb::{Message, MessageType};
@@ -37,41 +36,7 @@ const STREAMS: &str = "/raft/stream/";
 const SNAPSHOT_MESSAGE_BYTES: u64 = 64 << 20;
 
 /// The body of a response: a few bytes, or a stream.
-pub struct ResponseBody(Kind);
-
-enum Kind {
-    Whole(Full<Bytes>),
-    Stream(Stream),
-}
-
-impl Body for ResponseBody {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        match &mut self.0 {
-            Kind::Whole(body) => Pin::new(body).poll_frame(context),
-            Kind::Stream(stream) => Pin::new(stream).poll_frame(context),
-        }
-    }
-
-    fn is_end_stream(&self) -> bool {
-        match &self.0 {
-            Kind::Whole(body) => body.is_end_stream(),
-            Kind::Stream(_) => false,
-        }
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        match &self.0 {
-            Kind::Whole(body) => body.size_hint(),
-            Kind::Stream(_) => SizeHint::default(),
-        }
-    }
-}
+pub type ResponseBody = UnsyncBoxBody<Bytes, Infallible>;
 
 type HttpResponse = Response<ResponseBody>;
 
@@ -224,12 +189,9 @@ impl Transport {
         self.remember_sender(head);
         let sender = handshake::sender(&head.headers);
         let metrics = self.metrics_of(sender);
-        let body = match read(body, self.shared.config.read_timeout).await {
-            Some(body) => body,
-            None => {
-                metrics.receive_failed();
-                return error_response(StatusCode::BAD_REQUEST, "error reading raft message");
-            }
+        let Some(body) = read(body, self.shared.config.read_timeout).await else {
+            metrics.receive_failed();
+            return error_response(StatusCode::BAD_REQUEST, "error reading raft message");
         };
         metrics.received(body.len());
         let Ok(message) = Message::decode(body) else {
@@ -273,7 +235,7 @@ impl Transport {
         }
         // The peer is running, so there is no need to wait before connecting to it.
         peer.connect_now();
-        Response::new(ResponseBody(Kind::Stream(Stream::open(peer, codec))))
+        Response::new(Stream::open(peer, codec).boxed_unsync())
     }
 
     async fn handle_changes<B: Body<Data = Bytes>>(&self, head: &Parts, body: B) -> HttpResponse {
@@ -434,7 +396,7 @@ where
 }
 
 fn response(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> HttpResponse {
-    let mut response = Response::new(ResponseBody(Kind::Whole(Full::new(body.into()))));
+    let mut response = Response::new(Full::new(body.into()).boxed_unsync());
     *response.status_mut() = status;
     let content_type = HeaderValue::from_static(content_type);
     response.headers_mut().insert(CONTENT_TYPE, content_type);
@@ -442,7 +404,7 @@ fn response(status: StatusCode, content_type: &'static str, body: impl Into<Byte
 }
 
 fn no_content() -> HttpResponse {
-    let mut response = Response::new(ResponseBody(Kind::Whole(Full::default())));
+    let mut response = Response::new(Full::default().boxed_unsync());
     *response.status_mut() = StatusCode::NO_CONTENT;
     response
 }
