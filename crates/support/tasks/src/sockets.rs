@@ -1,37 +1,32 @@
 //! Shared code for wrappers of sockets.
 
-/// The methods of tokio's `AsyncWrite` for a wrapper that changes only reading. They call those of the named field.
+/// The methods of tokio's `AsyncWrite` for a wrapper that changes only reading. They call those of the named
+/// field. The caller imports `io`, `Pin`, `Context` and `Poll`, as it does for its `poll_read`.
 #[macro_export]
 macro_rules! forward_writes {
     ($socket:tt) => {
         fn poll_write(
-            mut self: ::std::pin::Pin<&mut Self>,
-            context: &mut ::std::task::Context<'_>,
+            mut self: Pin<&mut Self>,
+            context: &mut Context<'_>,
             data: &[u8],
-        ) -> ::std::task::Poll<::std::io::Result<usize>> {
-            ::std::pin::Pin::new(&mut self.$socket).poll_write(context, data)
+        ) -> Poll<io::Result<usize>> {
+            Pin::new(&mut self.$socket).poll_write(context, data)
         }
 
         fn poll_write_vectored(
-            mut self: ::std::pin::Pin<&mut Self>,
-            context: &mut ::std::task::Context<'_>,
-            data: &[::std::io::IoSlice<'_>],
-        ) -> ::std::task::Poll<::std::io::Result<usize>> {
-            ::std::pin::Pin::new(&mut self.$socket).poll_write_vectored(context, data)
+            mut self: Pin<&mut Self>,
+            context: &mut Context<'_>,
+            data: &[io::IoSlice<'_>],
+        ) -> Poll<io::Result<usize>> {
+            Pin::new(&mut self.$socket).poll_write_vectored(context, data)
         }
 
-        fn poll_flush(
-            mut self: ::std::pin::Pin<&mut Self>,
-            context: &mut ::std::task::Context<'_>,
-        ) -> ::std::task::Poll<::std::io::Result<()>> {
-            ::std::pin::Pin::new(&mut self.$socket).poll_flush(context)
+        fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+            Pin::new(&mut self.$socket).poll_flush(context)
         }
 
-        fn poll_shutdown(
-            mut self: ::std::pin::Pin<&mut Self>,
-            context: &mut ::std::task::Context<'_>,
-        ) -> ::std::task::Poll<::std::io::Result<()>> {
-            ::std::pin::Pin::new(&mut self.$socket).poll_shutdown(context)
+        fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+            Pin::new(&mut self.$socket).poll_shutdown(context)
         }
 
         fn is_write_vectored(&self) -> bool {
