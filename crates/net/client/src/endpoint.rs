@@ -76,11 +76,7 @@ impl Endpoint {
             Address::Net { host, port } => {
                 // A zone has no meaning for the server.
                 let host = host.split('%').next()?;
-                let authority = if host.contains(':') {
-                    format!("[{host}]:{port}")
-                } else {
-                    format!("{host}:{port}")
-                };
+                let authority = dialer::join_host_port(host, *port);
                 (host, authority.parse().ok()?)
             }
             // The file of a socket is named `host:port` after its server. If the name is no authority,

@@ -54,11 +54,7 @@ impl Target {
 
     /// The address as `host:port`.
     pub fn address(&self) -> String {
-        if self.host.contains(':') {
-            format!("[{}]:{}", self.host, self.port)
-        } else {
-            format!("{}:{}", self.host, self.port)
-        }
+        dialer::join_host_port(&self.host, self.port)
     }
 
     /// The URL, which can be used as an endpoint in a [`crate::Config`].

@@ -46,11 +46,7 @@ impl HttpProxy {
         if self.url.is_empty() || is_here {
             return None;
         }
-        let to = if host.contains(':') {
-            format!("[{host}]:{port}")
-        } else {
-            format!("{host}:{port}")
-        };
+        let to = dialer::join_host_port(host, port);
         let matcher = Matcher::builder()
             .https(self.url.as_str())
             .no(self.exceptions_at(port))

@@ -135,6 +135,15 @@ fn any_address(to: IpAddr) -> IpAddr {
     }
 }
 
+/// Writes `host:port`, with an IPv6 address in brackets.
+pub fn join_host_port(host: &str, port: u16) -> String {
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -166,7 +166,11 @@ fn name_members(
     let mut listed = Listed::default();
     let mut numbers = (0..).map(|number: u32| number.to_string());
     for (target, addresses) in targets {
-        let url = format!("{}://{}", scheme.as_str(), host_port(&target.host, target.port));
+        let url = format!(
+            "{}://{}",
+            scheme.as_str(),
+            dialer::join_host_port(&target.host, target.port)
+        );
         let own_scheme = addresses.map(|found| found.iter().find_map(|address| own.get(address)));
         let name = match own_scheme {
             Err(problem) => Err(problem.to_string()),
@@ -199,14 +203,6 @@ async fn own_addresses(dns: &Dns, advertised: &[PeerUrl]) -> Result<HashMap<Sock
         own.extend(addresses.into_iter().map(|address| (address, url.scheme)));
     }
     Ok(own)
-}
-
-fn host_port(host: &str, port: u16) -> String {
-    if host.contains(':') {
-        format!("[{host}]:{port}")
-    } else {
-        format!("{host}:{port}")
-    }
 }
 
 fn show(members: &[(String, String)]) -> String {

@@ -110,11 +110,7 @@ impl Server {
 
     /// `host:port`, with an IPv6 address in brackets.
     pub fn authority(&self) -> String {
-        if self.host.contains(':') {
-            format!("[{}]:{}", self.host, self.port)
-        } else {
-            format!("{}:{}", self.host, self.port)
-        }
+        dialer::join_host_port(&self.host, self.port)
     }
 }
 
