@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use client::Client;
 use client::leasing::Leasing;
-use client::{Client, Error};
 use futures_util::stream::{BoxStream, unfold};
 use grpc::Reply;
 use grpc::etcdserverpb::kv_server::Kv;
-use proto::etcdserverpb::request_op;
+use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::*;
 use tonic::{Request, Response, Status};
 
@@ -38,8 +38,13 @@ impl Kv for KvService {
                 Err(changes) => changes,
             }
         };
-        let keys = self.upstream(&client);
-        let read = || keys.range(range.clone());
+        let leasing = self.leasing(&client);
+        let read = || async {
+            match &leasing {
+                Some(leasing) => leasing.range(range.clone()).await,
+                None => client.range(range.clone()).await,
+            }
+        };
         let found = match &self.order {
             // A linearizable read is never older than a previous one.
             Some(order) if !range.serializable => order.record(read().await.map_err(status)?),
@@ -65,32 +70,39 @@ impl Kv for KvService {
         let client = for_call(&self.client, &request);
         let put = request.into_inner();
         let key = put.key.clone();
-        let upstream = self.upstream(&client);
-        response(
-            self.cache
-                .change(upstream.put(put), |cache| cache.invalidate(&key, b""))
-                .await,
-        )
+        let work = async {
+            match self.leasing(&client) {
+                Some(leasing) => leasing.put(put).await,
+                None => client.put(put).await,
+            }
+        };
+        response(self.cache.change(work, |cache| cache.invalidate(&key, b"")).await)
     }
 
     async fn delete_range(&self, request: Request<DeleteRangeRequest>) -> Reply<DeleteRangeResponse> {
         let client = for_call(&self.client, &request);
         let delete = request.into_inner();
         let (key, end) = (delete.key.clone(), delete.range_end.clone());
-        let upstream = self.upstream(&client);
+        let work = async {
+            match self.leasing(&client) {
+                Some(leasing) => leasing.delete_range(delete).await,
+                None => client.delete_range(delete).await,
+            }
+        };
         let invalidate = |cache: &Cache| cache.invalidate(&key, &end);
-        response(self.cache.change(upstream.delete_range(delete), invalidate).await)
+        response(self.cache.change(work, invalidate).await)
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Reply<TxnResponse> {
         let client = for_call(&self.client, &request);
         let txn = request.into_inner();
-        let upstream = self.upstream(&client);
-        response(
-            self.cache
-                .change(upstream.txn(txn.clone()), |cache| invalidate_txn(cache, &txn))
-                .await,
-        )
+        let work = async {
+            match self.leasing(&client) {
+                Some(leasing) => leasing.txn(txn.clone()).await,
+                None => client.txn(txn.clone()).await,
+            }
+        };
+        response(self.cache.change(work, |cache| invalidate_txn(cache, &txn)).await)
     }
 
     async fn compact(&self, request: Request<CompactionRequest>) -> Reply<CompactionResponse> {
@@ -101,49 +113,9 @@ impl Kv for KvService {
 }
 
 impl KvService {
-    fn upstream<'a>(&self, client: &'a Client) -> Upstream<'a> {
-        match &self.leasing {
-            Some(leasing) => Upstream::Leasing(leasing.by(client)),
-            None => Upstream::Client(client),
-        }
-    }
-}
-
-/// Sends calls to the cluster.
-enum Upstream<'a> {
-    /// Directly.
-    Client(&'a Client),
-    /// By the leasing client, which reads the keys that it owns from memory.
-    Leasing(Leasing),
-}
-
-impl Upstream<'_> {
-    async fn range(&self, range: RangeRequest) -> Result<RangeResponse, Error> {
-        match self {
-            Upstream::Client(client) => client.range(range).await,
-            Upstream::Leasing(leasing) => leasing.range(range).await,
-        }
-    }
-
-    async fn put(&self, put: PutRequest) -> Result<PutResponse, Error> {
-        match self {
-            Upstream::Client(client) => client.put(put).await,
-            Upstream::Leasing(leasing) => leasing.put(put).await,
-        }
-    }
-
-    async fn delete_range(&self, delete: DeleteRangeRequest) -> Result<DeleteRangeResponse, Error> {
-        match self {
-            Upstream::Client(client) => client.delete_range(delete).await,
-            Upstream::Leasing(leasing) => leasing.delete_range(delete).await,
-        }
-    }
-
-    async fn txn(&self, txn: TxnRequest) -> Result<TxnResponse, Error> {
-        match self {
-            Upstream::Client(client) => client.txn(txn).await,
-            Upstream::Leasing(leasing) => leasing.txn(txn).await,
-        }
+    /// The leasing client for a call, if this proxy owns keys. It reads those from memory.
+    fn leasing(&self, client: &Client) -> Option<Leasing> {
+        Some(self.leasing.as_ref()?.by(client))
     }
 }
 
@@ -152,12 +124,10 @@ fn invalidate_txn(cache: &Cache, txn: &TxnRequest) {
     let ops = txn.success.iter().chain(&txn.failure);
     for op in ops.filter_map(|op| op.request.as_ref()) {
         match op {
-            request_op::Request::RequestRange(_) => {}
-            request_op::Request::RequestPut(put) => cache.invalidate(&put.key, b""),
-            request_op::Request::RequestDeleteRange(delete) => {
-                cache.invalidate(&delete.key, &delete.range_end)
-            }
-            request_op::Request::RequestTxn(txn) => invalidate_txn(cache, txn),
+            Operation::RequestRange(_) => {}
+            Operation::RequestPut(put) => cache.invalidate(&put.key, b""),
+            Operation::RequestDeleteRange(delete) => cache.invalidate(&delete.key, &delete.range_end),
+            Operation::RequestTxn(txn) => invalidate_txn(cache, txn),
         }
     }
 }
