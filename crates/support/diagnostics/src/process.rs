@@ -70,18 +70,18 @@ pub fn values() -> Vec<(Metric, f64)> {
     let open = open_files().map(|count| count as f64);
     let value = |metric: Metric| {
         let value = match metric.name {
-            "os_fd_used" | "process_open_fds" => open,
-            "os_fd_limit" | "process_max_fds" => Some(limit(Resource::Nofile)),
-            "process_virtual_memory_max_bytes" => Some(limit(Resource::As)),
-            "process_cpu_seconds_total" => stat.as_ref().map(|stat| stat.cpu_secs),
-            "process_resident_memory_bytes" => stat.as_ref().map(|stat| stat.resident_bytes),
-            "process_virtual_memory_bytes" => stat.as_ref().map(|stat| stat.virtual_bytes),
-            "process_start_time_seconds" => stat.as_ref().map(|stat| stat.start_secs),
-            "process_network_receive_bytes_total" => network.map(|(received, _)| received),
-            "process_network_transmit_bytes_total" => network.map(|(_, sent)| sent),
-            _ => None,
+            "os_fd_used" | "process_open_fds" => open?,
+            "os_fd_limit" | "process_max_fds" => limit(Resource::Nofile),
+            "process_virtual_memory_max_bytes" => limit(Resource::As),
+            "process_cpu_seconds_total" => stat?.cpu_secs,
+            "process_resident_memory_bytes" => stat?.resident_bytes,
+            "process_virtual_memory_bytes" => stat?.virtual_bytes,
+            "process_start_time_seconds" => stat?.start_secs,
+            "process_network_receive_bytes_total" => network?.0,
+            "process_network_transmit_bytes_total" => network?.1,
+            _ => return None,
         };
-        Some((metric, value?))
+        Some((metric, value))
     };
     metrics().filter_map(value).collect()
 }
@@ -107,6 +107,7 @@ fn limit(resource: Resource) -> f64 {
 }
 
 /// Values from `/proc/self/stat`.
+#[derive(Clone, Copy)]
 struct Stat {
     cpu_secs: f64,
     virtual_bytes: f64,
