@@ -4,8 +4,9 @@
 //! that was installed once is never removed.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 
+use parking_lot::Mutex;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
@@ -48,7 +49,7 @@ pub struct Handled(());
 
 /// Leaves the signals to the caller, which must have installed its own handlers already.
 pub fn handle() -> Handled {
-    let mut handlers = HANDLERS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut handlers = HANDLERS.lock();
     *handlers += 1;
     ARE_FATAL.store(false, Ordering::SeqCst);
     Handled(())
@@ -56,7 +57,7 @@ pub fn handle() -> Handled {
 
 impl Drop for Handled {
     fn drop(&mut self) {
-        let mut handlers = HANDLERS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut handlers = HANDLERS.lock();
         *handlers -= 1;
         ARE_FATAL.store(*handlers == 0, Ordering::SeqCst);
     }

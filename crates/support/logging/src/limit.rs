@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// Time between two equal lines for one limit. An attacker can reach most limits thousands of times in a second.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -72,24 +73,18 @@ impl Limit {
 
     /// Whether this process has logged the limit with this name. Tests ask this, because they share the log and the interval.
     pub fn was_logged(name: &str) -> bool {
-        LOGGED
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .contains(name)
+        LOGGED.lock().contains(name)
     }
 
     /// Returns the count since the last line, if the next one is due.
     fn count(&self, state: &Mutex<State>, now: Instant) -> Option<u64> {
-        let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = state.lock();
         state.times += 1;
         if state.logged_at.is_some_and(|at| now < at + INTERVAL) {
             return None;
         }
         state.logged_at = Some(now);
-        LOGGED
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(self.name);
+        LOGGED.lock().insert(self.name);
         Some(std::mem::take(&mut state.times))
     }
 }

@@ -8,11 +8,11 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::{Mutex, MutexGuard};
 use tasks::join_all;
 use tokio::time::{Instant, timeout};
 
@@ -35,7 +35,7 @@ const SILENCE_MEMORY: Duration = Duration::from_secs(60);
 static SILENT_SINCE: Mutex<BTreeMap<SocketAddr, Instant>> = Mutex::new(BTreeMap::new());
 
 fn silent_since() -> MutexGuard<'static, BTreeMap<SocketAddr, Instant>> {
-    let mut servers = SILENT_SINCE.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut servers = SILENT_SINCE.lock();
     servers.retain(|_, since| since.elapsed() < SILENCE_MEMORY);
     servers
 }
