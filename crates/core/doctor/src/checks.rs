@@ -117,8 +117,11 @@ fn about(member: &Member, gravity: Gravity, problem: Problem) -> Finding {
 
 /// The problems that `find` returns for each member.
 fn each_member(facts: &Facts, find: impl Fn(&Member) -> Option<(Gravity, Problem)>) -> Vec<Finding> {
-    let found = |member: &Member| find(member).map(|(gravity, problem)| about(member, gravity, problem));
-    facts.members.iter().filter_map(found).collect()
+    facts
+        .members
+        .iter()
+        .filter_map(|member| find(member).map(|(gravity, problem)| about(member, gravity, problem)))
+        .collect()
 }
 
 fn voters(facts: &Facts) -> impl Iterator<Item = &Member> {
@@ -127,13 +130,12 @@ fn voters(facts: &Facts) -> impl Iterator<Item = &Member> {
 
 /// A member that responds to the observer, and is connected to this one.
 fn witness<'a>(facts: &'a Facts, member: &Member) -> Option<&'a Member> {
-    let is_connected = |other: &&Member| {
+    facts.members.iter().find(|other| {
         other
             .connected
             .as_ref()
             .is_some_and(|ids| ids.contains(&member.id))
-    };
-    facts.members.iter().find(is_connected)
+    })
 }
 
 /// Whether only the connection of another member shows that `member` runs. That is no evidence for a silent member,
@@ -158,10 +160,9 @@ fn is_out_of_reach(facts: &Facts, member: &Member) -> bool {
 
 /// The number of voters that respond to the observer, or are connected to a member that does.
 fn responding_voters(facts: &Facts) -> usize {
-    let responds = |member: &&Member| member.failure.is_none() || is_only_witnessed(facts, member);
     voters(facts)
         .filter(|member| !member.name.is_empty())
-        .filter(responds)
+        .filter(|member| member.failure.is_none() || is_only_witnessed(facts, member))
         .count()
 }
 
@@ -177,8 +178,11 @@ fn has_quorum(facts: &Facts) -> bool {
 
 fn responses(facts: &Facts) -> Vec<Finding> {
     if facts.is_partial {
-        let failure = |member: &Member| Some((member.label(), member.failure.clone()?));
-        let silent = facts.members.iter().filter_map(failure).collect();
+        let silent = facts
+            .members
+            .iter()
+            .filter_map(|member| Some((member.label(), member.failure.clone()?)))
+            .collect();
         return vec![Finding::of_cluster(Warning, Problem::NoLogin { silent })];
     }
     let (left, voters) = (responding_voters(facts), voters(facts).count());
@@ -228,8 +232,12 @@ fn responses(facts: &Facts) -> Vec<Finding> {
 }
 
 fn leader(facts: &Facts) -> Vec<Finding> {
-    let has_none = |member: &&Member| member.status.as_ref().is_some_and(|status| status.leader == 0);
-    let without: Vec<_> = facts.members.iter().filter(has_none).map(Member::label).collect();
+    let without: Vec<_> = facts
+        .members
+        .iter()
+        .filter(|member| member.status.as_ref().is_some_and(|status| status.leader == 0))
+        .map(Member::label)
+        .collect();
     let are_enough_up = are_enough_up(facts);
     if without.is_empty() {
         Vec::new()
@@ -299,8 +307,11 @@ fn quota_for_etcd(facts: &Facts) -> Vec<Finding> {
         let (status, bytes) = (member.status.as_ref()?, member.plain_bytes.saturating_mul(2));
         (member.plain_bytes > status.db_size && (1..bytes).contains(&status.quota)).then_some(bytes)
     });
-    let finding = |bytes| Finding::of_cluster(Note, Problem::EtcdNeedsQuota { bytes });
-    needed.max().map(finding).into_iter().collect()
+    needed
+        .max()
+        .map(|bytes| Finding::of_cluster(Note, Problem::EtcdNeedsQuota { bytes }))
+        .into_iter()
+        .collect()
 }
 
 fn certificates(facts: &Facts) -> Vec<Finding> {
@@ -577,8 +588,11 @@ fn compaction(facts: &Facts) -> Vec<Finding> {
         let is_old = compacted <= 0 || facts.now_secs - since > COMPACTION_PAUSE_MAX_SECS;
         (is_old && revisions > HISTORY_MAX).then_some(revisions)
     });
-    let finding = |revisions| Finding::of_cluster(Warning, Problem::NoCompaction { revisions });
-    longest.max().map(finding).into_iter().collect()
+    longest
+        .max()
+        .map(|revisions| Finding::of_cluster(Warning, Problem::NoCompaction { revisions }))
+        .into_iter()
+        .collect()
 }
 
 fn directories(facts: &Facts) -> Vec<Finding> {

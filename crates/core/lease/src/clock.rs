@@ -63,11 +63,10 @@ impl Clock {
 
     /// Returns up to `max` leases that are due. Each of them is due again at `retry_at_ms`.
     pub(crate) fn take_due(&mut self, now_ms: u64, retry_at_ms: u64, max: usize) -> Vec<LeaseId> {
-        let due = |&&(due_ms, _): &&(u64, LeaseId)| due_ms <= now_ms;
         let ids: Vec<LeaseId> = self
             .queue
             .iter()
-            .take_while(due)
+            .take_while(|&&(due_ms, _)| due_ms <= now_ms)
             .take(max)
             .map(|&(_, id)| id)
             .collect();

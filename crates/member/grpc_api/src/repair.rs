@@ -27,9 +27,9 @@ impl repair_server::Repair for Repair {
         let order = refetch::order(&self.replica, MemberId(request.donor))
             .await
             .map_err(|reason| Status::failed_precondition(format!("keelson: {reason}")))?;
-        let is_busy =
-            |_| Status::failed_precondition("keelson: this member is about to fetch a state already");
-        self.refetch_order.set(order).map_err(is_busy)?;
+        self.refetch_order.set(order).map_err(|_| {
+            Status::failed_precondition("keelson: this member is about to fetch a state already")
+        })?;
         Ok(Response::new(RefetchResponse {}))
     }
 

@@ -296,8 +296,9 @@ async fn encode_elsewhere(
     let Ok(response) = call.await;
     let reservation = response.extensions().get::<Reservation>().cloned();
     // The messages of a stream are short, and not all of them exist yet.
-    let is_large = |large: &Reservation| large.is_large() && large.requester().kind != Kind::RangeStream;
-    let Some(large) = reservation.filter(is_large) else {
+    let Some(large) =
+        reservation.filter(|large| large.is_large() && large.requester().kind != Kind::RangeStream)
+    else {
         return Ok(response);
     };
     let (head, body) = response.into_parts();

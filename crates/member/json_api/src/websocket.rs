@@ -135,9 +135,8 @@ pub fn authorization(headers: &HeaderMap) -> HeaderMap {
     let cookie = cookies
         .flat_map(|cookies| cookies.split(';'))
         .find_map(|cookie| cookie.trim().strip_prefix("token="));
-    let protocol = || protocols(headers)?.split_once("Bearer,").map(|(_, token)| token);
     let token = cookie
-        .or_else(protocol)
+        .or_else(|| protocols(headers)?.split_once("Bearer,").map(|(_, token)| token))
         .map(|token| token.trim_matches([' ', '"']));
     let value = token.and_then(|token| HeaderValue::try_from(format!("{BEARER} {token}")).ok());
     value.into_iter().map(|value| (AUTHORIZATION, value)).collect()

@@ -193,8 +193,10 @@ impl Grpc {
         // Calls of unknown methods; only the bytes of their messages are shown.
         methods.push(method("", "", UNARY, false));
         let methods: &'static [Method] = methods.leak();
-        let path = |method: &Method| format!("/{}/{}", method.service, method.name);
-        let paths = methods.iter().map(path).collect();
+        let paths = methods
+            .iter()
+            .map(|method| format!("/{}/{}", method.service, method.name))
+            .collect();
         Grpc { methods, paths }
     }
 
@@ -210,8 +212,7 @@ impl Grpc {
 
     pub fn write(&self, text: &mut Text) {
         let bytes = |read: fn(&Counts) -> &AtomicU64| {
-            let of_method = |method: &Method| method.count(read);
-            self.methods.iter().map(of_method).sum::<u64>() as f64
+            self.methods.iter().map(|method| method.count(read)).sum::<u64>() as f64
         };
         text.family(
             "etcd_network_client_grpc_received_bytes_total",

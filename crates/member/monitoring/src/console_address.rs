@@ -29,8 +29,10 @@ pub fn for_other_members(config: &Config) -> Option<String> {
 
 /// Each URL with its host. The host that is announced to clients stands for "all addresses".
 fn urls(config: &Config) -> impl Iterator<Item = (&str, String)> {
-    let with_port = |url: &&Url| url.port().is_some();
-    let announced = config.advertise_client_urls.iter().find(with_port);
+    let announced = config
+        .advertise_client_urls
+        .iter()
+        .find(|url| url.port().is_some());
     let served = config.listen_metrics_urls.iter().filter(|_| config.console);
     served.filter_map(move |url| {
         let host = match url.host() {

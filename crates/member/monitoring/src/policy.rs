@@ -173,8 +173,10 @@ pub fn warn_about_peer_port_beside_users(config: &Config) {
 
 fn open_peer_url(config: &Config) -> Option<&Url> {
     let is_protected = |url: &Url| url.scheme().is_tls() && config.peer_tls.settings.requires_certificate;
-    let is_open = |url: &&Url| Distance::served_by(url) == Distance::Network && !is_protected(url);
-    config.listen_peer_urls.iter().find(is_open)
+    config
+        .listen_peer_urls
+        .iter()
+        .find(|url| Distance::served_by(url) == Distance::Network && !is_protected(url))
 }
 
 impl Distance {

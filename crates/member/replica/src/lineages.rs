@@ -248,15 +248,14 @@ impl Lineages {
         if std::mem::replace(&mut state.identity, identity) == identity {
             return Vec::new();
         }
-        let differs = |contact: &&Contact| {
-            contact
-                .summary
-                .is_some_and(|other| other.identity.differs_from(identity))
-        };
         let others = state
             .contacts
             .values()
-            .filter(differs)
+            .filter(|contact| {
+                contact
+                    .summary
+                    .is_some_and(|other| other.identity.differs_from(identity))
+            })
             .map(|contact| contact.id)
             .collect();
         drop(state);
@@ -337,9 +336,10 @@ impl Lineages {
     pub fn callers(&self) -> Vec<Contact> {
         let state = self.state.lock();
         let all = state.contacts.values().chain(state.of_other_clusters.values());
-        let is_current =
-            |it: &&Contact| it.at.elapsed() < MEETING_TIMEOUT && !state.dismissed.contains(&it.lineage_key());
-        let mut callers: Vec<Contact> = all.filter(is_current).cloned().collect();
+        let mut callers: Vec<Contact> = all
+            .filter(|it| it.at.elapsed() < MEETING_TIMEOUT && !state.dismissed.contains(&it.lineage_key()))
+            .cloned()
+            .collect();
         drop(state);
         callers.retain(|contact| self.has_other_lineage(contact));
         callers

@@ -27,7 +27,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use data_dir::Storage;
@@ -419,8 +419,10 @@ fn private_parent(path: &Path) -> Option<PathBuf> {
 
 /// The components of a path in reverse order.
 fn parts(path: &Path) -> Vec<PathBuf> {
-    let part = |part: Component<'_>| PathBuf::from(part.as_os_str());
-    path.components().rev().map(part).collect()
+    path.components()
+        .rev()
+        .map(|part| PathBuf::from(part.as_os_str()))
+        .collect()
 }
 
 /// The directory of `path`. Returns the file itself if it is in the root directory, because a rule for that

@@ -207,14 +207,16 @@ fn subchannels(
     current: &[Arc<Subchannel>],
     dialer: &Arc<Dialer>,
 ) -> Arc<[Arc<Subchannel>]> {
-    let subchannel = |endpoint: Endpoint| {
-        current
-            .iter()
-            .find(|subchannel| subchannel.endpoint == endpoint)
-            .cloned()
-            .unwrap_or_else(|| Subchannel::new(endpoint, dialer.clone()))
-    };
-    endpoints.into_iter().map(subchannel).collect()
+    endpoints
+        .into_iter()
+        .map(|endpoint| {
+            current
+                .iter()
+                .find(|subchannel| subchannel.endpoint == endpoint)
+                .cloned()
+                .unwrap_or_else(|| Subchannel::new(endpoint, dialer.clone()))
+        })
+        .collect()
 }
 
 impl Service<Request<Body>> for Channel {

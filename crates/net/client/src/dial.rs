@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use dialer::NameError;
 use grpc_encoding::OPERATOR_MARK;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -282,11 +281,12 @@ impl Dialer {
                 .map_err(|reason| Cause::Io(format!("{PROXY_FAILURE}{}: {reason}", tunnel.proxy())));
             return Ok(Box::new(through?));
         }
-        let unknown = |error: NameError| Cause::UnknownName {
-            name: error.name,
-            reason: error.problem.to_string(),
-        };
-        let addresses = dialer::addresses(host, port).await.map_err(unknown)?;
+        let addresses = dialer::addresses(host, port)
+            .await
+            .map_err(|error| Cause::UnknownName {
+                name: error.name,
+                reason: error.problem.to_string(),
+            })?;
         let socket = dialer::connect_any(None, &addresses)
             .await
             .map_err(|error| io_cause(&error))?;

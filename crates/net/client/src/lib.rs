@@ -232,8 +232,9 @@ impl Client {
     /// Forwards a gRPC call unchanged to the next member in turn, once one is connected.
     pub async fn forward(&self, request: http::Request<Body>) -> Result<http::Response<Body>, Error> {
         let response = self.core.channel.clone().call(request).await;
-        let lost = |lost| Error::from(error::Failure::Lost(lost));
-        Ok(response.map_err(lost)?.map(Body::new))
+        Ok(response
+            .map_err(|lost| Error::from(error::Failure::Lost(lost)))?
+            .map(Body::new))
     }
 
     /// The endpoints in use, as they were configured.
@@ -333,8 +334,7 @@ fn endpoints(
 ) -> Result<Vec<Endpoint>, Error> {
     let texts = endpoint::written_endpoints(texts);
     let parse = |text: &String, default_tls| {
-        let no_endpoint = || Error::Config(format!("{INVALID_ENDPOINT}{text:?}"));
-        Endpoint::parse(text, default_tls).ok_or_else(no_endpoint)
+        Endpoint::parse(text, default_tls).ok_or_else(|| Error::Config(format!("{INVALID_ENDPOINT}{text:?}")))
     };
     let first = texts
         .first()

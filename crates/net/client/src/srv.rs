@@ -97,14 +97,16 @@ async fn service(dns: &Dns, domain: &str, service: &str, name: &str) -> Result<V
     let found = dns
         .services(&format!("_{service}{hyphen}{name}._tcp.{domain}"))
         .await?;
-    let target = |found: dialer::Service| Target {
-        host: found.host,
-        port: found.port,
-        priority: found.priority,
-        weight: found.weight,
-        is_secure: false,
-    };
-    let mut targets: Vec<_> = found.into_iter().map(target).collect();
+    let mut targets: Vec<_> = found
+        .into_iter()
+        .map(|found| Target {
+            host: found.host,
+            port: found.port,
+            priority: found.priority,
+            weight: found.weight,
+            is_secure: false,
+        })
+        .collect();
     shuffle_by_priority(&mut targets, &mut Rng::new());
     Ok(targets)
 }

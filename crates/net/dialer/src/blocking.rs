@@ -11,11 +11,10 @@ pub fn addresses(host: &str, port: u16) -> Result<Vec<SocketAddr>, NameError> {
     if let Some(address) = parse_address(host, port) {
         return Ok(vec![address]);
     }
-    let unable = |error: io::Error| NameError {
+    block_on(crate::addresses(host, port)).map_err(|error| NameError {
         name: host.to_owned(),
         problem: Problem::System(error.to_string()),
-    };
-    block_on(crate::addresses(host, port)).map_err(unable)?
+    })?
 }
 
 /// Runs a future on a thread of its own, because a thread of a runtime can't block on another runtime.

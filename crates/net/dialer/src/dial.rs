@@ -28,8 +28,11 @@ pub async fn connect_from(from: Option<IpAddr>, host: &str, port: u16) -> io::Re
 /// Connects to the first of these addresses that can be reached. `from` is the local address to use, if any.
 pub fn connect_any(from: Option<IpAddr>, addresses: &[SocketAddr]) -> BoxFuture<'_, io::Result<TcpStream>> {
     Box::pin(async move {
-        let fits = |to: &SocketAddr| from.is_none_or(|from| from.is_ipv4() == to.is_ipv4());
-        let usable = addresses.iter().copied().filter(fits).collect();
+        let usable = addresses
+            .iter()
+            .copied()
+            .filter(|to| from.is_none_or(|from| from.is_ipv4() == to.is_ipv4()))
+            .collect();
         let attempts = alternate(usable).into_iter().map(|to| connect_one(from, to));
         race(attempts, HEAD_START)
             .await

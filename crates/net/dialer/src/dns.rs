@@ -95,11 +95,13 @@ impl Dns {
     /// Looks up the servers of a service such as `_etcd-client._tcp.example.com`. Their order has no meaning.
     pub async fn services(&self, name: &str) -> Result<Vec<Service>, NameError> {
         let records = self.look_up(name, &[RecordType::Srv]).await?;
-        let service = |record| match record {
-            Record::Service(service) => Some(service),
-            _ => None,
-        };
-        Ok(records.into_iter().filter_map(service).collect())
+        Ok(records
+            .into_iter()
+            .filter_map(|record| match record {
+                Record::Service(service) => Some(service),
+                _ => None,
+            })
+            .collect())
     }
 
     fn in_hosts(&self, host: &str) -> Vec<IpAddr> {
@@ -122,11 +124,13 @@ impl Dns {
 
     async fn in_dns(&self, host: &str) -> Result<Vec<IpAddr>, NameError> {
         let records = self.look_up(host, &[RecordType::Aaaa, RecordType::A]).await?;
-        let address = |record| match record {
-            Record::Address(address) => Some(address),
-            _ => None,
-        };
-        Ok(records.into_iter().filter_map(address).collect())
+        Ok(records
+            .into_iter()
+            .filter_map(|record| match record {
+                Record::Address(address) => Some(address),
+                _ => None,
+            })
+            .collect())
     }
 
     /// Queries the records of a name. With a search list, these are the records of the first full name that

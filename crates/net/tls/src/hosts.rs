@@ -16,8 +16,10 @@ impl Names {
     pub fn match_host(&self, host: &str) -> bool {
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         if let Ok(address) = bare.unwrap_or(host).parse::<IpAddr>() {
-            let is_it = |known: &IpAddr| known.to_canonical() == address.to_canonical();
-            return self.addresses.iter().any(is_it);
+            return self
+                .addresses
+                .iter()
+                .any(|known| known.to_canonical() == address.to_canonical());
         }
         let fits = |pattern: &String| {
             if is_host(host.strip_suffix('.').unwrap_or(host)) && is_pattern(pattern) {
@@ -105,8 +107,9 @@ impl Constraints {
             })?;
         }
         for mail in &names.emails {
-            let unreadable = || format!("cannot parse rfc822Name {mail:?}");
-            let (user, host) = mail.rsplit_once('@').ok_or_else(unreadable)?;
+            let (user, host) = mail
+                .rsplit_once('@')
+                .ok_or_else(|| format!("cannot parse rfc822Name {mail:?}"))?;
             self.check_syntax("rfc822Name", mail, host)?;
             let is_in = |subtree: &String| match subtree.rsplit_once('@') {
                 Some((known, subtree)) => known == user && subtree.eq_ignore_ascii_case(host),
@@ -181,8 +184,10 @@ fn domain(subtree: &str) -> Result<String, Malformed> {
 }
 
 fn is_domain(name: &str) -> bool {
-    let is_good = |label: &str| !label.is_empty() && label.bytes().all(|byte| (33..=126).contains(&byte));
-    name.is_empty() || name.split('.').all(is_good)
+    name.is_empty()
+        || name
+            .split('.')
+            .all(|label| !label.is_empty() && label.bytes().all(|byte| (33..=126).contains(&byte)))
 }
 
 /// Parses an address and its mask, and returns the address and the length of its prefix. Masks with gaps are

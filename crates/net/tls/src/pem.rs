@@ -143,8 +143,10 @@ impl Parts {
 
     /// Whether no part is cut off or damaged.
     pub fn is_whole(&self) -> bool {
-        let is_broken = |part: &Part| matches!(part.kind, Kind::CutOff | Kind::Damaged);
-        !self.parts.iter().any(is_broken)
+        !self
+            .parts
+            .iter()
+            .any(|part| matches!(part.kind, Kind::CutOff | Kind::Damaged))
     }
 
     /// Whether no more parts are cut off, and no more are damaged, than in `other`.

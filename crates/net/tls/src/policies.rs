@@ -60,8 +60,9 @@ impl Policies {
 
     /// Whether a mapping contains `anyPolicy`, which is not allowed.
     fn maps_any(&self) -> bool {
-        let names_any = |(issuer, subject): &(Oid, Oid)| issuer == ANY_POLICY || subject == ANY_POLICY;
-        self.mappings.iter().any(names_any)
+        self.mappings
+            .iter()
+            .any(|(issuer, subject)| issuer == ANY_POLICY || subject == ANY_POLICY)
     }
 }
 

@@ -44,8 +44,10 @@ impl Buckets {
         auth.entry(AUTH_REVISION.into())
             .or_insert(Bytes::from_static(&FIRST_AUTH_REVISION));
         let bump = rewrite::apply(change, &mut tables, snapshot.commit().revision);
-        let named = |table: &Table| (table.name(), tables.remove(table).unwrap_or_default());
-        let mut tables: BTreeMap<_, _> = Table::ALL.iter().map(named).collect();
+        let mut tables: BTreeMap<_, _> = Table::ALL
+            .iter()
+            .map(|table| (table.name(), tables.remove(table).unwrap_or_default()))
+            .collect();
         tables.insert(KEY_BUCKET, BTreeMap::new());
         Buckets { tables, bump }
     }

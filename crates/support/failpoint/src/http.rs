@@ -81,10 +81,13 @@ fn respond(method: &str, path: &str, body: &str) -> (&'static str, String) {
     const BAD: &str = "400 Bad Request";
     let name = path.trim_start_matches('/');
     match method {
-        "GET" if name.is_empty() => {
-            let line = |name: &&str| format!("{name}={}\n", status(name).unwrap_or_default().0);
-            ("200 OK", NAMES.iter().map(line).collect())
-        }
+        "GET" if name.is_empty() => (
+            "200 OK",
+            NAMES
+                .iter()
+                .map(|name| format!("{name}={}\n", status(name).unwrap_or_default().0))
+                .collect(),
+        ),
         "GET" => {
             let (name, is_count) = match name.strip_suffix("/count") {
                 Some(name) => (name, true),

@@ -161,14 +161,15 @@ pub fn harmless_json(value: &impl serde::Serialize) -> String {
     if !json.contains(is_special) {
         return json;
     }
-    let escape = |c: char| {
-        if is_special(c) {
-            format!("\\u{:04x}", u32::from(c))
-        } else {
-            c.to_string()
-        }
-    };
-    json.chars().map(escape).collect()
+    json.chars()
+        .map(|c| {
+            if is_special(c) {
+                format!("\\u{:04x}", u32::from(c))
+            } else {
+                c.to_string()
+            }
+        })
+        .collect()
 }
 
 /// Formats a time since 1970 in UTC, as in etcd's log.

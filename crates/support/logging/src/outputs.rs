@@ -167,8 +167,10 @@ impl Destination {
 }
 
 fn rotation(options: &Options) -> Result<Option<Rotation>, String> {
-    let parse = || Rotation::parse(&options.log_rotation_config_json);
-    options.enable_log_rotation.then(parse).transpose()
+    options
+        .enable_log_rotation
+        .then(|| Rotation::parse(&options.log_rotation_config_json))
+        .transpose()
 }
 
 /// Whether a file can be appended to or created. With `creates_directories`, missing directories would be created,

@@ -219,8 +219,9 @@ pub fn remove_leftovers(parent: &Path) -> Vec<PathBuf> {
         .flatten()
         .filter(|entry| entry.file_name().to_string_lossy().starts_with(DIRECTORY_PREFIX));
     let own = named.filter(|entry| {
-        let is_own = |found: fs::Metadata| found.is_dir() && found.uid() == geteuid().as_raw();
-        entry.metadata().is_ok_and(is_own)
+        entry
+            .metadata()
+            .is_ok_and(|found| found.is_dir() && found.uid() == geteuid().as_raw())
     });
     own.map(|entry| entry.path())
         .filter(|directory| is_left_over(directory) && fs::remove_dir_all(directory).is_ok())

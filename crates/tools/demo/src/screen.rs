@@ -137,8 +137,11 @@ impl Screen {
             }
             (self.cuts[number], self.roles[number]) = (member.is_cut, member.role);
         }
-        let serve = |role: &Role| matches!(role, Role::Leader | Role::Follower);
-        let all_serve = self.roles.iter().all(serve) && self.roles.contains(&Role::Leader);
+        let all_serve = self
+            .roles
+            .iter()
+            .all(|role| matches!(role, Role::Leader | Role::Follower))
+            && self.roles.contains(&Role::Leader);
         if all_serve && !self.all_serve {
             changes.push("all members are ready".to_owned());
         }
@@ -184,8 +187,10 @@ impl Screen {
         let room = height.saturating_sub(1 + lines.len());
         let news = self.news.iter().skip(self.news.len().saturating_sub(room));
         lines.extend(news.map(|news| Line::plain(&format!("  {news}"))));
-        let fit = |line: &Line| line.render(width.saturating_sub(1), self.has_color);
-        lines.iter().map(fit).collect()
+        lines
+            .iter()
+            .map(|line| line.render(width.saturating_sub(1), self.has_color))
+            .collect()
     }
 
     fn draw(&mut self, out: &mut Stdout, lines: Vec<String>) -> io::Result<()> {

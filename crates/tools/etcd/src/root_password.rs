@@ -67,8 +67,9 @@ pub fn from_environment(config: &Config, has_data: bool) -> Result<Option<Passwo
 
 /// Whether one of the variables has a value.
 pub fn is_configured() -> bool {
-    let is_set = |name: &&str| env::var_os(name).is_some_and(|value| !value.is_empty());
-    [PASSWORD, PASSWORD_FILE].iter().any(is_set)
+    [PASSWORD, PASSWORD_FILE]
+        .iter()
+        .any(|name| env::var_os(name).is_some_and(|value| !value.is_empty()))
 }
 
 /// Whether Bitnami's start script runs this server. The script reads `ETCD_ROOT_PASSWORD` too, creates the user through the

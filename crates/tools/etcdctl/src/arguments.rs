@@ -527,8 +527,9 @@ fn with_undo_help(arg: clap::Arg) -> clap::Arg {
 
 fn allowance() -> impl clap::builder::TypedValueParser<Value = past::Allow> {
     use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
-    let explained = |allow: past::Allow| PossibleValue::new(allow.name()).help(allow.text());
-    let names = PossibleValuesParser::new(past::Allow::all().map(explained));
+    let names = PossibleValuesParser::new(
+        past::Allow::all().map(|allow| PossibleValue::new(allow.name()).help(allow.text())),
+    );
     names.try_map(|name| past::Allow::parse(&name).ok_or("unknown kind"))
 }
 

@@ -107,7 +107,7 @@ fn list(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
             .find(|it| is_wrong_key(it))
             .cloned()
             .or(wrong_key);
-        let columns = |Span { first, last, .. }: &Span| {
+        rows.extend(summary.spans.iter().map(|Span { first, last, .. }| {
             vec![
                 name.clone(),
                 moment::format(first.secs),
@@ -115,8 +115,7 @@ fn list(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
                 moment::format(last.secs),
                 last.revision.to_string(),
             ]
-        };
-        rows.extend(summary.spans.iter().map(columns));
+        }));
         let check = summary
             .last_check
             .as_ref()

@@ -211,8 +211,8 @@ fn usage_failure(error: &clap::Error) -> Failure {
 
 /// Runs a command, and returns what to print to standard output.
 fn run(arguments: Arguments) -> Result<String, Failure> {
-    let unsupported = || Failure::feature("unsupported output format").advice(Format::ADVICE);
-    let format = Format::parse(&arguments.write_out).ok_or_else(unsupported)?;
+    let format = Format::parse(&arguments.write_out)
+        .ok_or_else(|| Failure::feature("unsupported output format").advice(Format::ADVICE))?;
     match arguments.command {
         Command::Snapshot {
             command: Snapshot::Status { file },

@@ -141,8 +141,10 @@ fn read_all(paths: &[PathBuf], scratch: &Path) -> Sources {
 
 /// The time at which the files of a copy were last changed, as in logs.
 fn written(found: &Backup) -> Option<String> {
-    let since_1970 = |time: SystemTime| time.duration_since(UNIX_EPOCH).ok();
-    found.written.and_then(since_1970).map(logging::timestamp)
+    found
+        .written
+        .and_then(|time| time.duration_since(UNIX_EPOCH).ok())
+        .map(logging::timestamp)
 }
 
 fn to_text(sources: &Sources, lineages: &[RelatedCopies], created: Option<(String, i64)>) -> String {

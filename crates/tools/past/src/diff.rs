@@ -57,8 +57,11 @@ impl Diff {
             if content(&before) == content(&after) {
                 continue;
             }
-            let is_left = |kv| self.namespace.iter().any(|it| is_recreated(it.prefix(), kv));
-            if !before.iter().chain(&after).any(is_left) {
+            if !before
+                .iter()
+                .chain(&after)
+                .any(|kv| self.namespace.iter().any(|it| is_recreated(it.prefix(), kv)))
+            {
                 return Ok(Some(Difference { key, before, after }));
             }
             self.recreated += 1;

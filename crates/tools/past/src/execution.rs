@@ -143,10 +143,13 @@ impl Execution {
             }
             Ok(response) => {
                 let prefix = &self.plan.header.kubernetes_prefix;
-                let reason = |(index, step): (_, &Step)| {
-                    has_changed(step, response.responses.get(index)).then(|| step.conflict(prefix))
-                };
-                batch.iter().enumerate().map(reason).collect()
+                batch
+                    .iter()
+                    .enumerate()
+                    .map(|(index, step)| {
+                        has_changed(step, response.responses.get(index)).then(|| step.conflict(prefix))
+                    })
+                    .collect()
             }
             Err(error) if is_kind(&error, ErrorKind::LeaseNotFound) => ended_leases(client, batch).await?,
             Err(error) if is_too_large(&error) && count == 1 => vec![Some(Reason::TooLarge)],
@@ -364,12 +367,14 @@ async fn ended_leases(client: &Client, steps: &[Step]) -> Result<Vec<Option<Reas
             ended.push(id);
         }
     }
-    let reason = |step| {
-        lease(step)
-            .filter(|id| ended.contains(id))
-            .map(|_| Reason::LeaseEnded)
-    };
-    Ok(steps.iter().map(reason).collect())
+    Ok(steps
+        .iter()
+        .map(|step| {
+            lease(step)
+                .filter(|id| ended.contains(id))
+                .map(|_| Reason::LeaseEnded)
+        })
+        .collect())
 }
 
 /// Whether the client, gRPC or the server has refused a request because of its size.

@@ -60,13 +60,12 @@ pub fn is_routine(prefix: &str, key: &[u8]) -> bool {
 
 /// Whether the deletion of this key is most likely a controller's ordinary work.
 pub fn is_short_lived(prefix: &str, key: &[u8]) -> bool {
-    let is_listed = |path: Path| {
+    Path::parse(&with_slashes(prefix), key).is_some_and(|path| {
         SHORT_LIVED
             .split(' ')
             .chain(ROUTINE)
             .any(|it| it == path.resource)
-    };
-    Path::parse(&with_slashes(prefix), key).is_some_and(is_listed)
+    })
 }
 
 /// Whether an undo of a namespace leaves this object alone, because it only reflects what runs now: an event,

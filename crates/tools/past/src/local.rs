@@ -165,8 +165,11 @@ fn write_store(
         for change in message.changes {
             let rev = Revision::new(change.main, change.sub);
             let fields = KvFields::parse(&change.kv).ok().filter(|_| rev > last);
-            let damaged = || Error::Archive(format!("the archived change {rev} is damaged"));
-            if selection.contains(fields.ok_or_else(damaged)?.key) {
+            if selection.contains(
+                fields
+                    .ok_or_else(|| Error::Archive(format!("the archived change {rev} is damaged")))?
+                    .key,
+            ) {
                 load.push_change(rev, change.tombstone, &change.kv)
                     .map_err(io::Error::other)?;
             }

@@ -5,7 +5,6 @@
 //! may change them. After a compaction, a key that the cluster has not changed since can still contradict the
 //! source, but a copy has the same old keys.
 
-use archive::RestoredHistory;
 use bytes::Bytes;
 use client::Client;
 use proto::etcdserverpb::{MemberListRequest, ResponseHeader};
@@ -34,10 +33,12 @@ pub enum Provenance {
 impl Provenance {
     /// `header` is that of a response of the cluster.
     pub async fn of(source: &State, client: &Client, header: &ResponseHeader) -> Result<Provenance, Error> {
-        let is_this = |it: &RestoredHistory| {
-            it.history.cluster_id == header.cluster_id && it.first_revision <= header.revision
-        };
-        if source.ids.children.iter().any(is_this) {
+        if source
+            .ids
+            .children
+            .iter()
+            .any(|it| it.history.cluster_id == header.cluster_id && it.first_revision <= header.revision)
+        {
             return Ok(Provenance::Parent);
         }
         let (selection, revision) = (source.selection(), source.revision);

@@ -22,8 +22,10 @@ pub fn unified_diff(key: &[u8], before: &[u8], after: &[u8], secrets: Secrets) -
     let as_text = |value: &[u8]| {
         let is_hidden =
             kube_object::is_encrypted(value) || secrets == Secrets::Masked && is_secret(key, value);
-        let is_text = |text: &&str| !text.contains('\0') && !is_hidden;
-        str::from_utf8(value).ok().filter(is_text).map(str::to_owned)
+        str::from_utf8(value)
+            .ok()
+            .filter(|text| !text.contains('\0') && !is_hidden)
+            .map(str::to_owned)
     };
     let [old, new] = kube_object::both_as_yaml(key, [before, after], secrets);
     let (Some(old), Some(new)) = (old.or_else(|| as_text(before)), new.or_else(|| as_text(after))) else {

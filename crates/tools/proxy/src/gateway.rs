@@ -103,12 +103,14 @@ struct Member {
 
 impl Gateway {
     fn new(targets: Vec<Target>) -> Self {
-        let member = |target| Member {
-            target,
-            is_unreachable: AtomicBool::new(false),
-        };
         Gateway {
-            members: targets.into_iter().map(member).collect(),
+            members: targets
+                .into_iter()
+                .map(|target| Member {
+                    target,
+                    is_unreachable: AtomicBool::new(false),
+                })
+                .collect(),
             turn: AtomicUsize::new(0),
         }
     }

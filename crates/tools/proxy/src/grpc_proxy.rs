@@ -429,8 +429,8 @@ fn invalidates_cache(path: &str) -> bool {
 /// Refuses a certificate with a common name. If the cluster identifies users by their certificates, all
 /// callers without a token would be that user.
 fn refuse_common_name(tls: Option<&tls::Settings>) -> Result<(), ProxyError> {
-    let shown = |tls: &tls::Settings| tls.client_identity.clone().or_else(|| tls.identity.clone());
-    let Some(identity) = tls.and_then(shown) else {
+    let Some(identity) = tls.and_then(|tls| tls.client_identity.clone().or_else(|| tls.identity.clone()))
+    else {
         return Ok(());
     };
     let file = identity.cert;

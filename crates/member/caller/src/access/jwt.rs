@@ -289,9 +289,12 @@ impl Jwt {
     pub fn new(options: &JwtOptions) -> Result<Self, JwtError> {
         let method = Method::named(&options.method).ok_or(JwtError::Method)?;
         let key = Key::read(options, method).map_err(|error| {
-            let fits =
-                |name: &&str| Method::named(name).is_some_and(|other| Key::read(options, other).is_ok());
-            match (method, ["ES256", "ES384", "ES512"].into_iter().find(fits)) {
+            match (
+                method,
+                ["ES256", "ES384", "ES512"]
+                    .into_iter()
+                    .find(|name| Method::named(name).is_some_and(|other| Key::read(options, other).is_ok())),
+            ) {
                 (Method::Ecdsa(..), Some(name)) => JwtError::OtherCurve(name),
                 _ => error,
             }

@@ -182,8 +182,9 @@ impl Exporter {
             }],
         };
         let mut grpc = tonic::client::Grpc::with_origin(self.client.clone(), self.origin.clone());
-        let not_ready = |error| Status::unavailable(format!("{error}"));
-        grpc.ready().await.map_err(not_ready)?;
+        grpc.ready()
+            .await
+            .map_err(|error| Status::unavailable(format!("{error}")))?;
         let codec = tonic_prost::ProstCodec::<ExportTraceServiceRequest, _>::default();
         let path = PathAndQuery::from_static(EXPORT);
         let mut request = tonic::Request::new(request);

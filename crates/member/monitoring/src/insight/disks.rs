@@ -43,11 +43,13 @@ pub fn without_paths(directories: &mut [Directory]) {
 
 pub fn set_aside(config: &Config) -> Vec<SetAside> {
     let found = list_set_aside(&disk::RealDisk, &replica::data_dir_of(config));
-    let fact = |data: data_dir::removal::SetAside| SetAside {
-        path: data.path.to_string_lossy().into_owned(),
-        bytes: data.bytes,
-    };
-    found.into_iter().map(fact).collect()
+    found
+        .into_iter()
+        .map(|data| SetAside {
+            path: data.path.to_string_lossy().into_owned(),
+            bytes: data.bytes,
+        })
+        .collect()
 }
 
 /// Replaces the paths by their last parts, which no flag determines.

@@ -21,8 +21,11 @@ pub fn find(insight: &Insight, statuses: &[(u64, MemberStatus)], shows_details: 
         let status = statuses.iter().find(|(id, _)| *id == member.id);
         status.map(|(_, status)| status.clone()).unwrap_or_default()
     };
-    let is_up = |member: &&etcdserverpb::Member| !member.name.is_empty() && status(member).failure.is_none();
-    let up: Vec<_> = replicated.members.iter().filter(is_up).collect();
+    let up: Vec<_> = replicated
+        .members
+        .iter()
+        .filter(|member| !member.name.is_empty() && status(member).failure.is_none())
+        .collect();
     let responses = insight.addresses.responses(&insight.replica, &up);
     let directories = up
         .iter()

@@ -79,8 +79,11 @@ impl Samples {
         let secs = (now.at_ms - before.at_ms) as f64 / 1e3;
         let none = MethodTotals::default();
         let rate = |now: &MethodTotals| {
-            let same = |before: &&MethodTotals| before.name == now.name;
-            let before = before.methods.iter().find(same).unwrap_or(&none);
+            let before = before
+                .methods
+                .iter()
+                .find(|before| before.name == now.name)
+                .unwrap_or(&none);
             let latencies = now.latencies.since(&before.latencies);
             RequestRate {
                 method: now.name,

@@ -261,8 +261,10 @@ impl<'a> Reader<'a> {
 }
 
 fn is_label(label: &[u8]) -> bool {
-    let is_valid = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_".contains(byte);
-    (1..=LABEL_BYTES_MAX).contains(&label.len()) && label.iter().all(is_valid)
+    (1..=LABEL_BYTES_MAX).contains(&label.len())
+        && label
+            .iter()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(byte))
 }
 
 fn code_text(code: u16) -> String {

@@ -45,17 +45,19 @@ pub fn members(m: &pb::MemberListResponse) -> Table {
 }
 
 fn health(all: &[Health]) -> Table {
-    let row = |health: &Health| {
-        vec![
-            health.endpoint.clone(),
-            health.error.is_none().to_string(),
-            took(health.took),
-            health.error.clone().unwrap_or_default(),
-        ]
-    };
     Table {
         header: vec!["ENDPOINT", "HEALTH", "TOOK", "ERROR"],
-        rows: all.iter().map(row).collect(),
+        rows: all
+            .iter()
+            .map(|health| {
+                vec![
+                    health.endpoint.clone(),
+                    health.error.is_none().to_string(),
+                    took(health.took),
+                    health.error.clone().unwrap_or_default(),
+                ]
+            })
+            .collect(),
     }
 }
 
@@ -107,19 +109,21 @@ fn status(endpoint: &str, m: &pb::StatusResponse) -> Vec<String> {
 }
 
 pub fn hashes(all: &[(String, pb::HashKvResponse)]) -> Table {
-    let row = |(endpoint, m): &(String, pb::HashKvResponse)| {
-        vec![endpoint.clone(), m.hash.to_string(), m.hash_revision.to_string()]
-    };
     Table {
         header: vec!["ENDPOINT", "HASH", "HASH REVISION"],
-        rows: all.iter().map(row).collect(),
+        rows: all
+            .iter()
+            .map(|(endpoint, m)| vec![endpoint.clone(), m.hash.to_string(), m.hash_revision.to_string()])
+            .collect(),
     }
 }
 
 fn usages(all: &[Usage]) -> Table {
-    let row = |usage: &Usage| vec![usage.name(false), usage.keys.to_string(), size(usage.bytes)];
     Table {
         header: vec!["PREFIX", "KEYS", "SIZE"],
-        rows: all.iter().map(row).collect(),
+        rows: all
+            .iter()
+            .map(|usage| vec![usage.name(false), usage.keys.to_string(), size(usage.bytes)])
+            .collect(),
     }
 }

@@ -320,14 +320,16 @@ fn event_type(change: &Change) -> EventType {
 }
 
 fn as_watch(changes: &[Change], header: ResponseHeader) -> Output {
-    let event = |change: &Change| Event {
-        r#type: event_type(change).into(),
-        kv: Some(change.kv.clone()),
-        prev_kv: None,
-    };
     Output::Watch(WatchResponse {
         header: Some(header),
-        events: changes.iter().map(event).collect(),
+        events: changes
+            .iter()
+            .map(|change| Event {
+                r#type: event_type(change).into(),
+                kv: Some(change.kv.clone()),
+                prev_kv: None,
+            })
+            .collect(),
         ..Default::default()
     })
 }

@@ -111,8 +111,7 @@ async fn execute(session: &Session, command: &[OsString], key: &Bytes, revision:
             (running.await, true)
         }
     };
-    let unable = |error| Failure::error(format!("cannot run {:?}: {error}", command[0]));
-    let ended = ended.map_err(unable)?;
+    let ended = ended.map_err(|error| Failure::error(format!("cannot run {:?}: {error}", command[0])))?;
     match ended.code() {
         Some(0) if was_lost => Err(lost()),
         Some(0) => Ok(()),

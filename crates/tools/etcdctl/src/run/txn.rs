@@ -30,13 +30,11 @@ pub async fn run(context: &Context, txn: &Txn) -> Result<(), Failure> {
         )?,
     };
     drop(input);
-    let is_serializable =
-        |op: &RequestOp| matches!(&op.request, Some(Request::RequestRange(get)) if get.serializable);
     let client = if request
         .success
         .iter()
         .chain(&request.failure)
-        .all(is_serializable)
+        .all(|op| matches!(&op.request, Some(Request::RequestRange(get)) if get.serializable))
     {
         client
     } else {

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::SystemTime;
 
-use kube_object::{Object, Owner};
+use kube_object::Object;
 use serde_json::Value;
 
 use super::{CLAIM, DEFINITION, NAMESPACE, Path, VOLUME, fields_of, has_only_new_status};
@@ -36,8 +36,10 @@ impl Versions {
         let (wanted, found) = (read(&step.wanted), read(&step.found));
         let path = Path::parse(prefix, &step.key);
         let is_opaque = |content: &Option<Content>, object: &Option<Object>| {
-            let is_stored = |it: &Content| path.is_some() || kube_object::is_encrypted(&it.value);
-            object.is_none() && content.as_ref().is_some_and(is_stored)
+            object.is_none()
+                && content
+                    .as_ref()
+                    .is_some_and(|it| path.is_some() || kube_object::is_encrypted(&it.value))
         };
         let is_unreadable = is_opaque(&step.wanted, &wanted) || is_opaque(&step.found, &found);
         let kind = match found.as_ref().or(wanted.as_ref()) {
@@ -106,8 +108,11 @@ impl Versions {
     /// object.
     pub fn adopted(&self) -> Option<&Object> {
         let (wanted, found) = self.wanted.as_ref().zip(self.found.as_ref())?;
-        let is_new = |owner: &Owner| found.owners.iter().all(|it| it.uid != owner.uid);
-        wanted.owners.iter().any(is_new).then_some(found)
+        wanted
+            .owners
+            .iter()
+            .any(|owner| found.owners.iter().all(|it| it.uid != owner.uid))
+            .then_some(found)
     }
 
     /// The key of the first pod that a StatefulSet would delete with its claims when it comes back, as after

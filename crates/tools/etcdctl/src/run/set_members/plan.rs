@@ -171,8 +171,9 @@ fn has_quorum<'a>(members: impl Iterator<Item = &'a Member>) -> bool {
 fn predict(wanted: &InitialCluster, members: &mut Vec<Member>, step: &Step) {
     match step {
         Step::Add(name) => {
-            let is_free = |id: &u64| members.iter().all(|member| member.id != *id);
-            let id = (1..u64::MAX).find(is_free).unwrap_or_default();
+            let id = (1..u64::MAX)
+                .find(|id| members.iter().all(|member| member.id != *id))
+                .unwrap_or_default();
             members.push(Member {
                 id,
                 name: name.clone(),

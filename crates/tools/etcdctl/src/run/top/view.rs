@@ -1,6 +1,6 @@
 //! Turns a report into lines for a terminal or a pipe.
 
-use doctor::insight::{CallerRate, SlowRequest};
+use doctor::insight::SlowRequest;
 use terminal::{Line, Style, pad, pad_left};
 use types::print::size;
 
@@ -281,16 +281,19 @@ fn prefixes(report: &Report) -> Table {
 }
 
 fn callers(report: &Report) -> Table {
-    let row = |caller: &CallerRate| {
-        vec![
-            who(&caller.user, &caller.certificate, &caller.address),
-            rate(caller.per_sec),
-            size(caller.bytes_per_sec.max(0.0) as u64),
-        ]
-    };
     Table {
         columns: vec![("USERS AND ADDRESSES", 0), ("PER S", 8), ("BYTES/S", 8)],
-        rows: report.callers.iter().map(row).collect(),
+        rows: report
+            .callers
+            .iter()
+            .map(|caller| {
+                vec![
+                    who(&caller.user, &caller.certificate, &caller.address),
+                    rate(caller.per_sec),
+                    size(caller.bytes_per_sec.max(0.0) as u64),
+                ]
+            })
+            .collect(),
         empty: "no requests",
     }
 }
