@@ -30,7 +30,9 @@ impl Salt {
     /// A salt that is computed from these bytes, and therefore the same on all members.
     pub(crate) fn derived(from: &[&[u8]]) -> Self {
         let mut sha = Sha256::new();
-        from.iter().for_each(|part| sha.update(part));
+        for part in from {
+            sha.update(part);
+        }
         let mut salt = [0; 16];
         salt.copy_from_slice(&sha.finalize()[..16]);
         Salt(salt)

@@ -399,7 +399,9 @@ impl Hub {
                 key
             })
             .collect();
-        keys.into_iter().for_each(|key| self.place(key));
+        for key in keys {
+            self.place(key);
+        }
     }
 
     /// Records that the store was compacted at `revision`. Watchers that still need something below it are

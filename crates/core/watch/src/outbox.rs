@@ -257,9 +257,9 @@ impl Outbox {
             queue.refused = true;
             return false;
         }
-        frames
-            .into_iter()
-            .for_each(|frame| queue.add(frame, &self.0.signals));
+        for frame in frames {
+            queue.add(frame, &self.0.signals);
+        }
         let reader = queue.reader.take();
         drop(queue);
         self.wake(reader);

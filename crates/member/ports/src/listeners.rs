@@ -135,8 +135,9 @@ pub fn check(config: &Config) -> Result<(), ListenError> {
 fn bind_peers(config: &Config) -> Result<Vec<Listener>, ListenError> {
     let (tls, urls) = (&config.peer_tls, &config.listen_peer_urls);
     log_tls("starting with peer TLS", tls);
-    urls.iter()
-        .for_each(|url| warn_about_unused_tls_flags(url, tls, true));
+    for url in urls {
+        warn_about_unused_tls_flags(url, tls, true);
+    }
     let checks = tls.checks_address;
     let acceptor = tls_acceptor(tls, urls.iter(), tls::NO_ALPN, checks, ListenError::PeerTls)?;
     bind_all(

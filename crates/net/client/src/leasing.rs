@@ -722,7 +722,9 @@ fn filtered(mut response: RangeResponse, request: &RangeRequest) -> RangeRespons
         response.kvs.clear();
     }
     if request.keys_only {
-        response.kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
+        for kv in &mut response.kvs {
+            kv.value = Bytes::new();
+        }
     }
     response
 }

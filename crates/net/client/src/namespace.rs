@@ -66,7 +66,9 @@ impl Namespace {
     }
 
     fn kvs<'a>(&self, kvs: impl IntoIterator<Item = &'a mut KeyValue>) {
-        kvs.into_iter().for_each(|kv| self.strip_prefix(&mut kv.key));
+        for kv in kvs {
+            self.strip_prefix(&mut kv.key);
+        }
     }
 }
 
@@ -172,7 +174,9 @@ impl RemovePrefix for WatchResponse {
 impl RemovePrefix for LeaseTimeToLiveResponse {
     fn remove_prefix(&mut self, namespace: &Namespace) {
         self.keys.retain(|key| key.starts_with(&namespace.0));
-        self.keys.iter_mut().for_each(|key| namespace.strip_prefix(key));
+        for key in &mut self.keys {
+            namespace.strip_prefix(key);
+        }
     }
 }
 

@@ -93,7 +93,9 @@ impl Timeline {
 impl FromIterator<Mark> for Timeline {
     fn from_iter<I: IntoIterator<Item = Mark>>(marks: I) -> Self {
         let mut timeline = Timeline::default();
-        marks.into_iter().for_each(|mark| timeline.push(mark));
+        for mark in marks {
+            timeline.push(mark);
+        }
         timeline
     }
 }

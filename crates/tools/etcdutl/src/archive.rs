@@ -134,9 +134,9 @@ fn list(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
         );
         notes.extend(summary.fork.map(|fork| format!("  {fork}\n")));
         let problems: Vec<String> = summary.problems.iter().map(Error::to_string).collect();
-        problems
-            .iter()
-            .for_each(|problem| notes += &format!("  {problem}\n"));
+        for problem in &problems {
+            notes += &format!("  {problem}\n");
+        }
         let mark = |it: moment::timeline::Mark| json!({ "secs": it.secs, "revision": it.revision });
         all.push(json!({
             "history": name,

@@ -411,10 +411,9 @@ impl Reader<'_> {
                     backlog.push(&kv, change.tombstone)?;
                 }
             }
-            message
-                .marks
-                .iter()
-                .for_each(|it| self.archived_times.push(cluster::mark(it)));
+            for it in &message.marks {
+                self.archived_times.push(cluster::mark(it));
+            }
             if let Some(last) = message.marks.last() {
                 backlog = self.pass_on_up_to(backlog, last.revision)?;
             }

@@ -46,11 +46,15 @@ impl Out {
                 self.lease("ID", m.id);
                 self.line("TTL", m.ttl);
                 self.line("GrantedTTL", m.granted_ttl);
-                m.keys.iter().for_each(|key| self.quoted("Key", key));
+                for key in &m.keys {
+                    self.quoted("Key", key);
+                }
             }
             Output::Leases(m) => {
                 self.header(m.header);
-                m.leases.iter().for_each(|lease| self.lease("ID", lease.id));
+                for lease in &m.leases {
+                    self.lease("ID", lease.id);
+                }
             }
             Output::Alarms(m) => {
                 self.header(m.header);
@@ -175,7 +179,9 @@ impl Out {
 
     fn get(&mut self, m: &pb::RangeResponse) {
         self.header(m.header);
-        m.kvs.iter().for_each(|pair| self.pair("", pair));
+        for pair in &m.kvs {
+            self.pair("", pair);
+        }
         self.line("More", m.more);
         self.line("Count", m.count);
     }
@@ -183,7 +189,9 @@ impl Out {
     fn delete(&mut self, m: &pb::DeleteRangeResponse) {
         self.header(m.header);
         self.line("Deleted", m.deleted);
-        m.prev_kvs.iter().for_each(|pair| self.pair("Prev", pair));
+        for pair in &m.prev_kvs {
+            self.pair("Prev", pair);
+        }
     }
 
     fn txn(&mut self, m: &pb::TxnResponse) {

@@ -47,7 +47,9 @@ impl Out {
             Output::TimeToLive(m, keys) => self.time_to_live(m, *keys),
             Output::Leases(m) => {
                 line!(self, "found {} leases", m.leases.len());
-                m.leases.iter().for_each(|lease| line!(self, "{:016x}", lease.id));
+                for lease in &m.leases {
+                    line!(self, "{:016x}", lease.id);
+                }
             }
             Output::Alarms(m) => {
                 for alarm in &m.alarms {
@@ -129,7 +131,9 @@ impl Out {
     }
 
     fn pairs(&mut self, pairs: &[KeyValue]) {
-        pairs.iter().for_each(|pair| self.pair(pair));
+        for pair in pairs {
+            self.pair(pair);
+        }
     }
 
     fn put(&mut self, m: &pb::PutResponse) {

@@ -259,7 +259,9 @@ impl Writers {
         drop(self.requests);
         let each = self.tasks.join_all().await;
         let mut all = Measured::default();
-        each.into_iter().for_each(|times| all.add(times));
+        for times in each {
+            all.add(times);
+        }
         (self.client, all)
     }
 }

@@ -618,7 +618,9 @@ impl Follower {
             revision >= self.next && !self.create.filters.contains(&unwanted.into())
         });
         if !self.create.prev_kv {
-            response.events.iter_mut().for_each(|event| event.prev_kv = None);
+            for event in &mut response.events {
+                event.prev_kv = None;
+            }
         }
         let is_wanted = if is_progress {
             self.create.progress_notify && seen + 1 >= self.next

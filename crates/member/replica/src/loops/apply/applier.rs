@@ -208,9 +208,9 @@ impl Applier {
         // Lease requests and membership changes wait until the raft loop knows of these.
         let is_awaited = |effect: &Effect| matches!(effect, Effect::FirstOfTerm | Effect::ConfChange(_));
         let is_urgent = effects.iter().any(|(_, effect)| is_awaited(effect));
-        effects
-            .into_iter()
-            .for_each(|(_, effect)| self.notify_loops(effect));
+        for (_, effect) in effects {
+            self.notify_loops(effect);
+        }
         // After the effects: a reader that sees this index also sees the members and alarms as of it.
         self.replica.status.set_applied(last.index);
         // Before raft learns of the entries. If one is the first of a new leader, raft reports earlier proposals

@@ -138,9 +138,9 @@ impl<'a> Missing<'a> {
             });
         }
         let mut by_revision: BTreeMap<i64, Vec<&Bytes>> = BTreeMap::new();
-        self.keys
-            .iter()
-            .for_each(|(key, it)| by_revision.entry(it.revision).or_default().push(key));
+        for (key, it) in &self.keys {
+            by_revision.entry(it.revision).or_default().push(key);
+        }
         let mut by_directory: BTreeMap<&[u8], Loss> = BTreeMap::new();
         for keys in by_revision.values() {
             let (key, directory) = (keys[0], common_directory(keys[0], keys[keys.len() - 1]));
