@@ -21,7 +21,7 @@ struct Times {
 }
 
 impl Clock {
-    pub(crate) fn new(deadlines: Vec<(u64, LeaseId)>) -> Self {
+    pub fn new(deadlines: Vec<(u64, LeaseId)>) -> Self {
         let at = |deadline_ms| Times {
             deadline_ms,
             due_ms: deadline_ms,
@@ -36,7 +36,7 @@ impl Clock {
     }
 
     /// Sets or replaces the deadline of a lease.
-    pub(crate) fn set(&mut self, id: LeaseId, deadline_ms: u64) {
+    pub fn set(&mut self, id: LeaseId, deadline_ms: u64) {
         let times = Times {
             deadline_ms,
             due_ms: deadline_ms,
@@ -47,22 +47,22 @@ impl Clock {
         self.queue.insert((deadline_ms, id));
     }
 
-    pub(crate) fn remove(&mut self, id: LeaseId) {
+    pub fn remove(&mut self, id: LeaseId) {
         if let Some(old) = self.times.remove(&id) {
             self.queue.remove(&(old.due_ms, id));
         }
     }
 
-    pub(crate) fn deadline_ms(&self, id: LeaseId) -> Option<u64> {
+    pub fn deadline_ms(&self, id: LeaseId) -> Option<u64> {
         self.times.get(&id).map(|times| times.deadline_ms)
     }
 
-    pub(crate) fn next_due_ms(&self) -> Option<u64> {
+    pub fn next_due_ms(&self) -> Option<u64> {
         self.queue.first().map(|&(due_ms, _)| due_ms)
     }
 
     /// Returns up to `max` leases that are due. Each of them is due again at `retry_at_ms`.
-    pub(crate) fn take_due(&mut self, now_ms: u64, retry_at_ms: u64, max: usize) -> Vec<LeaseId> {
+    pub fn take_due(&mut self, now_ms: u64, retry_at_ms: u64, max: usize) -> Vec<LeaseId> {
         let ids: Vec<LeaseId> = self
             .queue
             .iter()
@@ -84,7 +84,7 @@ impl Clock {
         }
     }
 
-    pub(crate) fn by_deadline(&self) -> Vec<LeaseId> {
+    pub fn by_deadline(&self) -> Vec<LeaseId> {
         let mut ids: Vec<_> = self
             .times
             .iter()
@@ -94,7 +94,7 @@ impl Clock {
         ids.into_iter().map(|(_, id)| id).collect()
     }
 
-    pub(crate) fn check(&self, leases: impl Iterator<Item = LeaseId>) -> Result<(), String> {
+    pub fn check(&self, leases: impl Iterator<Item = LeaseId>) -> Result<(), String> {
         if !leases.eq(self.times.keys().copied()) {
             return Err("the clock's leases differ from the existing ones".into());
         }

@@ -29,7 +29,7 @@ struct Ttl {
 }
 
 impl Facts {
-    pub(crate) fn new(leases: impl IntoIterator<Item = Lease>) -> Self {
+    pub fn new(leases: impl IntoIterator<Item = Lease>) -> Self {
         let mut facts = Facts::default();
         for lease in leases {
             facts.insert(lease);
@@ -38,7 +38,7 @@ impl Facts {
     }
 
     /// Returns false if the id is in use.
-    pub(crate) fn insert(&mut self, lease: Lease) -> bool {
+    pub fn insert(&mut self, lease: Lease) -> bool {
         let ttl = Ttl {
             granted_secs: lease.ttl_secs,
             remaining_secs: lease.remaining_secs,
@@ -53,7 +53,7 @@ impl Facts {
     }
 
     /// Returns the lease's keys in order, or `None` if there is no such lease.
-    pub(crate) fn remove(&mut self, id: LeaseId) -> Option<Vec<AttachedKey>> {
+    pub fn remove(&mut self, id: LeaseId) -> Option<Vec<AttachedKey>> {
         self.leases.remove(&id)?;
         let keys: Vec<AttachedKey> = self.keys(id).cloned().collect();
         for key in &keys {
@@ -62,12 +62,12 @@ impl Facts {
         Some(keys)
     }
 
-    pub(crate) fn checkpoint(&mut self, id: LeaseId, remaining_secs: i64) -> Option<Lease> {
+    pub fn checkpoint(&mut self, id: LeaseId, remaining_secs: i64) -> Option<Lease> {
         self.leases.get_mut(&id)?.remaining_secs = remaining_secs;
         self.get(id)
     }
 
-    pub(crate) fn attach(&mut self, key: &[u8], id: LeaseId) -> Result<(), ErrorKind> {
+    pub fn attach(&mut self, key: &[u8], id: LeaseId) -> Result<(), ErrorKind> {
         if !self.leases.contains_key(&id) {
             return Err(ErrorKind::LeaseNotFound);
         }
@@ -81,49 +81,49 @@ impl Facts {
         Ok(())
     }
 
-    pub(crate) fn detach(&mut self, key: &[u8]) {
+    pub fn detach(&mut self, key: &[u8]) {
         if let Some((key, id)) = self.lease_of.remove_entry(key) {
             self.key_bytes -= key.len();
             self.keys_of.remove(&(id, key));
         }
     }
 
-    pub(crate) fn get(&self, id: LeaseId) -> Option<Lease> {
+    pub fn get(&self, id: LeaseId) -> Option<Lease> {
         self.leases.get(&id).map(|ttl| ttl.of(id))
     }
 
-    pub(crate) fn lease_of(&self, key: &[u8]) -> Option<LeaseId> {
+    pub fn lease_of(&self, key: &[u8]) -> Option<LeaseId> {
         self.lease_of.get(key).copied()
     }
 
-    pub(crate) fn keys(&self, id: LeaseId) -> impl Iterator<Item = &AttachedKey> {
+    pub fn keys(&self, id: LeaseId) -> impl Iterator<Item = &AttachedKey> {
         self.keys_of
             .range((id, AttachedKey::default())..)
             .take_while(move |(lease, _)| *lease == id)
             .map(|(_, key)| key)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = Lease> {
+    pub fn iter(&self) -> impl Iterator<Item = Lease> {
         self.leases.iter().map(|(id, ttl)| ttl.of(*id))
     }
 
     /// The leases with a greater id than this one, or all leases.
-    pub(crate) fn after(&self, id: Option<LeaseId>) -> impl Iterator<Item = Lease> {
+    pub fn after(&self, id: Option<LeaseId>) -> impl Iterator<Item = Lease> {
         let from = id.map_or(Bound::Unbounded, Bound::Excluded);
         self.leases
             .range((from, Bound::Unbounded))
             .map(|(id, ttl)| ttl.of(*id))
     }
 
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.leases.len()
     }
 
-    pub(crate) fn attached(&self) -> (usize, usize) {
+    pub fn attached(&self) -> (usize, usize) {
         (self.lease_of.len(), self.key_bytes)
     }
 
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), String> {
         if self.keys_of.len() != self.lease_of.len() {
             return Err("the two directions of the attachments differ in size".into());
         }

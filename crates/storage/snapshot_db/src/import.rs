@@ -203,11 +203,11 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    pub(crate) fn label(&self) -> Option<u64> {
+    pub fn label(&self) -> Option<u64> {
         self.reader.label().ok().flatten()
     }
 
-    pub(crate) fn open(disk: &dyn Disk, path: &Path) -> Result<Self, ImportError> {
+    pub fn open(disk: &dyn Disk, path: &Path) -> Result<Self, ImportError> {
         let file = disk.open(path).map_err(|error| ImportError::Open {
             file: path.to_owned(),
             error,
@@ -228,11 +228,11 @@ impl Source {
     }
 
     /// Size of the database, without the checksum at the end of a backup.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.bytes - self.bytes % 512
     }
 
-    pub(crate) fn buckets(&self) -> Result<Vec<String>, ImportError> {
+    pub fn buckets(&self) -> Result<Vec<String>, ImportError> {
         let names = self.reader.buckets().map_err(|error| self.unread(error))?;
         Ok(names
             .iter()
@@ -247,7 +247,7 @@ impl Source {
         }
     }
 
-    pub(crate) fn damaged(&self, bucket: &str, key: &[u8], what: &'static str) -> ImportError {
+    pub fn damaged(&self, bucket: &str, key: &[u8], what: &'static str) -> ImportError {
         ImportError::Damaged {
             file: self.path.to_owned(),
             bucket: bucket.to_owned(),
@@ -256,7 +256,7 @@ impl Source {
         }
     }
 
-    pub(crate) fn rows(
+    pub fn rows(
         &self,
         bucket: &str,
     ) -> Result<impl Iterator<Item = Result<(Bytes, Bytes), ImportError>>, ImportError> {
@@ -264,7 +264,7 @@ impl Source {
     }
 
     /// Returns the rows of a bucket whose keys are at or above `start`.
-    pub(crate) fn rows_from(
+    pub fn rows_from(
         &self,
         bucket: &str,
         start: &[u8],
@@ -277,7 +277,7 @@ impl Source {
     }
 
     /// Reads all small buckets.
-    pub(crate) fn tables(&self) -> Result<Tables, ImportError> {
+    pub fn tables(&self) -> Result<Tables, ImportError> {
         let mut tables = Tables::new();
         let mut has_keys = false;
         for name in self.buckets()? {
@@ -309,11 +309,7 @@ impl Source {
 
     /// Removes the rows from the tables that are in the commit record here, and returns this record. Its
     /// revision is not known yet.
-    pub(crate) fn take_commit(
-        &self,
-        tables: &mut Tables,
-        position: &LogPosition,
-    ) -> Result<Commit, ImportError> {
+    pub fn take_commit(&self, tables: &mut Tables, position: &LogPosition) -> Result<Commit, ImportError> {
         let meta = tables.entry(Table::Meta).or_default();
         let damaged = |key: &str, what| self.damaged(Table::Meta.name(), key.as_bytes(), what);
         if let Some(version) = meta.get(STORAGE_VERSION.as_bytes()) {
@@ -448,19 +444,14 @@ impl Source {
     }
 
     /// Checks a row of bucket `key` that skips revisions, and returns the last one that it skips.
-    pub(crate) fn skipped(&self, key: &Bytes, last: Revision) -> Result<Revision, ImportError> {
+    pub fn skipped(&self, key: &Bytes, last: Revision) -> Result<Revision, ImportError> {
         Revision::from_bolt_key(key)
             .filter(|revision| *revision > last && key.len() == 17)
             .ok_or_else(|| self.damaged(KEY_BUCKET, key, "revision out of order"))
     }
 
     /// Checks a row of bucket `key` with a change. Returns its revision, and whether it is a tombstone.
-    pub(crate) fn change(
-        &self,
-        key: &Bytes,
-        kv: &Bytes,
-        last: Revision,
-    ) -> Result<(Revision, bool), ImportError> {
+    pub fn change(&self, key: &Bytes, kv: &Bytes, last: Revision) -> Result<(Revision, bool), ImportError> {
         let damaged = |what| self.damaged(KEY_BUCKET, key, what);
         let rev = Revision::from_bolt_key(key).ok_or_else(|| damaged("invalid revision"))?;
         let tombstone = match key.get(17) {
