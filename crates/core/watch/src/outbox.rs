@@ -16,6 +16,7 @@
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
+use std::mem;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -146,7 +147,7 @@ impl Signals {
 
     /// Takes the streams that have changed.
     pub fn take(&self) -> Vec<StreamId> {
-        std::mem::take(&mut lock(&self.changed))
+        mem::take(&mut lock(&self.changed))
     }
 
     /// The number of events in all outboxes.
@@ -351,7 +352,7 @@ impl Outbox {
             queue.add(frame, &self.0.signals);
         }
         // Otherwise the reader notifies the hub, when it takes a frame.
-        let was_refused = queue.frames.is_empty() && std::mem::take(&mut queue.refused);
+        let was_refused = queue.frames.is_empty() && mem::take(&mut queue.refused);
         let wakers = [queue.reader.take(), queue.writer.take()];
         drop(queue);
         self.wake(wakers.into_iter().flatten());
@@ -458,7 +459,7 @@ impl Frames {
         signals.pending_events.fetch_sub(events, Ordering::Relaxed);
         signals.sent_events.fetch_add(events, Ordering::Relaxed);
         if queue.is_below_half(limits) {
-            let was_refused = std::mem::take(&mut queue.refused);
+            let was_refused = mem::take(&mut queue.refused);
             let writer = queue.writer.take();
             drop(queue);
             writer.into_iter().for_each(Waker::wake);

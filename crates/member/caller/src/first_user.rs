@@ -19,6 +19,7 @@ use proto::etcdserverpb::{
 };
 use replica::{Proposer, Replica, Witness};
 use settings::Password;
+use tracing::warn;
 use types::{ErrorKind, Revision};
 
 use crate::access::Access;
@@ -70,7 +71,7 @@ pub fn begin(first: &FirstUser) {
         && first.replica.config.root_password.is_some()
         && !first.replica.config.leaves_root_to_script;
     if is_due && let Err(error) = disk::replace_file(&RealDisk, &marker(first), &[]) {
-        tracing::warn!(%error, "cannot record that user root has to be created");
+        warn!(%error, "cannot record that user root has to be created");
     }
 }
 
@@ -88,17 +89,17 @@ pub fn create(first: &FirstUser) -> LocalBoxFuture<'_, ()> {
                     // Another founder has enabled authentication between two steps.
                     ErrorKind::UserEmpty => {}
                     error => {
-                        tracing::warn!(%error, "failed to create user root; retrying");
+                        warn!(%error, "failed to create user root; retrying");
                         tokio::time::sleep(RETRY_PAUSE).await;
                     }
                 }
             }
         }
         if is_pending && let Err(error) = RealDisk.remove(&marker(first)) {
-            tracing::warn!(%error, "cannot remove first-user.pending");
+            warn!(%error, "cannot remove first-user.pending");
         }
         if is_password_unused(&first.replica) {
-            tracing::warn!(
+            warn!(
                 cure = "it takes effect only when a cluster is bootstrapped. Unset it, or run `etcdctl user add root` and `etcdctl \
                     auth enable`",
                 "ETCD_ROOT_PASSWORD is set, but authentication is disabled"

@@ -1,6 +1,7 @@
 //! `etcdserverpb.Maintenance`.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use caller::access::{self, Access};
 use caller::{audit, status};
@@ -35,7 +36,7 @@ const DEFAULT_QUOTA_BYTES: i64 = 2 << 30;
 const NOTICE_KEY: &str = "keelson-notice";
 
 /// A backup that starts later than this has waited for a thread.
-const BACKUP_START_MAX: std::time::Duration = std::time::Duration::from_secs(1);
+const BACKUP_START_MAX: Duration = Duration::from_secs(1);
 static BACKUPS: logging::Limit = logging::Limit::new("backups being sent", "take fewer backups at a time");
 
 pub struct Maintenance {
@@ -163,7 +164,7 @@ impl maintenance_server::Maintenance for Maintenance {
         let (head, _) = access::split(request);
         self.access.admit_root(&head).await?;
         let replica = self.replica.clone();
-        let (header, began) = (Some(replica.header(0)), std::time::Instant::now());
+        let (header, began) = (Some(replica.header(0)), Instant::now());
         let hash = blocking({
             let replica = replica.clone();
             move || {
@@ -211,9 +212,9 @@ impl maintenance_server::Maintenance for Maintenance {
         let replica = self.replica.clone();
         let version = replica.storage_version().unwrap_or_default();
         let (pieces, stream) = mpsc::channel(SNAPSHOT_QUEUE);
-        let requested = std::time::Instant::now();
+        let requested = Instant::now();
         drop(tasks::run_blocking(move || {
-            let started = std::time::Instant::now();
+            let started = Instant::now();
             if started.duration_since(requested) > BACKUP_START_MAX {
                 BACKUPS.delays();
             }
@@ -294,7 +295,7 @@ fn send_backup(
 
 /// Rewrites the store, and reports the progress in metrics and to `keelson.v1.Progress`.
 fn defragment(replica: &Replica) -> Result<(), store::RewriteError> {
-    let (started, job) = (std::time::Instant::now(), &replica.defragmentation);
+    let (started, job) = (Instant::now(), &replica.defragmentation);
     replica.metrics.disk_defrag_inflight.set(1);
     failpoint::hit("defragBeforeCopy");
     let outcome = replica.store.rewrite_all(|done, total| job.report(done, total));

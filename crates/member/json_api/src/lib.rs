@@ -46,6 +46,7 @@ use json_gateway::{Method, Refusal, Values};
 use logging::Limit;
 use settings::{Config, GRPC_OVERHEAD_BYTES};
 use tokio::time::{Instant, sleep_until};
+use tonic::body::Body;
 use tonic::client::Grpc;
 use tonic::metadata::MetadataMap;
 use tonic::{Status, Streaming};
@@ -568,8 +569,8 @@ const JSON: HeaderValue = HeaderValue::from_static("application/json");
 #[derive(Clone)]
 struct ServiceChannel(Metered);
 
-impl tower_service::Service<Request<tonic::body::Body>> for ServiceChannel {
-    type Response = Response<MeteredBody<tonic::body::Body>>;
+impl tower_service::Service<Request<Body>> for ServiceChannel {
+    type Response = Response<MeteredBody<Body>>;
     type Error = Infallible;
     type Future = MeteredFuture;
 
@@ -577,7 +578,7 @@ impl tower_service::Service<Request<tonic::body::Body>> for ServiceChannel {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<tonic::body::Body>) -> Self::Future {
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
         self.0.call(request.map(CallBody::Local))
     }
 }

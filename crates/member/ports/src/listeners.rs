@@ -1,11 +1,12 @@
 //! Binds the sockets for the URLs of the configuration.
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 use connections::{BoundSocket, Security, TlsAcceptor};
 use logging::fields::json;
 use settings::{Config, Tls, Url};
+use tracing::info;
 
 use crate::error::{ListenError, RESERVED_FILES};
 use crate::secure::{security, tls_acceptor, warn_about_unused_tls_flags};
@@ -31,12 +32,12 @@ impl Listeners {
             return Err(ListenError::FileLimit(files));
         }
         check_http_urls_are_separate(config)?;
-        tracing::info!(
+        info!(
             "listen-peer-urls" = json(&config.listen_peer_urls),
             "configuring peer listeners"
         );
         let peer = bind_peers(config)?;
-        tracing::info!(
+        info!(
             "listen-client-urls" = json(&config.listen_client_urls),
             "configuring client listeners"
         );
@@ -178,7 +179,7 @@ fn explain_own_listener(error: ListenError, listeners: &[Listener], url: &Url) -
         (
             ListenError::Bind {
                 address,
-                kind: kind @ io::ErrorKind::AddrInUse,
+                kind: kind @ ErrorKind::AddrInUse,
                 problem,
                 flag,
                 ..
@@ -217,7 +218,7 @@ fn log_tls(message: &str, tls: &Tls) {
             .iter()
             .map(|suite| suite.name())
             .collect();
-        tracing::info!("tls-info" = %tls.settings, "cipher-suites" = json(&suites), "{message}");
+        info!("tls-info" = %tls.settings, "cipher-suites" = json(&suites), "{message}");
     }
 }
 
@@ -240,7 +241,7 @@ impl Listener {
             Some(port) => {
                 let found = dialer::blocking::addresses(url.host(), port)
                     .map_err(|error| ListenError::Lookup { error, flag })?;
-                let address = dialer::listen_address(&found).ok_or(io::ErrorKind::AddrNotAvailable.into());
+                let address = dialer::listen_address(&found).ok_or(ErrorKind::AddrNotAvailable.into());
                 (
                     "tcp",
                     address.and_then(|address| BoundSocket::bind_tcp(address, reuse_port)),
@@ -279,7 +280,7 @@ impl Listener {
 /// The system's error message as Go prints it: in lower case and without the error number.
 fn go_text(error: &io::Error) -> String {
     let text = match error.kind() {
-        io::ErrorKind::AddrInUse => "address already in use".to_owned(),
+        ErrorKind::AddrInUse => "address already in use".to_owned(),
         _ => error.to_string(),
     };
     let text = text.split(" (os error").next().unwrap_or_default();
@@ -295,19 +296,19 @@ fn go_text(error: &io::Error) -> String {
 /// The cure for the error, for the operator.
 fn advice(error: &io::Error, url: &Url) -> String {
     match (error.kind(), url.port()) {
-        (io::ErrorKind::AddrInUse, Some(port)) => format!(
+        (ErrorKind::AddrInUse, Some(port)) => format!(
             "another process listens on port {port}; `ss -tlnp 'sport = :{port}'` shows which; stop it or choose another port"
         ),
-        (io::ErrorKind::AddrInUse, None) => {
+        (ErrorKind::AddrInUse, None) => {
             "another process uses this socket; stop it or choose another path".into()
         }
-        (io::ErrorKind::AddrNotAvailable, _) => {
+        (ErrorKind::AddrNotAvailable, _) => {
             format!(
                 "this machine does not have the address {}; use one of its addresses, or 0.0.0.0 for all",
                 url.host()
             )
         }
-        (io::ErrorKind::PermissionDenied, Some(_)) => {
+        (ErrorKind::PermissionDenied, Some(_)) => {
             "ports below 1024 require a privilege; choose a higher port".into()
         }
         _ => "choose another address".into(),

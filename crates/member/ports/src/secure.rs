@@ -4,6 +4,7 @@ use std::path::Path;
 
 use connections::{Security, TlsAcceptor};
 use settings::{Config, Tls, Trust, Url};
+use tracing::warn;
 
 use crate::error::ListenError;
 
@@ -75,12 +76,12 @@ fn make_auto_tls_certificate(
         return Ok(());
     }
     if tls.settings.identity.is_some() {
-        tracing::warn!("ignoring {kind} auto TLS since certs given");
+        warn!("ignoring {kind} auto TLS since certs given");
         return Ok(());
     }
     let identity = tls::self_signed(&fixtures.join(kind), hosts, years)?;
     if tls.settings.requires_certificate {
-        tracing::warn!(
+        warn!(
             "auto TLS requests no certificates; the {kind} flags for CAs and client certificates are ignored"
         );
     }
@@ -104,13 +105,13 @@ pub(super) fn warn_about_unused_tls_flags(url: &Url, tls: &Tls, is_peer: bool) {
         (_, true) => {}
         (false, false) => {
             if given {
-                tracing::warn!(
+                warn!(
                     "client-url" = url.as_str(),
                     "scheme is http or unix while key and cert files are present; ignoring key and cert files"
                 );
             }
             if tls.client_cert_auth {
-                tracing::warn!(
+                warn!(
                     "client-url" = url.as_str(),
                     "scheme is http or unix while --client-cert-auth is enabled; ignoring client cert auth for this URL"
                 );
@@ -118,13 +119,13 @@ pub(super) fn warn_about_unused_tls_flags(url: &Url, tls: &Tls, is_peer: bool) {
         }
         (true, false) => {
             if given {
-                tracing::warn!(
+                warn!(
                     "peer-url" = url.as_str(),
                     "scheme is HTTP while key and cert files are present; ignoring key and cert files"
                 );
             }
             if tls.client_cert_auth {
-                tracing::warn!(
+                warn!(
                     "peer-url" = url.as_str(),
                     "scheme is HTTP while --peer-client-cert-auth is enabled; ignoring client cert auth for this URL"
                 );

@@ -11,6 +11,7 @@ use connections::{
 use json_api::Gateway;
 use monitoring::HttpEndpoints;
 use settings::Config;
+use tracing::info;
 
 use crate::listeners::{Listener, Listeners};
 use crate::router::Router;
@@ -129,17 +130,16 @@ fn log_serving(port: Port, traffic: &str, listener: &Listener) {
         Port::Client => {
             if listener.bound.security.plain {
                 let address = address.as_str();
-                tracing::info!(
+                info!(
                     traffic,
-                    address,
-                    "serving client traffic insecurely; this is strongly discouraged!"
+                    address, "serving client traffic insecurely; this is strongly discouraged!"
                 );
             }
             if listener.bound.security.tls.is_some() {
-                tracing::info!(traffic, address, "serving client traffic securely");
+                info!(traffic, address, "serving client traffic securely");
             }
         }
-        Port::Metrics => tracing::info!(address = listener.url().as_str(), "serving metrics"),
-        Port::Peer => tracing::info!(address, "serving peer traffic"),
+        Port::Metrics => info!(address = listener.url().as_str(), "serving metrics"),
+        Port::Peer => info!(address, "serving peer traffic"),
     }
 }

@@ -12,6 +12,8 @@ use std::time::Duration;
 use cluster_policy::lineage::{Lineage, LineageIdentity, Origin, Publication};
 use proto::etcdserverpb::InternalRaftRequest;
 use proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
+use tokio::time::{sleep, timeout};
+use tracing::warn;
 use types::{ErrorKind, LeaseId};
 
 use crate::pending::ProposalResult;
@@ -59,7 +61,7 @@ pub async fn publish(replica: Arc<Replica>) {
             LineageIdentity::Founding(origin) => {
                 // A leader that is founding too drops the proposals of members that have not confirmed it yet.
                 let proposed = propose_publication(&replica, Some(origin));
-                tokio::time::timeout(replica.config.election_timeout, proposed)
+                timeout(replica.config.election_timeout, proposed)
                     .await
                     .map_or(Ok(false), |result| result.map(|_| true))
             }
@@ -71,12 +73,10 @@ pub async fn publish(replica: Arc<Replica>) {
             Ok(false) | Err(ErrorKind::LeaderChanged) => {}
             Err(ErrorKind::Stopped) => return std::future::pending().await,
             // These are logged elsewhere.
-            Err(ErrorKind::TwoLineages | ErrorKind::LogsContradict) => {
-                tokio::time::sleep(PUBLISH_PAUSE).await
-            }
+            Err(ErrorKind::TwoLineages | ErrorKind::LogsContradict) => sleep(PUBLISH_PAUSE).await,
             Err(error) => {
-                tracing::warn!(%error, "failed to publish local member to cluster through raft");
-                tokio::time::sleep(PUBLISH_PAUSE).await;
+                warn!(%error, "failed to publish local member to cluster through raft");
+                sleep(PUBLISH_PAUSE).await;
             }
         }
     }
@@ -124,7 +124,7 @@ fn attributes(replica: &Replica) -> Attributes {
 async fn warn_without_leader(replica: Arc<Replica>) {
     loop {
         replica.status.wait_leaderless(LEADERLESS_WARNING_DELAY).await;
-        tracing::warn!(
+        warn!(
             cure = "start the other members, and open the peer ports between them. If a majority cannot start any \
                     more, stop all and run `etcdutl recover DIRECTORY... --data-dir=NEW` with what is left",
             "this member has no leader"
@@ -136,12 +136,12 @@ async fn warn_without_leader(replica: Arc<Replica>) {
 /// Waits until this member is removed from its cluster, and ends its part in raft.
 pub async fn wait_for_removal(replica: Arc<Replica>) {
     replica.status.wait_removed().await;
-    tracing::warn!(
+    warn!(
         "local-member-id" = %replica.id,
         "cluster-id" = %replica.cluster_id,
         "the member has been permanently removed from the cluster"
     );
-    tracing::warn!(
+    warn!(
         "data-dir" = %replica.config.data_dir.display(),
         cure = "move the directory away instead of deleting it, and start this member again: it is replaced, or \
                 says which `etcdctl member add` it needs. If it has run without this directory, as before a late \
@@ -152,7 +152,7 @@ pub async fn wait_for_removal(replica: Arc<Replica>) {
     // The others may still need the commit index from it. A member that only hears of its removal has
     // outdated members, and could form a quorum with other removed ones.
     if replica.status.replicated().membership.is_removed(replica.id) {
-        tokio::time::sleep(REMOVAL_GRACE).await;
+        sleep(REMOVAL_GRACE).await;
     }
     replica.peers.stop();
 }

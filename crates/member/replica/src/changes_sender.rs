@@ -1,5 +1,6 @@
 //! Sends a lagging member the changes that it lacks, instead of a whole database.
 
+use std::fmt::Display;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use state_transfer::{Recipient, Source, decode_position};
 use store::Store;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, timeout_at};
+use tracing::info;
 use types::{MemberId, Revision};
 
 use crate::compactions::Compactions;
@@ -50,7 +52,7 @@ pub async fn send(sources: &Sources, transport: &Transport, message: &Message) -
         mut position,
         accepts_compression,
     } = exchange(&sender, Bytes::new()).await?;
-    tracing::info!("remote-peer-id" = %to, "from-revision" = position.main, "sending changes instead of a database");
+    info!("remote-peer-id" = %to, "from-revision" = position.main, "sending changes instead of a database");
     let compares = position.main > Revision::FIRST + 1 && lineages.needs_comparison(to);
     let (transfer, mut bytes) = (transfers.begin(to, Content::Changes), 0);
     loop {
@@ -90,9 +92,9 @@ pub async fn send(sources: &Sources, transport: &Transport, message: &Message) -
                 });
                 exchange(&sender, end.await?).await?;
                 sender.finish();
-                tracing::info!("remote-peer-id" = %to, bytes, "sent changes instead of a database");
+                info!("remote-peer-id" = %to, bytes, "sent changes instead of a database");
                 // Tools wait for etcd's line.
-                tracing::info!("remote-peer-id" = %to, bytes, "sent database snapshot");
+                info!("remote-peer-id" = %to, bytes, "sent database snapshot");
                 return Ok(());
             };
             let after = source.position();
@@ -139,7 +141,7 @@ async fn exchange(sender: &ChangesSender, request: Bytes) -> Result<Recipient, C
     decode_position(response).map_err(|error| ChangesError::NeedsDatabase(error.to_string()))
 }
 
-async fn blocking<T: Send + 'static, E: std::fmt::Display + Send + 'static>(
+async fn blocking<T: Send + 'static, E: Display + Send + 'static>(
     store: &Arc<Store>,
     work: impl FnOnce(&Store) -> Result<T, E> + Send + 'static,
 ) -> Result<T, ChangesError> {
@@ -150,6 +152,6 @@ async fn blocking<T: Send + 'static, E: std::fmt::Display + Send + 'static>(
         .map_err(failed)
 }
 
-fn failed(error: impl std::fmt::Display) -> ChangesError {
+fn failed(error: impl Display) -> ChangesError {
     ChangesError::Failed(error.to_string())
 }

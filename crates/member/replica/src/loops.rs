@@ -18,6 +18,7 @@ pub mod sync;
 pub mod watch;
 pub mod work;
 
+use std::fmt::Display;
 use std::sync::Arc;
 
 use tokio::sync::SetOnce;
@@ -35,16 +36,16 @@ pub struct FailureReason {
 
 impl Failure {
     /// Reports an error. Only the first one is kept.
-    pub fn report(&self, what: &str, error: impl std::fmt::Display) {
+    pub fn report(&self, what: &str, error: impl Display) {
         self.report_as(false, what, error);
     }
 
     /// Like [`report`](Self::report), for a log entry that can't be applied.
-    pub fn report_entry(&self, error: impl std::fmt::Display) {
+    pub fn report_entry(&self, error: impl Display) {
         self.report_as(true, "cannot apply a log entry", error);
     }
 
-    fn report_as(&self, is_of_entry: bool, what: &str, error: impl std::fmt::Display) {
+    fn report_as(&self, is_of_entry: bool, what: &str, error: impl Display) {
         let text = format!("{what}: {error}");
         tracing::error!(%error, "{what}; this member stops");
         let _ = self.0.set(FailureReason { text, is_of_entry });

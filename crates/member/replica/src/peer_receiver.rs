@@ -14,6 +14,7 @@ use peer::{ChangesError, ChangesReceived, Incoming, Refused};
 use proto::raftpb::{Message, MessageType};
 use state_transfer::{Handled, Progress, Received, Refusal, encode_position};
 use store::Store;
+use tracing::info;
 use types::MemberId;
 
 use crate::lineages::{Contact, Lineages};
@@ -99,7 +100,7 @@ fn log_progress(before: Option<Progress>, after: Option<Progress>) {
     if let Some(progress) = after
         && before.map(tenths) != Some(tenths(progress))
     {
-        tracing::info!(
+        info!(
             "received-bytes" = progress.received,
             "total-bytes" = progress.total,
             percent = progress.percent(),
@@ -137,7 +138,7 @@ impl Incoming for PeerReceiver {
             let position = snapshot_db::received_position(&*self.disk, database, named)
                 .map_err(|error| error.to_string())?;
             if position.index > named_index {
-                tracing::info!(
+                info!(
                     "snapshot-index" = named_index,
                     "database-index" = position.index,
                     "the received database is newer than its snapshot; continuing after the database"
@@ -182,7 +183,7 @@ impl Incoming for PeerReceiver {
         })?;
         let is_complete = message.is_some();
         if let Some(message) = message {
-            tracing::info!(
+            info!(
                 "snapshot-index" = peer::snapshot_index(&message),
                 "received all missing changes"
             );

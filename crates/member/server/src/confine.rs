@@ -25,10 +25,10 @@
 //! can't be made, the process is not restricted at all. Otherwise it would behave as if a disk were lost.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
+use std::{env, fs};
 
 use data_dir::Storage;
 use landlock::{
@@ -39,6 +39,7 @@ use rustix::process::{Resource, Rlimit, setrlimit};
 use settings::{Config, Discovery, Url};
 use thiserror::Error;
 use tls::{Identity, Settings, Trust};
+use tracing::info;
 
 /// The version of Landlock whose file access rights are restricted.
 const VERSION: ABI = ABI::V5;
@@ -137,21 +138,21 @@ pub fn confine(config: &Config) -> Result<Confined, ConfineError> {
 /// without the restriction.
 pub fn confine_if_enabled(config: &Config) {
     if !config.confine_files {
-        return tracing::info!("file access is not restricted: --confine-files is false");
+        return info!("file access is not restricted: --confine-files is false");
     }
     // Like a kernel without Landlock, this is no warning: many containers have such a filter.
     if let Err(reason) = probe_under_filter() {
-        return tracing::info!("file access is not restricted: {reason}");
+        return info!("file access is not restricted: {reason}");
     }
     match confine(config) {
         Ok(Confined::Fully) => {
-            tracing::info!("file access is restricted to the member's files (--confine-files)");
+            info!("file access is restricted to the member's files (--confine-files)");
         }
         Ok(Confined::Partly) => {
-            tracing::info!("file access is restricted as far as this kernel supports it (--confine-files)");
+            info!("file access is restricted as far as this kernel supports it (--confine-files)");
         }
         Ok(Confined::NotAtAll) => {
-            tracing::info!("file access is not restricted: this kernel has no Landlock")
+            info!("file access is not restricted: this kernel has no Landlock")
         }
         Err(error) => tracing::warn!(%error, "file access is not restricted"),
     }
@@ -166,7 +167,7 @@ fn probe_under_filter() -> Result<(), String> {
     {
         return Ok(());
     }
-    let child = std::env::current_exe().and_then(|program| Command::new(program).arg(PROBE_COMMAND).status());
+    let child = env::current_exe().and_then(|program| Command::new(program).arg(PROBE_COMMAND).status());
     match child {
         Ok(status) if status.success() => Ok(()),
         Ok(status) if status.code() == Some(PROBE_REFUSED.into()) => {
@@ -272,7 +273,7 @@ impl AllowedPaths {
         if config.enable_pprof {
             // Profiles read the names of functions from the binary and its libraries.
             paths.system.extend(LIBRARIES.iter().map(PathBuf::from));
-            let program = std::env::current_exe();
+            let program = env::current_exe();
             paths
                 .system
                 .extend(program.iter().map(|program| directory_of(program)));
@@ -313,7 +314,7 @@ impl AllowedPaths {
         match trust {
             Trust::Authorities(file) => self.file(Some(file)),
             Trust::System => {
-                let named = TRUST_VARIABLES.iter().filter_map(std::env::var_os);
+                let named = TRUST_VARIABLES.iter().filter_map(env::var_os);
                 self.system.extend(named.flat_map(|name| {
                     let named = PathBuf::from(name);
                     [directory_of(&named), named]

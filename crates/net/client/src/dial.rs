@@ -1,7 +1,7 @@
 //! Opens a connection: name lookup, socket, TLS and HTTP/2. If this fails, the [`Cause`] says what the user
 //! can do about it.
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -311,8 +311,8 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
 fn io_cause(error: &io::Error) -> Cause {
     match error.kind() {
         // If the file of a Unix socket is missing, no server listens there.
-        io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound => Cause::Refused,
-        io::ErrorKind::TimedOut => Cause::Timeout,
+        ErrorKind::ConnectionRefused | ErrorKind::NotFound => Cause::Refused,
+        ErrorKind::TimedOut => Cause::Timeout,
         _ => Cause::Io(error.to_string()),
     }
 }
@@ -350,10 +350,10 @@ impl ObservedSocket {
         let Some(first_byte) = self.first_byte.take() else {
             return read.map(drop);
         };
-        let first = read.and_then(|first| first.ok_or_else(|| io::ErrorKind::UnexpectedEof.into()));
+        let first = read.and_then(|first| first.ok_or_else(|| ErrorKind::UnexpectedEof.into()));
         let rest = match first {
             Ok(_) => Ok(()),
-            Err(_) => Err(io::ErrorKind::ConnectionAborted.into()),
+            Err(_) => Err(ErrorKind::ConnectionAborted.into()),
         };
         // The receiver may be gone.
         let _ = first_byte.send(first);

@@ -12,6 +12,7 @@
 //! it belongs to.
 
 use std::collections::{HashMap, VecDeque};
+use std::mem;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -238,7 +239,7 @@ impl Hub {
         self.schedule_watchers();
         let (requests, outgoing) = mpsc::channel(REQUESTS_MAX);
         let client = self.client.clone();
-        let reopen = std::mem::take(&mut self.reopen);
+        let reopen = mem::take(&mut self.reopen);
         let mut opening = pin!(client.open(reopen, PATH, ReceiverStream::new(outgoing)));
         let mut stream: Option<Streaming<WatchResponse>> = None;
         loop {
@@ -336,7 +337,7 @@ impl Hub {
 
     /// Processes a response. An error ends the stream for all watchers.
     fn receive(&mut self, mut response: WatchResponse) -> Result<(), Error> {
-        let watch_id = std::mem::take(&mut response.watch_id);
+        let watch_id = mem::take(&mut response.watch_id);
         if response.created {
             return self.created(watch_id, response);
         }
@@ -413,7 +414,7 @@ impl Hub {
             let next = &mut entry.request.start_revision;
             *next = (*next).max(revision(response) + 1);
             // A watcher without room has enough events to read and does not need the notification.
-            if std::mem::take(&mut entry.wants_progress) && entry.has_room() {
+            if mem::take(&mut entry.wants_progress) && entry.has_room() {
                 // If the reader is gone, `dropped` reports it.
                 let _ = entry.events.try_send(Ok(response.clone()));
             }

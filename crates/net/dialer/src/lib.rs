@@ -23,7 +23,7 @@ mod dial;
 mod dns;
 mod order;
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket};
 
 use thiserror::Error;
@@ -59,9 +59,9 @@ pub enum Problem {
 impl From<NameError> for io::Error {
     fn from(error: NameError) -> Self {
         let kind = match error.problem {
-            Problem::NoSuchHost => io::ErrorKind::NotFound,
-            Problem::NoResponse => io::ErrorKind::TimedOut,
-            Problem::Server { .. } | Problem::System(_) => io::ErrorKind::Other,
+            Problem::NoSuchHost => ErrorKind::NotFound,
+            Problem::NoResponse => ErrorKind::TimedOut,
+            Problem::Server { .. } | Problem::System(_) => ErrorKind::Other,
         };
         io::Error::new(kind, error)
     }

@@ -2,7 +2,7 @@
 
 use std::error::Error;
 use std::future::Future;
-use std::io;
+use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -172,8 +172,8 @@ fn classify(error: &(dyn Error + 'static)) -> CallError {
     let mut cause = error;
     loop {
         match cause.downcast_ref::<io::Error>().map(io::Error::kind) {
-            Some(io::ErrorKind::ConnectionRefused) => return CallError::Refused,
-            Some(io::ErrorKind::TimedOut) => return CallError::TimedOut,
+            Some(ErrorKind::ConnectionRefused) => return CallError::Refused,
+            Some(ErrorKind::TimedOut) => return CallError::TimedOut,
             _ => {}
         }
         match cause.source() {
@@ -209,7 +209,7 @@ impl tower_service::Service<Uri> for Connector {
         Box::pin(async move {
             let socket = tokio::time::timeout(connector.timeout, connector.connect(&url))
                 .await
-                .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
+                .unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()))?;
             Ok(TokioIo::new(socket))
         })
     }
@@ -233,7 +233,7 @@ impl Connector {
     }
 
     async fn connect(&self, url: &Uri) -> io::Result<Socket> {
-        let unusable = || io::Error::new(io::ErrorKind::InvalidInput, format!("cannot connect to {url}"));
+        let unusable = || io::Error::new(ErrorKind::InvalidInput, format!("cannot connect to {url}"));
         let authority = url.authority().ok_or_else(unusable)?;
         let host = authority.host().trim_matches(['[', ']']);
         let scheme = url.scheme_str().unwrap_or_default();
@@ -257,7 +257,7 @@ impl Connector {
         }
         let tls = self.tls.as_ref().ok_or_else(|| {
             io::Error::new(
-                io::ErrorKind::InvalidInput,
+                ErrorKind::InvalidInput,
                 format!("cannot connect to {url}: TLS is not configured"),
             )
         })?;

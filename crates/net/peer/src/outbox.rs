@@ -15,7 +15,7 @@ use http_body::{Body, Frame};
 use parking_lot::Mutex;
 use prost::Message as _;
 use proto::raftpb::{Message, MessageType};
-use tokio::time::Sleep;
+use tokio::time::{Sleep, sleep};
 
 use crate::LINK_HEARTBEAT;
 use crate::codec::{Codec, Encoder};
@@ -211,7 +211,7 @@ impl Stream {
             number: peer.outbox(codec).attach(),
             encoder: Encoder::new(codec),
             buffer: BytesMut::new(),
-            heartbeat: Box::pin(tokio::time::sleep(LINK_HEARTBEAT)),
+            heartbeat: Box::pin(sleep(LINK_HEARTBEAT)),
             peer,
             codec,
         }

@@ -13,6 +13,7 @@ use prost::Message as _;
 use proto::raftpb::{Message, MessageType};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, watch};
+use tracing::{info, warn};
 use types::MemberId;
 
 use crate::client::{CallError, Client};
@@ -224,7 +225,7 @@ impl Peer {
     pub fn log_once(&self, reason: &str) {
         let mut logged_errors = self.logged_errors.lock();
         if logged_errors.len() < LOGGED_ERRORS_MAX && logged_errors.insert(reason.to_owned()) {
-            tracing::warn!(
+            warn!(
                 "local-member-id" = %self.shared.config.id,
                 "remote-peer-id" = %self.id,
                 error = reason,
@@ -247,7 +248,7 @@ impl Peer {
         if activity.streams == 1 {
             activity.since = Some(Instant::now());
             self.metrics.connected();
-            tracing::info!(
+            info!(
                 "local-member-id" = %self.shared.config.id,
                 "remote-peer-id" = %self.id,
                 "peer became active"
@@ -263,7 +264,7 @@ impl Peer {
         if activity.streams == 0 {
             activity.since = None;
             self.metrics.disconnected();
-            tracing::warn!(
+            warn!(
                 "local-member-id" = %self.shared.config.id,
                 "remote-peer-id" = %self.id,
                 "peer became inactive"
@@ -312,7 +313,7 @@ impl Peer {
     }
 
     fn log_dropped(&self, kind: MessageType) {
-        tracing::warn!(
+        warn!(
             "message-type" = kind.as_str_name(),
             "local-member-id" = %self.shared.config.id,
             "remote-peer-id" = %self.id,
@@ -329,13 +330,13 @@ impl Peer {
         };
         let (here, there) = (self.shared.config.id, self.id);
         match lost {
-            None => tracing::info!(
+            None => info!(
                 "stream-reader-type" = kind,
                 "local-member-id" = %here,
                 "remote-peer-id" = %there,
                 "established TCP streaming connection with remote peer"
             ),
-            Some(error) => tracing::warn!(
+            Some(error) => warn!(
                 "stream-reader-type" = kind,
                 "local-member-id" = %here,
                 "remote-peer-id" = %there,

@@ -15,6 +15,7 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
 use prost::Message as _;
 use proto::raftpb::{Message, MessageType};
+use tokio::time::timeout;
 use types::MemberId;
 
 use crate::changes::{CHANGES_PATH, ChangesError};
@@ -362,7 +363,7 @@ async fn read<B: Body<Data = Bytes>>(body: B, read_timeout: Duration) -> Option<
     let limit = usize::try_from(MAX_MESSAGE_BYTES).unwrap_or(usize::MAX);
     let mut body = Box::pin(body);
     let mut arrived = bytes::BytesMut::new();
-    while let Ok(frame) = tokio::time::timeout(read_timeout, body.frame()).await {
+    while let Ok(frame) = timeout(read_timeout, body.frame()).await {
         let Some(frame) = frame else {
             return Some(arrived.freeze());
         };
@@ -388,7 +389,7 @@ where
             let message = Message::decode(block).map_err(|error| error.to_string())?;
             return Ok((message, arrived.rest()));
         }
-        match tokio::time::timeout(read_timeout, body.frame()).await {
+        match timeout(read_timeout, body.frame()).await {
             Ok(Some(Ok(frame))) => arrived.push(&frame.into_data().unwrap_or_default()),
             _ => return Err("unexpected EOF".to_owned()),
         }

@@ -4,7 +4,7 @@
 //! last byte, and a sender that gave up would only have to send everything again. A transfer ends when its
 //! connection breaks, which the kernel detects ([`KEEPALIVE`](crate::client::KEEPALIVE)).
 
-use std::io::{self, IoSlice};
+use std::io::{self, ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -64,7 +64,7 @@ impl Body for Database {
                 Ok(Frame::data(portion))
             }
             (Some(_), None) => Err(io::Error::other("the database is longer than announced")),
-            (None, _) => Err(io::ErrorKind::UnexpectedEof.into()),
+            (None, _) => Err(ErrorKind::UnexpectedEof.into()),
         }))
     }
 
@@ -275,7 +275,7 @@ fn write_file(
     let (mut len, mut synced) = (0, 0);
     loop {
         match received.blocking_recv() {
-            None => return Err(io::ErrorKind::UnexpectedEof.into()),
+            None => return Err(ErrorKind::UnexpectedEof.into()),
             Some(Portion::Bytes(bytes)) => {
                 file.write_at(&[IoSlice::new(&bytes)], len)?;
                 len += bytes.len() as u64;

@@ -9,6 +9,7 @@ use std::time::SystemTime;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::sign::CertifiedKey;
+use tracing::warn;
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use crate::certificate::{Certificate, serial_number};
@@ -118,7 +119,7 @@ impl Contents {
         for der in self.certificates(file)? {
             let certificate = Certificate::read(&der).map_err(|cause| unusable(file, cause.to_string()))?;
             if !certificate.can_sign_certificates() {
-                tracing::warn!(
+                warn!(
                     file = %file.display(),
                     certificate = certificate.name(),
                     "this trusted certificate is not a CA: it is accepted itself, but certificates signed by \
@@ -140,7 +141,7 @@ impl Contents {
         }
         if !parts.is_whole() {
             let cause = parts.explain(Kind::CutOff, file);
-            tracing::warn!(file = %file.display(), "not all certificates can be read: {cause}");
+            warn!(file = %file.display(), "not all certificates can be read: {cause}");
         }
         Ok(certificates)
     }
@@ -182,7 +183,7 @@ fn warn_of_problems(file: &Path, certificate: &Certificate) {
         .duration_since(SystemTime::UNIX_EPOCH)
         .map_or(0, |time| time.as_secs() as i64);
     if let Err(refusal) = check_validity(certificate, now) {
-        tracing::warn!(
+        warn!(
             %file,
             certificate = name,
             error = %refusal,
@@ -190,7 +191,7 @@ fn warn_of_problems(file: &Path, certificate: &Certificate) {
         );
     }
     if certificate.key.small_rsa().is_some() {
-        tracing::warn!(
+        warn!(
             %file,
             certificate = name,
             "this certificate has an RSA key of less than 2048 bits, which can be broken"

@@ -5,6 +5,7 @@
 //! level of the tree.
 
 use std::sync::Arc;
+use std::{io, iter};
 
 use bytes::Bytes;
 use disk::File;
@@ -26,7 +27,7 @@ const DEPTH_MAX: usize = 64;
 #[derive(Debug, Error)]
 pub enum ReadError {
     #[error("cannot read the database file: {0}")]
-    Io(#[from] std::io::Error),
+    Io(#[from] io::Error),
     #[error("not a bbolt database, or both of its meta pages are damaged")]
     NoMeta,
     /// A page violates the format.
@@ -63,9 +64,9 @@ impl Reader {
     /// Opens a file, and uses the newer one of its valid metas.
     pub fn open(file: Arc<dyn File>) -> Result<Self, ReadError> {
         let first = read(&*file, 0, PAGE_HEADER + META)?;
-        let second_at = std::iter::successors(Some(*PAGE_SIZES.start()), |size| Some(size * 2))
+        let second_at = iter::successors(Some(*PAGE_SIZES.start()), |size| Some(size * 2))
             .take_while(|size| PAGE_SIZES.contains(size));
-        let metas = std::iter::once(0).chain(second_at).filter_map(|offset| {
+        let metas = iter::once(0).chain(second_at).filter_map(|offset| {
             let page = if offset == 0 {
                 first.clone()
             } else {
@@ -328,7 +329,7 @@ fn parse_meta(bytes: &[u8]) -> Option<Meta> {
 /// memory.
 fn read(file: &dyn File, offset: u64, len: usize) -> Result<Bytes, ReadError> {
     if offset.saturating_add(len as u64) > file.len()? {
-        return Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into());
+        return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
     }
     let mut bytes = vec![0; len];
     file.read_exact_at(&mut bytes, offset)?;

@@ -20,6 +20,8 @@
 //! Each level of a bucket's tree has one open page. When that is full, it is written and becomes an element of the level
 //! above. So neither memory nor the time of a call grows with the size of the file.
 
+use std::mem;
+
 use crate::layout::{
     BUCKET_FLAG, BUCKET_VALUE, ELEMENT, PAGE_HEADER, PAGE_SIZE, PageKind, meta_page, page_header,
 };
@@ -69,7 +71,7 @@ impl Plan {
 
     /// Counts the open page of a level, and adds it to the level above.
     fn close(&mut self, levels: &mut Vec<Fill>, level: usize) {
-        let page = std::mem::take(&mut levels[level]);
+        let page = mem::take(&mut levels[level]);
         self.data_pages += page.pages();
         self.add(levels, level + 1, page.first_key, 0);
     }
@@ -213,7 +215,7 @@ impl Writer {
             self.plan.root_leaf(),
             "the number of written pages matches the plan"
         );
-        for (name, root) in std::mem::take(&mut self.plan.roots) {
+        for (name, root) in mem::take(&mut self.plan.roots) {
             // The root page, and a sequence of 0.
             let value: [u8; BUCKET_VALUE] = u128::from(root).to_le_bytes();
             self.levels[0].push(BUCKET_FLAG, name.as_bytes(), &value, BUCKET_VALUE as u64);
@@ -259,7 +261,7 @@ impl Writer {
             PageKind::Branch
         };
         let Page { fill, elements, data } = &mut self.levels[level];
-        let pages = std::mem::take(fill).pages();
+        let pages = mem::take(fill).pages();
         let start = out.len();
         page_header(
             out,

@@ -11,7 +11,7 @@
 //! A call that fails after an exchange reports the exchange. Its own error would make a healthy file look missing.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ impl Pinned {
             Ok(inode) => {
                 self.pins.lock().entry(dir.to_owned()).or_insert(inode);
             }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
         Ok(())
@@ -59,7 +59,7 @@ impl Pinned {
                 Ok(_) => {
                     "was exchanged for another directory, which this process leaves unchanged; restart it"
                 }
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Err(error) if error.kind() == ErrorKind::NotFound => {
                     "was moved or removed while this process used it; restart it when the data is in place"
                 }
                 Err(error) => return Err(error_at(&dir)(error)),
@@ -84,7 +84,7 @@ impl Pinned {
 impl Disk for Pinned {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         match self.create_new(path) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => {
                 let file = self.open_writable(path)?;
                 file.set_len(0)?;
                 Ok(file)

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::iter::from_fn;
 
 use bytes::Bytes;
+use crc32c::crc32c_append;
 use mvcc::{BUMP_ROW, Change, ReadError, Table};
 use sha2::{Digest, Sha256};
 use store::{ChangeSize, Snapshot, Tables};
@@ -264,19 +265,19 @@ pub fn hash(snapshot: &Snapshot, finished: i64) -> Result<u32, ReadError> {
     let buckets = Buckets::new(snapshot, finished, &rewrite::Change::Nothing);
     let (mut crc, mut key) = (0, Vec::new());
     for (name, rows) in &buckets.tables {
-        crc = crc32c::crc32c_append(crc, name.as_bytes());
+        crc = crc32c_append(crc, name.as_bytes());
         for (key, value) in rows {
             if *name == Table::Meta.name() && OF_ONE_MEMBER.contains(&key.as_ref()) {
                 continue;
             }
-            crc = crc32c::crc32c_append(crc32c::crc32c_append(crc, key), value);
+            crc = crc32c_append(crc32c_append(crc, key), value);
         }
         if *name == KEY_BUCKET {
             for change in key_rows(snapshot) {
                 let change = change?;
                 write_bolt_key(&change, &mut key);
-                crc = crc32c::crc32c_append(crc, &key);
-                crc = crc32c::crc32c_append(crc, &change.kv);
+                crc = crc32c_append(crc, &key);
+                crc = crc32c_append(crc, &change.kv);
             }
         }
     }

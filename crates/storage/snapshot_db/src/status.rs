@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::path::Path;
 
 use bytes::Bytes;
+use crc32c::crc32c_append;
 use disk::Disk;
 use mvcc::{KvFields, Table};
 use types::Revision;
@@ -47,12 +48,12 @@ pub fn status(disk: &dyn Disk, path: &Path, report: Report<'_>) -> Result<Status
     let mut living: HashSet<Bytes> = HashSet::new();
     let mut read = 0;
     for name in source.buckets()? {
-        status.hash = crc32c::crc32c_append(status.hash, name.as_bytes());
+        status.hash = crc32c_append(status.hash, name.as_bytes());
         for row in source.rows(&name)? {
             let (key, value) = row?;
             read += row_bytes(&key, &value);
             report(read, status.bytes);
-            status.hash = crc32c::crc32c_append(crc32c::crc32c_append(status.hash, &key), &value);
+            status.hash = crc32c_append(crc32c_append(status.hash, &key), &value);
             if name == Table::Meta.name() && key == STORAGE_VERSION.as_bytes() {
                 status.version = String::from_utf8_lossy(&value).into_owned();
             }

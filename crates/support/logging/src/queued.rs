@@ -3,10 +3,10 @@
 //! A line is dropped if the queue is full or the write fails. Dropped lines are counted, and the output gets a line with
 //! their number as soon as it takes one again, so that a reader sees the gap.
 
-use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{io, mem};
 
 use crate::line::timestamp;
 use crate::outputs::{Destination, Output};
@@ -157,10 +157,7 @@ impl Writer {
         let is_idle = |queue: &mut Queue| queue.lines.is_empty() && queue.overflow == 0;
         let queue = self.log.added.wait_while(self.log.queue(), is_idle);
         let mut queue = queue.unwrap_or_else(PoisonError::into_inner);
-        (
-            std::mem::take(&mut queue.lines),
-            std::mem::take(&mut queue.overflow),
-        )
+        (mem::take(&mut queue.lines), mem::take(&mut queue.overflow))
     }
 
     fn report_gap(&mut self) -> io::Result<()> {

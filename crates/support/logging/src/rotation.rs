@@ -11,7 +11,7 @@
 //! another file's length.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -139,7 +139,7 @@ impl Rotated {
             .mode(0o755)
             .create(directory(&path));
         made.map_err(|error| match error.kind() {
-            io::ErrorKind::AlreadyExists => rustix::io::Errno::NOTDIR.into(),
+            ErrorKind::AlreadyExists => rustix::io::Errno::NOTDIR.into(),
             _ => error,
         })?;
         let file = open(&path, 0o600)?;
@@ -194,7 +194,7 @@ impl Rotated {
         let mut names = (0..NAMES_MAX).map(name);
         names
             .find(|name| !name.exists())
-            .ok_or_else(|| io::ErrorKind::AlreadyExists.into())
+            .ok_or_else(|| ErrorKind::AlreadyExists.into())
     }
 
     /// Compresses and removes old files on a new thread, unless another one is doing so.

@@ -1,11 +1,11 @@
 //! The processes of the demo's members, and their state according to their metrics.
 
-use std::env;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command as Process, ExitStatus, Stdio};
 use std::time::Duration;
+use std::{env, mem};
 
 use doctor::metrics::Metrics;
 use rustix::process::{Pid, Signal, kill_process};
@@ -71,7 +71,7 @@ pub struct Cluster {
 impl Cluster {
     /// The processes are not started here, but by the first [`Cluster::poll_members`].
     pub fn new(mut plan: Plan) -> Self {
-        let listeners = std::mem::take(&mut plan.listeners);
+        let listeners = mem::take(&mut plan.listeners);
         Self {
             relays: Relays::open(&plan.planned_members, listeners),
             members: plan.planned_members.iter().map(|_| Member::new()).collect(),
@@ -90,7 +90,7 @@ impl Cluster {
 
     /// Takes the messages since the last call about events that the members' states do not show.
     pub fn take_news(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.news)
+        mem::take(&mut self.news)
     }
 
     /// Does what [`Cluster::reap`] does, then polls the state of each member.
@@ -123,7 +123,7 @@ impl Cluster {
             }
             (member.child, member.role) = (None, Role::Down);
         }
-        if std::mem::take(&mut member.is_to_wipe) {
+        if mem::take(&mut member.is_to_wipe) {
             let archive = (self.plan.planned_members.len() == 1).then(|| self.plan.archive_dir());
             for directory in archive.into_iter().chain([self.plan.data_dir(planned)]) {
                 match fs::remove_dir_all(directory) {
@@ -132,7 +132,7 @@ impl Cluster {
                 }
             }
         }
-        if std::mem::take(&mut member.is_to_start) {
+        if mem::take(&mut member.is_to_start) {
             let mut child = spawn(&self.plan, planned)?;
             if member.has_slow_disk {
                 slow_disk::set(&mut child, SLOW_DISK_MS);

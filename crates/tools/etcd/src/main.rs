@@ -19,12 +19,12 @@ mod proxies;
 mod root_password;
 mod systemd;
 
-use std::fs;
 use std::io::{ErrorKind, Write, stderr, stdout};
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::{fs, process};
 
 use diagnostics::secrets::command_line;
 use logging::fields::json;
@@ -308,7 +308,7 @@ fn report_start_failure(
 
 /// Runs the server until it ends by itself or a signal stops it. Returns that signal, if there was one.
 async fn run(config: Config) -> Result<Option<SignalKind>, RunError> {
-    let systemd = Systemd::new(|name| std::env::var(name).ok(), std::process::id());
+    let systemd = Systemd::new(|name| std::env::var(name).ok(), process::id());
     tasks::spawn(systemd.clone().notify_watchdog());
     let mut caught = None;
     let stop = async {
@@ -337,7 +337,7 @@ async fn stop_signal() -> (SignalKind, &'static str) {
 
 /// Ends the process by the default action of the signal. Process 1 is immune to it and exits with code 0.
 fn end_by_signal(signal: SignalKind) -> ExitCode {
-    if std::process::id() != 1 {
+    if process::id() != 1 {
         let _ = emulate_default_handler(signal.as_raw_value());
     }
     ExitCode::SUCCESS

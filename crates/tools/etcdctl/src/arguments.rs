@@ -8,8 +8,11 @@
 #![allow(rustdoc::invalid_html_tags, rustdoc::broken_intra_doc_links)]
 
 use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
+use past::Allow;
 use types::go;
 
 /// A command line client for etcd. Commands and options marked (Keelson) are additions to etcd's etcdctl.
@@ -40,16 +43,16 @@ pub struct Global {
     pub hex: bool,
     /// Timeout for logging in, and for connecting to one endpoint. A command waits for a connection for --command-timeout if you set that, else for the longer of the two.
     #[arg(long, global = true, default_value = "2s", value_parser = go::parse_duration)]
-    pub dial_timeout: std::time::Duration,
+    pub dial_timeout: Duration,
     /// Timeout for connecting, and then again for each request. It does not end watch or lock, and limits long jobs such as snapshot save only if you set it.
     #[arg(long, global = true, default_value = "5s", value_parser = go::parse_duration)]
-    pub command_timeout: std::time::Duration,
+    pub command_timeout: Duration,
     /// Idle time after which a ping is sent to the server.
     #[arg(long, global = true, default_value = "2s", value_parser = go::parse_duration)]
-    pub keepalive_time: std::time::Duration,
+    pub keepalive_time: Duration,
     /// Timeout for the response to a ping.
     #[arg(long, global = true, default_value = "6s", value_parser = go::parse_duration)]
-    pub keepalive_timeout: std::time::Duration,
+    pub keepalive_timeout: Duration,
     /// Maximum size of a request in bytes; 0 is the default of 2 MiB.
     #[arg(long, global = true, default_value = "0", value_parser = integer)]
     pub max_request_bytes: i64,
@@ -496,16 +499,16 @@ pub struct Undo {
     pub deleted_only: bool,
     /// Also make these risky changes, separated by commas. The plan, which undo prints before it writes, names those that apply.
     #[arg(long, value_name = "KINDS", value_delimiter = ',', value_parser = allowance())]
-    pub allow: Vec<past::Allow>,
+    pub allow: Vec<Allow>,
     /// Save the plan to this new file, also with --dry-run. By default it is in ~/.local/state/keelson.
     #[arg(long, value_name = "FILE")]
-    pub plan_file: Option<std::path::PathBuf>,
+    pub plan_file: Option<PathBuf>,
     /// Resume the interrupted undo whose plan is in this file.
     #[arg(long = "continue", value_name = "FILE")]
-    pub continued: Option<std::path::PathBuf>,
+    pub continued: Option<PathBuf>,
     /// Revert the undo whose plan is in this file.
     #[arg(long, value_name = "FILE")]
-    pub take_back: Option<std::path::PathBuf>,
+    pub take_back: Option<PathBuf>,
     /// Print the whole plan, and write nothing.
     #[arg(long)]
     pub dry_run: bool,
@@ -525,12 +528,12 @@ fn with_undo_help(arg: clap::Arg) -> clap::Arg {
     )
 }
 
-fn allowance() -> impl clap::builder::TypedValueParser<Value = past::Allow> {
+fn allowance() -> impl clap::builder::TypedValueParser<Value = Allow> {
     use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
     let names = PossibleValuesParser::new(
-        past::Allow::all().map(|allow| PossibleValue::new(allow.name()).help(allow.text())),
+        Allow::all().map(|allow| PossibleValue::new(allow.name()).help(allow.text())),
     );
-    names.try_map(|name| past::Allow::parse(&name).ok_or("unknown kind"))
+    names.try_map(|name| Allow::parse(&name).ok_or("unknown kind"))
 }
 
 // The keys of `history`, `diff` and `undo`.
@@ -573,13 +576,13 @@ pub struct Past {
     pub from: Option<String>,
     /// File with the key of an encrypted archive (Keelson).
     #[arg(long, value_name = "FILE")]
-    pub archive_key_file: Option<std::path::PathBuf>,
+    pub archive_key_file: Option<PathBuf>,
     /// The history to read if the archive has several, as after a restore. `etcdutl archive list URL` shows their names (Keelson).
     #[arg(long, value_name = "NAME")]
     pub history: Option<String>,
     /// Directory for temporary files, instead of TMPDIR (Keelson).
     #[arg(long, value_name = "DIRECTORY")]
-    pub temp_dir: Option<std::path::PathBuf>,
+    pub temp_dir: Option<PathBuf>,
 }
 
 impl Past {
@@ -633,7 +636,7 @@ pub enum Member {
         dry_run: bool,
         /// Timeout for all steps together.
         #[arg(long, default_value = "10m", value_parser = go::parse_duration)]
-        timeout: std::time::Duration,
+        timeout: Duration,
     },
 }
 
@@ -701,7 +704,7 @@ pub struct Top {
     pub filter: String,
     /// Refresh interval.
     #[arg(long, default_value = "2s", value_parser = go::parse_duration)]
-    pub interval: std::time::Duration,
+    pub interval: Duration,
 }
 
 #[derive(Args, Debug)]

@@ -1,6 +1,6 @@
 //! The error that ends a command: an exit status, which scripts check, and a message for users.
 
-use std::fmt;
+use std::{fmt, io};
 
 /// The exit statuses of etcd's etcdctl.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,8 +83,8 @@ impl fmt::Display for Failure {
     }
 }
 
-impl From<std::io::Error> for Failure {
-    fn from(error: std::io::Error) -> Self {
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
         Self::error(error)
     }
 }

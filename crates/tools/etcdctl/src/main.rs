@@ -17,6 +17,7 @@ mod parse;
 mod ranges;
 mod run;
 
+use std::env;
 use std::process::ExitCode;
 
 use failure::Failure;
@@ -31,7 +32,7 @@ fn main() -> ExitCode {
             if let Some(advice) = &failure.advice {
                 parse::print_variable_notes(advice);
             }
-            let line_end = cli::surplus::line_end_advice(&Vec::from_iter(std::env::args_os()));
+            let line_end = cli::surplus::line_end_advice(&Vec::from_iter(env::args_os()));
             if let Some(advice) = line_end.filter(|_| !failure.text.is_empty()) {
                 eprintln!("  {advice}");
             }
@@ -41,9 +42,9 @@ fn main() -> ExitCode {
 }
 
 fn try_main() -> Result<(), Failure> {
-    let words = std::env::args_os();
+    let words = env::args_os();
     let mut warn = |warning: String| eprintln!("etcdctl: {warning}");
-    let (line, given) = match parse::parse(words, |name| std::env::var(name).ok(), &mut warn)? {
+    let (line, given) = match parse::parse(words, |name| env::var(name).ok(), &mut warn)? {
         Parsed::Print(text) => return run::context::print(text),
         Parsed::Run(line, given) => (*line, given),
     };
@@ -56,7 +57,7 @@ fn try_main() -> Result<(), Failure> {
     if line.global.debug {
         debug::start(&line.global);
     }
-    let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    let names = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     for name in parse::unknown_variables(names) {
         warn(format!("unrecognized environment variable {name}"));
     }

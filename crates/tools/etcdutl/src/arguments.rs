@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use data_dir::convert::Version;
 use types::go;
@@ -67,7 +67,7 @@ pub enum Command {
         target_version: String,
         /// Ignore log entries that the release does not know.
         #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false",
-              action = clap::ArgAction::Set, value_parser = go_bool, hide_default_value = true)]
+              action = ArgAction::Set, value_parser = go_bool, hide_default_value = true)]
         force: bool,
     },
     /// Converts a data directory between the formats of etcd and Keelson (Keelson)
@@ -181,7 +181,7 @@ pub struct ArchiveRestore {
     pub output: Option<PathBuf>,
     /// Do nothing if the data directory has a member's data, the other members run, or the archive is empty.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false",
-          action = clap::ArgAction::Set, value_parser = go_bool, hide_default_value = true, conflicts_with = "output")]
+          action = ArgAction::Set, value_parser = go_bool, hide_default_value = true, conflicts_with = "output")]
     pub if_empty: bool,
     #[command(flatten)]
     pub member: NewMember,
@@ -209,7 +209,7 @@ pub struct NewMember {
     pub name: String,
     /// Accept a file without a checksum, such as one copied from a data directory.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false",
-          action = clap::ArgAction::Set, value_parser = go_bool, hide_default_value = true)]
+          action = ArgAction::Set, value_parser = go_bool, hide_default_value = true)]
     pub skip_hash_check: bool,
     /// Accepted for compatibility. The file is not mapped into memory.
     #[arg(long, default_value = "10737418240", hide = true)]
@@ -219,7 +219,7 @@ pub struct NewMember {
     pub bump_revision: u64,
     /// Mark all earlier revisions as compacted, so that watches of the old cluster end.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false",
-          action = clap::ArgAction::Set, value_parser = go_bool, hide_default_value = true)]
+          action = ArgAction::Set, value_parser = go_bool, hide_default_value = true)]
     pub mark_compacted: bool,
 }
 

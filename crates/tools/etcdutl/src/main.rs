@@ -15,6 +15,7 @@ mod output;
 mod owner;
 mod recover;
 
+use std::io;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -154,13 +155,13 @@ fn main() -> ExitCode {
 
 /// Prints the report of a command that fails anyway. `print!` would panic if the reader has stopped.
 fn print_before_failure(text: &str) {
-    let _ = std::io::stdout().write_all(text.as_bytes());
+    let _ = io::stdout().write_all(text.as_bytes());
 }
 
 /// Prints the result. A reader that has stopped early, such as `head`, is no failure.
 fn finish(text: &str) -> ExitCode {
-    match std::io::stdout().write_all(text.as_bytes()) {
-        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => failed(&Failure::new(1, error)),
+    match io::stdout().write_all(text.as_bytes()) {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => failed(&Failure::new(1, error)),
         _ => ExitCode::SUCCESS,
     }
 }

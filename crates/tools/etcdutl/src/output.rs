@@ -1,6 +1,7 @@
 //! Prints results in each output format, as etcd's etcdutl does.
 
 use cli_output::Format;
+use serde_json::Value;
 use snapshot_db::HashKv;
 use types::print::size;
 
@@ -18,7 +19,7 @@ struct Field {
     column: &'static str,
     field: &'static str,
     json: &'static str,
-    value: serde_json::Value,
+    value: Value,
     /// The value for people.
     text: String,
 }
@@ -62,14 +63,14 @@ pub fn render(format: Format, output: &Output) -> Result<String, &'static str> {
 }
 
 fn fields(output: &Output) -> Vec<Field> {
-    let field = |[column, field, json]: [&'static str; 3], value: serde_json::Value, text: String| Field {
+    let field = |[column, field, json]: [&'static str; 3], value: Value, text: String| Field {
         column,
         field,
         json,
         value,
         text,
     };
-    let number = |names, value: serde_json::Value| field(names, value.clone(), value.to_string());
+    let number = |names, value: Value| field(names, value.clone(), value.to_string());
     match output {
         Output::Status(status) => vec![
             field(

@@ -2,7 +2,7 @@
 //! them.
 
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::io::{self, BufReader, BufWriter, ErrorKind, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
@@ -119,7 +119,7 @@ pub fn read_record<M: Message + Default>(reader: &mut impl Read) -> io::Result<M
     reader.read_exact(&mut crc)?;
     let length = u32::from_le_bytes(length);
     if reader.take(length.into()).read_to_end(&mut body)? < length as usize {
-        return Err(io::ErrorKind::UnexpectedEof.into());
+        return Err(ErrorKind::UnexpectedEof.into());
     }
     if crc32c::crc32c(&body) != u32::from_le_bytes(crc) {
         return Err(damaged());
@@ -156,7 +156,7 @@ fn split_record(bytes: &[u8]) -> Option<(usize, u32, &[u8])> {
 }
 
 pub fn damaged() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "it is damaged")
+    io::Error::new(ErrorKind::InvalidData, "it is damaged")
 }
 
 /// Reads a file independently of its other readers.

@@ -9,6 +9,7 @@ use connections::direct::CallProgress;
 use http::{Extensions, HeaderMap, Request};
 use metrics::grpc::Method;
 use proto::otlp::any_value::Value;
+use tonic::Status;
 use types::{CODE_NAMES, Code};
 
 use crate::audit::Record;
@@ -111,11 +112,11 @@ impl Call {
         if let Some(span) = &mut self.span
             && SERVER_ERROR_CODES.contains(&TRACED_CODES[code])
         {
-            let status = tonic::Status::from_header_map(headers);
-            span.fail(status.as_ref().map_or("", tonic::Status::message));
+            let status = Status::from_header_map(headers);
+            span.fail(status.as_ref().map_or("", Status::message));
         }
         if let Some(record) = &self.record
-            && let Some(status) = tonic::Status::from_header_map(headers)
+            && let Some(status) = Status::from_header_map(headers)
         {
             record.end(&status);
         }
@@ -137,7 +138,7 @@ impl Call {
             }
         }
         if let Some(record) = self.record.take() {
-            record.end(&tonic::Status::new(tonic::Code::from(code as i32), ""));
+            record.end(&Status::new(tonic::Code::from(code as i32), ""));
         }
         if let Some(mut span) = self.span.take() {
             let code = TRACED_CODES[code].to_owned();
@@ -163,7 +164,7 @@ impl CallProgress for Call {
         self.end(tonic::Code::Ok as usize);
     }
 
-    fn failed(&mut self, error: &tonic::Status) {
+    fn failed(&mut self, error: &Status) {
         if let Some(record) = self.record.take() {
             record.end(error);
         }

@@ -11,6 +11,7 @@ use connections::response::{HttpResponse, PLAIN, method_not_allowed, text, typed
 use http::request::Parts;
 use http::{Method, StatusCode};
 use proto::etcdserverpb::AlarmType;
+use tracing::warn;
 use types::ErrorKind;
 
 use super::Inner;
@@ -87,7 +88,7 @@ pub fn starting(waits_for: &str) -> String {
 impl Inner {
     pub(super) async fn health(&self, request: &Parts) -> HttpResponse {
         if request.method != Method::GET {
-            tracing::warn!("status-code" = 405, "/health error");
+            warn!("status-code" = 405, "/health error");
             return method_not_allowed();
         }
         let problem = self.health_problem(&Query::of(request)).await;
@@ -106,7 +107,7 @@ impl Inner {
             }
             Some(_) => {
                 self.metrics.server_health_failures.inc();
-                tracing::warn!("status-code" = 503, %reason, "serving /health false");
+                warn!("status-code" = 503, %reason, "serving /health false");
                 unhealthy(&reason)
             }
         }
@@ -167,7 +168,7 @@ impl Inner {
 
     pub(super) async fn run_checks(&self, checks: Checks, request: &Parts) -> HttpResponse {
         if request.method != Method::GET {
-            tracing::warn!(
+            warn!(
                 path = request.uri.path(),
                 "status-code" = 405,
                 "Health request error"
@@ -183,7 +184,7 @@ impl Inner {
         if !is_single {
             for name in query.all("exclude") {
                 if !checks.iter().any(|check| check.name() == name) {
-                    tracing::warn!(
+                    warn!(
                         path = set,
                         check = name,
                         "unknown health check cannot be excluded"
@@ -199,7 +200,7 @@ impl Inner {
                 Ok(()) => format!("[+]{} ok\n", check.name()),
                 Err(error) => {
                     failed = true;
-                    tracing::warn!(path = set, check = check.name(), %error, "Health check error");
+                    warn!(path = set, check = check.name(), %error, "Health check error");
                     format!("[-]{} failed: {error}\n", check.name())
                 }
             };

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use proto::etcdserverpb::{CompactionRequest, InternalRaftRequest};
 use settings::AutoCompaction;
+use tokio::time::sleep;
 use types::ErrorKind;
 
 use crate::replica::Replica;
@@ -28,7 +29,7 @@ pub async fn compact(replica: Arc<Replica>) {
 
 async fn compact_by_revision(replica: Arc<Replica>, keep: u64) {
     loop {
-        tokio::time::sleep(REVISION_COMPACTION_INTERVAL).await;
+        sleep(REVISION_COMPACTION_INTERVAL).await;
         let target = replica.mvcc.current() - i64::try_from(keep).unwrap_or(i64::MAX);
         if target > 0 {
             compact_to(&replica, target).await;
@@ -41,7 +42,7 @@ async fn compact_by_period(replica: Arc<Replica>, period: Duration) {
     let sample_interval = period.min(PERIODIC_COMPACTION_MAX) / SAMPLES_PER_COMPACTION;
     let mut samples = Samples::new(period, replica.mvcc.current());
     loop {
-        tokio::time::sleep(sample_interval).await;
+        sleep(sample_interval).await;
         if let Some(target) = samples.take(replica.mvcc.current()) {
             samples.compacted = compact_to(&replica, target).await;
         }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use metrics::Metrics;
 use proto::{raftpb, walpb};
+use tracing::warn;
 use types::go;
 use wal::{SnapDir, SnapFile, Wal, WriteError};
 
@@ -46,7 +47,7 @@ pub struct LogLoop {
 
 fn warn_of_slow_disk(took: Duration) {
     if took > SLOW_FSYNC {
-        tracing::warn!(
+        warn!(
             took = %go::duration(took),
             "expected-duration" = %go::duration(SLOW_FSYNC),
             "slow fdatasync"
@@ -165,7 +166,7 @@ impl LogLoop {
             Ok(0) => {}
             Ok(_) => self.maintenance.push_unbounded(MaintenanceTask::FreeLogFiles),
             Err(error) => {
-                tracing::warn!(%error, "failed to remove old log files; will try again");
+                warn!(%error, "failed to remove old log files; will try again");
             }
         }
         // In etcd, only the leader's snapshots have this failpoint.
@@ -179,7 +180,7 @@ impl LogLoop {
         if let Some(kept) = self.replica.config.max_snapshots
             && let Err(error) = self.snaps.purge(snapshot, kept)
         {
-            tracing::warn!(%error, "failed to remove old snapshot files");
+            warn!(%error, "failed to remove old snapshot files");
         }
     }
 

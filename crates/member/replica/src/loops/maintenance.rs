@@ -13,6 +13,7 @@ use raft_node::Input;
 use settings::Gate;
 use snapshot_db::v2store;
 use store::{Findings, Intervals, Maintenance, SyncError};
+use tracing::{info, warn};
 use types::go;
 use wal::SnapDir;
 
@@ -71,7 +72,7 @@ impl store::Worker for PacedThread<'_> {
 
 fn log_findings(findings: Findings) {
     if let Some(error) = findings.failed_write {
-        tracing::warn!(%error, "failed to rewrite files of the store; will try again");
+        warn!(%error, "failed to rewrite files of the store; will try again");
     }
     if let Some(error) = findings.damage {
         tracing::error!(
@@ -80,7 +81,7 @@ fn log_findings(findings: Findings) {
         );
     }
     if findings.corrected_keys > 0 {
-        tracing::warn!(
+        warn!(
             keys = findings.corrected_keys,
             "corrected wrong versions in the key index; compare the hashes of the members"
         );
@@ -88,9 +89,7 @@ fn log_findings(findings: Findings) {
 }
 
 fn warn_of_full_disk() {
-    tracing::warn!(
-        "the disk is nearly full; free some space or compact the history, or the member may have to stop"
-    );
+    warn!("the disk is nearly full; free some space or compact the history, or the member may have to stop");
 }
 
 pub fn disk_usage(replica: &Replica) -> DiskUsage {
@@ -116,9 +115,7 @@ impl MaintenanceLoop {
                 self.prepare_log(&mut maintenance);
             }
             if !std::mem::replace(&mut lacks_room, self.needs_log_file) && lacks_room {
-                tracing::warn!(
-                    "the disk has no room for the next log file; free some space, or the member will stop"
-                );
+                warn!("the disk has no room for the next log file; free some space, or the member will stop");
             }
             let thread = PacedThread {
                 started,
@@ -166,7 +163,7 @@ impl MaintenanceLoop {
         });
         self.needs_log_file = false;
         if let Err(error) = prepared {
-            tracing::warn!(
+            warn!(
                 %error,
                 "failed to prepare the next log file; it will be created when needed"
             );
@@ -191,7 +188,7 @@ impl MaintenanceLoop {
         self.disk.update(Instant::now(), measure);
         match (was_nearly_full, self.disk.is_disk_nearly_full()) {
             (false, true) => warn_of_full_disk(),
-            (true, false) => tracing::info!("the disk is no longer nearly full"),
+            (true, false) => info!("the disk is no longer nearly full"),
             _ => {}
         }
     }
@@ -250,7 +247,7 @@ impl MaintenanceLoop {
                 .debugging_mvcc_db_compaction_last
                 .set(now.as_secs() as i64);
         }
-        tracing::info!(
+        info!(
             "compact-revision" = revision,
             took = %go::duration(started.elapsed()),
             "number-of-revisions-dropped" = dropped,
@@ -271,7 +268,7 @@ impl MaintenanceLoop {
         }
         let (previous, pause) = (self.replica.compactions.finished(), || self.pacer.pause());
         match self.replica.mvcc.hash_compaction(previous, revision, &pause) {
-            Ok(hash) => tracing::info!(
+            Ok(hash) => info!(
                 hash = hash.hash,
                 revision = hash.revision,
                 "compact-revision" = hash.compact_revision,
@@ -280,7 +277,7 @@ impl MaintenanceLoop {
             // A snapshot was installed meanwhile.
             Err(RangeError::Compacted) => {}
             Err(error) => {
-                tracing::warn!(%error, revision, "failed to hash the history of a compaction")
+                warn!(%error, revision, "failed to hash the history of a compaction")
             }
         }
     }
@@ -295,7 +292,7 @@ impl MaintenanceLoop {
         match self.replica.store.sync_step() {
             Ok(()) => {}
             Err(SyncError::NoSpace(error)) => {
-                tracing::warn!(
+                warn!(
                     %error,
                     "cannot save a raft snapshot because the disk is full; log entries are kept until the next one"
                 );
@@ -305,10 +302,10 @@ impl MaintenanceLoop {
         }
         // This member may have got the same changes from the log.
         if let Err(error) = self.replica.received.remove_installed(&self.replica.store) {
-            tracing::warn!(%error, "failed to remove received changes that are no longer needed");
+            warn!(%error, "failed to remove received changes that are no longer needed");
         }
         debug_assert!(self.replica.store.synced().applied_index >= metadata.index);
-        tracing::info!(
+        info!(
             "local-member-applied-index" = metadata.index,
             "snapshot-forced" = drops_all_entries,
             "triggering snapshot"
@@ -321,7 +318,7 @@ impl MaintenanceLoop {
             metadata: Some(metadata.clone()),
         };
         if let Err(error) = save_snapshot(&self.snaps, &snapshot, &self.replica.metrics) {
-            tracing::warn!(
+            warn!(
                 %error,
                 "failed to save a raft snapshot; log entries are kept until the next one"
             );
@@ -334,7 +331,7 @@ impl MaintenanceLoop {
             Input::SnapshotDone
         };
         self.replica.raft.send(saved(metadata.clone()).into());
-        tracing::info!(
+        info!(
             "snapshot-index" = metadata.index,
             "snapshot-term" = metadata.term,
             "saved snapshot to disk"

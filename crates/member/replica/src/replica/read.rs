@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use mvcc::{RangeError, RangeOptions, Wait};
 use tokio::sync::oneshot;
+use tracing::warn;
 use types::go;
 use types::{ErrorKind, Index, KeyRange};
 
@@ -45,7 +46,7 @@ impl Replica {
         let result = tokio::time::timeout(self.request_timeout(), barrier).await;
         result.unwrap_or_else(|_| {
             self.metrics.server_slow_read_indexes_total.inc();
-            tracing::warn!(
+            warn!(
                 timeout = %go::duration(self.request_timeout()),
                 "timed out waiting for read index response (local node might have slow network)"
             );
@@ -63,7 +64,7 @@ impl Replica {
         let index = match tokio::time::timeout(SLOW_READ_INDEX, &mut index).await {
             Ok(index) => index,
             Err(_) => {
-                tracing::warn!(
+                warn!(
                     "retry-timeout" = %go::duration(SLOW_READ_INDEX),
                     "waiting for ReadIndex response took too long, retrying"
                 );
@@ -98,7 +99,7 @@ impl Replica {
     pub fn measure_range(&self, waited: Duration, took: Duration, success: bool) {
         self.metrics.measure_range(took, success);
         if waited + took >= self.config.warning_unary_request_duration {
-            tracing::warn!(
+            warn!(
                 "time spent" = %go::duration(waited + took),
                 queue = %go::duration(waited),
                 read = %go::duration(took),

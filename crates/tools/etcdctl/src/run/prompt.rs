@@ -1,7 +1,7 @@
 //! Prompts for passwords and confirmations.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, BufRead, IsTerminal, Read, Write};
+use std::io::{self, BufRead, ErrorKind, IsTerminal, Read, Write};
 use std::os::fd::AsFd;
 
 use rustix::process::{Signal, getpid, kill_process};
@@ -31,7 +31,7 @@ fn read_from_pipe(prompt: &str) -> io::Result<String> {
         line.extend(byte);
     }
     println!();
-    String::from_utf8(line).map_err(|_| io::ErrorKind::InvalidData.into())
+    String::from_utf8(line).map_err(|_| ErrorKind::InvalidData.into())
 }
 
 fn read_from_terminal(prompt: &str) -> io::Result<String> {
@@ -60,9 +60,9 @@ fn read_from_terminal(prompt: &str) -> io::Result<String> {
     let line = line?;
     if line.contains(&interrupt) {
         kill_process(getpid(), Signal::INT)?;
-        return Err(io::ErrorKind::Interrupted.into());
+        return Err(ErrorKind::Interrupted.into());
     }
-    String::from_utf8(line).map_err(|_| io::ErrorKind::InvalidData.into())
+    String::from_utf8(line).map_err(|_| ErrorKind::InvalidData.into())
 }
 
 /// Reads one line; a terminal returns no more than that in one read.

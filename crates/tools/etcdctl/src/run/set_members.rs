@@ -14,6 +14,7 @@ use proto::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberListResponse, MemberPromoteRequest, MemberRemoveRequest,
     MoveLeaderRequest,
 };
+use tokio::time::sleep;
 use types::ErrorKind;
 
 use super::connection::is_not_ready;
@@ -113,7 +114,7 @@ async fn reach(
             Err(error) if is_temporary(&error) => {
                 refusals += u32::from(error.kind() == Some(ErrorKind::Unhealthy));
                 progress.error = Some(Failure::from(error).text);
-                tokio::time::sleep(RETRY_PAUSE).await;
+                sleep(RETRY_PAUSE).await;
             }
             Err(error) => return Err(error.into()),
         }
@@ -152,7 +153,7 @@ async fn take(
                 .member_remove(MemberRemoveRequest { id: member.id })
                 .await?;
         }
-        Step::Wait(_) => tokio::time::sleep(RETRY_PAUSE).await,
+        Step::Wait(_) => sleep(RETRY_PAUSE).await,
     }
     Ok(())
 }

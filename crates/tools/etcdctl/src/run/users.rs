@@ -1,5 +1,6 @@
 //! The commands `auth`, `user` and `role`.
 
+use std::ffi::OsString;
 use std::io::BufRead;
 
 use proto::authpb::{Permission as Granted, UserAddOptions, permission};
@@ -153,7 +154,7 @@ pub async fn user(context: &Context, user: User) -> Result<(), Failure> {
     }
 }
 
-fn pair(words: &[std::ffi::OsString], message: &str) -> Result<(String, String), Failure> {
+fn pair(words: &[OsString], message: &str) -> Result<(String, String), Failure> {
     match words {
         [first, second] => Ok((text(first)?, text(second)?)),
         _ => Err(wrong_argument_count(words, 2, message)),
@@ -199,7 +200,7 @@ fn password(name: &str, interactive: bool) -> Result<String, Failure> {
 }
 
 pub async fn role(context: &Context, role: Role) -> Result<(), Failure> {
-    let name = |words: &[std::ffi::OsString], command: &str| {
+    let name = |words: &[OsString], command: &str| {
         text(one_argument(
             words,
             &format!("role {command} command requires role name as its argument"),
@@ -294,7 +295,7 @@ async fn revoke(context: &Context, permission: &Permission) -> Result<(), Failur
 }
 
 /// The key range of a permission. An empty key becomes `\0`, the lowest one possible.
-fn permission_range(words: &[std::ffi::OsString], flags: &Permission) -> Result<Range, Failure> {
+fn permission_range(words: &[OsString], flags: &Permission) -> Result<Range, Failure> {
     let (prefix, from_key) = (flags.prefix, flags.from_key);
     let key = bytes(&words[0]);
     match words.get(1) {

@@ -9,8 +9,8 @@ use grpc_encoding::MessageCounter;
 use http::HeaderMap;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use metrics::grpc::Method;
-use tonic::Code;
 use tonic::body::Body;
+use tonic::{Code, Status};
 
 /// Counts a call, and the messages of its request.
 pub fn request(call: &'static Method, body: Body) -> Body {
@@ -57,12 +57,12 @@ enum Side {
 
 impl HttpBody for Counted {
     type Data = Bytes;
-    type Error = tonic::Status;
+    type Error = Status;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, tonic::Status>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = &mut *self;
         let frame = ready!(Pin::new(&mut this.body).poll_frame(context));
         if let Some(Ok(frame)) = &frame {

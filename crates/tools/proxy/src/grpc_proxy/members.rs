@@ -8,6 +8,7 @@ use grpc::Reply;
 use grpc::etcdserverpb::cluster_server::Cluster;
 use proto::etcdserverpb::*;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use tokio::time::sleep;
 use tonic::{Request, Response};
 use tracing::{info, warn};
@@ -38,7 +39,7 @@ pub struct ClusterService {
 struct Update {
     op: u8,
     addr: String,
-    metadata: serde_json::Value,
+    metadata: Value,
 }
 
 /// The metadata that a proxy adds to its address.
@@ -134,7 +135,7 @@ fn member(name: String, url: String) -> Member {
     }
 }
 
-fn meta_name(metadata: &serde_json::Value) -> String {
+fn meta_name(metadata: &Value) -> String {
     metadata
         .as_str()
         .and_then(|text| serde_json::from_str::<Meta>(text).ok())
@@ -171,7 +172,7 @@ async fn register_once(client: &Client, register: &Register, address: &str) -> R
     let update = Update {
         op: 0,
         addr: address.to_owned(),
-        metadata: serde_json::Value::String(json(&meta)),
+        metadata: Value::String(json(&meta)),
     };
     let put = PutRequest {
         key: format!("{}/{address}", register.prefix).into(),

@@ -2,6 +2,7 @@
 
 use logging::fields::json;
 use state_machine::Membership;
+use tracing::info;
 use types::{ClusterId, MemberId};
 
 pub fn log_changes(cluster: ClusterId, local: MemberId, before: &Membership, now: &Membership) {
@@ -10,7 +11,7 @@ pub fn log_changes(cluster: ClusterId, local: MemberId, before: &Membership, now
         return;
     }
     for removed in before.members().filter(|member| now.get(member.id).is_none()) {
-        tracing::info!(
+        info!(
             "cluster-id" = %cluster,
             "local-member-id" = %local,
             "removed-remote-peer-id" = %removed.id,
@@ -21,7 +22,7 @@ pub fn log_changes(cluster: ClusterId, local: MemberId, before: &Membership, now
     }
     for member in now.members() {
         let Some(earlier) = before.get(member.id) else {
-            tracing::info!(
+            info!(
                 "cluster-id" = %cluster,
                 "local-member-id" = %local,
                 "added-peer-id" = %member.id,
@@ -32,7 +33,7 @@ pub fn log_changes(cluster: ClusterId, local: MemberId, before: &Membership, now
             continue;
         };
         if earlier.peer_urls != member.peer_urls {
-            tracing::info!(
+            info!(
                 "cluster-id" = %cluster,
                 "local-member-id" = %local,
                 "updated-remote-peer-id" = %member.id,
@@ -41,7 +42,7 @@ pub fn log_changes(cluster: ClusterId, local: MemberId, before: &Membership, now
             );
         }
         if earlier.is_learner && !member.is_learner {
-            tracing::info!(
+            info!(
                 "cluster-id" = %cluster,
                 "local-member-id" = %local,
                 "promoted-member-id" = %member.id,

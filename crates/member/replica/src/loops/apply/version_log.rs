@@ -2,18 +2,19 @@
 
 use settings::VERSION;
 use state_machine::ClusterVersion;
+use tracing::info;
 
 use crate::shared_status::Replicated;
 
 pub fn log_change(before: &Replicated, now: &ClusterVersion) {
     let (old, new) = (before.versions.version(), now.version());
     match (old, new) {
-        (None, Some(to)) => tracing::info!(
+        (None, Some(to)) => info!(
             "cluster-version" = to.major_minor(),
             "set initial cluster version"
         ),
         (Some(from), Some(to)) if from != to => {
-            tracing::info!(
+            info!(
                 from = from.major_minor(),
                 to = to.major_minor(),
                 "updated cluster version"
@@ -23,7 +24,7 @@ pub fn log_change(before: &Replicated, now: &ClusterVersion) {
     }
     let (downgrade, lowered) = (now.downgrade(), now.storage() < before.versions.storage());
     if downgrade.enabled && lowered {
-        tracing::info!(
+        info!(
             "target-version" = downgrade.target_version,
             "server-version" = VERSION,
             "The server is ready to downgrade"

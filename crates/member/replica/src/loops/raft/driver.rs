@@ -15,6 +15,7 @@ use raft_node::{
 };
 use settings::Config;
 use tokio::sync::oneshot;
+use tracing::{info, warn};
 use types::{ErrorKind, Index, MemberId, Term, go};
 
 use super::Command;
@@ -318,7 +319,7 @@ impl Driver {
         });
         if count > 0 {
             self.outputs.metrics.server_proposals_failed_total.add(count);
-            tracing::warn!(count, "requests were lost when the leader changed");
+            warn!(count, "requests were lost when the leader changed");
         }
     }
 
@@ -355,7 +356,7 @@ impl Driver {
                 continue;
             };
             self.outputs.metrics.server_heartbeat_send_failures_total.inc();
-            tracing::warn!(
+            warn!(
                 to = %MemberId(message.to),
                 "heartbeat-interval" = %go::duration(self.tick),
                 "expected-duration" = %go::duration(expected),
@@ -401,7 +402,7 @@ impl Driver {
             let elected = status.leader.is_some() && status.leader != self.status.leader;
             metrics.server_leader_changes_seen_total.add(elected.into());
             self.outputs.watches.send(Request::Term(status.term));
-            tracing::info!(
+            info!(
                 "local-member-id" = %self.id,
                 term = status.term,
                 leader = %status.leader.unwrap_or_default(),
@@ -415,28 +416,28 @@ impl Driver {
 
 fn log_stall(id: MemberId, stall: Option<Stall>) {
     match stall {
-        Some(Stall::OwnLog) => tracing::warn!(
+        Some(Stall::OwnLog) => warn!(
             "local-member-id" = %id,
             "a write to the raft log does not finish; this member completes no writes until its disk responds"
         ),
-        Some(Stall::Quorum) => tracing::warn!(
+        Some(Stall::Quorum) => warn!(
             "local-member-id" = %id,
             "the other members respond, but no quorum writes the raft log; check their disks"
         ),
-        None => tracing::info!("local-member-id" = %id, "this member no longer waits for a disk"),
+        None => info!("local-member-id" = %id, "this member no longer waits for a disk"),
     }
 }
 
 fn log_handover(id: MemberId, handover: Handover) {
     match handover.medians_ms {
-        Some((own_ms, successor_ms)) => tracing::warn!(
+        Some((own_ms, successor_ms)) => warn!(
             "local-member-id" = %id,
             "new-leader-member-id" = %handover.to,
             "local-sync-ms" = own_ms,
             "new-leader-sync-ms" = successor_ms,
             "the disk of this member is slow; transferring the leadership"
         ),
-        None => tracing::warn!(
+        None => warn!(
             "local-member-id" = %id,
             "new-leader-member-id" = %handover.to,
             "the disk of this member hangs; transferring the leadership"
