@@ -18,7 +18,10 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::mem;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{
+    AtomicU64, AtomicUsize,
+    Ordering::{Relaxed, SeqCst},
+};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
@@ -76,7 +79,7 @@ impl Opener {
 
     /// The two ends of a new stream.
     pub fn open(&self) -> (Outbox, Frames) {
-        let id = StreamId(self.signals.next_id.fetch_add(1, Ordering::Relaxed));
+        let id = StreamId(self.signals.next_id.fetch_add(1, Relaxed));
         let Opener {
             limits,
             signals,
@@ -129,7 +132,7 @@ impl AsRef<[u8]> for Counted {
 impl Drop for Counted {
     fn drop(&mut self) {
         self.events = Vec::new();
-        self.signals.counted_bytes.fetch_sub(self.bytes, Ordering::SeqCst);
+        self.signals.counted_bytes.fetch_sub(self.bytes, SeqCst);
         self.signals.waker.wake_by_ref();
     }
 }
@@ -152,12 +155,12 @@ impl Signals {
 
     /// The number of events in all outboxes.
     pub fn pending_events(&self) -> u64 {
-        self.pending_events.load(Ordering::Relaxed)
+        self.pending_events.load(Relaxed)
     }
 
     /// The number of events taken out of the outboxes so far.
     pub fn sent_events(&self) -> u64 {
-        self.sent_events.load(Ordering::Relaxed)
+        self.sent_events.load(Relaxed)
     }
 }
 
@@ -223,7 +226,7 @@ impl Queue {
     fn add(&mut self, frame: Frame, signals: &Signals) {
         signals
             .pending_events
-            .fetch_add(frame.event_count().into(), Ordering::Relaxed);
+            .fetch_add(frame.event_count().into(), Relaxed);
         self.bytes += cost(&frame);
         self.frames.push_back(frame);
     }
@@ -234,7 +237,7 @@ impl Queue {
             .drain(..)
             .map(|frame| u64::from(frame.event_count()))
             .sum();
-        signals.pending_events.fetch_sub(events, Ordering::Relaxed);
+        signals.pending_events.fetch_sub(events, Relaxed);
         (self.frames, self.bytes) = (VecDeque::new(), 0);
         (self.after_parts, self.converting) = (None, None);
     }
@@ -284,23 +287,23 @@ impl Outbox {
 
     /// Makes each byte of a response count this many times against the memory limit, because the reader converts it.
     pub fn set_weight(&self, weight: usize) {
-        self.0.weight.store(weight.max(1), Ordering::Relaxed);
+        self.0.weight.store(weight.max(1), Relaxed);
     }
 
     pub(crate) fn weight(&self) -> usize {
-        self.0.weight.load(Ordering::Relaxed)
+        self.0.weight.load(Relaxed)
     }
 
     /// Whether [`count`](Self::count) of this many bytes would keep all counted events within `bytes_max`.
     pub(crate) fn has_memory_for(&self, bytes: usize, bytes_max: usize) -> bool {
-        let counted = self.0.signals.counted_bytes.load(Ordering::SeqCst);
+        let counted = self.0.signals.counted_bytes.load(SeqCst);
         counted + bytes * self.weight() <= bytes_max
     }
 
     /// Counts events against the memory limit. The hub is woken when they are dropped.
     pub(crate) fn count(&self, events: Vec<u8>) -> Bytes {
         let (bytes, signals) = (events.len() * self.weight(), self.0.signals.clone());
-        signals.counted_bytes.fetch_add(bytes, Ordering::SeqCst);
+        signals.counted_bytes.fetch_add(bytes, SeqCst);
         Bytes::from_owner(Counted {
             events,
             bytes,
@@ -456,8 +459,8 @@ impl Frames {
             queue.frames.shrink_to(IDLE_FRAMES);
         }
         let events = frame.event_count().into();
-        signals.pending_events.fetch_sub(events, Ordering::Relaxed);
-        signals.sent_events.fetch_add(events, Ordering::Relaxed);
+        signals.pending_events.fetch_sub(events, Relaxed);
+        signals.sent_events.fetch_add(events, Relaxed);
         if queue.is_below_half(limits) {
             let was_refused = mem::take(&mut queue.refused);
             let writer = queue.writer.take();

@@ -1,7 +1,10 @@
 //! The status of this member, for all threads. Each value has one loop that writes it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{
+    AtomicBool, AtomicU64,
+    Ordering::{AcqRel, Acquire, Relaxed, Release, SeqCst},
+};
 use std::time::Duration;
 
 use auth::Auth;
@@ -85,33 +88,33 @@ pub struct RaftStatus {
 impl SharedStatus {
     pub fn set_raft(&self, raft: RaftStatus) {
         // This comes first: as soon as there is another voter, reads must no longer skip the read index.
-        self.lone_leader.store(raft.lone_leader, Ordering::SeqCst);
-        self.leads.store(raft.leads, Ordering::Release);
-        self.term.store(raft.term, Ordering::Release);
-        self.last.store(raft.last, Ordering::Release);
-        self.committed.store(raft.committed, Ordering::Release);
-        self.learner.store(raft.learner, Ordering::Release);
+        self.lone_leader.store(raft.lone_leader, SeqCst);
+        self.leads.store(raft.leads, Release);
+        self.term.store(raft.term, Release);
+        self.last.store(raft.last, Release);
+        self.committed.store(raft.committed, Release);
+        self.learner.store(raft.learner, Release);
         self.set_reason(&self.contradicted, raft.contradicted);
         let since = raft.leader_since_ms.map_or(0, |since| since + 1);
-        self.leader_since.store(since, Ordering::Release);
+        self.leader_since.store(since, Release);
         let leader = raft.leader.map_or(0, |id| id.0);
-        if self.leader.swap(leader, Ordering::AcqRel) != leader {
+        if self.leader.swap(leader, AcqRel) != leader {
             self.leader_changed.notify_waiters();
         }
     }
 
     pub fn raft(&self) -> RaftStatus {
-        let leader = self.leader.load(Ordering::Acquire);
+        let leader = self.leader.load(Acquire);
         RaftStatus {
-            term: self.term.load(Ordering::Acquire),
+            term: self.term.load(Acquire),
             leader: (leader != 0).then_some(MemberId(leader)),
-            last: self.last.load(Ordering::Acquire),
-            committed: self.committed.load(Ordering::Acquire),
-            leads: self.leads.load(Ordering::Acquire),
-            lone_leader: self.lone_leader.load(Ordering::SeqCst),
-            learner: self.learner.load(Ordering::Acquire),
-            contradicted: self.contradicted.load(Ordering::Acquire),
-            leader_since_ms: self.leader_since.load(Ordering::Acquire).checked_sub(1),
+            last: self.last.load(Acquire),
+            committed: self.committed.load(Acquire),
+            leads: self.leads.load(Acquire),
+            lone_leader: self.lone_leader.load(SeqCst),
+            learner: self.learner.load(Acquire),
+            contradicted: self.contradicted.load(Acquire),
+            leader_since_ms: self.leader_since.load(Acquire).checked_sub(1),
         }
     }
 
@@ -127,7 +130,7 @@ impl SharedStatus {
     /// Only for the thread that applies entries. The index must never go back.
     pub fn set_applied(&self, index: Index) {
         debug_assert!(index >= self.applied(), "the applied index goes back");
-        self.applied.store(index, Ordering::Release);
+        self.applied.store(index, Release);
         self.wake_waiters_for_applied();
     }
 
@@ -138,47 +141,46 @@ impl SharedStatus {
 
     /// The index of the last applied entry.
     pub fn applied(&self) -> Index {
-        self.applied.load(Ordering::Acquire)
+        self.applied.load(Acquire)
     }
 
     /// Whether a linearizable read needs no read index. A lone leader may apply an entry later than a member that it has
     /// just promoted or removed, and that one may have acknowledged it.
     pub fn has_every_acknowledged_write(&self) -> bool {
-        self.lone_leader.load(Ordering::SeqCst) && self.committed.load(Ordering::Acquire) <= self.applied()
+        self.lone_leader.load(SeqCst) && self.committed.load(Acquire) <= self.applied()
     }
 
     /// Only for the raft loop. The entries replace those from their first index on.
     pub fn record_entries(&self, entries: &[Entry]) {
         if let Some(write) = entries.iter().rfind(|entry| may_create_data(entry)) {
-            self.last_write.store(write.index, Ordering::Release);
+            self.last_write.store(write.index, Release);
         } else if let Some(first) = entries.first() {
-            self.last_write
-                .fetch_min(first.index.saturating_sub(1), Ordering::Release);
+            self.last_write.fetch_min(first.index.saturating_sub(1), Release);
         }
     }
 
     /// Whether the log may have a write that is not applied. A member learns late that an entry is committed, and a crash
     /// can make it forget that, so such a write may have been acknowledged.
     pub fn has_unapplied_write(&self) -> bool {
-        self.last_write.load(Ordering::Acquire) > self.applied()
+        self.last_write.load(Acquire) > self.applied()
     }
 
     pub fn add_logged_bytes(&self, bytes: u64) {
-        self.logged_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.logged_bytes.fetch_add(bytes, Relaxed);
     }
 
     /// Bytes that this process has written to the raft log.
     pub fn logged_bytes(&self) -> u64 {
-        self.logged_bytes.load(Ordering::Relaxed)
+        self.logged_bytes.load(Relaxed)
     }
 
     pub fn set_disk_full(&self, is_full: bool) {
-        self.is_disk_full.store(is_full, Ordering::Relaxed);
+        self.is_disk_full.store(is_full, Relaxed);
     }
 
     /// See [`cluster_policy::full_disk`].
     pub fn is_disk_full(&self) -> bool {
-        self.is_disk_full.load(Ordering::Relaxed)
+        self.is_disk_full.load(Relaxed)
     }
 
     pub fn set_halted(&self, is_halted: bool) {
@@ -187,7 +189,7 @@ impl SharedStatus {
 
     /// Whether this member is out of service because it has met another lineage.
     pub fn is_halted(&self) -> bool {
-        self.is_halted.load(Ordering::SeqCst)
+        self.is_halted.load(SeqCst)
     }
 
     /// The reason for which this member must not serve clients, if there is one.
@@ -195,13 +197,13 @@ impl SharedStatus {
         match () {
             () if self.is_removed() => Some(ErrorKind::Stopped),
             () if self.is_halted() => Some(ErrorKind::TwoLineages),
-            () if self.contradicted.load(Ordering::SeqCst) => Some(ErrorKind::LogsContradict),
+            () if self.contradicted.load(SeqCst) => Some(ErrorKind::LogsContradict),
             () => None,
         }
     }
 
     fn set_reason(&self, reason: &AtomicBool, holds: bool) {
-        if reason.swap(holds, Ordering::SeqCst) != holds {
+        if reason.swap(holds, SeqCst) != holds {
             self.service_changed.notify_waiters();
         }
     }
@@ -264,7 +266,7 @@ impl SharedStatus {
     }
 
     pub fn is_removed(&self) -> bool {
-        self.is_removed.load(Ordering::SeqCst)
+        self.is_removed.load(SeqCst)
     }
 
     /// Waits until this member is removed from its cluster.
@@ -275,14 +277,14 @@ impl SharedStatus {
     pub fn set_replicated(&self, replicated: Replicated) {
         let has_alarms = !replicated.alarms.is_empty();
         *self.replicated.write() = Arc::new(replicated);
-        self.has_alarms.store(has_alarms, Ordering::Release);
+        self.has_alarms.store(has_alarms, Release);
         self.replicated_changed.notify_waiters();
     }
 
     pub fn set_auth(&self, auth: Arc<Auth>) {
         let enabled = auth.is_enabled();
         *self.auth.write() = auth;
-        self.auth_enabled.store(enabled, Ordering::Release);
+        self.auth_enabled.store(enabled, Release);
     }
 
     /// Users and roles, at least as new as the last applied entry.
@@ -292,12 +294,12 @@ impl SharedStatus {
 
     /// Whether authentication is on. Cheaper than [`auth`](Self::auth), because every request needs it.
     pub fn auth_enabled(&self) -> bool {
-        self.auth_enabled.load(Ordering::Acquire)
+        self.auth_enabled.load(Acquire)
     }
 
     /// Cheaper than [`replicated`](Self::replicated), because every write needs it.
     pub fn has_alarms(&self) -> bool {
-        self.has_alarms.load(Ordering::Acquire)
+        self.has_alarms.load(Acquire)
     }
 
     pub fn replicated(&self) -> Arc<Replicated> {

@@ -4,7 +4,7 @@
 use std::io::{self, ErrorKind};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -78,7 +78,7 @@ impl Dialer {
     pub async fn dial(&self, endpoint: &Endpoint, overdue: impl FnOnce(Cause)) -> Result<Connection, Cause> {
         let is_accepted = AtomicBool::new(false);
         let cause = || {
-            if is_accepted.load(Ordering::Relaxed) {
+            if is_accepted.load(Relaxed) {
                 Cause::Io(SILENT_SERVER.into())
             } else {
                 Cause::Timeout
@@ -86,7 +86,7 @@ impl Dialer {
         };
         let mut attempt = pin!(async {
             let socket = self.open_socket(&endpoint.address).await?;
-            is_accepted.store(true, Ordering::Relaxed);
+            is_accepted.store(true, Relaxed);
             self.handshake(endpoint, socket).await
         });
         if let Some(connected) = within(self.timeout, &mut attempt).await {

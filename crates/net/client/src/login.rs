@@ -1,6 +1,9 @@
 //! The client's user, and the token that is sent with every call.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{
+    AtomicU64,
+    Ordering::{AcqRel, Acquire},
+};
 
 use parking_lot::RwLock;
 use tonic::Code;
@@ -42,7 +45,7 @@ impl Login {
 
     /// Identifies the current token; see [`Login::renew`].
     pub fn generation(&self) -> u64 {
-        self.generation.load(Ordering::Acquire)
+        self.generation.load(Acquire)
     }
 
     pub fn has_password(&self) -> bool {
@@ -90,7 +93,7 @@ impl Login {
             Err(error) => return Err(error),
         };
         *self.token.write() = token;
-        self.generation.fetch_add(1, Ordering::AcqRel);
+        self.generation.fetch_add(1, AcqRel);
         Ok(())
     }
 }

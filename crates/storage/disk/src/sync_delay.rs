@@ -1,6 +1,6 @@
 //! Makes all disks of this process slow. `etcd demo` shows with it how a cluster reacts, and a server never sets it.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::thread;
 use std::time::Duration;
 
@@ -8,13 +8,13 @@ static DELAY_MS: AtomicU32 = AtomicU32::new(0);
 
 /// Every sync of a [`RealDisk`](crate::RealDisk) takes this much longer from now on.
 pub fn set_sync_delay_ms(delay_ms: u32) {
-    DELAY_MS.store(delay_ms, Ordering::Relaxed);
+    DELAY_MS.store(delay_ms, Relaxed);
 }
 
 /// Waits after a sync.
 #[expect(clippy::disallowed_methods, reason = "a slow disk lets the thread sleep, too")]
 pub(crate) fn wait() {
-    match DELAY_MS.load(Ordering::Relaxed) {
+    match DELAY_MS.load(Relaxed) {
         0 => {}
         delay_ms => thread::sleep(Duration::from_millis(delay_ms.into())),
     }

@@ -3,7 +3,7 @@
 //! Two things keep the default action from doing that: the kernel gives none to process 1 of a container, and a handler
 //! that was installed once is never removed.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, LazyLock};
 
 use parking_lot::Mutex;
@@ -51,7 +51,7 @@ pub struct Handled(());
 pub fn handle() -> Handled {
     let mut handlers = HANDLERS.lock();
     *handlers += 1;
-    ARE_FATAL.store(false, Ordering::SeqCst);
+    ARE_FATAL.store(false, SeqCst);
     Handled(())
 }
 
@@ -59,6 +59,6 @@ impl Drop for Handled {
     fn drop(&mut self) {
         let mut handlers = HANDLERS.lock();
         *handlers -= 1;
-        ARE_FATAL.store(*handlers == 0, Ordering::SeqCst);
+        ARE_FATAL.store(*handlers == 0, SeqCst);
     }
 }

@@ -1,7 +1,7 @@
 //! Keeps changes within the memory limit. They have to be refused before they are in the log: an entry that does not
 //! fit gets all members killed, and again at each start.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use auth::Principal;
@@ -205,14 +205,14 @@ struct InFlight<'a> {
 impl LeasedPuts {
     /// `measure_room` returns the free memory that deleting the applied keys would leave.
     fn admit(&self, bytes: u64, measure_room: impl FnOnce() -> u64) -> Option<InFlight<'_>> {
-        let all_in_flight = self.in_flight.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let all_in_flight = self.in_flight.fetch_add(bytes, Relaxed) + bytes;
         let admitted = InFlight { puts: self, bytes };
-        if self.unmeasured.fetch_add(bytes, Ordering::Relaxed) + bytes > UNMEASURED_BYTES_MAX {
+        if self.unmeasured.fetch_add(bytes, Relaxed) + bytes > UNMEASURED_BYTES_MAX {
             // They count twice, because storing a leased key takes about as much as deleting it.
             if 2 * all_in_flight > measure_room() {
                 return None;
             }
-            self.unmeasured.store(0, Ordering::Relaxed);
+            self.unmeasured.store(0, Relaxed);
         }
         Some(admitted)
     }
@@ -220,7 +220,7 @@ impl LeasedPuts {
 
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
-        self.puts.in_flight.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.puts.in_flight.fetch_sub(self.bytes, Relaxed);
     }
 }
 

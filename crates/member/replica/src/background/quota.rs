@@ -1,7 +1,7 @@
 //! Warnings before the store is full, and the backlog that does not count against the quota.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use cluster_policy::quota::QuotaWarnings;
@@ -54,10 +54,10 @@ pub async fn mark_backlogs(replica: Arc<Replica>) {
     let status = &replica.status;
     loop {
         status.leader_change(status.raft().leader).await;
-        status.backlog_index.store(u64::MAX, Ordering::Relaxed);
+        status.backlog_index.store(u64::MAX, Relaxed);
         status.wait_leader().await;
         // If the backlog outlasts the barrier, the leader's later messages show the lag.
         let _ = replica.read_barrier().await;
-        status.backlog_index.store(0, Ordering::Relaxed);
+        status.backlog_index.store(0, Relaxed);
     }
 }

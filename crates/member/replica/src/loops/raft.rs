@@ -21,7 +21,7 @@ mod driver;
 mod group_commit;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -81,7 +81,7 @@ impl RaftLoop {
                 group_commit.add(proposals)
             }
         };
-        if !(waits_for_others || waits_for_sync && self.is_syncing.load(Ordering::SeqCst)) {
+        if !(waits_for_others || waits_for_sync && self.is_syncing.load(SeqCst)) {
             self.run_rounds_and_wake_apply();
         }
         Ok(())
@@ -160,7 +160,7 @@ impl RaftLoop {
                 return has_entries_to_apply;
             };
             has_entries_to_apply |= driver.run_round(&self.queue, &self.group_commit);
-            self.is_syncing.store(driver.is_syncing(), Ordering::SeqCst);
+            self.is_syncing.store(driver.is_syncing(), SeqCst);
             drop(driver);
             if self.queue.is_empty() {
                 return has_entries_to_apply;

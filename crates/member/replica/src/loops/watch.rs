@@ -5,7 +5,7 @@
 //! but records up to which revision changes are missing. Watchers then get those from the store.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering::SeqCst};
 use std::task::{Wake, Waker};
 use std::time::{Duration, Instant};
 
@@ -123,7 +123,7 @@ pub struct StreamGuard(Arc<Shared>);
 
 impl Drop for StreamGuard {
     fn drop(&mut self) {
-        self.0.streams.fetch_sub(1, Ordering::SeqCst);
+        self.0.streams.fetch_sub(1, SeqCst);
     }
 }
 
@@ -131,7 +131,7 @@ impl WatchHandle {
     /// Opens a stream. Returns its request side, its responses, and the guard that counts it as open.
     pub fn open(&self) -> (OpenStream, watch::Frames, StreamGuard) {
         // Before the hub reads the current revision: see `publish`.
-        self.shared.streams.fetch_add(1, Ordering::SeqCst);
+        self.shared.streams.fetch_add(1, SeqCst);
         let guard = StreamGuard(self.shared.clone());
         let (outbox, frames) = self
             .opener
@@ -158,11 +158,11 @@ impl WatchHandle {
     /// Sends changes to the hub, unless there are no streams. The changes have to be published before. So if
     /// a new stream is not counted here yet, the hub finds them in the store when it opens the stream.
     pub fn publish(&self, revision: i64, changes: Vec<mvcc::Change>) {
-        if self.shared.streams.load(Ordering::SeqCst) == 0 {
+        if self.shared.streams.load(SeqCst) == 0 {
             return;
         }
         if self.shared.queue.len() >= QUEUE_MAX {
-            self.shared.skipped.fetch_max(revision, Ordering::SeqCst);
+            self.shared.skipped.fetch_max(revision, SeqCst);
             return;
         }
         self.shared
@@ -172,7 +172,7 @@ impl WatchHandle {
 
     /// The store was replaced by a snapshot at `revision`. Watchers get the changes up to it from the store.
     pub fn store_replaced(&self, revision: i64, compacted: i64) {
-        self.shared.skipped.fetch_max(revision, Ordering::SeqCst);
+        self.shared.skipped.fetch_max(revision, SeqCst);
         self.shared.queue.push_unbounded(Request::Compacted(compacted));
     }
 
@@ -269,7 +269,7 @@ impl WatchLoop {
             if !self.shared.queue.drain(&mut requests, deadline) {
                 return;
             }
-            let skipped = self.shared.skipped.swap(0, Ordering::SeqCst);
+            let skipped = self.shared.skipped.swap(0, SeqCst);
             if skipped > 0 {
                 self.hub.overflow(skipped);
             }

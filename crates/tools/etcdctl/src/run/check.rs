@@ -2,7 +2,7 @@
 //! measures the memory that the server needs for them.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use cli_output::progress::{Progress, Unit};
@@ -149,7 +149,7 @@ async fn datascale(context: &Context, options: &CheckOptions, prefix: &str) -> R
     let mut progress = Progress::new("writing", Unit::Keys, load.keys);
     for _ in 0..load.keys {
         writers.enqueue(put(prefix, SCALE_BYTES)).await;
-        progress.set_done(writers.done.load(Ordering::Relaxed));
+        progress.set_done(writers.done.load(Relaxed));
     }
     let (client, times) = writers.end().await;
     drop(progress);
@@ -280,7 +280,7 @@ async fn write(
             Ok(_) => times.took.push(began.elapsed()),
             Err(error) => *times.errors.entry(error.to_string()).or_default() += 1,
         }
-        done.fetch_add(1, Ordering::Relaxed);
+        done.fetch_add(1, Relaxed);
     }
 }
 

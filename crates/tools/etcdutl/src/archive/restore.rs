@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::SystemTime;
 
 use archive::{Error, Fork, Restored, Selection, Target};
@@ -225,7 +225,7 @@ fn create_backup(
 
 fn select(source: &ArchiveSource, target: Target, progress: &Interruptible) -> Result<Selection, Error> {
     let is_interrupted = progress.is_interrupted.clone();
-    let archive = source.open_with_retries(move || !is_interrupted.load(Ordering::Relaxed))?;
+    let archive = source.open_with_retries(move || !is_interrupted.load(Relaxed))?;
     archive.select(source.history.as_deref(), target)
 }
 
@@ -385,7 +385,7 @@ impl Interruptible {
 
     fn update(&mut self, step: &'static str, done: u64, total: u64) -> Result<(), Error> {
         self.progress.update(step, done, total);
-        if self.is_interrupted.load(Ordering::Relaxed) {
+        if self.is_interrupted.load(Relaxed) {
             return Err(Error::Interrupted);
         }
         Ok(())

@@ -2,7 +2,7 @@
 //! and profiles.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -90,7 +90,7 @@ impl Pages {
             Ok(()) => &counts.success,
             Err(_) => &counts.failures,
         };
-        counter.fetch_add(1, Ordering::Relaxed);
+        counter.fetch_add(1, Relaxed);
         health_page(health)
     }
 
@@ -145,7 +145,7 @@ impl Pages {
                 "etcd_grpc_proxy_events_coalescing_total",
                 "counter",
                 "Total number of events coalescing",
-                self.sources.events.load(Ordering::Relaxed),
+                self.sources.events.load(Relaxed),
             ),
             (
                 "etcd_grpc_proxy_watchers_coalescing_total",
@@ -157,13 +157,13 @@ impl Pages {
                 "etcd_server_health_failures",
                 "counter",
                 "The total number of failed health checks",
-                self.health.failures.load(Ordering::Relaxed),
+                self.health.failures.load(Relaxed),
             ),
             (
                 "etcd_server_health_success",
                 "counter",
                 "The total number of successful health checks",
-                self.health.success.load(Ordering::Relaxed),
+                self.health.success.load(Relaxed),
             ),
         ]
     }
