@@ -289,7 +289,7 @@ impl<M: Metric> Family<M> {
         find(&series).unwrap_or_else(|| {
             let metric = Arc::new(M::new(&self.spec));
             let values = values.iter().map(|value| value.to_string()).collect();
-            series.push((values, Arc::clone(&metric)));
+            series.push((values, metric.clone()));
             metric
         })
     }

@@ -93,7 +93,8 @@ impl SnapshotSender {
         if self.permits.available_permits() == 0 {
             SENDING.delays();
         }
-        Arc::clone(&self.permits)
+        self.permits
+            .clone()
             .acquire_owned()
             .await
             .map_err(|_| SendError::Stopping)

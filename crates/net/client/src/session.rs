@@ -60,7 +60,7 @@ impl Session {
             client: client.clone(),
             lease,
             end,
-            until: Arc::clone(&until),
+            until: until.clone(),
             keeper: tasks::spawn(keep(kept, ends, until)),
         })
     }

@@ -353,10 +353,10 @@ impl Peer {
         } else {
             &self.post_queue
         };
-        let Ok(message_permit) = Arc::clone(&post_queue.message_permits).try_acquire_owned() else {
+        let Ok(message_permit) = post_queue.message_permits.clone().try_acquire_owned() else {
             return false;
         };
-        let (peer, request_permits) = (Arc::clone(self), Arc::clone(&post_queue.request_permits));
+        let (peer, request_permits) = (Arc::clone(self), post_queue.request_permits.clone());
         self.spawn(async move {
             let _message_permit = message_permit;
             let Ok(_request_permit) = request_permits.acquire().await else {
@@ -443,7 +443,7 @@ impl Peer {
 
     /// Reports in a task whether a snapshot has arrived.
     pub fn report_snapshot(&self, arrived: bool) {
-        let (shared, id) = (Arc::clone(&self.shared), self.id);
+        let (shared, id) = (self.shared.clone(), self.id);
         tasks::spawn_on(&self.shared.handle, async move {
             shared.incoming.snapshot_sent(id, arrived)
         });

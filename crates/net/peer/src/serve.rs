@@ -293,7 +293,7 @@ impl Transport {
             return rejection.response();
         }
         metrics.snapshot_receive_began();
-        let mut tracker = ReceiveTracker(Some(Arc::clone(&metrics)));
+        let mut tracker = ReceiveTracker(Some(metrics.clone()));
         let (index, from) = (snapshot_index(&message), MemberId(message.from));
         tracing::info!(
             "remote-snapshot-sender-id" = %from,
@@ -301,9 +301,9 @@ impl Transport {
             "receiving database snapshot"
         );
         let receiver = snapshot::Receiver {
-            disk: Arc::clone(&self.shared.config.disk),
-            incoming: Arc::clone(&self.shared.incoming),
-            metrics: Arc::clone(&metrics),
+            disk: self.shared.config.disk.clone(),
+            incoming: self.shared.incoming.clone(),
+            metrics: metrics.clone(),
         };
         let saved = receiver.save(message, first, body).await;
         match saved {

@@ -115,9 +115,9 @@ impl Transport {
     pub fn send_snapshot(&self, message: Message, len: u64, body: mpsc::Receiver<Bytes>) {
         let to = MemberId(message.to);
         match self.find(to) {
-            Some(peer) => peer.spawn(snapshot::send(Arc::clone(&peer), message, len, body)),
+            Some(peer) => peer.spawn(snapshot::send(peer.clone(), message, len, body)),
             None => {
-                let shared = Arc::clone(&self.shared);
+                let shared = self.shared.clone();
                 let report = async move { shared.incoming.snapshot_sent(to, false) };
                 tasks::spawn_on(&self.shared.handle, report);
             }
@@ -137,11 +137,11 @@ impl Transport {
         if let Some(peer) = members.peers.get(&id) {
             return peer.update(urls);
         }
-        let peer = Peer::new(id, urls, Arc::clone(&self.shared), self.metrics.peer(Some(id)));
+        let peer = Peer::new(id, urls, self.shared.clone(), self.metrics.peer(Some(id)));
         for codec in [Codec::Message, Codec::MsgApp] {
-            peer.spawn(reader::read(Arc::clone(&peer), codec));
+            peer.spawn(reader::read(peer.clone(), codec));
         }
-        peer.spawn(probe::probe(Arc::clone(&peer)));
+        peer.spawn(probe::probe(peer.clone()));
         members.peers.insert(id, peer);
     }
 
@@ -211,8 +211,8 @@ impl Transport {
         {
             forgotten.stop();
         }
-        let unknown_metrics = Arc::clone(&self.unknown_metrics);
-        let remote = Peer::new(id, &urls, Arc::clone(&self.shared), unknown_metrics);
+        let unknown_metrics = self.unknown_metrics.clone();
+        let remote = Peer::new(id, &urls, self.shared.clone(), unknown_metrics);
         members.remotes.insert(id, remote);
     }
 
@@ -226,10 +226,7 @@ impl Transport {
 
     pub(crate) fn metrics_of(&self, id: Option<MemberId>) -> Arc<dyn PeerMetrics> {
         let peer = id.and_then(|id| self.peer(id));
-        peer.map_or_else(
-            || Arc::clone(&self.unknown_metrics),
-            |peer| Arc::clone(&peer.metrics),
-        )
+        peer.map_or_else(|| self.unknown_metrics.clone(), |peer| peer.metrics.clone())
     }
 }
 

@@ -55,7 +55,7 @@ impl Client {
     {
         let loaded = self.0.current().await;
         let (config, name) = match ServerName::try_from(host.to_owned()) {
-            Ok(name) => (Arc::clone(&loaded.config), name),
+            Ok(name) => (loaded.config.clone(), name),
             // rustls does not send a name like `etcd.1`, which the DNS and certificates may have. For an address it
             // sends no name, and the verifier gets the host in another way.
             Err(_) => {

@@ -74,7 +74,7 @@ pub fn run_blocking_on<T: Send + 'static, W: FnOnce() -> T + Send + 'static>(
     work: W,
 ) -> impl Future<Output = Result<T, Stopped>> + Send + use<T, W> {
     let result = Arc::new(Mutex::new(None));
-    let place = Arc::clone(&result);
+    let place = result.clone();
     let done = spawn_blocking_boxed(
         runtime,
         Box::new(move || {

@@ -36,7 +36,7 @@ impl Acceptor {
         if self.permits.available_permits() == 0 {
             CONNECTIONS.reached(None);
         }
-        let permit = Arc::clone(&self.permits).acquire_owned().await.ok()?;
+        let permit = self.permits.clone().acquire_owned().await.ok()?;
         loop {
             match self.listener.accept().await {
                 Ok((socket, _)) => return Some((socket, permit)),

@@ -133,7 +133,7 @@ impl FairPool {
             (id, queue.granted_units(units))
         };
         let permit = Permit {
-            queue: Arc::clone(&self.queue),
+            queue: self.queue.clone(),
             requester: requester.clone(),
             units,
         };
