@@ -512,7 +512,7 @@ impl Config {
             "downgrade-check-interval" = go(self.downgrade_check_time),
             "max-learners" = self.max_learners,
             // This is the only supported phase. The flag's value is ignored.
-            v2_deprecation: "write-only",
+            "v2-deprecation" = "write-only",
             "starting an etcd server"
         );
     }

@@ -2,7 +2,7 @@
 //!
 //! A value is a number, a boolean or a text, or any serializable value in [`json`]. Some field names have a
 //! special meaning: `level`, `logger` and `caller` replace these parts of the line, and the members of an
-//! object named `fields` become fields of the line (a tracing event can have only 32 fields).
+//! object named `fields` become fields of the line.
 //!
 //! ```
 //! use logging::fields::json;
