@@ -27,7 +27,7 @@ pub fn printable(name: &[u8]) -> String {
     let mut text = String::new();
     for chunk in name.utf8_chunks() {
         text.push_str(&chunk.valid().replace("\\x", "\\x5cx"));
-        for byte in &chunk.invalid() {
+        for byte in chunk.invalid() {
             text.push_str(&format!("\\x{byte:02x}"));
         }
     }
