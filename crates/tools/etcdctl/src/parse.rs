@@ -70,7 +70,7 @@ pub fn parse(
         .get_arguments()
         .map(|arg| arg.get_id().to_string())
         .filter(|flag| is_on_command_line(flag) || from_variables.contains(flag));
-    let mut line = CommandLine::from_arg_matches(&matches).map_err(|error| Failure::error(error))?;
+    let mut line = CommandLine::from_arg_matches(&matches).map_err(Failure::error)?;
     surplus::warnings(&matches).into_iter().for_each(&mut *warn);
     remove_surplus(&mut line.command, &words, warn);
     let endpoints = client::written_endpoints(&line.global.endpoints);

@@ -73,7 +73,7 @@ async fn print(
 
 fn printed(context: &Context, report: &Report) -> Result<String, Failure> {
     if !context.is_simple() {
-        let json = serde_json::to_string(report).map_err(|error| Failure::error(error))?;
+        let json = serde_json::to_string(report).map_err(Failure::error)?;
         return Ok(json + "\n");
     }
     let (is_terminal, has_color) = (terminal::is_interactive(), terminal::has_color());
