@@ -52,6 +52,8 @@ refuses 'Keep persistence.size=8Gi' compare --set persistence.size=7Gi
 
 step "the takeover, under writes"
 page "Take over" 4
+sleep 30
+page "Take over" 5
 check_cluster 3
 check_writes http://192.0.2.11:32379
 equal "$(member_ids)" "$ids"
