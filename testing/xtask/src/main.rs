@@ -18,6 +18,7 @@ cargo xtask dist                 the binaries of a release for this machine, and
 cargo xtask release [STEP]       what users download (into target/artifacts); testing/xtask/release lists steps and tools
 cargo xtask clients              clients of other makes against ours, also on a bad day (needs the registries of their languages)
 cargo xtask balancers            only its last part: etcdctl and Go's client behind HAProxy and nginx
+cargo xtask upstream DIRECTORY   etcd's own tests, from their programs in this directory; see testing/xtask/upstream/run
 cargo xtask fuzz [SECONDS NAME]  fuzzes each parser, or the named ones (for 600 seconds each)
 cargo xtask mutants [SEED]       checks that tests fail for 150 small changes of the storage code (needs cargo-mutants)
 cargo xtask deploy [FOLDER] [PART...]  deploy/ in real Docker and Kubernetes, and packages (installs their tools, as root)
@@ -37,6 +38,7 @@ fn main() -> ExitCode {
         Some("release") => release(words.collect()),
         Some("clients") => clients("run"),
         Some("balancers") => clients("balancers"),
+        Some("upstream") => run_script_with("upstream", words),
         Some("fuzz") => fuzz(words.collect()),
         Some("mutants") => mutants(words.collect()),
         Some("deploy") => run_script_with("deploy", words),
