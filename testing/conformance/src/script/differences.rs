@@ -36,11 +36,6 @@ pub const DIFFERENCES: &[Difference] = &[
         rewrite: |response| response.replace("header grpc-", "trailer grpc-"),
     },
     Difference {
-        name: "content-subtype",
-        listed_as: "A response's content type is always `application/grpc`",
-        rewrite: |response| response.replace("grpc+proto", "grpc"),
-    },
-    Difference {
         name: "missing-message",
         listed_as: "Missing or malformed gRPC messages get `Internal`",
         rewrite: |response| {

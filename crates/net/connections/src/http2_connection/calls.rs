@@ -15,7 +15,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use http::header::EXPECT;
+use http::header::{CONTENT_TYPE, EXPECT};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode};
 use http_body::Body;
 use http2::{Connection, ConnectionError, Event, Field, HeaderBlock, RequestHead, StreamId, Trailers};
@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use tonic::Status;
 use types::Arena;
 
-use super::request::{DirectHead, find_message, framed_size, to_direct_head, to_request};
+use super::request::{DirectHead, GRPC, find_message, framed_size, grpc_type, to_direct_head, to_request};
 use super::wakers::{CallWaker, WokenCalls};
 use crate::client::Client;
 use crate::direct::{CallProgress, DirectCall, DirectMethod, Head, Message, MessageStream, PREFIX_BYTES};
@@ -86,6 +86,8 @@ struct Slot {
     is_paused: bool,
     /// Whether the client has requested only the head of the response.
     is_head_request: bool,
+    /// The content type of the response, if that is gRPC.
+    grpc_type: &'static str,
     /// The connection's end of the request's body. `None` for direct calls with a single message.
     body: Option<BodySender>,
     /// Receives the events of a direct call. `None` for other calls.
@@ -124,6 +126,7 @@ impl Slot {
             state: State::Free,
             is_paused: false,
             is_head_request: false,
+            grpc_type: GRPC,
             body: None,
             progress: None,
             memory: None,
@@ -131,6 +134,11 @@ impl Slot {
             deadline: None,
             uploading_since: None,
         }
+    }
+
+    fn write_grpc_head(&self, block: &mut HeaderBlock<'_>) {
+        block.status(200);
+        block.fixed("content-type", self.grpc_type);
     }
 }
 
@@ -219,6 +227,7 @@ impl Calls {
             method,
             metadata,
             timeout,
+            content_type,
         } = direct;
         let mut head = Head::from_parts(metadata, Default::default(), ());
         if let Some(tls) = &self.client.tls {
@@ -238,6 +247,7 @@ impl Calls {
             &self.client,
         );
         let slot = &mut self.slots[call];
+        slot.grpc_type = content_type;
         if method.is_stream() {
             let (sender, body) = BodySender::new(slot.waker.clone());
             self.http2.allow_pauses(stream);
@@ -280,6 +290,10 @@ impl Calls {
         let call = self.allocate(stream);
         let slot = &mut self.slots[call];
         slot.is_head_request = request.method() == Method::HEAD;
+        let content_type = request.headers().get(CONTENT_TYPE);
+        slot.grpc_type = content_type
+            .and_then(|value| grpc_type(value.as_bytes()))
+            .unwrap_or(GRPC);
         let (mut sender, body) = BodySender::new(slot.waker.clone());
         if is_end {
             sender.send(&[], true);
@@ -521,7 +535,8 @@ impl Calls {
                 Poll::Pending => return false,
                 Poll::Ready(Ok(messages)) => {
                     slot.state = State::Messages(messages);
-                    self.http2.send_head(slot.stream, false, write_grpc_head);
+                    self.http2
+                        .send_head(slot.stream, false, |block| slot.write_grpc_head(block));
                     return true;
                 }
                 Poll::Ready(Err(error)) => error,
@@ -535,7 +550,8 @@ impl Calls {
     fn end_with_message(&mut self, call: usize, message: Message) {
         let slot = &mut self.slots[call];
         let stream = slot.stream;
-        self.http2.send_head(stream, false, write_grpc_head);
+        self.http2
+            .send_head(stream, false, |block| slot.write_grpc_head(block));
         let length = match message {
             Message::Whole(bytes) => {
                 let length = bytes.len();
@@ -580,7 +596,7 @@ impl Calls {
             State::Messages(_) => self.http2.finish(slot.stream, Some(Trailers::Fields(trailers))),
             // Without messages, head and trailers are one.
             _ => self.http2.send_head(slot.stream, true, |block| {
-                write_grpc_head(block);
+                slot.write_grpc_head(block);
                 for field in &trailers {
                     block.field(&field.name, &field.value);
                 }
@@ -625,8 +641,12 @@ impl Calls {
         let Poll::Ready(response) = handler.as_mut().poll(context) else {
             return false;
         };
-        let (head, body) = response.into_parts();
+        let (mut head, body) = response.into_parts();
         let is_grpc = body.is_grpc;
+        if is_grpc {
+            head.headers
+                .insert(CONTENT_TYPE, HeaderValue::from_static(slot.grpc_type));
+        }
         let is_end = slot.is_head_request || body.is_end_stream();
         let length = body.size_hint().exact().filter(|_| !is_grpc);
         self.http2.send_head(slot.stream, is_end, |block| {
@@ -771,11 +791,6 @@ impl Calls {
             (self.slots, self.free, self.paused) = (Vec::new(), Vec::new(), VecDeque::new());
         }
     }
-}
-
-fn write_grpc_head(block: &mut HeaderBlock<'_>) {
-    block.status(200);
-    block.fixed("content-type", "application/grpc");
 }
 
 fn to_trailers(error: &Status) -> Vec<Field> {

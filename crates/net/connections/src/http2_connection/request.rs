@@ -10,6 +10,9 @@ use tonic::metadata::MetadataMap;
 
 use crate::direct::{DirectMethod, PREFIX_BYTES};
 
+pub const GRPC: &str = "application/grpc";
+const GRPC_PROTO: &str = "application/grpc+proto";
+
 /// The metadata that handlers of direct calls read.
 const METADATA: [&str; 4] = ["token", "authorization", "hasleader", "grpcgateway-accept"];
 
@@ -35,21 +38,29 @@ pub fn to_request(head: RequestHead) -> Option<Request<()>> {
     Some(request)
 }
 
+/// Returns the content type if it is gRPC with protobuf. As in grpc-go, the response repeats it.
+pub fn grpc_type(content_type: &[u8]) -> Option<&'static str> {
+    [GRPC, GRPC_PROTO]
+        .into_iter()
+        .find(|known| known.as_bytes() == content_type)
+}
+
 /// The head of a direct call.
 pub struct DirectHead {
     pub method: DirectMethod,
     pub metadata: MetadataMap,
     pub timeout: Option<Duration>,
+    pub content_type: &'static str,
 }
 
 /// Converts a request for a direct call. Returns `None` if the call needs tonic: because the method is not a hot one,
 /// because messages are compressed, or because the HTTP method or a header is invalid and the response is an error.
 pub fn to_direct_head(head: &RequestHead) -> Option<DirectHead> {
     let method = DirectMethod::find(&head.path).filter(|_| head.method == "POST")?;
-    let (mut metadata, mut timeout, mut is_grpc) = (HeaderMap::new(), None, false);
+    let (mut metadata, mut timeout, mut content_type) = (HeaderMap::new(), None, None);
     for Field { name, value } in &head.fields {
         match &name[..] {
-            b"content-type" => is_grpc = value == "application/grpc" || value == "application/grpc+proto",
+            b"content-type" => content_type = grpc_type(value),
             b"grpc-encoding" if value != "identity" => return None,
             b"grpc-timeout" => {
                 let parsed = grpc_encoding::parse_timeout(value);
@@ -64,10 +75,11 @@ pub fn to_direct_head(head: &RequestHead) -> Option<DirectHead> {
             }
         }
     }
-    is_grpc.then(|| DirectHead {
+    Some(DirectHead {
         method,
         metadata: MetadataMap::from_headers(metadata),
         timeout,
+        content_type: content_type?,
     })
 }
 
