@@ -16,6 +16,7 @@ mod http2;
 mod idle;
 mod load;
 mod process;
+mod renewals;
 mod report;
 mod values;
 mod workload;
@@ -232,6 +233,12 @@ enum Command {
         #[arg(long, default_value_t = 0)]
         rate: u64,
     },
+    /// Renews one lease per caller, all on the same stream, as etcd's client does.
+    LeaseStream {
+        /// Renewals in all.
+        #[arg(long, default_value_t = 10_000)]
+        total: u64,
+    },
     /// Renews one lease per caller.
     LeaseKeepalive {
         /// Renewals in all.
@@ -344,6 +351,7 @@ async fn run(options: Options) -> Result<(), Failure> {
         Command::Backup => backup::run(&clients).await,
         Command::Idle(plan) => idle::run(&target.endpoints[0], first_pid, plan).await,
         Command::LeaseGrant { total, rate } => workload::lease_grant(&load, &clients, total, rate).await,
+        Command::LeaseStream { total } => renewals::run(&load, &clients, total).await,
         Command::LeaseKeepalive { total, rate } => {
             workload::lease_keepalive(&load, &clients, total, rate).await
         }

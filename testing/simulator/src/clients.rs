@@ -27,6 +27,9 @@ use crate::plan::{Plan, RequestKind};
 use crate::process::Process;
 use crate::rng::Rng;
 
+/// The longest time for which renewals wait for the previous batch, in microseconds.
+const BATCH_WAIT_US_MAX: u64 = 10_000;
+
 #[allow(clippy::large_enum_variant, reason = "few exist at a time")]
 pub enum Request {
     /// A proposal for the log.
@@ -357,22 +360,14 @@ impl Cluster {
                 );
                 self.serve(process, op);
             }
-            Request::Read(_) => self.ask_index(process, op),
-            Request::Renew(_) => match process.status.leader {
-                Some(MemberId(leader)) if leader == id => self.ask_index(process, op),
-                Some(MemberId(leader)) if self.network.is_open(id, leader) => {
-                    let way = self.rng.within(100, 900);
-                    let (source, task) = (CLIENTS + op, Task::Forwarded(op));
-                    let forwarded = Event::Task {
-                        host: leader,
-                        process_number: 0,
-                        source,
-                        task,
-                    };
-                    self.after(way, forwarded);
+            Request::Read(_) => self.ask_index(process, vec![op]),
+            Request::Renew(_) => {
+                if process.renewals.is_empty() {
+                    let previous_batch_us = self.rng.below(BATCH_WAIT_US_MAX);
+                    self.task(previous_batch_us, id, process.number, Task::SendRenewals);
                 }
-                _ => self.reply(op, Response::Failed),
-            },
+                process.renewals.push(op);
+            }
             Request::Transfer(to) => {
                 let to = MemberId(*to);
                 self.note("leadership transfer requested", id, [to.0, 0, 0]);
@@ -403,10 +398,30 @@ impl Cluster {
         }
     }
 
-    /// Requests the read index for a client's request.
-    pub fn ask_index(&self, process: &mut Process, op: u64) {
-        process.pending_reads.insert(ReadId(op), op);
-        self.step(process, Input::ReadIndex { id: ReadId(op) });
+    /// Sends the renewals that wait at a host to its leader, as one batch.
+    pub fn send_renewals(&mut self, id: u64, process: &mut Process) {
+        let ops = std::mem::take(&mut process.renewals);
+        match process.status.leader {
+            Some(MemberId(leader)) if leader == id => self.ask_index(process, ops),
+            Some(MemberId(leader)) if self.network.is_open(id, leader) => {
+                let way = self.rng.within(100, 900);
+                let batch = Event::Task {
+                    host: leader,
+                    process_number: 0,
+                    source: CLIENTS + ops[0],
+                    task: Task::Renewals(ops),
+                };
+                self.after(way, batch);
+            }
+            _ => ops.into_iter().for_each(|op| self.reply(op, Response::Failed)),
+        }
+    }
+
+    /// Requests one read index for these requests of clients.
+    pub fn ask_index(&self, process: &mut Process, ops: Vec<u64>) {
+        let id = ReadId(ops[0]);
+        process.pending_reads.insert(id, ops);
+        self.step(process, Input::ReadIndex { id });
     }
 
     /// Serves a read or the renewal of a lease from the state of this host.

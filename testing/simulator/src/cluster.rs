@@ -163,7 +163,7 @@ impl Cluster {
     }
 
     /// Schedules a task for one process of a host.
-    fn task(&mut self, us: u64, host: u64, process_number: u64, task: Task) {
+    pub fn task(&mut self, us: u64, host: u64, process_number: u64, task: Task) {
         let source = 0;
         self.after(
             us,
@@ -413,8 +413,12 @@ impl Cluster {
                 world.request(id, process, op);
                 Ok(())
             }),
-            Task::Forwarded(op) => self.with(id, |world, process| {
-                world.ask_index(process, op);
+            Task::SendRenewals => self.with(id, |world, process| {
+                world.send_renewals(id, process);
+                Ok(())
+            }),
+            Task::Renewals(ops) => self.with(id, |world, process| {
+                world.ask_index(process, ops);
                 Ok(())
             }),
         }
@@ -523,7 +527,12 @@ impl Cluster {
                 .work
                 .extend(effects.committed.into_iter().map(Work::Apply));
             for (id, outcome) in effects.reads {
-                if let Some(op) = process.pending_reads.remove(&id) {
+                let ops = process.pending_reads.remove(&id).unwrap_or_default();
+                if ops.len() > 1 {
+                    self.counts.shared_confirmations += u64::from(outcome.is_ok());
+                    self.counts.failed_batches += u64::from(outcome.is_err());
+                }
+                for op in ops {
                     match outcome {
                         Ok(_) => self.serve(process, op),
                         Err(_) => self.reply(op, Response::Failed),

@@ -65,6 +65,8 @@ counts! {
     read: "linearizable reads",
     read_locally: "other reads",
     renewed: "leases renewed",
+    shared_confirmations: "confirmations of a leader that renewals shared",
+    failed_batches: "batches of renewals whose leader was not confirmed",
     expired: "leases that expired",
     failed: "requests refused",
     timeouts: "requests that timed out",

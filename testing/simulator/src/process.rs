@@ -190,7 +190,9 @@ pub struct Process {
     /// The IDs of client requests that wait until their entry is applied, each with the time when it began.
     pub pending: BTreeMap<u64, u64>,
     /// Client requests that wait for a read index.
-    pub pending_reads: BTreeMap<ReadId, u64>,
+    pub pending_reads: BTreeMap<ReadId, Vec<u64>>,
+    /// The renewals that wait for the next batch.
+    pub renewals: Vec<u64>,
     /// The status in the last effects.
     pub status: raft_node::Status,
     /// The number of times that effects were taken.
@@ -348,6 +350,7 @@ impl Process {
             lost: 0,
             pending: BTreeMap::new(),
             pending_reads: BTreeMap::new(),
+            renewals: Vec::new(),
             rounds: 0,
             data,
             installer: Installer {

@@ -33,22 +33,15 @@ const RESPONSE_BYTES_MAX: usize = 64 << 20;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why an attempt failed.
-enum AttemptError {
+pub(crate) enum AttemptError {
     /// The result. Another attempt would not change it.
     Final(ErrorKind),
     /// Another attempt may succeed, perhaps with another leader.
     Temporary,
 }
 
-/// Renews a lease and returns its TTL in seconds.
-///
-/// # Errors
-/// `LeaseNotFound`, `TimeoutWaitAppliedIndex` if the leader lags, `NoLeader`, or `Timeout` if it has not responded.
-pub async fn renew(node: &Replica, id: LeaseId) -> Result<i64, ErrorKind> {
-    retry(node, || try_renew(node, id)).await
-}
-
-async fn try_renew(node: &Replica, id: LeaseId) -> Result<i64, AttemptError> {
+/// Renews one lease at the leader, and returns its TTL in seconds.
+pub(crate) async fn try_renew(node: &Replica, id: LeaseId) -> Result<i64, AttemptError> {
     if node.status.raft().leads {
         return renew_here(node, id).await.map_err(|error| match error {
             ErrorKind::LeaseNotFound | ErrorKind::TimeoutWaitAppliedIndex => AttemptError::Final(error),
@@ -211,7 +204,7 @@ pub fn promotion_text(error: ErrorKind) -> &'static str {
 }
 
 /// Repeats an attempt until it has a result or the request times out.
-async fn retry<T, F>(node: &Replica, attempt: impl Fn() -> F) -> Result<T, ErrorKind>
+pub(crate) async fn retry<T, F>(node: &Replica, attempt: impl Fn() -> F) -> Result<T, ErrorKind>
 where
     F: Future<Output = Result<T, AttemptError>>,
 {
@@ -229,7 +222,7 @@ where
 }
 
 /// Checks that this member is the leader that a quorum has just `confirmed`, and that its clock counts for leases.
-fn check_leadership(node: &Replica, confirmed: Result<(), ErrorKind>) -> Result<(), ErrorKind> {
+pub(crate) fn check_leadership(node: &Replica, confirmed: Result<(), ErrorKind>) -> Result<(), ErrorKind> {
     if confirmed.is_ok() && node.status.raft().leads && node.lessor.lock().is_primary() {
         Ok(())
     } else {
@@ -330,7 +323,12 @@ mod tests {
             tokio::task::yield_now().await;
         }
         assert!((1..600).contains(&left()));
+        let batch = crate::renewals::respond(replica, b"[7,8]").await;
+        assert_eq!(batch.status(), StatusCode::OK);
+        let renewed = &replica.metrics.debugging_lease_renewed_total;
+        assert_eq!(renewed.get(), 0, "a batch does not wait for the log");
         assert_eq!(renew_here(replica, LEASE).await, Ok(600));
+        assert_eq!(renewed.get(), 1);
         assert_eq!(left(), 0);
         running.stop();
     }

@@ -14,6 +14,7 @@
 //! | [`id_check`] | has other members confirm its ID before it takes part in raft |
 //! | [`lineage`], [`meetings`] | learns the identity of its lineage, and reacts to members of another one |
 //! | [`leader_requests`], [`learners`] | passes requests to the leader, and promotes learners |
+//! | [`renewals`] | renews leases in batches |
 //! | [`versions`] | maintains the cluster version, and lowers it for a downgrade |
 //! | [`corruption`], [`comparison`] | compares hashes and whole contents with the others |
 //! | [`damage`], [`repair`], [`donor`] | reports and repairs damaged records, and provides them to others |
@@ -44,6 +45,7 @@ pub mod periodic;
 pub mod preflight;
 pub mod refetch;
 pub mod rejoin;
+pub mod renewals;
 pub mod repair;
 pub mod reports;
 pub mod response;

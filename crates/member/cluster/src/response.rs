@@ -29,6 +29,6 @@ pub(crate) fn json(replica: &Replica, numbers: &impl Serialize) -> HttpResponse 
     with_cluster_id(replica, typed(StatusCode::OK, "application/json", body))
 }
 
-pub(crate) fn malformed_request() -> HttpResponse {
+pub fn malformed_request() -> HttpResponse {
     text(StatusCode::BAD_REQUEST, "error unmarshalling request\n")
 }

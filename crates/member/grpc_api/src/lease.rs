@@ -10,6 +10,8 @@ use caller::admission::fair_pool::{Kind, Requester};
 use caller::admission::{Admission, write_coalescing};
 use caller::{audit, status, traces};
 use cluster::leader_requests;
+use cluster::renewals::Renewals;
+use futures_util::{Stream, StreamExt};
 use grpc::etcdserverpb::lease_server;
 use proto::etcdserverpb::{
     InternalRaftRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest,
@@ -20,17 +22,20 @@ use proto::otlp::any_value::Value;
 use replica::pending::{Done, ProposalResult};
 use replica::{Proposer, Replica};
 use state_machine::{Outcome, check};
-use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 use types::{ErrorKind, KeyRange, LeaseId};
 
 use crate::require_leader::RequireLeader;
 use crate::responses::{count_failure, unexpected_outcome};
 
+/// The renewals of one stream that are in progress at the same time. Further ones are not read yet.
+const PIPELINED_RENEWALS_MAX: usize = 512;
+
 pub struct Leases {
     pub replica: Arc<Replica>,
     pub access: Arc<Access>,
     pub admission: Arc<Admission>,
+    pub renewals: Arc<Renewals>,
 }
 
 #[tonic::async_trait]
@@ -116,24 +121,24 @@ impl lease_server::Lease for Leases {
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let (head, renewals) = access::split(request);
+        let (head, requests) = access::split(request);
         self.access.admit(&head)?;
-        let renewer = Arc::new((self.access.clone(), head));
-        let caller = renewer.clone();
-        let responses = renewals.then(move |renewal| {
-            let renewer = renewer.clone();
+        let caller = Arc::new((self.access.clone(), self.renewals.clone(), head));
+        let (_, _, head) = &*caller.clone();
+        let responses = requests.map(move |request| {
+            let caller = caller.clone();
             async move {
-                let (access, head) = &*renewer;
-                let renewal =
-                    renewal.inspect_err(|error| count_failure(&access.replica, "lease-keepalive", error))?;
-                keep_alive(access, head, renewal.id).await
+                let (access, renewals, head) = &*caller;
+                let request =
+                    request.inspect_err(|error| count_failure(&access.replica, "lease-keepalive", error))?;
+                keep_alive(access, renewals, head, request.id).await
             }
         });
-        let (_, head) = &*caller;
+        let responses = responses.buffered(PIPELINED_RENEWALS_MAX);
         Ok(Response::new(Box::pin(RequireLeader::new(
             &self.replica,
             head,
-            Box::pin(responses),
+            responses,
         ))))
     }
 
@@ -242,11 +247,16 @@ fn may_list(access: &Access, identity: &Principal, leases: &[LeaseId]) -> Result
 
 /// Renews a lease once. If the lease does not exist, or no longer, the response has TTL 0 and the stream
 /// continues.
-async fn keep_alive(access: &Access, head: &Head, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
+async fn keep_alive(
+    access: &Access,
+    renewals: &Renewals,
+    head: &Head,
+    id: i64,
+) -> Result<LeaseKeepAliveResponse, Status> {
     let _span = traces::begin_span(head, "lease_renew", || [("id", Value::IntValue(id))]);
     write_coalescing::count_read();
     may_renew(access, head, LeaseId(id)).await.map_err(status)?;
-    let ttl = match leader_requests::renew(&access.replica, LeaseId(id)).await {
+    let ttl = match renewals.renew(LeaseId(id)).await {
         Ok(ttl) => ttl,
         Err(ErrorKind::LeaseNotFound) => 0,
         Err(error) => return Err(status(error)),

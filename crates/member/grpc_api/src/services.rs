@@ -18,6 +18,7 @@ use caller::admission::response_memory::{AsJson, Reservation};
 use caller::services::{ConsoleCalls, DirectService, GrpcFuture, GrpcRequestBody, GrpcService};
 use caller::slow_requests::SlowRequests;
 use cluster::refetch::OrderSlot;
+use cluster::renewals::Renewals;
 use connections::RequestMemory;
 use connections::direct::BoxFuture;
 use connections::request_memory::{Decoder, Share};
@@ -71,6 +72,7 @@ pub struct Parts {
     pub times: Arc<Times>,
     pub archiver: Option<Arc<Archiver>>,
     pub refetch_order: Arc<OrderSlot>,
+    pub renewals: Arc<Renewals>,
 }
 
 pub struct Services {
@@ -124,6 +126,7 @@ impl Services {
             replica: replica(),
             access: access(),
             admission: parts.admission,
+            renewals: parts.renewals,
         });
         let watches = Arc::new(Watches {
             replica: replica(),

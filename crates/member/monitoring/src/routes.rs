@@ -9,6 +9,7 @@ use cluster::comparison::CONTENTS_PATH;
 use cluster::corruption::{HASH_KV_PATH, STATE_HASH_PATH};
 use cluster::donor::{RECORDS_PATH, STATE_PATH};
 use cluster::full_disk::STORE_SIZE_PATH;
+use cluster::renewals::RENEWALS_PATH;
 use cluster::reports::CONTACTS_PATH;
 use cluster::versions::{DOWNGRADE_ENABLED, OLDEST_PATH};
 
@@ -87,6 +88,7 @@ pub const ROUTES: &[(&str, Route)] = &[
     ("/members/promote/*", Route::Members),
     ("/leases", Route::Members),
     ("/leases/internal", Route::Members),
+    (RENEWALS_PATH, Route::Members),
     (DOWNGRADE_ENABLED, Route::Members),
     (HASH_KV_PATH, Route::Members),
     (STATE_HASH_PATH, Route::Members),

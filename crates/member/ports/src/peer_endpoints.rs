@@ -26,8 +26,9 @@ use cluster::donor::{self, RECORDS_PATH, STATE_PATH};
 use cluster::full_disk::STORE_SIZE_PATH;
 use cluster::learners::promote_learner;
 use cluster::member_client::is_from_other_lineage;
+use cluster::renewals::{self, RENEWALS_PATH};
 use cluster::reports::{self, CONTACTS_PATH};
-use cluster::response::with_cluster_id;
+use cluster::response::{malformed_request, with_cluster_id};
 use cluster::versions::{self, DOWNGRADE_ENABLED, OLDEST_PATH};
 use cluster::{leader_requests, nospace};
 use connections::NetworkBody;
@@ -43,7 +44,7 @@ use replica::Replica;
 use tokio::time::timeout;
 use types::{ErrorKind, LeaseId, MemberId};
 
-/// Maximum size of a request body. Requests contain only a few numbers.
+/// Maximum size of a request body. The largest request is a batch of lease renewals.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 
 /// Handles requests of other members.
@@ -61,46 +62,32 @@ impl PeerEndpoints {
             return text(StatusCode::PRECONDITION_FAILED, peer::LINEAGE_MISMATCH);
         }
         let (request, body) = request.into_parts();
-        let body = read_body(body, self.replica.config.raft_read_timeout);
-        let path = request.uri.path();
-        match (path, &request.method) {
+        let body = match read_body(body, self.replica.config.raft_read_timeout).await {
+            Ok(body) => body,
+            Err(refusal) => return refusal,
+        };
+        match (request.uri.path(), &request.method) {
             ("/members", &Method::GET) => self.with_cluster(self.members()),
             ("/members", _) => self.with_cluster(method_not_allowed(Some("GET"))),
-            (HASH_KV_PATH, &Method::GET) => match body.await {
-                Ok(body) => corruption::hash_kv(&self.replica, &request.headers, &body).await,
-                Err(refusal) => refusal,
-            },
-            (STATE_HASH_PATH, &Method::GET) => match body.await {
-                Ok(body) => corruption::state_hash(&self.replica, &body),
-                Err(refusal) => refusal,
-            },
-            (CONTENTS_PATH, &Method::GET) => match body.await {
-                Ok(body) => comparison::contents(&self.replica, &body),
-                Err(refusal) => refusal,
-            },
-            (RECORDS_PATH | STATE_PATH, &Method::GET) => match body.await {
-                Ok(body) if path == RECORDS_PATH => {
-                    donor::records(&self.replica, &request.headers, body).await
-                }
-                Ok(body) => donor::state(&self.replica, &request.headers, body).await,
-                Err(refusal) => refusal,
-            },
+            (HASH_KV_PATH, &Method::GET) => corruption::hash_kv(&self.replica, &request.headers, &body).await,
+            (STATE_HASH_PATH, &Method::GET) => corruption::state_hash(&self.replica, &body),
+            (CONTENTS_PATH, &Method::GET) => comparison::contents(&self.replica, &body),
+            (RECORDS_PATH, &Method::GET) => donor::records(&self.replica, &request.headers, body).await,
+            (STATE_PATH, &Method::GET) => donor::state(&self.replica, &request.headers, body).await,
+            (RENEWALS_PATH, &Method::GET) => renewals::respond(&self.replica, &body).await,
             (OLDEST_PATH, &Method::GET) => versions::oldest(&self.replica),
             (CONTACTS_PATH, &Method::GET) => reports::contacts(&self.replica),
             (STORE_SIZE_PATH, &Method::GET) => nospace::store_size(&self.replica),
             (RUNS_PATH, &Method::GET) => self.with_cluster(self.runs()),
             (
                 OLDEST_PATH | CONTACTS_PATH | HASH_KV_PATH | STATE_HASH_PATH | CONTENTS_PATH
-                | STORE_SIZE_PATH | RECORDS_PATH | STATE_PATH | RUNS_PATH,
+                | STORE_SIZE_PATH | RECORDS_PATH | STATE_PATH | RUNS_PATH | RENEWALS_PATH,
                 _,
             ) => method_not_allowed(Some("GET")),
             (DOWNGRADE_ENABLED, &Method::GET) => versions::downgrade_enabled(&self.replica).await,
             (DOWNGRADE_ENABLED, _) => self.with_cluster(method_not_allowed(Some("GET"))),
-            ("/leases" | "/leases/internal", &Method::POST) => match body.await {
-                Ok(body) if path == "/leases" => self.renew(body).await,
-                Ok(body) => self.time_to_live(body).await,
-                Err(refusal) => refusal,
-            },
+            ("/leases", &Method::POST) => self.renew(body).await,
+            ("/leases/internal", &Method::POST) => self.time_to_live(body).await,
             ("/leases" | "/leases/internal", _) => method_not_allowed(None),
             (path, method) => match path.strip_prefix("/members/promote/") {
                 Some(_) if method != Method::POST => self.with_cluster(method_not_allowed(Some("POST"))),
@@ -171,7 +158,7 @@ impl PeerEndpoints {
 
     async fn renew(&self, body: Bytes) -> HttpResponse {
         let Ok(LeaseKeepAliveRequest { id }) = LeaseKeepAliveRequest::decode(body) else {
-            return text(StatusCode::BAD_REQUEST, "error unmarshalling request\n");
+            return malformed_request();
         };
         failpoint::hit_async("beforeServeHTTPLeaseRenew").await;
         match leader_requests::renew_here(&self.replica, LeaseId(id)).await {
@@ -187,7 +174,7 @@ impl PeerEndpoints {
     async fn time_to_live(&self, body: Bytes) -> HttpResponse {
         let request = LeaseInternalRequest::decode(body).ok();
         let Some(request) = request.and_then(|request| request.lease_time_to_live_request) else {
-            return text(StatusCode::BAD_REQUEST, "error unmarshalling request\n");
+            return malformed_request();
         };
         failpoint::hit_async("beforeLookupWhenForwardLeaseTimeToLive").await;
         match leader_requests::time_to_live_here(&self.replica, request).await {

@@ -10,6 +10,7 @@ use caller::admission::large_reads::LargeReads;
 use caller::audit::Audit;
 use caller::first_user::FirstUser;
 use cluster::refetch::OrderSlot;
+use cluster::renewals::Renewals;
 use cluster::waiting::Waiting;
 use cluster_policy::lineage::{LineageIdentity, Origin};
 use grpc_api::Services;
@@ -44,6 +45,7 @@ impl Parts {
         let access = Arc::new(Access::new(replica.clone(), tokens));
         let audit = Audit::new(audit_log, access.clone());
         let times = Arc::new(Times::open(&replica.config));
+        let renewals = Arc::new(Renewals::start(replica.clone(), &runtime));
         let archiver = replica
             .config
             .archive
@@ -68,6 +70,7 @@ impl Parts {
             times: times.clone(),
             archiver: archiver.clone(),
             refetch_order: refetch_order.clone(),
+            renewals,
         }));
         let console = Console {
             replica: replica.clone(),

@@ -27,6 +27,7 @@ mod lagging_peers;
 mod lease_holder;
 mod migration;
 mod missing_changes;
+mod renewals;
 mod slow_disk;
 mod users;
 
@@ -92,6 +93,7 @@ fn default_trials() -> Vec<Trial> {
         |_| Ok(vec![Fault::LoseQuorum]),
     ));
     trials.extend(health::trials());
+    trials.extend(renewals::trials());
     trials.push(fill_store("full_store_opens_again_by_itself", 3));
     trials.push(fill_store("full_store_with_two_etcd_members_opens_again", 1));
     trials.push(Trial::new("nospace_is_cleared_while_a_member_is_down", |tools| {
@@ -167,6 +169,7 @@ fn all_trials() -> Vec<Trial> {
         trials.push(all_faults(name, Relays, ours));
         trials.push(all_faults(&format!("{name}_in_namespaces"), Namespaces, ours));
     }
+    trials.extend(renewals::trials_with_distant_members());
     trials.extend(default_trials());
     trials
 }

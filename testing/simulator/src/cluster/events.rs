@@ -32,8 +32,10 @@ pub enum Task {
     Input(Input),
     /// A client's request.
     Request(u64),
-    /// The renewal of a lease, forwarded by a member that takes this one for the leader.
-    Forwarded(u64),
+    /// The member sends the renewals that wait there to its leader.
+    SendRenewals,
+    /// A batch of renewals from a member that takes this one for the leader.
+    Renewals(Vec<u64>),
 }
 
 /// A future event.

@@ -1,0 +1,180 @@
+//! Lease renewals that a client sends on one stream without waiting for the responses.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use conformance::cluster::Cluster;
+use conformance::cluster::network::Network;
+use conformance::grpc_client::channel;
+use conformance::trial::{self, Trial};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use grpc::etcdserverpb::lease_client::LeaseClient;
+use proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
+use testkit::tools::Tools;
+use testkit::{eventually, http};
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+const FIRST_LEADER: usize = 0;
+/// The member that the client uses.
+const FOLLOWER: usize = 1;
+const THIRD: usize = 2;
+
+/// Leases 1 to this one exist, each with a TTL of its own.
+const LEASES: i64 = 10;
+const TTL_SECS_MIN: i64 = 600;
+/// More than a stream has in progress at a time.
+const RENEWALS: i64 = 1_200;
+
+pub fn trials() -> [Trial; 3] {
+    let across_leaders = |name, is_etcd| {
+        let work =
+            move |tools: &Tools| trial::runtime()?.block_on(renew_across_leaders(binaries(tools, is_etcd)));
+        Trial::new(name, work).with_etcd_if(is_etcd)
+    };
+    [
+        across_leaders("pipelined_lease_renewals_keep_their_order_across_leaders", false),
+        across_leaders(
+            "pipelined_lease_renewals_keep_their_order_with_an_etcd_leader",
+            true,
+        ),
+        Trial::new("deposed_leader_confirms_no_batch_of_lease_renewals", |tools| {
+            trial::runtime()?.block_on(renew_at_deposed_leader(&tools.ours))
+        }),
+    ]
+}
+
+/// These depend on the speed of the machine, so the usual test run leaves them out.
+pub fn trials_with_distant_members() -> [Trial; 2] {
+    [
+        ("many_short_leases_stay_alive_with_a_distant_leader", false),
+        ("many_short_leases_stay_alive_with_a_distant_etcd_leader", true),
+    ]
+    .map(|(name, is_etcd)| {
+        let work = move |tools: &Tools| trial::runtime()?.block_on(keep_many_alive(binaries(tools, is_etcd)));
+        Trial::new(name, work).with_etcd_if(is_etcd)
+    })
+}
+
+fn binaries(tools: &Tools, is_leader_etcd: bool) -> [&Path; 3] {
+    let leader = if is_leader_etcd {
+        &tools.reference
+    } else {
+        &tools.ours
+    };
+    [leader, &tools.ours, &tools.ours]
+}
+
+async fn start(binaries: [&Path; 3]) -> Result<Cluster, String> {
+    let cluster = Cluster::start(Network::relayed()?, &binaries, &[]).await?;
+    cluster.move_leader(FIRST_LEADER).await?;
+    for id in 1..=LEASES {
+        eventually("the lease is granted", async || {
+            grant(channel(cluster.address(FOLLOWER)), id, TTL_SECS_MIN + id).await
+        })
+        .await?;
+    }
+    Ok(cluster)
+}
+
+async fn renew_across_leaders(binaries: [&Path; 3]) -> Result<(), String> {
+    let mut cluster = start(binaries).await?;
+    renew_all(&cluster).await?;
+    for leader in [THIRD, FOLLOWER, FIRST_LEADER] {
+        tokio::try_join!(renew_all(&cluster), cluster.move_leader(leader))?;
+    }
+    cluster.freeze(FIRST_LEADER)?;
+    renew_all(&cluster).await
+}
+
+async fn renew_at_deposed_leader(binary: &Path) -> Result<(), String> {
+    let mut cluster = start([binary; 3]).await?;
+    let ports = cluster.server(FIRST_LEADER).ports;
+    let batch = async || {
+        let response = http::request(ports.at(ports.peer), "GET", "/keelson/renewals", "[2,99,1]").await;
+        let body = response.map_err(|error| error.to_string())?.body;
+        Ok::<_, String>(String::from_utf8_lossy(&body).into_owned())
+    };
+    eventually("the leader renews a batch", async || {
+        cluster.move_leader(FIRST_LEADER).await?;
+        let body = batch().await?;
+        (body == "[602,null,601]").then_some(()).ok_or(body)
+    })
+    .await?;
+
+    // When it continues, it still takes itself for the leader.
+    cluster.freeze(FIRST_LEADER)?;
+    for other in [FOLLOWER, THIRD] {
+        cluster.cut(FIRST_LEADER, other)?;
+        cluster.cut(other, FIRST_LEADER)?;
+    }
+    cluster.leader_of(&[FOLLOWER, THIRD]).await?;
+    cluster.thaw(FIRST_LEADER)?;
+    assert_eq!(batch().await?, "not a primary lessor\n");
+    Ok(())
+}
+
+/// Renews 10,000 leases of 10 s for three times as long, with 10 ms between the members in each direction.
+async fn keep_many_alive(binaries: [&Path; 3]) -> Result<(), String> {
+    const TTL: Duration = Duration::from_secs(10);
+    let mut cluster = start(binaries).await?;
+    for (from, to) in [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)] {
+        cluster.delay(from, to, Duration::from_millis(10))?;
+    }
+    let at = channel(cluster.address(FOLLOWER));
+    let mut ids = Vec::new();
+    let mut all_granted = Instant::now();
+    while all_granted.elapsed() < 3 * TTL {
+        if ids.len() < 10_000 {
+            let new = (LEASES + 1 + ids.len() as i64..).take(2_000);
+            let grants = stream::iter(new.clone()).map(|id| grant(at.clone(), id, TTL.as_secs() as i64));
+            grants.buffer_unordered(500).try_collect::<()>().await?;
+            ids.extend(new);
+            all_granted = Instant::now();
+        }
+        let responses = renew(at.clone(), ids.clone())
+            .await
+            .map_err(|status| status.to_string())?;
+        let alive = responses.iter().filter(|(_, ttl)| *ttl > 0).count();
+        assert_eq!(alive, ids.len(), "leases have expired");
+    }
+    Ok(())
+}
+
+/// Renews all leases and a missing one many times, and checks each response. Like a client, it opens another stream
+/// if an election has outlasted a renewal's timeout.
+async fn renew_all(cluster: &Cluster) -> Result<(), String> {
+    let ids = Vec::from_iter((0..RENEWALS).map(|number| 1 + number % (LEASES + 1)));
+    let ttl = |id| if id <= LEASES { TTL_SECS_MIN + id } else { 0 };
+    let responses = eventually("all renewals have responses", async || {
+        let responses = renew(channel(cluster.address(FOLLOWER)), ids.clone()).await;
+        responses.map_err(|status| status.to_string())
+    })
+    .await?;
+    assert_eq!(responses, Vec::from_iter(ids.iter().map(|id| (*id, ttl(*id)))));
+    Ok(())
+}
+
+/// Returns the lease and the TTL of each response.
+async fn renew(at: Channel, ids: Vec<i64>) -> Result<Vec<(i64, i64)>, Status> {
+    let requests = stream::iter(ids).map(|id| LeaseKeepAliveRequest { id });
+    let responses = LeaseClient::new(at)
+        .lease_keep_alive(requests)
+        .await?
+        .into_inner();
+    responses
+        .map_ok(|response| (response.id, response.ttl))
+        .try_collect()
+        .await
+}
+
+async fn grant(at: Channel, id: i64, ttl: i64) -> Result<(), String> {
+    match LeaseClient::new(at)
+        .lease_grant(LeaseGrantRequest { ttl, id })
+        .await
+    {
+        // With this code, an earlier attempt has succeeded.
+        Err(status) if status.code() != Code::FailedPrecondition => Err(status.to_string()),
+        _ => Ok(()),
+    }
+}
