@@ -24,7 +24,7 @@ pub const RENEWALS_PATH: &str = "/keelson/renewals";
 /// The IDs of a batch must fit into the body of a member's request.
 const BATCH_MAX: usize = 2048;
 /// Limits the renewals that are sent one by one at the same time, because each takes a connection.
-const SINGLES_MAX: usize = 64;
+const SINGLES_MAX: usize = peer::IDLE_CONNECTIONS_MAX;
 /// A renewal that finds a queue this long is attempted again after a pause.
 const QUEUE_MAX: usize = 65_536;
 

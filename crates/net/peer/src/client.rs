@@ -24,8 +24,8 @@ use tokio::net::UnixStream;
 /// Time after which an idle connection is closed. Members of etcd close one after 5 s. Probes and requests for the
 /// version come every 4 s, and so keep theirs.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(4_600);
-/// The limit of idle connections to one member: as many as messages are posted at a time.
-const IDLE_CONNECTIONS_MAX: usize = 4;
+/// The limit of idle connections to one member. More requests at a time than this would keep opening new ones.
+pub const IDLE_CONNECTIONS_MAX: usize = 64;
 
 /// The settings for TCP keepalive, which are Go's: the kernel probes a connection after this much silence,
 /// and then at this interval. Requests without a timeout rely on it.

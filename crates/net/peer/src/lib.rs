@@ -65,7 +65,7 @@ use proto::raftpb::Message;
 use types::{ClusterId, MemberId};
 
 pub use changes::{ChangesError, ChangesReceived, ChangesSender};
-pub use client::{CallError, Client, Connector, Socket};
+pub use client::{CallError, Client, Connector, IDLE_CONNECTIONS_MAX, Socket};
 pub use handshake::{LINEAGE_HEADER, LINEAGE_MISMATCH, SERVER_FROM, sender};
 pub use outbox::{QUEUE_BYTES, QUEUE_MESSAGES, URGENT_MESSAGES};
 pub use proposal::Proposer;

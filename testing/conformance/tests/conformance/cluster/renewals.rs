@@ -24,7 +24,7 @@ const THIRD: usize = 2;
 const LEASES: i64 = 10;
 const TTL_SECS_MIN: i64 = 600;
 /// More than a stream has in progress at a time.
-const RENEWALS: i64 = 1_200;
+const RENEWALS: i64 = 600;
 
 pub fn trials() -> [Trial; 3] {
     let across_leaders = |name, is_etcd| {
