@@ -4,27 +4,27 @@ use bytes::Bytes;
 
 use crate::Error;
 
-/// Names are relative to the archive's URL, with `/` between directories. Each operation sees all that have
-/// ended before it.
+/// Names are relative to the archive's URL, with `/` between directories. An implementation must be strongly
+/// consistent: each operation sees the effects of all operations that ended before it began.
 pub trait Bucket: Send + Sync {
     fn url(&self) -> String;
-    /// Writes an object atomically and durably. Returns false if the name is taken. After an error, it may
-    /// exist.
+    /// Writes an object atomically and durably. Returns false if the name is taken. After an error, the
+    /// object may or may not exist.
     fn create(&self, name: &str, content: Bytes) -> Result<bool, Error>;
     fn get(&self, name: &str) -> Result<Option<Bytes>, Error>;
-    /// Passes the objects below a directory whose names sort after `after` to `take`, in any order, until it
-    /// returns false.
+    /// Calls `take` for each object below `dir` whose name sorts after `after`, until `take` returns false.
+    /// The objects may come in any order.
     fn list(&self, dir: &str, after: &str, take: &mut dyn FnMut(Listed) -> bool) -> Result<(), Error>;
-    /// The objects and directories that are in no directory.
+    /// Returns the names of the objects and directories directly below the archive's URL.
     fn top_level(&self) -> Result<Vec<String>, Error>;
     /// Removes objects in any order. A missing one is not an error.
     fn remove(&self, names: &[String]) -> Result<(), Error>;
-    /// The names and [tags](Listed::tag) of objects that were created since the last call. It may leave out
-    /// any.
+    /// Returns the names and [tags](Listed::tag) of the objects that were created since the last call. The
+    /// list may be incomplete.
     fn take_written(&self) -> Vec<(String, u32)> {
         Vec::new()
     }
-    /// Ends all calls that wait, and all later ones, with [`Error::Interrupted`].
+    /// Makes all calls in progress, and all later calls, fail with [`Error::Interrupted`].
     fn close(&self) {}
 }
 
@@ -32,8 +32,8 @@ pub trait Bucket: Send + Sync {
 pub struct Listed {
     pub name: String,
     pub bytes: u64,
-    /// When it was written, by the clock of the storage.
+    /// The time at which the object was written, by the clock of the storage.
     pub secs: i64,
-    /// A hash of its size and its ETag, which changes when it is overwritten.
+    /// A hash of the object's size and ETag, which changes when the object is overwritten.
     pub tag: u32,
 }

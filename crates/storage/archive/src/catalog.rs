@@ -7,13 +7,14 @@ use std::fmt;
 use crate::Listed;
 use crate::descent::{ParentName, ReplacedName};
 
-/// Ends the name of the last part of a base. It is written last and removed first.
+/// The suffix in the name of a base's last part. That part is written last and removed first, so it exists
+/// only while the base is whole.
 const LAST: &str = "-last";
 
 /// Sections are merged at most twice, usually into minutes and then into hours.
 pub(crate) const LEVEL_MAX: u8 = 2;
 
-/// An object with consecutive sections.
+/// An object below `changes/`, which holds the consecutive sections from `first` to `last`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Changes {
     /// The number of merges that its sections have been through.
@@ -34,7 +35,7 @@ pub(crate) struct Part {
 pub(crate) struct BaseName {
     /// The base is the state at the end of this section.
     pub sequence: u64,
-    /// The end of the second in which it was taken.
+    /// The end of the second in which the base was taken.
     pub secs: i64,
     pub revision: i64,
     pub member: u64,
@@ -44,13 +45,14 @@ pub(crate) struct BaseName {
 pub(crate) struct Base {
     pub name: BaseName,
     pub parts: BTreeMap<u32, Part>,
-    /// `None` while it is being written or removed.
+    /// The number of the last part. It is `None` while the base is being written or removed.
     pub last_part: Option<u32>,
     /// When its newest part was written, by the clock of the storage.
     pub written_secs: i64,
 }
 
-/// The result of a check. A failed one is the last of its base, so the order needs no correct clock.
+/// The name of the object that records the result of a check. Names sort by base first, and a failure sorts
+/// last because a new base follows it. So the latest result is known even if a clock was wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct CheckName {
     pub base: BaseName,
@@ -58,7 +60,7 @@ pub(crate) struct CheckName {
     pub secs: i64,
 }
 
-/// The objects of a history, the oldest first. Unknown names are only counted.
+/// The listed objects of a history, the oldest first. Objects with unknown names only add to the totals.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Catalog {
     pub changes: Vec<Changes>,
@@ -84,7 +86,8 @@ impl Changes {
         }
     }
 
-    /// `None` for other objects.
+    /// Parses the name of a listed object. Returns `None` if the object is not below `changes/`, or its name
+    /// is invalid.
     pub fn of(listed: &Listed) -> Option<Self> {
         let (level, name) = listed.name.split_once("/changes/")?.1.split_once('/')?;
         let (first, last) = name.split_once('-').unwrap_or((name, name));
@@ -174,7 +177,8 @@ impl fmt::Display for CheckName {
 }
 
 impl Catalog {
-    /// The name begins with the history's directory. [`Self::sort`] has to follow.
+    /// Adds an object, whose name must begin with the history's directory. Call [`Self::sort`] after the last
+    /// one.
     pub fn add(&mut self, listed: &Listed) {
         let Listed { bytes, secs, tag, .. } = *listed;
         self.written_secs = self.written_secs.max(secs);
@@ -182,8 +186,8 @@ impl Catalog {
         self.changes.extend(Changes::of(listed));
         match listed.name.split('/').collect::<Vec<_>>()[1..] {
             ["checks", name] => self.checks.extend(CheckName::parse(name)),
-            // Members that begin a history at once may name different places. The earliest is shared for
-            // sure.
+            // Members that begin a history at the same time may record different forks. Only the earliest is
+            // certain to be shared with the parent.
             ["parent", name] => self.parent = self.parent.into_iter().chain(ParentName::parse(name)).min(),
             ["replaces", name] => self.replaced.extend(ReplacedName::parse(name)),
             ["bases", name, part] => {
@@ -219,7 +223,8 @@ impl Catalog {
         self.checks.sort();
     }
 
-    /// The objects that have all listed sections. The others are covered by one of these.
+    /// Returns the objects that together hold all listed sections. It skips those that were merged into
+    /// another.
     pub fn needed(&self) -> impl Iterator<Item = Changes> {
         let mut last = 0;
         self.changes.iter().copied().filter(move |it| {
@@ -229,7 +234,7 @@ impl Catalog {
         })
     }
 
-    /// The objects with the sections after `sequence`, up to the first one that is missing.
+    /// Returns the objects that hold the sections after `sequence`, up to the first missing section.
     pub fn following(&self, sequence: u64) -> impl Iterator<Item = Changes> {
         let mut next = sequence + 1;
         let later = self.needed().filter(move |it| it.last > sequence);
@@ -240,7 +245,8 @@ impl Catalog {
         self.changes.iter().map(|it| it.last).max().unwrap_or(0)
     }
 
-    /// The highest number of a section that any name has. It exceeds the last section if objects were lost.
+    /// Returns the highest section number in the name of any object, bases and checks included. If that
+    /// exceeds the last section, sections were lost.
     pub fn last_number(&self) -> u64 {
         let bases = self.base_names().map(|it| it.sequence);
         bases.fold(self.last_sequence(), u64::max)
@@ -264,19 +270,20 @@ impl Catalog {
         self.complete_bases().next_back()
     }
 
-    /// False if the history may still be waiting for its first base.
+    /// Whether the history has ever had a base. Retention may have removed the first one, so a check or a
+    /// missing first section counts as evidence too.
     pub fn has_begun(&self) -> bool {
         self.bases.iter().any(|it| it.last_part.is_some())
             || !self.checks.is_empty()
             || self.changes.first().is_some_and(|it| it.first > 1)
     }
 
-    /// The round in which this history has last replaced another.
+    /// Returns the highest round in which this history has replaced another, or 0 if it has replaced none.
     pub fn round(&self) -> u64 {
         self.replaced.iter().map(|it| it.round).max().unwrap_or(0)
     }
 
-    /// The last section that follows `sequence` without a missing one.
+    /// Returns the last section that can be reached from `sequence` without passing a missing one.
     pub fn reach(&self, sequence: u64) -> u64 {
         self.following(sequence).last().map_or(sequence, |it| it.last)
     }
@@ -285,7 +292,8 @@ impl Catalog {
         self.bases.iter().filter(|base| base.is_complete())
     }
 
-    /// The names of objects that should exist. Of consecutive sections, only the first is named.
+    /// Returns the names of objects that should exist but are not listed. For a run of missing sections, it
+    /// names only the first.
     pub fn missing(&self) -> Vec<String> {
         let parts = self
             .bases

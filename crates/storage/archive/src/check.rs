@@ -1,4 +1,4 @@
-//! Checks of a history: of its objects alone, and of its content against a member's store.
+//! Checks that the objects of a history can be read, and that their content equals a member's store.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -14,7 +14,7 @@ use crate::replay::{Plan, Reached};
 use crate::{Error, HistoryDirectory, Member, Report, Target};
 
 impl HistoryDirectory {
-    /// Reads every object as a restore would. Returns those that are missing or can't be read.
+    /// Reads every object as a restore would. Returns an error for each one that is missing or can't be read.
     pub fn verify(&self, report: Report<'_>) -> Result<Vec<Error>, Error> {
         let catalog = self.catalog()?;
         let summary = self.summary_of(&catalog)?;
@@ -39,7 +39,8 @@ impl HistoryDirectory {
                     &mut report,
                 );
                 if note_unreadable(replayed, &mut problems)?.is_none() {
-                    // The replay has stopped at the first unreadable object, so the others are read one by one.
+                    // The replay has stopped at the first unreadable object, so the others are read one by
+                    // one.
                     let parts = base.parts.keys().map(|number| self.read(&base.part(*number)));
                     let changes = catalog
                         .following(base.name.sequence)
@@ -56,7 +57,8 @@ impl HistoryDirectory {
         Ok(problems)
     }
 
-    /// Returns the keys at the end of a section. It needs no files, and some 20 bytes for each key.
+    /// Replays the history from `base` to the end of section `sequence`, and returns hashes of the keys that
+    /// exist there. It writes no files, and needs about 20 bytes of memory per key.
     pub(crate) fn keys_at(
         &self,
         member: &Member<'_>,
@@ -75,7 +77,7 @@ impl HistoryDirectory {
         Ok((keys, reached))
     }
 
-    /// Compares the state at the end of a section with a snapshot.
+    /// Fails if the archived keys or tables at the end of section `sequence` differ from those of `snapshot`.
     pub(crate) fn compare(
         &self,
         member: &Member<'_>,
@@ -97,9 +99,11 @@ impl HistoryDirectory {
         Err(Error::Differs { revision, what })
     }
 
-    /// Compares the keys at the end of this history with those that the store had at that revision, as far as
-    /// its compactions have left them. Returns `None` if they differ, and otherwise the revision of the last
-    /// change that was compared, or 0.
+    /// Compares the keys at the end of this history with those that the store had at `revision`. Keys that
+    /// the store has since compacted are left out.
+    ///
+    /// Returns `None` if the keys differ. Otherwise it returns the revision of the last change that was
+    /// compared, or 0 if there was none.
     pub(crate) fn last_shared(
         &self,
         member: &Member<'_>,
@@ -116,7 +120,7 @@ impl HistoryDirectory {
     }
 }
 
-/// The plan for all events up to the end of a section.
+/// Returns a plan that replays all events up to the end of section `last_sequence`.
 fn whole(catalog: &Catalog, last_sequence: u64) -> Plan {
     Plan {
         catalog: catalog.clone(),
@@ -127,12 +131,12 @@ fn whole(catalog: &Catalog, last_sequence: u64) -> Plan {
     }
 }
 
-/// A hash of the last `KeyValue` of each key, by a hash of the key.
+/// Maps the hash of each existing key to a hash of its latest `KeyValue`.
 #[derive(Default)]
 pub(crate) struct CurrentKeys(HashMap<u64, u64>);
 
 impl CurrentKeys {
-    /// The keys of a store at a revision, and the revision of their last change.
+    /// Returns the keys that a store had at `revision`, and the revision of the last change up to there.
     fn of(member: &Member<'_>, snapshot: &Snapshot, revision: i64) -> Result<(Self, i64), Error> {
         let mut keys = Self::default();
         let mut last = 0;

@@ -1,8 +1,9 @@
 //! Decides which history a member writes to.
 //!
-//! Names say which histories may be the cluster's ([`Tie`]), and the store says whether it continues them
-//! ([`Fit`]). A copy of a cluster is not told from a restart. The two share a history until one has written
-//! what the other lacks, and the other then begins a new one.
+//! The name of a history shows whether it may belong to this cluster ([`Tie`]), and the store shows whether
+//! the member can continue it ([`Fit`]). A copy of a cluster can't be distinguished from a restart of the
+//! original. So both share a history until one of them writes something that the other lacks. The other then
+//! begins a new history.
 
 use types::Revision;
 
@@ -11,23 +12,24 @@ use crate::format::{LastChange, Position};
 use crate::history_directory::{Head, if_readable};
 use crate::{Error, Fork, HistoryName, Member, Recorded};
 
-/// The reason to take a history for the cluster's, from the weakest to the strongest.
+/// The evidence that a history belongs to this cluster, from the weakest to the strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Tie {
     None,
-    /// It has the cluster's ID. The lineage proves nothing, because the cluster has run etcd.
+    /// The history has the cluster's ID. Its lineage can't be compared, because the cluster has run etcd.
     ClusterId,
     Lineage,
-    /// A member has written to it, or stood by.
+    /// The record of this member or of a peer names the history.
     Recorded,
 }
 
 /// How a store relates to the end of a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fit {
-    /// It has the last change, or the history has none.
+    /// The store has the history's last change, or the history has no changes.
     Continues,
-    /// It has compacted that change, other keys differ, or the end can't be read.
+    /// There is no proof either way: the store has compacted the last change, it has that change but other
+    /// keys differ, or the last section can't be read.
     Unknown,
     Contradicts,
 }
@@ -41,16 +43,16 @@ struct Candidate {
 }
 
 pub(crate) struct Facts {
-    /// The oldest first.
+    /// All histories of the archive, the oldest first.
     histories: Vec<Candidate>,
     /// A history that should be at this URL, but has no objects: a member has recorded it, or the cluster was
     /// restored from it and has not archived since.
     vanished: Option<HistoryName>,
     /// Whether the cluster was restored from this archive.
     is_restored: bool,
-    /// For a cluster that returns from etcd: the last revision that it provably shares with the newest history,
-    /// and the last section of that history. Later revisions there may have been undone by a restore under etcd,
-    /// so a new history forks at this revision and replaces the old one.
+    /// For a cluster that returns from etcd: the last revision that it provably shares with the newest
+    /// history, and the last section of that history. Later revisions there may have been undone by a restore
+    /// under etcd, so a new history forks at this revision and replaces the old one.
     pub predecessor: Option<(Fork, Option<u64>)>,
 }
 
@@ -58,11 +60,11 @@ pub(crate) struct Facts {
 pub(crate) enum Choice {
     Continue(HistoryName),
     Begin,
-    /// Begin a history, because a copy of the cluster has taken over this one.
+    /// Begin a new history, because a copy of the cluster has taken over the named one.
     Leave(HistoryName),
-    /// Write nothing: the volume may not be mounted.
+    /// Write nothing: the named history should be at this URL but is not, so the volume may not be mounted.
     Vanished(HistoryName),
-    /// Write nothing: the archive is another cluster's.
+    /// Write nothing: the archive holds the named history of another cluster.
     Foreign(HistoryName),
 }
 
@@ -72,7 +74,7 @@ impl Facts {
         let own = strongest.filter(|it| it.tie >= Tie::Lineage);
         let can_continue = |it: &&Candidate| match own {
             Some(own) if it.tie == own.tie => it.fit != Fit::Contradicts,
-            // Another member may just have begun a newer history.
+            // Another member may just have begun a newer history, which no record names yet.
             _ => it.fit == Fit::Continues && own.is_none_or(|own| it.name > own.name),
         };
         let continued = self.histories.iter().filter(can_continue);
@@ -88,8 +90,9 @@ impl Facts {
         }
     }
 
-    /// Reads the end of each history that may be the cluster's. Those in `left` have contradicted the store
-    /// before, and could seem to fit once it has compacted their last change.
+    /// Reads the end of each history that may belong to the cluster, and compares it with the store. The
+    /// histories in `left` have contradicted the store before. They are not compared again, because they
+    /// could seem to fit once the store has compacted their last change.
     pub fn gather(
         member: &Member<'_>,
         records: &[Recorded],
@@ -116,7 +119,8 @@ impl Facts {
                     Ok(head) => {
                         let head = head.unwrap_or_default();
                         let (mut fit, Position { revision, secs, .. }) = (head.fit(member)?, head.position);
-                        // After a restore under etcd, one change can be equal by chance, such as a heartbeat.
+                        // After a restore under etcd, the last change alone can be equal by chance, for
+                        // example if it is a heartbeat. So all keys are compared.
                         if tie == Tie::ClusterId
                             && fit != Fit::Contradicts
                             && let Some(base) = catalog.newest_base()
@@ -139,7 +143,8 @@ impl Facts {
                         }
                         fit
                     }
-                    // A wrong key file is no reason to begin a history.
+                    // The key file may simply be wrong. The operator must see that error instead of getting a
+                    // new history.
                     Err(error @ Error::WrongKey { .. }) if tie == Tie::ClusterId && records.is_empty() => {
                         return Err(error);
                     }

@@ -1,8 +1,9 @@
-//! How the histories of an archive descend from each other, and which of them a restore means.
+//! Records how the histories of an archive descend from each other, and selects the one that a restore reads.
 //!
-//! The descent is in the names of objects, so that no clock, key or failed read can choose among histories. A
-//! history that began with all of its parent *replaces* it, until the parent gets another section. A restore
-//! without flags needs exactly one history that is not replaced.
+//! The descent is recorded in the names of objects, so that a wrong clock, a wrong key or a failed read can't
+//! change the selection. A history that was restored from the very end of its parent *replaces* the parent,
+//! until the parent gets another section. A restore without flags needs exactly one history that is not
+//! replaced.
 
 use std::fmt;
 
@@ -16,18 +17,18 @@ use crate::{Archive, Error, HistoryDirectory, HistoryName, Target};
 /// A restore writes this row of table `meta`, which names the archive's newest history. It shows that the
 /// cluster descends from this archive, and so may add a history.
 pub(crate) const ORIGIN_ROW: &[u8] = b"keelsonArchiveOrigin";
-/// A restore writes the URL that it has read into this row. If the new cluster finds nothing there, the
-/// volume is not mounted.
+/// A restore writes the archive's URL into this row. If the new cluster finds nothing at that URL, it assumes
+/// that the volume is not mounted, and writes nothing.
 pub(crate) const URL_ROW: &[u8] = b"keelsonArchiveUrl";
 /// A restore writes its [`Fork`] into this row. If it has restored the parent's very end, it adds the number
 /// of that section.
 pub(crate) const FORK_ROW: &[u8] = b"keelsonArchiveFork";
 
-/// The place up to which a history shares the past of another.
+/// The point at which a history branches off from its parent. Up to there, both have the same changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Fork {
     pub parent: HistoryName,
-    /// Both are 0 if the place is not known. The time is that of the parent's marks.
+    /// The last shared revision, and its time by the parent's marks. Both are 0 if they are not known.
     pub revision: i64,
     pub secs: i64,
 }
@@ -36,17 +37,19 @@ pub struct Fork {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ParentName {
     pub fork: Fork,
-    /// The revision with which the history began, after the bump.
+    /// The revision with which the history began, including any revision bump of the restore.
     pub first_revision: i64,
 }
 
-/// The name of an object in which a history records that it takes the place of another.
+/// The name of the object in which a history records that it replaces another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReplacedName {
     pub history: HistoryName,
-    /// The last section of that history then.
+    /// The last section that the replaced history had at that time. If it gets another, it is no longer
+    /// replaced.
     pub sequence: u64,
-    /// It is higher than all earlier rounds in the archive, so that a later choice overrules an earlier one.
+    /// Each replacement gets a higher round than all earlier ones in the archive, so that a later choice
+    /// overrules an earlier one.
     pub round: u64,
 }
 
@@ -56,10 +59,10 @@ pub(crate) struct Descent(Vec<(HistoryDirectory, Catalog)>);
 /// The history that a restore reads, with facts about the others.
 pub struct Selection {
     pub history: HistoryDirectory,
-    /// The highest revision in the names of any history.
+    /// The highest revision that appears in the name of an object, in any history of the archive.
     pub highest_revision: i64,
     pub restored: Vec<RestoredHistory>,
-    /// Histories that were lost before their first base.
+    /// The histories that were not considered, because they never got their first base.
     pub skipped: Vec<HistoryName>,
 }
 
@@ -68,17 +71,18 @@ pub struct Selection {
 pub struct RestoredHistory {
     pub history: HistoryName,
     pub fork: Fork,
-    /// The revision with which it began, after the bump.
+    /// The revision with which the history began, including any revision bump of the restore.
     pub first_revision: i64,
 }
 
 impl Archive {
-    /// The history with this name or generation. Without one, it is the only history that can be meant.
+    /// Returns the history with this name or generation. Without a name, it returns the only history that has
+    /// begun and is not replaced, and fails if there are several.
     pub fn history(&self, name: Option<&str>) -> Result<HistoryDirectory, Error> {
         Ok(self.select(name, Target::Latest)?.history)
     }
 
-    /// Like [`Self::history`], but several histories may be meant if they share the moment.
+    /// Like [`Self::history`], but accepts several candidates if `target` lies in a past that they all share.
     pub fn select(&self, name: Option<&str>, target: Target) -> Result<Selection, Error> {
         let descent = self.descent()?;
         if descent.0.is_empty() {
@@ -116,10 +120,11 @@ impl Archive {
         })
     }
 
-    /// Records that a restore without flags means this history, as long as no other one goes on.
+    /// Makes a restore without flags read the named history, by recording that it replaces all others. That
+    /// holds until one of the others gets another section.
     pub fn choose(&self, name: &str) -> Result<HistoryName, Error> {
         let (chosen, descent) = (self.history(Some(name))?, self.descent()?);
-        // This also shows that the key is that of the history.
+        // The history must be restorable. Planning a restore also shows that the key can decrypt it.
         chosen.plan(Target::Latest)?;
         for (other, catalog) in descent.0.iter().filter(|(it, _)| it.name != chosen.name) {
             descent.record_replaced(&chosen, other.name, catalog.last_number())?;
@@ -148,7 +153,7 @@ impl Descent {
         self.0.iter().find(|(it, _)| it.name == name).map(|(_, it)| it)
     }
 
-    /// The history of a restore without flags.
+    /// Returns the history that a restore without flags reads.
     pub fn default(&self) -> Result<HistoryDirectory, Error> {
         match &self.candidates()[..] {
             [] => Err(Error::NoBase),
@@ -192,7 +197,8 @@ impl Descent {
         }
     }
 
-    /// The history that has this moment, if it is the same one for all candidates.
+    /// Follows the parents of each candidate back to the history that contains `target`. Returns that history
+    /// if it is the same for all candidates.
     fn common_ancestor(&self, target: Target) -> Result<Option<HistoryDirectory>, Error> {
         let mut found: Option<HistoryDirectory> = None;
         for (candidate, _) in self.candidates() {
@@ -215,7 +221,8 @@ impl Descent {
         Some((fork, u64::try_from(sequence).ok().filter(|it| *it > 0)))
     }
 
-    /// The generation of a new history. Those of removed histories that others still name are not used again.
+    /// Returns the generation for a new history. The generation of a removed history is not reused while
+    /// another history still names it as replaced.
     pub fn next_generation(&self) -> u32 {
         let names = self.0.iter().flat_map(|(history, catalog)| {
             let named = catalog.replaced.iter().map(|it| it.history);
@@ -241,7 +248,8 @@ impl Descent {
 }
 
 impl HistoryDirectory {
-    /// Finds the objects for a moment, in this history or in the part of an ancestor that it shares.
+    /// Finds the objects that restore `target`. They are in this history or, if the target precedes the fork,
+    /// in one of its ancestors.
     pub(crate) fn locate(&self, target: Target) -> Result<(HistoryDirectory, Plan), Error> {
         let error = match self.follow_parents(target) {
             Err(error) if error.precedes_history() => error,

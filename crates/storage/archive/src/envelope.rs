@@ -13,16 +13,18 @@ use crate::Error;
 
 const MAGIC: &[u8; 7] = b"KEELARC";
 const VERSION: u8 = 1;
-/// Magic, version, checksum and length.
+/// The header consists of the magic bytes, the version, the checksum and the decompressed length.
 const HEADER_LEN: usize = 16;
 const AGE_MAGIC: &[u8] = b"age-encryption.org/";
 
-/// The highest ratio that LZ4 reaches. A larger length is refused before memory is reserved for it.
+/// LZ4 can't compress by more than this ratio. A header that claims a larger length is rejected before memory
+/// is reserved for it.
 const RATIO_MAX: usize = 255;
-/// Enough for hundreds of keys.
+/// This is enough for hundreds of keys.
 const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// The content of a key file. Objects are encrypted with its first key, and read with any. The default has none.
+/// The keys of a key file. Objects are encrypted with the first key, and can be decrypted with any. The
+/// default value has no keys, and leaves objects unencrypted.
 #[derive(Default)]
 pub struct Keys {
     recipient: Option<Box<dyn Recipient + Send>>,
@@ -31,7 +33,7 @@ pub struct Keys {
     first: String,
 }
 
-/// The text of a new key file, as `age-keygen` writes it.
+/// Generates a key, and returns the text of its key file in the format of `age-keygen`.
 pub fn generate_key() -> String {
     #[allow(deprecated, reason = "every release of `age` reads this kind of key")]
     let key = age::x25519::Identity::generate();
@@ -75,7 +77,7 @@ impl Keys {
         })
     }
 
-    /// The public half of the key with which objects are written. It is empty if there is none.
+    /// Returns the public half of the key that encrypts new objects, or an empty string if there is no key.
     pub fn public_key(&self) -> String {
         #[allow(deprecated, reason = "`generate_key` makes this kind of key")]
         let classic = self
@@ -90,7 +92,7 @@ impl Keys {
         classic.or_else(post_quantum).unwrap_or_default()
     }
 
-    /// Leaves only the key with which objects are written.
+    /// Drops all keys except the one that encrypts new objects.
     pub(crate) fn current(mut self) -> Keys {
         self.identities.truncate(1);
         self
@@ -110,7 +112,7 @@ impl Keys {
         let encryptor = Encryptor::with_recipients(std::iter::once(&**recipient as &dyn Recipient));
         let encryptor = encryptor.map_err(Error::of_store)?;
         let encrypt = || {
-            // The header of `age`, and its tag for each 64 KiB.
+            // The extra capacity is for the header of `age` and the tag that it adds to each 64 KiB.
             let mut writer =
                 encryptor.wrap_output(Vec::with_capacity(block.len() + block.len() / 1024 + 4096))?;
             writer.write_all(&header)?;
@@ -126,7 +128,7 @@ impl Keys {
             problem,
         };
         let object = match self.recipient.is_some() {
-            // Otherwise anyone who can write to the bucket could add objects.
+            // If unencrypted objects were accepted, anyone who can write to the bucket could forge data.
             true if object.starts_with(MAGIC) => {
                 return Err(wrong_key(
                     "it is not encrypted; read it without --archive-key-file",
@@ -160,7 +162,7 @@ impl Keys {
 }
 
 fn read_key_file(path: &Path) -> io::Result<Vec<u8>> {
-    /// A pipe gives its content only once in a process.
+    /// The key file is read for each object, but a pipe can be read only once. So its content is cached.
     static PIPED: Mutex<BTreeMap<PathBuf, Vec<u8>>> = Mutex::new(BTreeMap::new());
     let mut piped = PIPED.lock();
     if let Some(content) = piped.get(path) {
@@ -179,9 +181,10 @@ fn read_key_file(path: &Path) -> io::Result<Vec<u8>> {
     Ok(content)
 }
 
-/// Whether a key was given in place of the name of its file, as it is or in an encoding such as base64.
+/// Whether the user seems to have passed the key itself, plain or encoded as in base64, instead of the path
+/// of its file.
 pub fn is_secret_key(path: &Path) -> bool {
-    /// An encoded key has a longer run of letters and digits than this.
+    /// A longer run of letters and digits than this is taken for an encoded key.
     const WORD_LEN_MAX: usize = 40;
     let text = path.to_string_lossy().to_ascii_uppercase();
     let mut words = text.split(|it: char| !it.is_ascii_alphanumeric());

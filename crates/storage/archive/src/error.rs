@@ -1,4 +1,4 @@
-//! The errors of an archive. Each names its cure, and none has a credential or a key.
+//! The errors of an archive. Their messages name the cure, and never contain a credential or a key.
 
 use std::path::PathBuf;
 
@@ -66,7 +66,7 @@ pub enum Error {
         moment::format(*last), moment::format(*first)
     )]
     RepeatedTime { first: i64, last: i64 },
-    /// The store of the member, or a temporary one.
+    /// The member's store, or the temporary store of a restore, has failed.
     #[error("{0}")]
     Store(String),
     #[error(
@@ -90,12 +90,13 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether other objects than those that were read may still serve.
+    /// Whether an object is missing or damaged. Other objects may still have the same data.
     pub fn is_damage(&self) -> bool {
         matches!(self, Error::Missing(_) | Error::Damaged { .. })
     }
 
-    /// Whether members that work end this by themselves, with an election, an upload or a check.
+    /// Whether the request only came too early. In a healthy cluster, the next election, upload or check ends
+    /// such an error, so the caller can try again.
     pub fn is_early(&self) -> bool {
         match self {
             Error::Outside { nearest, .. } => nearest.after.is_none(),
@@ -103,17 +104,18 @@ impl Error {
         }
     }
 
-    /// Whether it concerns only the object that was read.
+    /// Whether one object is missing, damaged or encrypted with another key, while the storage itself works.
     pub(crate) fn is_unreadable(&self) -> bool {
         self.is_damage() || matches!(self, Error::WrongKey { .. })
     }
 
-    /// Whether a missing or damaged object has this name in its path, as the parts of a base have the base's.
+    /// Whether the error is about a missing or damaged object whose path contains `object`. The name of a
+    /// base thus matches all of its parts.
     pub(crate) fn is_damage_of(&self, object: &str) -> bool {
         matches!(self, Error::Missing(name) | Error::Damaged { name, .. } if name.contains(object))
     }
 
-    /// Whether a moment is earlier than all that a history has.
+    /// Whether the requested moment is earlier than anything that the history can restore.
     pub(crate) fn precedes_history(&self) -> bool {
         match self {
             Error::Outside { nearest, .. } => nearest.before.is_none(),

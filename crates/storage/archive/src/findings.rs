@@ -1,7 +1,8 @@
-//! What a member has found out about its history since its start, beyond what one list shows.
+//! What a member has learned about its history since it started, and can't get from listing the objects.
 //!
-//! Objects never change. So the last check holds as long as the objects of a restore keep their
-//! [tags](crate::Listed::tag), and the member has continued no section of another process.
+//! Objects are not supposed to change. So the last check stays valid as long as the objects that a restore
+//! reads keep their [tags](crate::Listed::tag), and the member has not continued an unchecked section of
+//! another process.
 
 use std::collections::HashMap;
 
@@ -10,23 +11,25 @@ use crate::{Error, HistoryDirectory};
 
 #[derive(Default)]
 pub(crate) struct Findings {
-    /// The last section of the last check, while that holds.
+    /// The last section that the last check covered. It is `None` if there is no valid check.
     pub checked: Option<u64>,
-    /// The last section that this member has written, and the last one that it has written with an earlier
-    /// key. That key may be removed at any time, so a base has to follow.
+    /// The last section that this member has written, and the last one that it wrote before the key changed.
+    /// The operator may remove the old key at any time, so a new base is needed from there on.
     pub written: u64,
     pub old_key_end: u64,
-    /// Why old objects stay.
+    /// The error of the last attempt to remove old objects, if it failed.
     pub removal_error: Option<Error>,
     /// The bytes and the number of the objects that a [recent catalog](HistoryDirectory::recent_catalog)
     /// leaves out.
     pub unlisted: (u64, u64),
-    /// The tags with which the objects of a restore were written, checked or first listed.
+    /// The expected tag of each object that a restore reads. It was noted when the object was written,
+    /// checked or first listed.
     tags: HashMap<String, u32>,
 }
 
 impl Findings {
-    /// Fails if an object of a restore from `base` has changed. Other objects are forgotten.
+    /// Fails if an object that a restore from `base` reads no longer has its expected tag. The tags of all
+    /// other objects are dropped.
     pub fn compare_tags(
         &mut self,
         history: &HistoryDirectory,
@@ -49,7 +52,7 @@ impl Findings {
         result
     }
 
-    /// Notes that a check has read the objects with the tags that `catalog` has. Earlier tags no longer count.
+    /// Notes that a check has read the objects in `catalog`. Their present tags become the expected ones.
     pub fn note_check(&mut self, history: &HistoryDirectory, catalog: &Catalog, base: &Base, sequence: u64) {
         history.archive.bucket.take_written();
         self.tags.clear();

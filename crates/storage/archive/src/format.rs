@@ -1,4 +1,4 @@
-//! The messages in an object.
+//! The protobuf messages that the objects of an archive contain.
 
 use bytes::Bytes;
 use mvcc::{Change, Table, TableChange};
@@ -9,14 +9,15 @@ use types::Revision;
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Object {
-    /// Its name, so that it can't pass for another one.
+    /// The object contains its own name, so that a copy under another name is detected.
     #[prost(string, tag = "1")]
     pub name: String,
     #[prost(message, repeated, tag = "2")]
     pub sections: Vec<Section>,
 }
 
-/// The events between two positions. A part of a base has only `to`, and the result of a check neither.
+/// The events between two positions. Bases and checks use this message too: they leave `from` empty, and a
+/// check has no events.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Section {
     #[prost(message, required, tag = "1")]
@@ -25,17 +26,19 @@ pub(crate) struct Section {
     pub to: Position,
     #[prost(message, repeated, tag = "3")]
     pub events: Vec<Event>,
-    /// The reason for which a check has failed.
+    /// In the result of a check, this is the reason why it failed. It is empty if the check passed.
     #[prost(string, tag = "4")]
     pub failure: String,
-    /// A random number of the process that has written it. This and the later fields are not in sections that
-    /// 0.3.0 has written or merged, so they can't be a part of a [`Position`].
+    /// A random number that identifies the process that wrote the section. Release 0.3.0 does not know this
+    /// and the following fields, and drops them when it merges sections. So they can't be part of a
+    /// [`Position`], which must be equal on both sides of a section boundary.
     #[prost(fixed64, tag = "9")]
     pub run: u64,
-    /// Whether each table change is at its place.
+    /// Whether the events include every single table change. If not, the tables are unknown until the next
+    /// `ClearTables`.
     #[prost(bool, optional, tag = "7")]
     pub has_each_row: Option<bool>,
-    /// The digest of the tables at its end, if that is known.
+    /// The digest of the tables at the end of the section, if the writer knew it.
     #[prost(fixed64, optional, tag = "8")]
     pub tables: Option<u64>,
 }
@@ -46,8 +49,8 @@ pub struct Position {
     /// The number of the section that ends here. The first is 1.
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
-    /// The number of the last section that stands for a gap. Such a section has no events, and the first one
-    /// is one.
+    /// The number of the last section that stands for a gap. Such a section has no events. Every history
+    /// begins with one, so 0 means that the next section has to be a gap.
     #[prost(uint64, tag = "2")]
     pub gap: u64,
     /// All changes up to this revision are archived.
@@ -56,7 +59,8 @@ pub struct Position {
     /// All table changes up to this log entry are archived.
     #[prost(uint64, tag = "4")]
     pub index: u64,
-    /// It may be one of the next revision, if a transaction is larger than a section.
+    /// The last archived change. It belongs to the revision after `revision` if the section ends in the
+    /// middle of a transaction.
     #[prost(message, optional, tag = "5")]
     pub last: Option<LastChange>,
     /// The time of the last mark or gap.
@@ -72,10 +76,10 @@ pub struct Position {
     pub repeated: Option<RepeatedTimes>,
 }
 
-/// The seconds that the marks may have twice, because a clock was set back.
+/// The range of seconds that may occur twice among the marks, because a clock was set back.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct RepeatedTimes {
-    /// The last section in which that has happened.
+    /// The last section in which a clock was set back.
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
     #[prost(int64, tag = "2")]
@@ -126,7 +130,7 @@ pub(crate) struct Row {
 }
 
 impl Position {
-    /// The first change that is not archived.
+    /// Returns the revision of the first change that is not archived.
     pub fn next(&self) -> Revision {
         match self.last.filter(|last| last.main > self.revision) {
             Some(last) => Revision::new(last.main, last.sub.saturating_add(1)),
@@ -192,7 +196,7 @@ impl Kind {
         }
     }
 
-    /// Changes the tables, if this is an event of theirs.
+    /// Applies the event to `tables`. Key changes and marks have no effect.
     pub fn apply_to(&self, tables: &mut Tables) {
         match self {
             Kind::ClearTables(()) => tables.clear(),
@@ -200,7 +204,8 @@ impl Kind {
                 let Some(rows) = row.table().map(|table| tables.entry(table).or_default()) else {
                     return;
                 };
-                // They are copied, so that they do not keep their object in memory.
+                // The key and the value are copied, so that the table does not keep the whole object in
+                // memory.
                 match &row.value {
                     Some(value) => {
                         rows.insert(Bytes::copy_from_slice(&row.key), Bytes::copy_from_slice(value))
@@ -213,7 +218,7 @@ impl Kind {
     }
 }
 
-/// The events that write the rows of one table.
+/// Returns one event for each row of `table`.
 pub(crate) fn rows_of(tables: &Tables, table: Table) -> impl Iterator<Item = Kind> {
     let rows = tables.get(&table).into_iter().flatten();
     rows.map(move |(key, value)| {
@@ -225,18 +230,20 @@ pub(crate) fn rows_of(tables: &Tables, table: Table) -> impl Iterator<Item = Kin
     })
 }
 
-/// The events that replace all tables.
+/// Returns the events that clear all tables and then write their current rows.
 pub(crate) fn all_rows(tables: &Tables) -> impl Iterator<Item = Kind> {
     let rows = Table::ALL.into_iter().flat_map(|table| rows_of(tables, table));
     std::iter::once(Kind::ClearTables(())).chain(rows)
 }
 
 impl Section {
-    /// Whether the tables are not known from its start until they are replaced.
+    /// Whether table changes are missing from this section. The tables are then unknown from its start until
+    /// they are replaced as a whole.
     pub fn lacks_rows(&self) -> bool {
         let has =
             |is_kind: fn(&Kind) -> bool| self.events.iter().filter_map(|it| it.kind.as_ref()).any(is_kind);
-        // Release 0.3.0 shows it by the replacement, or before that by an index that stands still.
+        // Release 0.3.0 does not write `has_each_row`. Its sections lack rows if they replace the tables, or
+        // if they have key changes while the log index stands still.
         let seems_to = || {
             has(|it| matches!(it, Kind::ClearTables(())))
                 || self.to.index == self.from.index && has(|it| matches!(it, Kind::Change(_)))

@@ -14,7 +14,7 @@ pub struct HistoryDirectory {
     pub(crate) archive: Archive,
 }
 
-/// Revisions without a gap, each of which can be restored.
+/// A range of revisions without a gap, each of which can be restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Span {
     pub first: Mark,
@@ -36,13 +36,13 @@ pub struct Summary {
     pub spans: Vec<Span>,
     pub bytes: u64,
     pub objects: u64,
-    /// The member that has written the last section. 0 if it can't be read.
+    /// The member that wrote the last section, or 0 if that section can't be read.
     pub uploader: u64,
     pub last_check: Option<ArchiveCheck>,
     /// Objects that are missing or can't be read.
     pub problems: Vec<Error>,
     pub fork: Option<Fork>,
-    /// The range of the seconds that a clock may have shown twice.
+    /// The first and the last of the seconds that may occur twice, because a clock was set back.
     pub repeated_secs: Option<[i64; 2]>,
     pub(crate) head: Option<Head>,
 }
@@ -91,8 +91,8 @@ impl HistoryDirectory {
         self.with_overlooked(self.catalog_of([Default::default()], usize::MAX)?)
     }
 
-    /// Lists all objects if they are few, and otherwise leaves out the changes before the newest base. So its
-    /// cost does not grow with the history.
+    /// Lists all objects if there are few, and otherwise leaves out the changes before the newest base. So
+    /// the cost does not grow with the length of the history.
     pub(crate) fn recent_catalog(&self) -> Result<Catalog, Error> {
         let max = self.archive.listed_max;
         let whole = self.catalog_of([Default::default()], max)?;
@@ -103,7 +103,8 @@ impl HistoryDirectory {
         let names = self.catalog_of([bases.clone()], max)?;
         let newest = names.newest_base();
         let sequence = newest.map_or(0, |it| it.name.sequence);
-        // The name "changes/9" sorts after all changes, and before the other directories except the bases.
+        // Listing after the name "changes/9" skips the bases and all changes, and yields the other
+        // directories.
         let others = [bases, (String::new(), "changes/9".into())];
         let changes = (0..=LEVEL_MAX).map(|level| level_from(level, sequence));
         self.with_overlooked(Catalog {
@@ -112,8 +113,9 @@ impl HistoryDirectory {
         })
     }
 
-    /// A list takes time, so it may have a new object but lack a section that was written just before it.
-    /// Such a section only counts as lost if a second list lacks it too.
+    /// Lists the newest sections again if some seem to be missing. A listing is not atomic, so it may contain
+    /// a new object but lack a section that was written just before it. A section counts as lost only if the
+    /// second listing lacks it too.
     fn with_overlooked(&self, mut catalog: Catalog) -> Result<Catalog, Error> {
         let base = catalog.newest_base().map_or(0, |it| it.name.sequence);
         let (reach, last) = (
@@ -130,12 +132,14 @@ impl HistoryDirectory {
         Ok(catalog)
     }
 
-    /// Lists only the sections from `sequence` on that are not merged. The newest one never is.
+    /// Lists only the unmerged sections from `sequence` on. They include the newest section, which is never
+    /// merged.
     pub(crate) fn catalog_from(&self, sequence: u64) -> Result<Catalog, Error> {
         self.catalog_of([level_from(0, sequence)], usize::MAX)
     }
 
-    /// Lists directories, each after a name, until the catalog has more than `max` objects with changes.
+    /// Lists each `(directory, name)` of `dirs`, starting after that name. It stops once the catalog has more
+    /// than `max` objects with changes.
     fn catalog_of(
         &self,
         dirs: impl IntoIterator<Item = (String, String)>,
@@ -179,7 +183,7 @@ impl HistoryDirectory {
         }))
     }
 
-    /// Reads the last part of a base, which has no events.
+    /// Returns the position of a base. It reads only the last part, which has no events and so is small.
     pub(crate) fn read_base_end(&self, base: &Base) -> Result<Position, Error> {
         let name = base.part(base.last_part.unwrap_or(0));
         let section = self.read(&name)?.pop();
@@ -188,8 +192,8 @@ impl HistoryDirectory {
             .ok_or_else(|| Error::damaged(&self.path(&name), "it has no section"))
     }
 
-    /// Reads two objects or a few for each span. Those that can't be read are added to `problems`. A span
-    /// begins with a base that the present keys open.
+    /// Finds the ranges of revisions that can be restored. Each begins with a base that the present keys can
+    /// decrypt. Only a few objects are read per span, and those that can't be read are added to `problems`.
     pub(crate) fn spans(&self, catalog: &Catalog, problems: &mut Vec<Error>) -> Result<Vec<Span>, Error> {
         let mut spans: Vec<Span> = Vec::new();
         let is_listed = |base: &&Base| base.name.sequence >= catalog.listed_from;
@@ -203,7 +207,8 @@ impl HistoryDirectory {
                 }
             }
         }
-        // Where the changes are not listed, only gaps end a span, and it is known up to its last base.
+        // The sections that follow these older bases were not listed. They are assumed to exist, so only a
+        // gap separates two spans here, and a span before a gap is known only up to its last base.
         for base in catalog.complete_bases().rev().filter(|it| !is_listed(it)) {
             if let Some(span) = spans.first_mut().filter(|it| it.end.gap <= base.name.sequence) {
                 span.first = base.mark();
@@ -239,7 +244,7 @@ impl HistoryDirectory {
                 }
                 Some(position) => last = position.gap.min(last) - 1,
                 None if problems.last().is_some_and(Error::is_damage) => last = changes.first - 1,
-                // The key would fit none of the objects before it either.
+                // The object has another key. The keys would not fit the earlier objects either.
                 None => break,
             }
         }
@@ -264,7 +269,7 @@ impl HistoryDirectory {
         format!("{}/{name}", self.name)
     }
 
-    /// Returns false if the name is taken.
+    /// Encodes, encrypts and writes an object. Returns false if the name is taken.
     pub(crate) fn create(&self, name: &str, sections: Vec<Section>) -> Result<bool, Error> {
         let name = self.path(name);
         let plain = Object {
@@ -296,7 +301,7 @@ impl HistoryDirectory {
         Ok(object.sections)
     }
 
-    /// The result has exactly the sections that the name promises.
+    /// Reads an object with changes, and fails unless it holds exactly the sections that its name promises.
     pub(crate) fn read_changes(&self, changes: Changes) -> Result<Vec<Section>, Error> {
         let sections = self.read(&changes.to_string())?;
         let numbers = sections.iter().map(|section| section.to.sequence);
@@ -317,7 +322,8 @@ impl HistoryDirectory {
 }
 
 impl Head {
-    /// Whether the member has other tables now than this section ends with.
+    /// Whether the member's current tables differ from those at the end of this section. It is false if the
+    /// section has no digest.
     pub fn has_other_tables(&self, member: &Member<'_>) -> Result<bool, Error> {
         let own = state_transfer::digest_tables(member.snapshot()?.tables());
         Ok(self.tables.is_some_and(|digest| digest != own))
@@ -325,17 +331,19 @@ impl Head {
 }
 
 impl Position {
-    /// The times that a clock has repeated, unless the retention has removed those sections.
+    /// Returns the seconds that a clock has repeated, unless retention has removed the sections concerned.
     pub(crate) fn repeated_in(&self, spans: &[Span]) -> Option<RepeatedTimes> {
         let first = spans.first()?.bases.first()?.name.sequence;
         self.repeated.filter(|it| first <= it.sequence)
     }
 }
 
-/// The directory of a level, and the name after which it has the objects that begin with `sequence` or later.
+/// Returns the directory of a merge level, and the name after which a listing must start to get the objects
+/// that begin with section `sequence` or later.
 fn level_from(level: u8, sequence: u64) -> (String, String) {
     let dir = format!("changes/{level}");
-    // The name of a merged object goes on after its first number.
+    // A merged object is named `first-last`. The dot sorts after the dash, so the listing skips the object
+    // that begins with `sequence - 1`.
     let after = format!(
         "{dir}/{:012}{}",
         sequence.saturating_sub(1),
@@ -344,7 +352,8 @@ fn level_from(level: u8, sequence: u64) -> (String, String) {
     (dir, after)
 }
 
-/// Moves an error to the end of `problems` if it concerns only the object that was read.
+/// Returns `None` if one object is missing, damaged or has another key, and makes that error the last one in
+/// `problems`. Other errors are passed on.
 pub(crate) fn note_unreadable<T>(
     result: Result<T, Error>,
     problems: &mut Vec<Error>,
@@ -359,7 +368,7 @@ pub(crate) fn note_unreadable<T>(
     }
 }
 
-/// `None` if the object that was read is missing, damaged, or has another key.
+/// Returns `None` if the object is missing, damaged or has another key. Other errors are passed on.
 pub(crate) fn if_readable<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
     note_unreadable(result, &mut Vec::new())
 }

@@ -4,10 +4,10 @@ use std::fmt;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HistoryName {
-    /// 1 for the first history of an archive, and one more for each that is restored from it.
+    /// The first history of an archive has generation 1, and each new history gets the next number.
     pub generation: u32,
     pub cluster_id: u64,
-    /// The identity of the cluster's history. 0 if it had none, as beside members in Go.
+    /// The ID of the cluster's lineage. It is 0 if the cluster had none, as when it has etcd members.
     pub id: u64,
 }
 

@@ -1,24 +1,25 @@
-//! Every revision of a cluster in object storage, with its leases, users and roles.
+//! Keeps every revision of a cluster in object storage, together with its leases, users and roles.
 //!
 //! ```text
 //!   store ── Uploader ──► changes/0/7, 8, 9 … ── Upkeep ──► changes/1/…   merged, later removed
 //!     └───── Upkeep ────► bases/…               History::restore, History::send_changes ◄── base + changes
 //! ```
 //!
-//! A [`HistoryDirectory`] is a sequence of numbered *sections* with changes, table rows and marks of time.
-//! Each begins at the position at which the one before it ends. A *base* is the whole state at the end of a
-//! section. All members compute the same changes, so any of them can write the next section.
+//! A [`HistoryDirectory`] is a sequence of numbered *sections*, which hold key changes, table rows and marks
+//! of time. Each section begins at the position where the previous one ends. A *base* is the whole state at
+//! the end of a section. All members compute the same changes, so any of them can write the next section.
 //! `docs/formats/archive.md` describes the objects.
 //!
 //! Invariants:
 //! * an object never changes, and is created only if its name is free. That is the only lock between members;
 //! * a member continues a history only if its own store continues the last section;
-//! * an object is removed only after those that take its place were read back;
-//! * a member adds sections and bases only to its own history, and removes another only once it is replaced
-//!   and has expired;
-//! * only the names of objects decide which history a restore means.
+//! * an object is removed only after the objects that replace it were read back;
+//! * a member adds sections and bases only to its own history, and removes another history only after that
+//!   was replaced and has expired;
+//! * the names of objects alone decide which history a restore reads.
 //!
-//! All calls block. The clock is behind [`Member`], and the network behind [`Bucket`].
+//! All calls block. The crate reads the clock only through [`Member`], and reaches the storage only through
+//! [`Bucket`].
 
 mod bucket;
 mod catalog;
@@ -57,7 +58,7 @@ pub use status::Status;
 pub use upkeep::{Repair, Upkeep};
 pub use uploader::{Archived, Uploader};
 
-/// Begins the names of the objects that test a bucket.
+/// The name prefix of the temporary objects with which a bucket is tested.
 const PROBE: &str = "probe-";
 
 /// A bucket or a prefix in it, with the histories of a cluster and of its restored copies.
@@ -65,7 +66,8 @@ const PROBE: &str = "probe-";
 pub struct Archive {
     bucket: Arc<dyn Bucket>,
     key_file: Option<PathBuf>,
-    /// If a history has more objects with changes, routine work lists them only from the newest base on.
+    /// If a history has more objects with changes than this, routine work lists them only from the newest
+    /// base on.
     pub listed_max: usize,
 }
 
@@ -79,12 +81,13 @@ impl Archive {
         }
     }
 
-    /// All histories, the oldest first. An empty directory that is left of one does not count.
+    /// Returns all histories, the oldest first. It skips the empty directory that a removed history may
+    /// leave.
     pub fn histories(&self) -> Result<Vec<HistoryDirectory>, Error> {
         Ok(self.descent()?.histories().map(|(it, _)| it.clone()).collect())
     }
 
-    /// The names of the directories of histories, the oldest first.
+    /// Returns the names of all history directories, the oldest first.
     fn names(&self) -> Result<Vec<HistoryName>, Error> {
         let mut names: Vec<_> = self
             .bucket
@@ -96,8 +99,9 @@ impl Archive {
         Ok(names)
     }
 
-    /// Checks that objects can be listed, written and read, and are never overwritten. Each caller needs
-    /// its own `id`. An archive can do without removals, so their failure is only logged.
+    /// Checks that objects can be listed, written and read, and that the storage refuses to overwrite them.
+    /// Each caller needs its own `id`. An archive works without removals, so a failure to remove is only
+    /// logged.
     pub fn probe(&self, id: u64) -> Result<(), Error> {
         let (name, content) = (format!("{PROBE}{id:x}"), self.keys()?.seal(&[])?);
         if self.names()?.is_empty()
@@ -121,7 +125,7 @@ impl Archive {
     }
 
     fn other_file(&self) -> Result<Option<String>, Error> {
-        // File systems and volumes bring directories of their own.
+        // File systems and volumes create entries of their own, such as `lost+found`, which do not count.
         let is_other = |name: &String| {
             !(name.starts_with(PROBE)
                 || name.starts_with('.')

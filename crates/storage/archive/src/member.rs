@@ -11,25 +11,27 @@ use crate::{Error, HistoryName};
 pub struct Member<'a> {
     pub id: u64,
     pub cluster_id: u64,
-    /// The identity of its history, if it has one.
+    /// The ID of the cluster's lineage, if it has one.
     pub history_id: Option<u64>,
-    /// Whether the cluster is older than its lineage, so that a history may have an earlier one in its name.
+    /// Whether the cluster existed before it got its lineage ID. Its histories may then have another ID in
+    /// their names.
     pub is_migrated: bool,
     /// A random number for this start of the member.
     pub run: u64,
-    /// The longest retention of any member. [`Duration::MAX`] if one is not known.
+    /// The longest retention of any member. It is [`Duration::MAX`] while that of some member is not known.
     pub retention: Duration,
-    /// The store, [held](Store::hold) since it was opened.
+    /// The store must have [held](Store::hold) its compacted changes since it was opened.
     pub store: &'a Store,
-    /// The marks of time. Their writer holds the lock while it reads the commit for a mark.
+    /// The marks of time. Their writer holds this lock while it reads the commit for a new mark.
     pub timeline: &'a Mutex<Timeline>,
-    /// Waits until all entries are applied that were committed before the call. Returns false if that fails.
+    /// Waits until this member has applied all entries that were committed before the call. Returns false if
+    /// that fails.
     pub catch_up: &'a dyn Fn() -> bool,
-    /// Whether this member has a connection to another one.
+    /// Returns whether this member is connected to the member with the given ID.
     pub is_connected: &'a dyn Fn(u64) -> bool,
-    /// The histories in the records of this member and of the others that respond.
+    /// Returns the histories that this member, and those of its peers that respond, have recorded.
     pub records: &'a dyn Fn() -> Vec<Recorded>,
-    /// Called between the steps of long work. It may pause, and returns false to end the work.
+    /// Long work calls this between its steps. It may pause the work, and returns false to cancel it.
     pub proceed: &'a dyn Fn() -> bool,
     pub clock: &'a dyn Fn() -> Now,
 }
@@ -38,15 +40,15 @@ pub struct Member<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Recorded {
     pub history: HistoryName,
-    /// Whether that was at the present URL.
+    /// Whether the member continued it at the URL that is configured now.
     pub is_here: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
-    /// Since 1970.
+    /// The wall-clock time, in seconds since 1970.
     pub secs: i64,
-    /// By a clock that never jumps.
+    /// The time since the member started, by a monotonic clock.
     pub uptime: Duration,
 }
 
@@ -54,9 +56,9 @@ pub struct Now {
 pub struct Settings {
     /// The time between two uploads.
     pub interval: Duration,
-    /// Bytes of changes after which a section or a part of a base ends.
+    /// A section, or a part of a base, ends once its changes have this many bytes.
     pub section_bytes: usize,
-    /// The number of objects that are worth merging.
+    /// Neighboring objects are merged once there are this many.
     pub merged_objects: usize,
 }
 
@@ -69,18 +71,20 @@ impl Settings {
         }
     }
 
-    /// A multiple of the interval. One above a second counts as a second, so that it does not delay upkeep.
+    /// Returns `count` times the upload interval. The interval counts as at most one second, so that a long
+    /// one does not delay upkeep.
     pub fn intervals(&self, count: u32) -> Duration {
         self.interval.min(Duration::from_secs(1)) * count
     }
 
-    /// The time for which a member relies on the end of the archive that it has seen.
+    /// Returns how long a member may rely on the end of the archive that it last saw, before it has to list
+    /// the archive again.
     pub(crate) fn head_validity(&self) -> Duration {
         self.intervals(30)
     }
 
-    /// The time between two rounds of upkeep. Merged sections are removed a round later. By then no uploader
-    /// relies on their names being taken.
+    /// Returns the time between two rounds of upkeep. The sources of a merged object are removed one round
+    /// after the merge. By then, no uploader with an outdated view can try to create their names again.
     pub fn upkeep_period(&self) -> Duration {
         self.head_validity().saturating_mul(2)
     }

@@ -1,11 +1,11 @@
-//! Finds a second among marks that are not in order, because a clock was set back.
+//! Finds the mark for a given second when the marks are out of order, because a clock was set back.
 
 use crate::catalog::Catalog;
 use crate::format::{Kind, RepeatedTimes};
 use crate::section::QUIET_MARK_SECS;
 use crate::{Error, HistoryDirectory};
 
-/// An event in a history.
+/// Locates an event in a history, by the number of its section and its index in that section.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place {
     pub sequence: u64,
@@ -13,8 +13,9 @@ pub(crate) struct Place {
 }
 
 impl HistoryDirectory {
-    /// The mark with which the clock has reached or passed that second, if it has done so at one revision only. A clock
-    /// that has jumped over it has not shown it. This reads all sections up to there.
+    /// Finds the first mark at which the clock showed `secs`, or passed it while nothing changed. It fails if
+    /// that happened at different revisions, or never, as when the clock jumped over that second. It has to
+    /// read the sections from the start of the history.
     pub(crate) fn find_mark(
         &self,
         catalog: &Catalog,

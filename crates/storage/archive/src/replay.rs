@@ -11,9 +11,9 @@ use crate::format::{Kind, Position, Section};
 use crate::repeated::Place;
 use crate::{Error, HistoryDirectory, Span};
 
-/// Objects that are fetched and decrypted at the same time.
+/// The number of objects that are fetched and decrypted at the same time.
 const PARALLEL_READS: usize = 4;
-/// Size at which a message of [`HistoryDirectory::send_changes`] ends. gRPC's usual limit is 4 MiB.
+/// A message of [`HistoryDirectory::send_changes`] ends at this size, well below gRPC's usual limit of 4 MiB.
 const MESSAGE_BYTES: usize = 256 << 10;
 
 /// A moment to read or to restore.
@@ -22,13 +22,15 @@ pub enum Target {
     /// The newest revision of the source.
     #[default]
     Latest,
-    /// A restore takes the leases, users and roles as they were just before the next revision.
+    /// The state at this revision. A restore takes the leases, users and roles as they were just before the
+    /// next revision.
     Revision(i64),
-    /// The start of a second since 1970.
+    /// The state at the start of this second, counted from 1970.
     Time(i64),
 }
 
-/// Gets the bytes that are read so far, and an upper limit for all. An error ends the reading.
+/// A progress callback. It gets the number of bytes read so far, and an upper bound for the total. If it
+/// returns an error, the reading ends.
 pub type Report<'a> = &'a mut dyn FnMut(u64, u64) -> Result<(), Error>;
 
 type Sink<'a> = &'a mut dyn FnMut(Kind) -> Result<(), Error>;
@@ -36,29 +38,31 @@ type Sink<'a> = &'a mut dyn FnMut(Kind) -> Result<(), Error>;
 /// The objects from which a moment can be read.
 pub(crate) struct Plan {
     pub catalog: Catalog,
-    /// A restore can begin with any of these. The newest is the fastest.
+    /// A restore can begin with any of these bases. The newest is the fastest.
     pub bases: Vec<Base>,
     pub last_sequence: u64,
     pub target: Target,
-    /// Earlier marks do not count for a time, because their clock was wrong.
+    /// If the target is a time, marks before this one are not compared with it, because their clock was
+    /// wrong.
     pub first_mark: Place,
 }
 
 /// The moment at which a replay has ended.
 #[derive(Clone, Copy)]
 pub(crate) struct Reached {
-    /// The revision, with the time of the last mark.
+    /// The revision that was reached, with the time of the last mark.
     pub mark: Mark,
     /// False if the leases, users and roles may be those of another moment.
     pub has_tables: bool,
     /// Whether the replay has passed on all events of the plan.
     pub is_end: bool,
-    /// The digest of the tables at the end of the last section that was begun.
+    /// The digest of the tables at the end of the section in which the replay stopped.
     pub tables: u64,
 }
 
 impl HistoryDirectory {
-    /// Finds the objects for a moment, or the nearest moments that have some.
+    /// Finds the objects that restore `target`. If there are none, the error names the nearest moments that
+    /// can be restored.
     pub(crate) fn plan(&self, target: Target) -> Result<Plan, Error> {
         self.plan_of(self.catalog()?, target)
     }
@@ -69,7 +73,8 @@ impl HistoryDirectory {
         self.plan_with(catalog, &spans, &problems, target)
     }
 
-    /// `problems` are those that were met in finding the spans.
+    /// Makes a plan from spans that are already known. `problems` are the errors that occurred while they
+    /// were read.
     pub(crate) fn plan_with(
         &self,
         catalog: Catalog,
@@ -82,7 +87,8 @@ impl HistoryDirectory {
             return Err(wrong_key.or(problems.first()).cloned().unwrap_or(Error::NoBase));
         };
         let outside = |target: Target| wrong_key.cloned().unwrap_or_else(|| target.outside(spans));
-        // Restoring less than the archive has, or has had, must be the caller's decision.
+        // If the newest changes were archived but can't be reached, `Latest` fails. Restoring an earlier
+        // state must be the caller's decision.
         let is_short =
             newest.end.sequence < catalog.last_number() || newest.end.revision < catalog.highest_revision();
         let target = match target {
@@ -103,8 +109,8 @@ impl HistoryDirectory {
         };
         let is_after = |span: &Span| match first_mark {
             Some(place) => span.end.sequence >= place.sequence,
-            // A base is named after the end of its second. Only a later mark shows that nothing else changed
-            // in it.
+            // The time in the name of a base is the end of its second, and more may have changed in that
+            // second. So only the time of the last archived mark counts here.
             None => target
                 .cmp(Mark {
                     secs: span.end.secs,
@@ -168,7 +174,8 @@ impl HistoryDirectory {
                 .zip(in_parallel(&next, |changes| self.read_changes(*changes)))
             {
                 let sections = match read {
-                    // The object may have been merged meanwhile, or its sources may still exist.
+                    // The object may have been merged and removed in the meantime, or the objects that it was
+                    // merged from may still exist. So the catalog is listed again.
                     Err(error) if error.is_damage() => {
                         unreadable.push(*changes);
                         let mut catalog = self.catalog()?;
@@ -201,7 +208,8 @@ impl HistoryDirectory {
         Ok(replay.reached(mark, true))
     }
 
-    /// The revision of a moment, if it is known without a replay. That of a time is not.
+    /// Returns the revision of `target`. For a time it returns `None`, because only a replay can find that
+    /// revision.
     pub fn revision_of(&self, target: Target) -> Result<Option<i64>, Error> {
         match target {
             Target::Latest => self.revision_of(self.locate(target)?.1.target),
@@ -210,7 +218,8 @@ impl HistoryDirectory {
         }
     }
 
-    /// Yields the messages of the call `Archive.Read`. `send` returns false if the receiver is gone.
+    /// Passes the responses of the call `Archive.Read` to `send`, which returns false if the receiver is
+    /// gone.
     pub fn send_changes(
         &self,
         request: &ArchiveReadRequest,
@@ -238,7 +247,7 @@ impl HistoryDirectory {
                 Kind::Change(mut change)
                     if KvFields::parse(&change.kv).is_ok_and(|kv| range.contains(kv.key)) =>
                 {
-                    // The copy does not keep the whole object in memory.
+                    // The value is copied, so that the message does not keep the whole object in memory.
                     change.kv = change.kv.to_vec().into();
                     bytes += change.kv.len() + size_of_val(&change);
                     message.changes.push(change);
@@ -305,7 +314,7 @@ impl Target {
         }
     }
 
-    /// Whether this moment is before or after a mark.
+    /// Returns whether this moment is before, at or after `mark`.
     fn cmp(self, mark: Mark) -> std::cmp::Ordering {
         match self {
             Target::Latest => std::cmp::Ordering::Greater,
@@ -347,13 +356,15 @@ struct Replay<'a> {
     position: Position,
     last_change: Revision,
     revision: i64,
-    /// The last mark, or the base.
+    /// The last mark that was replayed, or that of the base if there was none yet.
     mark: Mark,
-    /// Table changes wait for the next event, which may show that they are later than the target.
+    /// Table changes are held back until the next change or mark, which may show that they are later than the
+    /// target.
     rows: Vec<Kind>,
     first_mark: Place,
     has_tables: bool,
-    /// The tables at the end of the last section that was begun, and the digest that its writer had for them.
+    /// The tables at the end of the current section, and the digest that the section's writer recorded for
+    /// them.
     tables: Tables,
     digest: Option<u64>,
 }
@@ -376,8 +387,8 @@ impl<'a> Replay<'a> {
     }
 
     fn reached(&self, mark: Mark, is_end: bool) -> Reached {
-        // The digests differ if the cluster has continued a section in which a copy of it had changed only
-        // tables.
+        // The digests differ if a copy of the cluster wrote a section that changed only tables, and the
+        // original then continued that section. The replayed tables can't be trusted then.
         let tables = state_transfer::digest_tables(&self.tables);
         Reached {
             mark,
@@ -416,7 +427,7 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// Returns the target's revision and time once it is reached.
+    /// Replays one section. If the target lies within it, this returns the target's revision and time.
     fn section(&mut self, name: &str, section: Section) -> Result<Option<Mark>, Error> {
         if section.to.sequence <= self.position.sequence {
             return Ok(None);
@@ -465,13 +476,15 @@ impl<'a> Replay<'a> {
                 }
             }
         }
-        // Another member may have had the rows that an earlier section lacks.
+        // A section that has all its rows and advances the log index makes the tables known again: its writer
+        // has supplied the rows that an earlier section lacks.
         self.has_tables |= !lacks_rows && section.to.index > section.from.index;
         self.position = section.to;
         Ok(None)
     }
 
-    /// Rows after the last mark may be earlier or later than a second between two marks.
+    /// Marks the tables as uncertain if leases, users or roles changed after the last mark. Those changes
+    /// have no time, so they may be earlier or later than the target.
     fn doubt_untimed_rows(&mut self) {
         self.has_tables &= !self.rows.iter().any(Kind::changes_client_tables);
     }

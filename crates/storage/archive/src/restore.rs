@@ -20,34 +20,37 @@ use crate::format::Kind;
 use crate::replay::{Plan, Reached};
 use crate::{Error, Fork, HistoryDirectory, HistoryName, Report, Target};
 
-/// The TTL of a lease that was granted and ended while no member could archive table changes one by one.
+/// A lease gets this TTL if keys use it but the archive lacks its row. That happens if it was granted and
+/// ended while no member could archive the table changes one by one.
 const UNKNOWN_TTL_SECS: i64 = 60;
 
 pub struct Restore<'a> {
     pub target: Target,
-    /// Ignores later sections, so that the result is that of an earlier restore with this
+    /// If set, later sections are ignored. That repeats an earlier restore which returned this
     /// [`Restored::last_section`].
     pub last_section: Option<u64>,
     pub disk: Arc<dyn Disk>,
     /// An empty directory for the store. The caller removes it.
     pub dir: &'a Path,
-    /// Whether to drop all earlier revisions. Otherwise those are kept that the cluster had then.
+    /// Whether to drop all earlier revisions. Otherwise the store keeps those that the cluster had not
+    /// compacted at that moment.
     pub compacts: bool,
 }
 
 pub struct Restored {
     pub snapshot: Snapshot,
-    /// The revision, and the last time that the archive has before the moment.
+    /// The restored revision, and the time of the last mark up to that moment.
     pub reached: Mark,
-    /// The errors of newer bases than the one that was used.
+    /// The errors of the newer bases that were skipped because they are damaged.
     pub damage: Vec<Error>,
-    /// The history that has the moment: the one that was asked, or an ancestor.
+    /// The history that contains the moment: the requested one, or one of its ancestors.
     pub history: HistoryName,
     /// False if the leases, users and roles may be those of another moment.
     pub has_tables: bool,
-    /// Whether that history has nothing later, so that the new one replaces it.
+    /// Whether the restore reached the end of that history, so that the new cluster's history replaces it.
     pub is_whole: bool,
-    /// Set if the changes of tables that are archived later could still belong to the revision.
+    /// The last section that was read. It is set only if the replay reached the end of its plan, because
+    /// table changes that are archived later could then still belong to the same revision.
     pub last_section: Option<u64>,
 }
 
@@ -60,7 +63,8 @@ impl HistoryDirectory {
         for base in plan.bases.iter().rev() {
             match history.load(restore, &plan, base, report) {
                 Ok(restored) => return Ok(Restored { damage, ..restored }),
-                // An older base does not help with damaged changes.
+                // Only a damaged base is a reason to try an older one, which would need the same sections and
+                // more.
                 Err(error) if error.is_damage_of(&base.name.to_string()) => damage.push(error),
                 Err(error) => return Err(error),
             }
@@ -172,7 +176,7 @@ impl HistoryDirectory {
     }
 }
 
-/// The leases of current keys that the tables lack. Without them, these keys would never expire.
+/// Returns the leases that current keys use but the tables lack. Without them, those keys would never expire.
 fn unknown_leases(store: &Store, mvcc: &Arc<mvcc::Mvcc>, tables: &Tables) -> Result<BTreeSet<i64>, Error> {
     let (snapshot, view) = (store.snapshot()?, mvcc.view());
     let mut unknown = BTreeSet::new();

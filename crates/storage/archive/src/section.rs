@@ -8,20 +8,20 @@ use types::{Index, Revision};
 use crate::format::{Event, Kind, LastChange, Position, RepeatedTimes, Section, all_rows, rows_of};
 use crate::{Error, Member};
 
-/// A last mark that is further in the future shows that a clock was wrong.
+/// If an archived time is further in the future than this, a clock must have been wrong.
 pub(crate) const CLOCK_SKEW_MAX_SECS: i64 = 60;
 
-/// A quiet cluster adds a mark after this time, which shows until when it has run.
+/// An idle cluster archives a mark at this interval, so that the archive shows until when the cluster ran.
 pub(crate) const QUIET_MARK_SECS: i64 = 300;
 
-/// An event that is not a change. It follows the changes of `revision`.
+/// A table change or a mark, with its position in the section: it comes after the key changes of `revision`.
 struct Placed {
     revision: i64,
     index: Index,
     kind: Kind,
 }
 
-/// Whether the member has something that the archive lacks. Reads no files.
+/// Whether the member has anything to upload after `head`. It reads no files, so it is cheap to call often.
 pub(crate) fn has_news(member: &Member<'_>, head: &Position) -> bool {
     let commit = member.store.appended();
     let has_rows = || {
@@ -36,15 +36,16 @@ pub(crate) fn has_news(member: &Member<'_>, head: &Position) -> bool {
         || !head.is_timed && !marks(member, head).is_empty()
 }
 
-/// The seconds by which the member's last mark is later than the archive's, if it has a mark to add.
+/// If the member has a mark that the archive lacks, returns how many seconds its last mark is later than the
+/// archive's.
 pub(crate) fn unmarked_secs(member: &Member<'_>, head: &Position) -> Option<i64> {
     let last = member.timeline.lock().marks().next_back()?;
     (last.secs > marked_until(member, head) && follows(&last, head))
         .then(|| last.secs.saturating_sub(head.secs))
 }
 
-/// The section after `head`, which the snapshot must include. It is a gap if the store no longer has the next
-/// changes.
+/// Builds the section that follows `head`. The snapshot must be at least as new as `head`. The section is a
+/// gap if it is the first one, or if the store no longer has the next changes.
 pub(crate) fn next_section(
     member: &Member<'_>,
     snapshot: &Snapshot,
@@ -118,7 +119,8 @@ impl Section {
             let change = change?;
             self.to.revision = change.rev.main - 1;
             while let Some(event) = placed.next_if(|it| it.revision < change.rev.main) {
-                // Other members have other batches, so a batch counts only once all its rows are archived.
+                // Members group entries into different batches, and another member may continue from here. So
+                // the index advances only once all rows of the batch are in the section.
                 if has_each_row && placed.peek().is_none_or(|next| next.index > event.index) {
                     self.to.index = event.index;
                 }
@@ -145,9 +147,9 @@ impl Section {
     }
 }
 
-/// The table changes and marks between `head` and the snapshot, in order, and whether each table change is
-/// among them. If not, the tables are replaced at the end. Their leases also come first, because the changes
-/// may need them.
+/// Returns the table changes and marks between `head` and the snapshot, in order, and whether every single
+/// table change is among them. If the store no longer has them all, the events replace the tables at the end
+/// instead. The current leases are then also written at the start, because the key changes may refer to them.
 fn rows_and_marks(member: &Member<'_>, snapshot: &Snapshot, head: &Position) -> (Vec<Placed>, bool) {
     let (commit, tables) = (snapshot.commit(), snapshot.tables());
     let place = |revision, index| {
@@ -178,7 +180,8 @@ fn rows_and_marks(member: &Member<'_>, snapshot: &Snapshot, head: &Position) -> 
     (placed, has_each_row)
 }
 
-/// The second after which the member's marks are not in the archive.
+/// Returns the second after which the member's marks still have to be archived. If the archive's time is in
+/// the future, its clock was wrong, and all marks count as new.
 fn marked_until(member: &Member<'_>, head: &Position) -> i64 {
     let is_ahead = head.secs > member.now().secs + CLOCK_SKEW_MAX_SECS;
     if is_ahead { 0 } else { head.secs }

@@ -1,4 +1,4 @@
-//! The archive's status: the result of a restore without flags, compared with the cluster.
+//! Computes the archive's status: would a restore without flags give the cluster's current data?
 
 use std::time::Duration;
 
@@ -8,20 +8,20 @@ use crate::format::Position;
 use crate::history_directory::Head;
 use crate::{Archived, Error, Member, Repair, Settings, Summary, Target};
 
-/// The lag that passes, beyond one interval. The largest object is uploaded within it on any usable link.
+/// The status passes if the archive lags by at most one interval plus this time. Any usable link uploads the
+/// largest object within it.
 const UPLOAD_SECS_MAX: i64 = 30;
 
 #[derive(Clone, Debug, Default)]
 pub struct Status {
     /// The summary of this member's history.
     pub summary: Summary,
-    /// The revisions of the cluster that the restore would lack, and the age of the first change that it
-    /// would lack.
+    /// The number of revisions that a restore would lack, and the age of the first change that it would lack.
     pub lag_revisions: i64,
     pub lag_secs: i64,
-    /// Why the restore would fail, give other data, or lag by more than an upload.
+    /// The reason why a restore would fail, give other data, or lack more than the upload in progress.
     pub problem: Option<Error>,
-    /// Why old objects stay.
+    /// The error of the last attempt to remove old objects, if it failed.
     pub removal_error: Option<Error>,
     /// Whether moments within the retention are gone, because the oldest objects were removed too early.
     pub is_shortened: bool,
@@ -33,7 +33,7 @@ impl Status {
         self.problem.is_none() && check.is_none_or(|it| it.failure.is_empty())
     }
 
-    /// The work with which the member can end the problem.
+    /// Returns the work that this member should do to fix the problem.
     pub fn repair(&self) -> Repair {
         match self.problem {
             None | Some(Error::Lagging | Error::NotCompared) => Repair::None,
@@ -44,7 +44,8 @@ impl Status {
 }
 
 impl Archived {
-    /// Lists each history, and reads a few objects of this one. It changes nothing, and waits for no upload.
+    /// Computes the status by listing each history and reading a few objects of this one. It writes nothing
+    /// to the archive, and does not wait for an upload.
     pub fn status(&self, member: &Member<'_>, settings: &Settings) -> Result<Status, Error> {
         let is_current = (member.catch_up)();
         let history = &self.history;
@@ -108,8 +109,8 @@ impl Archived {
     }
 }
 
-/// Whether something other than the retention has removed the start of the history. The retention would have
-/// kept a base that is older than itself.
+/// Whether something other than retention has removed the start of the history. Retention always keeps one
+/// base that is older than the retention period.
 fn is_shortened(member: &Member<'_>, catalog: &Catalog) -> bool {
     /// A history gets its first base before it has this many sections.
     const FIRST_BASE_MAX: u64 = 1000;
@@ -123,8 +124,8 @@ fn is_shortened(member: &Member<'_>, catalog: &Catalog) -> bool {
         && member.now().secs.abs_diff(base.name.secs) < member.retention.as_secs()
 }
 
-/// The time since the cluster was last known to have nothing that follows `end`. It is at least 1 if the
-/// archive lags.
+/// Returns the seconds since the archive, which ends at `end`, was last known to have everything. The result
+/// is at least 1 if the archive lacks anything.
 fn lag_secs(member: &Member<'_>, revision: i64, end: &Position, head: Option<&Head>) -> Result<i64, Error> {
     let first_lacking_row = match (member.store.rows_after(end.index), head) {
         (Some(rows), _) => rows.first().map(|row| row.index),
@@ -142,7 +143,8 @@ fn lag_secs(member: &Member<'_>, revision: i64, end: &Position, head: Option<&He
     };
     let own = timeline.marks().rev().find(is_archived).map(|mark| mark.secs);
     let archived = Some(end.secs).filter(|secs| (1..=now).contains(secs));
-    // The time in the archive may be that of another clock.
+    // The archive's time may come from another member's clock, so this member's first unarchived mark sets an
+    // upper bound for it.
     let latest = timeline
         .marks()
         .find(|mark| !is_archived(mark))

@@ -1,5 +1,5 @@
-//! The slow work on a history: bases, checks, merging and retention. It runs beside the [`Uploader`], on the
-//! same member.
+//! Does the slow work on a history: bases, checks, merging and retention. It runs alongside the [`Uploader`],
+//! on the same member.
 
 mod base;
 mod merge;
@@ -17,10 +17,10 @@ use crate::{Archived, Error, HistoryName, Member, Settings, Uploader};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const CHECK_PERIOD_SECS: u64 = 24 * 3600;
-/// A member that stands by, or has uploaded nothing, does a round once in this many periods. A removal that
-/// has failed is repeated as rarely.
+/// A member that is not the uploader, or has uploaded nothing new, does a round only once in this many
+/// periods. A failed removal is retried at the same rate.
 const IDLE_PERIODS: u32 = 10;
-/// The size of a history leaves out its older objects beyond this number, because all other upkeep waits
+/// At most this many older objects are counted toward the size of a history, because all other upkeep waits
 /// while they are listed.
 const COUNTED_MAX: u64 = 100_000;
 /// The number of intervals after which a failed round is repeated.
@@ -29,20 +29,23 @@ const RETRY_INTERVALS: u32 = 5;
 #[derive(Default)]
 pub struct Upkeep {
     settings: Settings,
-    /// The end of the last round, and the last section at its start.
+    /// The time at which the last round ended, and the number of the last section when that round began.
     last_round: (Duration, u64),
     has_failed: bool,
-    /// The objects that merged ones covered in the last round.
+    /// The objects that had been merged into others by the end of the last round. The next round removes
+    /// them.
     covered: Vec<Changes>,
-    /// Bases that retention has found damaged.
+    /// The bases that retention could not read. They are not read again.
     damaged_bases: Vec<BaseName>,
     removal_failed_at: Option<Duration>,
     rechecked_at: Option<Duration>,
-    /// The time of the newest object by the clock of the storage, and when it was first listed.
+    /// The time of the newest object by the storage's clock, and this member's uptime when it first listed
+    /// that object.
     newest_object: (i64, Duration),
-    /// The first listed section and the oldest base when the objects that are not listed were last counted.
+    /// The first listed section and the oldest base at the time when the unlisted objects were last counted.
+    /// They are counted again when either changes.
     counted: (u64, Option<BaseName>),
-    /// The repair that was requested, and is not done yet.
+    /// The repair that was requested and is not done yet.
     repair: Repair,
 }
 
@@ -51,7 +54,7 @@ pub struct Upkeep {
 pub enum Repair {
     #[default]
     None,
-    /// Find the end of the history anew, and write a base if none leads there.
+    /// Look up the end of the history again, and write a base if no existing one can restore it.
     Review,
     /// Compare the archive with the store, because an object is damaged or has changed.
     Check,
@@ -65,12 +68,13 @@ impl Upkeep {
         }
     }
 
-    /// Makes the next step do a round.
+    /// Requests a repair, which the next step does without waiting for the period to end.
     pub fn request(&mut self, repair: Repair) {
         self.repair = self.repair.max(repair);
     }
 
-    /// Does a round of work if one is due, and returns whether it was. After that, no request is left.
+    /// Does a round of work if one is due, and returns whether it did. A successful round completes any
+    /// requested repair.
     pub fn step(&mut self, member: &Member<'_>, uploader: &Mutex<Uploader>) -> Result<bool, Error> {
         let Some(end) = uploader.lock().archived() else {
             return Ok(false);
@@ -105,7 +109,7 @@ impl Upkeep {
     ) -> Result<(), Error> {
         let is_requested = self.repair != Repair::None;
         let stands_in = !(member.is_connected)(end.position.uploader);
-        // Removals come before any write, so that they can free a full storage.
+        // Removals come before any write, so that they can free space in a full storage.
         if end.position.uploader == member.id || stands_in {
             self.remove(member, &end)?;
         } else {
@@ -133,7 +137,7 @@ impl Upkeep {
             self.covered.clear();
             return self.count_unlisted(&end, &catalog);
         }
-        // A check that is dated in the future counts as old too, because a clock was wrong then.
+        // A check that is dated far in the future counts as old too, because its clock was wrong.
         let is_old = |it: &CheckName| member.now().secs.abs_diff(it.secs) >= CHECK_PERIOD_SECS;
         compares |= catalog.checks.iter().all(is_old);
         let may_recheck = self.rechecked_at.is_none_or(|at| member.since(at) >= HOUR);
@@ -154,7 +158,8 @@ impl Upkeep {
         self.count_unlisted(&end, &catalog)
     }
 
-    /// Adds up the objects that the catalog leaves out, whenever a base has come or gone.
+    /// Counts the older objects that a recent catalog leaves out, so that the status can report the full
+    /// size. It lists them again only after a base was added or removed.
     fn count_unlisted(&mut self, end: &Archived, catalog: &Catalog) -> Result<(), Error> {
         let now = (catalog.listed_from, catalog.bases.first().map(|it| it.name));
         if now != self.counted {
@@ -238,8 +243,8 @@ impl Upkeep {
         })
     }
 
-    /// Removes covered and outdated objects. A failure is only noted, because the archive works without
-    /// removals.
+    /// Removes merged and expired objects. A failure is logged and shown in the status but not returned,
+    /// because the archive works without removals.
     fn remove(&mut self, member: &Member<'_>, end: &Archived) -> Result<(), Error> {
         let pause = self.settings.upkeep_period() * IDLE_PERIODS;
         if self.removal_failed_at.is_some_and(|at| member.since(at) < pause) {
@@ -253,15 +258,15 @@ impl Upkeep {
         if self.newest_object.0 != catalog.written_secs {
             self.newest_object = (catalog.written_secs, member.now().uptime);
         }
-        // One wrong clock must not end the retention, so the storage's counts too. It runs on while nothing
-        // is written.
+        // A member whose clock runs ahead must not expire objects early, so the earlier of its time and the
+        // storage's is used. The storage's time is that of its newest object plus the time since.
         let passed = member.since(self.newest_object.1).as_secs();
         let now = member
             .now()
             .secs
             .min(catalog.written_secs.saturating_add_unsigned(passed));
-        // Beside a copy of the cluster, either may need this history, until an operator has chosen one. The
-        // status fails meanwhile.
+        // While a copy of the cluster has a history of its own, either cluster may need this one. So nothing
+        // expires until an operator has chosen between them. The status fails until then.
         let is_of_copy = |it: HistoryName| it != history.name && Some(it.id) == member.history_id;
         let has_rival = descent
             .histories()
@@ -274,7 +279,7 @@ impl Upkeep {
         let mut result = merge::remove_covered(history, catalog, &self.covered).and_then(|()| {
             retention::remove_outdated(member, history, catalog, cutoff, &mut self.damaged_bases)
         });
-        // Another history may be the only copy until this one is known to work.
+        // A replaced history may be the only usable copy, so it stays until this one has passed a check.
         if catalog.checks.last().is_some_and(|it| !it.has_failed) && catalog.newest_base().is_some() {
             result = result.and_then(|()| retention::remove_replaced(history, &descent, cutoff));
         }

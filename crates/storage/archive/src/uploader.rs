@@ -1,8 +1,9 @@
-//! Appends a member's changes to the history that [`crate::choice`] names.
+//! Appends a member's changes to the history that [`crate::choice`] selects.
 //!
-//! The member that has written the last section writes the next. The others stand by: they look at the
-//! archive when that member is disconnected, or when their own changes have waited for long, and take over if
-//! nothing was added. If two try at once, one finds the name of the section taken.
+//! The member that wrote the last section also writes the next one. The others stand by. They list the
+//! archive only when that member is disconnected, or when their own changes have waited for a long time, and
+//! they take over if no section was added. If two members try at once, only one can create the next section's
+//! name.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,11 +20,12 @@ use crate::history_directory::{Head, if_readable};
 use crate::section::{QUIET_MARK_SECS, has_news, next_section, unmarked_secs};
 use crate::{Archive, Error, Fork, HistoryDirectory, HistoryName, Member, Settings};
 
-/// The number of intervals for which an unreadable section must be the last, before a gap follows it.
+/// An unreadable section must have been the last one for this many intervals before a member skips it with a
+/// gap.
 const UNREADABLE_INTERVALS: u32 = 5;
 
-/// After a loss, this many more numbers are skipped. Another member may have used them, and still continue
-/// from there.
+/// After sections were lost, the next one skips this many numbers. Another member may have written sections
+/// that this one never saw, and their numbers must not be used twice.
 const UNSEEN_SECTIONS_MAX: u64 = 1000;
 
 pub struct Uploader {
@@ -31,25 +33,28 @@ pub struct Uploader {
     settings: Settings,
     is_probed: bool,
     end: Option<Archived>,
-    /// The last end that was seen. Unlike `end`, it is never forgotten, so that no number is used twice.
+    /// The last end that this member saw. Unlike `end`, it is never cleared, so that no section number is
+    /// used twice.
     last_seen: Option<Archived>,
-    /// Since when this member has stood by with changes that it has not seen in the archive.
+    /// The time since which this member, while standing by, has had changes that it has not seen in the
+    /// archive.
     waiting_since: Option<Duration>,
-    /// The last section, if this member could only continue it with a gap when it last looked.
+    /// The number of the last section, if this member found at its last attempt that it could continue only
+    /// with a gap. It writes that gap only if it finds the same section again.
     gap_after: Option<u64>,
-    /// The last section, if it can't be read, and when that was noticed.
+    /// The number of the last section if that can't be read, and the time when this was first noticed.
     unreadable: Option<(u64, Duration)>,
-    /// A section with another key is skipped only once. Members with different keys would otherwise take
-    /// turns in writing gaps and bases.
+    /// A member skips a section with an unknown key only once. Otherwise, members with different keys would
+    /// take turns writing gaps and bases forever.
     has_skipped_other_key: bool,
     /// The public key that the key file had at the last step.
     pub key: String,
-    /// Histories that a copy of the cluster has taken over.
+    /// The histories that this member has left, because a copy of the cluster took them over.
     left: Vec<HistoryName>,
     findings: Arc<Mutex<Findings>>,
 }
 
-/// The end of this member's history, as it was last seen.
+/// The end of this member's history, as the member last saw it.
 #[derive(Clone)]
 pub struct Archived {
     pub history: HistoryDirectory,
@@ -59,7 +64,7 @@ pub struct Archived {
     seen_at: Duration,
 }
 
-/// The state at the end of the archive, and when the store had it.
+/// A snapshot of the store that equals the end of the archive, and the time at which it was taken.
 pub(crate) struct Aligned {
     pub snapshot: Snapshot,
     pub secs: i64,
@@ -84,25 +89,28 @@ impl Uploader {
         }
     }
 
-    /// `None` until this member has found its history.
+    /// Returns the end of the history, or `None` until this member has found it.
     pub fn archived(&self) -> Option<Archived> {
         self.end.clone()
     }
 
-    /// Makes the next step look for the history again, as after a loss of its last sections.
+    /// Makes the next step look up the history again. That is needed, for example, after its last sections
+    /// were lost.
     pub(crate) fn forget_end(&mut self) {
         self.end = None;
     }
 
-    /// Forgets an end that the archive has passed. After a loss, another member may skip so many numbers that
-    /// this one would never find a name taken.
+    /// Forgets the end that this member wrote if the archive has a later section. Normally the uploader
+    /// notices another writer because the next name is taken. But after a loss, that writer skips so many
+    /// numbers that the names would never collide.
     pub(crate) fn note_last_section(&mut self, member: &Member<'_>, sequence: u64) {
         self.end
             .take_if(|it| it.position.uploader == member.id && it.position.sequence < sequence);
     }
 
-    /// Uploads what the archive lacks, unless another member does. It makes no request if there is nothing
-    /// new. The last step before a stop also records until when the cluster has run.
+    /// Uploads what the archive lacks, unless another member is doing that. It makes no request if there is
+    /// nothing new. The last step before a stop (`is_last`) also archives a mark, which shows until when the
+    /// cluster ran.
     pub fn step(&mut self, member: &Member<'_>, is_last: bool) -> Result<(), Error> {
         let quiet_secs = if is_last { 1 } else { QUIET_MARK_SECS };
         let is_mark_due =
@@ -131,8 +139,8 @@ impl Uploader {
         if (head.sequence > seen.position.sequence && uploads_elsewhere(&head)) || !is_due(&end) {
             return Ok(());
         }
-        // After an outage of the bucket, the uploader gets another period for the changes that this member
-        // lacks.
+        // This member has compacted the next changes, and could only write a gap. The uploader may still have
+        // them, for example after an outage of the bucket, so it gets one more period.
         if uploads_elsewhere(&head) && member.snapshot()?.all_changes_from(head.next()).is_none() {
             self.gap_after = Some(head.sequence);
             if self.gap_after != gap_after {
@@ -142,8 +150,8 @@ impl Uploader {
         self.upload(member, is_mark_due(&end)).map(drop)
     }
 
-    /// Tests the storage once. Finding the history does not need that, so a full storage is still shown and
-    /// pruned.
+    /// Tests the storage before the first upload. Finding the history does not depend on the test, so that
+    /// the status and removals still work when the storage is full.
     fn probe(&mut self, member: &Member<'_>) -> Result<(), Error> {
         if !self.is_probed {
             self.archive.probe(member.id)?;
@@ -152,7 +160,8 @@ impl Uploader {
         Ok(())
     }
 
-    /// Looks for this member's history anew. If another history has replaced it, one more section ends that.
+    /// Looks up this member's history again. If another history has replaced it, this writes one more
+    /// section, which cancels the replacement.
     pub(crate) fn review(&mut self, member: &Member<'_>) -> Result<(), Error> {
         self.forget_end();
         let end = self.find_end(member)?;
@@ -162,7 +171,8 @@ impl Uploader {
         Ok(())
     }
 
-    /// Uploads the missing changes, and if `adds_mark` the time, even if another member is the uploader.
+    /// Brings the archive up to date with the store, even if another member is the uploader, and returns the
+    /// matching snapshot. With `adds_mark`, it also archives the latest mark if nothing else has changed.
     pub(crate) fn align(&mut self, member: &Member<'_>, adds_mark: bool) -> Result<Aligned, Error> {
         const ATTEMPTS_MAX: usize = 5;
         for _ in 0..ATTEMPTS_MAX {
@@ -176,12 +186,13 @@ impl Uploader {
         Err(Error::Lagging)
     }
 
-    /// Returns `None` if another member was faster. If it `insists`, it writes a section even without
-    /// changes.
+    /// Writes sections until the archive has caught up with a new snapshot. Returns `None` if another member
+    /// wrote first. With `insists`, it writes a section even if nothing has changed.
     fn upload(&mut self, member: &Member<'_>, insists: bool) -> Result<Option<Aligned>, Error> {
         let mut end = self.find_end(member)?;
         self.probe(member)?;
-        // A member that lags must not begin anew at an earlier revision than the lost sections had.
+        // The next section is a gap. A lagging member must catch up first, or the history would resume at an
+        // earlier revision than the lost sections had.
         if end.position.gap == 0 && !(member.catch_up)() {
             return Err(Error::Lagging);
         }
@@ -190,13 +201,14 @@ impl Uploader {
             let section = next_section(member, &snapshot, &end.position, self.settings.section_bytes)?;
             let (from, to) = (section.from, section.to);
             let is_gap = to.gap == to.sequence;
-            // A mark is worth an upload if it gives earlier events a time. Otherwise it only shows that the
-            // cluster still runs.
+            // A mark is worth an upload if it gives a time to earlier events. Otherwise it only shows that
+            // the cluster is still running.
             let is_idle = section.events.is_empty() || from.is_timed && section.has_only_marks();
             if is_idle && !is_gap && !insists {
                 return Ok(Some(Aligned { snapshot, secs, end }));
             }
-            // The previous uploader may have written a base for a section that was then lost.
+            // The previous uploader may have written a base for a section that was then lost. The number of
+            // that section must not be used again.
             let takes_over = from.gap > 0 && from.uploader != member.id;
             if takes_over && end.history.recent_catalog()?.last_number() > from.sequence {
                 self.forget_end();
@@ -255,14 +267,14 @@ impl Uploader {
         self.end.insert(end).clone()
     }
 
-    /// The last position that this member has seen in a history.
+    /// Returns the last position that this member saw, if that was in the history `name`.
     fn seen_in(&self, name: HistoryName) -> Option<Position> {
         let end = self.last_seen.as_ref().filter(|it| it.history.name == name)?;
         Some(end.position)
     }
 
-    /// Reads the end of the history again. With `keeps_damaged`, a damaged last section stays the end, so that
-    /// a check can report it.
+    /// Reads the end of the history again. With `keeps_damaged`, a damaged last section stays the end, so
+    /// that a check can report it.
     fn refresh(
         &mut self,
         member: &Member<'_>,
@@ -272,7 +284,8 @@ impl Uploader {
         let catalog = end.history.catalog_from(end.position.sequence)?;
         let is_last = catalog.last_sequence() == end.position.sequence;
         let (position, run) = match end.history.head_of(&catalog) {
-            // Another section may have taken the number of a lost one.
+            // The positions are compared too, because another section may have taken the number of a lost
+            // one.
             Ok(head) if is_last && head.is_none_or(|it| it.position == end.position) => {
                 (end.position, end.run)
             }
@@ -290,8 +303,8 @@ impl Uploader {
 
     /// Finds the history that this member continues, or begins a new one.
     fn find_end(&mut self, member: &Member<'_>) -> Result<Archived, Error> {
-        // After a change of the key, the end is looked up again, as after a restart. So the member continues
-        // only a section that the present keys open.
+        // After the key has changed, the end is looked up again as after a restart. So the member continues
+        // only a section that the present keys can decrypt.
         let key = self.archive.keys()?.public_key();
         if key != self.key {
             let mut findings = self.findings.lock();
@@ -301,7 +314,8 @@ impl Uploader {
         if let Some(end) = self.end.clone() {
             return Ok(end);
         }
-        // A history is recorded after its first section is written, so the list has to be the later one.
+        // The records are fetched before the archive is listed. A member records a history after writing its
+        // first section, so in the other order a new history could seem to have vanished.
         let records = (member.records)();
         let descent = self.archive.descent()?;
         let new = HistoryName {
@@ -350,7 +364,8 @@ impl Uploader {
         Ok(self.remember(member, history, position, head.run))
     }
 
-    /// Returns the last revision that this member provably shares with `parent`. Its new history forks there.
+    /// Notes that this member no longer continues `parent`. Returns the last point that it provably shares
+    /// with that history, which is where its new history forks.
     fn leave(&mut self, parent: HistoryName) -> Fork {
         self.left.push(parent);
         let Position { revision, secs, .. } = self.seen_in(parent).unwrap_or_default();
@@ -361,13 +376,15 @@ impl Uploader {
         }
     }
 
-    /// Returns a position after which a gap follows, if the numbers after `head` have been used before.
+    /// Returns `head`, unless sections after it were lost. In that case it returns a position beyond all
+    /// numbers that may have been used, from which the next section is a gap.
     fn skip_lost(&self, name: HistoryName, catalog: &Catalog, head: Position) -> Position {
         let seen = self.seen_in(name).unwrap_or_default();
         if catalog.last_number().max(seen.sequence) <= head.sequence {
             return head;
         }
-        // If `seen.gap` is 0, this function has returned that position before, and it is past the loss already.
+        // If `seen.gap` is 0, this function has returned `seen` before, so it already lies beyond the lost
+        // sections.
         let after_seen = seen.sequence + if seen.gap == 0 { 0 } else { UNSEEN_SECTIONS_MAX };
         let sequence = after_seen.max(catalog.last_number() + UNSEEN_SECTIONS_MAX);
         Position {
@@ -378,8 +395,8 @@ impl Uploader {
         }
     }
 
-    /// Returns a position after which a gap follows, once no other member seems to continue the unreadable
-    /// section.
+    /// Returns a position that skips the unreadable last section with a gap. It returns `error` instead until
+    /// the other members have had time to continue that section, or if the section must not be skipped.
     fn skip_unreadable(
         &mut self,
         member: &Member<'_>,
@@ -402,12 +419,12 @@ impl Uploader {
 }
 
 impl Archived {
-    /// False while the first section, or the first after a loss, is not written.
+    /// Returns false until the first section of the history, or the first one after a loss, is written.
     pub fn has_begun(&self) -> bool {
         self.position.gap > 0
     }
 
-    /// Whether this member uploads, and has not checked the sections that it has continued.
+    /// Whether `member` is the uploader, and has yet to check the sections that it has continued.
     pub fn awaits_check(&self, member: u64) -> bool {
         self.position.uploader == member && self.findings.lock().checked.is_none()
     }
@@ -421,8 +438,8 @@ impl Archived {
     }
 }
 
-/// Writes the parent of a new history, before its first section. With the parent's last section, it replaces
-/// the parent.
+/// Records the parent of a new history, before the first section is written. If the parent's `last_sequence`
+/// is given, it also records that the new history replaces the parent.
 fn record_parent(
     history: &HistoryDirectory,
     descent: &Descent,
@@ -436,7 +453,8 @@ fn record_parent(
             "this cluster begins a second history in the archive; a restore has to be told which one is meant"
         );
     }
-    // The parent comes last, so that an attempt that has failed is repeated whole.
+    // The parent is written last, because its presence stops this function from being called again. So a
+    // failed attempt is repeated in full.
     last_sequence.map_or(Ok(()), |it| descent.record_replaced(history, fork.parent, it))?;
     history
         .create(&ParentName { fork, first_revision }.to_string(), Vec::new())

@@ -7,12 +7,13 @@ use crate::format::{Event, Kind, Position, Section, all_rows};
 use crate::uploader::Aligned;
 use crate::{Error, HistoryDirectory, Member, Settings, Uploader};
 
-/// With changes of this many sections' size, a restore takes some seconds even if the base is small.
+/// Changes alone make a new base due only once they exceed the size of this many full sections. Replaying
+/// that much takes just a few seconds, so a small base need not be rewritten often.
 const SECTIONS_MIN: u64 = 32;
 const AGE_MAX_SECS: u64 = 24 * 3600;
 
-/// Whether the newest base does not lead to the head, is slow to restore from, or keeps old objects from
-/// being removed.
+/// Whether a new base is needed. That is the case if the newest base can't restore `head`, needs an old key,
+/// is followed by so many changes that a restore is slow, or is so old that it delays retention.
 pub(super) fn is_due(
     member: &Member<'_>,
     history: &HistoryDirectory,
@@ -28,7 +29,8 @@ pub(super) fn is_due(
         .following(name.sequence)
         .map(|changes| changes.bytes)
         .sum();
-    // One section may follow only for the time of the base.
+    // The first section after a base may hold nothing but the mark for the base's time, so it does not count
+    // as a change.
     let has_changes = head.revision > name.revision || head.sequence > name.sequence + 1;
     let is_old = member.now().secs.abs_diff(name.secs) > AGE_MAX_SECS.min(member.retention.as_secs() / 2);
     if catalog.has_failed_check(name)
@@ -39,7 +41,7 @@ pub(super) fn is_due(
     {
         return Ok(true);
     }
-    // After the key was replaced, the new one alone has to restore the latest revision.
+    // After a key rotation, the latest revision must be restorable with the new key alone.
     match history.read_with(
         &history.archive.keys()?.current(),
         &base.part(base.last_part.unwrap_or(0)),
@@ -81,7 +83,8 @@ pub(super) fn write(
                 ..Section::default()
             }],
         )?;
-        // A request may have been repeated after its response was lost. No other member uses this name.
+        // No other member uses this name. If it is taken, the request was repeated after its response was
+        // lost, so it is enough that the part can be read.
         if is_new {
             Ok(())
         } else {

@@ -6,10 +6,12 @@ use crate::catalog::{Catalog, Changes, LEVEL_MAX};
 use crate::history_directory::if_readable;
 use crate::{Error, HistoryDirectory, Member, Settings};
 
-/// Fewer objects are not worth uploading again, even if no other can join them.
+/// A group that can't grow any more is merged if it has this many objects. Fewer are not worth another
+/// upload.
 const CLOSED_GROUP_MIN: usize = 4;
 
-/// Merges each group of neighbors that is long, or can't grow. The catalog is listed again afterwards.
+/// Merges each group of neighboring objects that is long enough, or can't grow any more. After a merge,
+/// `catalog` is listed again.
 pub(super) fn merge(
     member: &Member<'_>,
     history: &HistoryDirectory,
@@ -18,10 +20,10 @@ pub(super) fn merge(
 ) -> Result<(), Error> {
     for level in 1..=LEVEL_MAX {
         let (mut objects, mut has_merged) = (Vec::from_iter(catalog.needed()), false);
-        // The newest section stays, because uploaders find the end of the history by it.
+        // The newest section is never merged, because uploaders find the end of the history by it.
         let newest = objects.pop().map_or(0, |it| it.first);
-        // No object spans a base, so that retention can remove what precedes it, and a new key needs no old
-        // one.
+        // A merged object never spans a base. So retention can remove all objects before a base, and a
+        // restore from a base with a new key needs no object with the old key.
         let ends_at_base = |it: &Changes| catalog.bases.iter().any(|base| base.name.sequence == it.last);
         let mut rest = &objects[..];
         while !rest.is_empty() {
@@ -53,7 +55,8 @@ pub(super) fn merge(
     Ok(())
 }
 
-/// Merges the first objects of a group, up to an unreadable one. Returns how many it is done with.
+/// Merges the first objects of `group` into one, stopping at `bytes_max` or before an unreadable object.
+/// Returns how many objects the caller should skip, which is at least 1.
 fn merge_first(
     history: &HistoryDirectory,
     group: &[Changes],
@@ -87,7 +90,7 @@ fn merge_first(
     Ok(count.max(1))
 }
 
-/// The objects whose sections a merged one has too.
+/// Returns the objects whose sections are also in a merged object.
 pub(super) fn covered(catalog: &Catalog) -> Vec<Changes> {
     let mut needed = catalog.needed().peekable();
     catalog
@@ -98,8 +101,8 @@ pub(super) fn covered(catalog: &Catalog) -> Vec<Changes> {
         .collect()
 }
 
-/// Removes those of `earlier` that are covered by an object that can be read. A damaged cover is removed
-/// instead, if its sources are all there.
+/// Removes the objects in `earlier` whose merged object can be read back. If the merged object is damaged and
+/// its sources are all there, it is removed instead.
 pub(super) fn remove_covered(
     history: &HistoryDirectory,
     catalog: &Catalog,

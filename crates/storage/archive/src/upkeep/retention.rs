@@ -6,13 +6,13 @@ use crate::history_directory::if_readable;
 use crate::section::CLOCK_SKEW_MAX_SECS;
 use crate::{Error, HistoryDirectory, Listed, Member};
 
-/// Another member's unfinished base that is older than this is not being written any more.
+/// An unfinished base of another member counts as abandoned once nothing was added to it for this long.
 const ABANDONED_SECS: i64 = 24 * 3600;
-/// Results of checks that are kept.
+/// The number of check results that are kept.
 const CHECKS_MAX: usize = 8;
 
-/// Wherever this is interrupted, the rest of the history restores all moments from `cutoff` on. `damaged`
-/// remembers bases that could not be read.
+/// Removes expired and abandoned objects. The order is such that all moments from `cutoff` on can still be
+/// restored if this is interrupted at any point. `damaged` remembers the bases that could not be read.
 pub(super) fn remove_outdated(
     member: &Member<'_>,
     history: &HistoryDirectory,
@@ -28,7 +28,7 @@ pub(super) fn remove_outdated(
     let bases = catalog.bases.iter().filter(is_outdated);
     let last_parts = bases.clone().filter_map(|base| Some(base.part(base.last_part?)));
     let parts = bases.flat_map(|base| base.parts.keys().map(|number| base.part(*number)));
-    // A check with a wrong time would hide the later ones.
+    // A passed check that is dated in the future would hide the results of later checks, so it is removed.
     let now = member.now().secs;
     let (checks, future): (Vec<&CheckName>, Vec<&CheckName>) = catalog
         .checks
@@ -46,16 +46,17 @@ pub(super) fn remove_outdated(
     })
 }
 
-/// Removes the replaced histories that were last written before `cutoff`, if `own` is the one that a restore
-/// means.
+/// Removes the replaced histories that were last written before `cutoff`. It does nothing unless a restore
+/// without flags would read `own`.
 pub(super) fn remove_replaced(own: &HistoryDirectory, descent: &Descent, cutoff: i64) -> Result<(), Error> {
     if !descent.default().is_ok_and(|it| it.name == own.name) {
         return Ok(());
     }
-    // The oldest go first, because a later one may have the only record that they are replaced.
+    // The oldest history is removed first, because a later one may hold the only record that it was replaced.
     let replaced = descent.histories().filter(|(it, _)| descent.is_replaced(it.name));
     for (history, catalog) in replaced.take_while(|(_, it)| it.written_secs < cutoff) {
-        // It counts as replaced as long as a name has the number of its last section.
+        // A history counts as replaced only while one of its names has the number of its last section. So
+        // those objects are removed last, in case this is interrupted.
         let last = format!("{:012}", catalog.last_number());
         remove_listed(history, "", |it| !it.name.contains(&last))?;
         remove_listed(history, "", |_| true)?;
@@ -64,7 +65,8 @@ pub(super) fn remove_replaced(own: &HistoryDirectory, descent: &Descent, cutoff:
     Ok(())
 }
 
-/// Removes objects of a directory, without keeping all names in memory.
+/// Removes the objects below `dir` that are outdated. It works in batches, so that it need not keep all names
+/// in memory.
 fn remove_listed(
     history: &HistoryDirectory,
     dir: &str,
@@ -77,7 +79,7 @@ fn remove_listed(
             names.extend(is_outdated(&it).then_some(it.name));
             names.len() < max
         })?;
-        // A storage may confirm removals that it does not make.
+        // A storage may acknowledge removals without making them. The loop must end then too.
         if names.is_empty() || names == before {
             return Ok(());
         }
@@ -86,7 +88,8 @@ fn remove_listed(
     }
 }
 
-/// The newest base that is not later than `cutoff` and can be read, if anything precedes it.
+/// Returns the oldest base that retention must keep: the newest readable one that was written before
+/// `cutoff`. Returns `None` if there is none, or if nothing precedes it that could be removed.
 fn oldest_needed(
     member: &Member<'_>,
     history: &HistoryDirectory,
@@ -94,7 +97,8 @@ fn oldest_needed(
     cutoff: i64,
     damaged: &mut Vec<BaseName>,
 ) -> Result<Option<BaseName>, Error> {
-    // The times in the names are those of the members' clocks, which may be wrong.
+    // This uses the storage's times, because those in the names come from the members' clocks, which may be
+    // wrong.
     let early: Vec<&Base> = catalog
         .complete_bases()
         .take_while(|base| base.written_secs < cutoff)
