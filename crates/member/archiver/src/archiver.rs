@@ -1,8 +1,9 @@
 //! Runs crate [`archive`] on two threads: one uploads changes, and the other does the upkeep.
 //!
-//! No request waits for either. The only effect on the member is the store's hold on compacted changes, which
-//! [`limit_hold`] ends before it does harm. Only threads named `archive-…` touch the storage, or even its
-//! path. A panic in them does not end the process.
+//! Client reads and writes never wait for either thread. The only effect on the member is that its store
+//! keeps compacted changes until they are archived, and [`limit_hold`] limits the space for those. Only
+//! threads named `archive-…` access the storage or even its path, because that may hang. A panic in one of
+//! them does not end the process.
 
 mod peers;
 mod record;
@@ -33,20 +34,22 @@ pub use peers::RUNS_PATH;
 pub use report::write_metrics;
 pub use storage::{check, contained, open_directory};
 
-/// Compacted changes that a member keeps while they are not archived.
+/// A member keeps at most this many bytes of compacted changes that are not archived yet.
 const HELD_BYTES_MAX: u64 = 1 << 30;
-/// The time for which it keeps any while its store or its disk is nearly full.
+/// Once its store or disk has been nearly full for this long, a member drops the compacted changes that are
+/// not archived yet.
 const HOLD_WHILE_FULL: Duration = Duration::from_secs(3);
-/// The time for which a check or a read waits for an election, an upload or a first base.
+/// A check or a read waits this long for an election, an upload or the first base.
 const READY_WAIT: Duration = Duration::from_secs(20);
-/// The time for which the member tries to learn the revision of the cluster.
+/// The member waits this long for a read barrier, which confirms that it is up to date.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
-/// The uploader computes the status in each period of upkeep, so that it soon notices a copy of the cluster
-/// that writes to its history. The other members do that once in this many periods.
+/// The uploader computes the status in each period of upkeep, so that it soon notices if a copy of the
+/// cluster writes to its history. The other members compute it once in this many periods.
 const STATUS_PERIODS: u32 = 5;
-/// A lowered retention takes effect this long after the member has found its history. The member may be a
-/// clone of another's disk. The original notices that within a minute, whatever its interval, and begins a
-/// history of its own, beside which nothing expires.
+/// A lowered retention takes effect this long after the member has found its history. The member may be
+/// running on a clone of another member's disk, and must not remove objects that the original needs. The
+/// original notices the clone within a minute, whatever its interval, and begins a history of its own. From
+/// then on, nothing expires.
 const LOWERING_DELAY: Duration = Duration::from_secs(180);
 
 pub struct Archiver {
@@ -54,16 +57,17 @@ pub struct Archiver {
     replica: Arc<Replica>,
     runtime: Handle,
     times: Arc<Times>,
-    /// Set once the bucket could be opened.
+    /// This is set once the bucket has been opened.
     opened: OnceLock<Opened>,
     record: Record,
     /// A random number that distinguishes this process's sections from those of others with its member ID.
     run: u64,
     state: SharedState,
     threads: Mutex<Vec<JoinHandle<()>>>,
-    /// Held while a client reads the archive, which takes some 100 MB.
+    /// Only one client at a time may read the archive, because a read takes about 100 MB of memory.
     pub reading: Arc<tokio::sync::Mutex<()>>,
-    /// Held while a request for the status lists it, so that a storage that hangs takes one thread only.
+    /// Only one status request at a time may list the archive, so that a hanging storage blocks only one
+    /// thread.
     listing: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -110,7 +114,7 @@ impl Archiver {
         }
     }
 
-    /// Uploads the last changes if that is quick, and ends the threads.
+    /// Ends the threads, after waiting briefly for the last changes to be uploaded.
     pub fn stop(&self) {
         self.state.stop();
         if let Some(opened) = self.opened.get() {
@@ -121,12 +125,13 @@ impl Archiver {
         }
     }
 
-    /// The last revision that is known to be archived.
+    /// Returns the last revision that is known to be archived, or 0 until the history is found.
     pub fn revision(&self) -> i64 {
         self.state.lock().archived().map_or(0, |it| it.position.revision)
     }
 
-    /// Yields the messages of the call `Archive.Read`. `send` returns false if the receiver is gone.
+    /// Passes the responses of the call `Archive.Read` to `send`, which returns false if the receiver is
+    /// gone.
     pub fn read(
         &self,
         request: &ArchiveReadRequest,
@@ -136,8 +141,9 @@ impl Archiver {
             .state
             .retry(READY_WAIT, || self.state.lock().archived())?
             .history;
-        // A revision that was compacted a moment ago may not be uploaded yet. Unlike a time, it is refused
-        // before any message is sent, so the read can be repeated.
+        // A revision that was just compacted may not be uploaded yet, so the read waits for it. Retrying is
+        // harmless, because a missing revision is refused before any message is sent. That is not true of a
+        // time.
         let is_due = (1..=self.replica.mvcc.current()).contains(&request.revision);
         let limit = if is_due { READY_WAIT } else { Duration::ZERO };
         self.state.retry(limit, || history.send_changes(request, send))
@@ -153,7 +159,8 @@ impl Archiver {
         Ok(check)
     }
 
-    /// Runs long work, which may upload too, and publishes the end of the archive afterwards.
+    /// Runs long work under the upkeep's lock. The work may upload too, so the end of the archive is
+    /// published afterwards.
     fn with_upkeep<T>(
         &self,
         work: impl FnOnce(&mut Upkeep, &Member<'_>, &Mutex<Uploader>) -> Result<T, Error>,
@@ -165,8 +172,8 @@ impl Archiver {
         result
     }
 
-    /// Publishes and records the end of the archive. The caller holds the uploader's lock, so that no
-    /// earlier end replaces a later one.
+    /// Publishes the end of the archive to other threads, and writes its history into the record. The caller
+    /// holds the uploader's lock, so that an earlier end can't overwrite a later one.
     fn note_end(&self, uploader: &Uploader) {
         self.state.lock().public_key.clone_from(&uploader.key);
         if let Some(archived) = uploader.archived() {
@@ -178,7 +185,7 @@ impl Archiver {
         }
     }
 
-    /// Plans a restore, and compares it with the cluster. The result is kept for the metrics, and starts a
+    /// Plans a restore, and compares it with the cluster. The result is kept for the metrics, and requests a
     /// repair if one is needed.
     fn compute_status(&self) -> Status {
         let (archived, settings) = (self.state.lock().archived(), self.settings());
@@ -200,7 +207,8 @@ impl Archiver {
         Settings::new(self.config.interval)
     }
 
-    /// `pending` keeps an attempt that hangs, so that no second one is started.
+    /// Opens the bucket, unless it is open already. An attempt that hangs is kept in `pending`, so that the
+    /// next call waits for it instead of starting another thread.
     fn open(&self, pending: &mut Option<storage::Opening>) -> Result<&Opened, Error> {
         if let Some(opened) = self.opened.get() {
             return Ok(opened);
@@ -233,7 +241,8 @@ impl Archiver {
                 self.note_end(&uploader);
                 result
             });
-            // After a failure, a long interval would leave the member without its history for that long.
+            // A failure is retried within a second. With a long interval, the member would otherwise not know
+            // its history for all that time.
             let pause = match result {
                 Ok(()) => self.config.interval,
                 Err(_) => self.settings().intervals(1),
@@ -243,7 +252,7 @@ impl Archiver {
                 return;
             }
             is_last = !self.state.wait(pause);
-            // A storage that was never opened gets no last upload, which could only delay the stop.
+            // If the storage was never opened, a last upload could only delay the stop.
             if is_last && self.opened.get().is_none() {
                 return self.state.end_upload(Err(Error::Interrupted), true);
             }
@@ -252,7 +261,7 @@ impl Archiver {
 
     fn keep_up(&self) {
         let (settings, mut asked_at, mut found_at) = (self.settings(), Instant::now(), None);
-        // A first base is due soon, even if uploads are rare.
+        // This wakes at least once a second even if uploads are rare, so that the first base is written soon.
         while self.state.wait(settings.intervals(1)) {
             if asked_at.elapsed() >= settings.upkeep_period() || self.retention() == Duration::MAX {
                 self.ask_peers();
@@ -270,7 +279,8 @@ impl Archiver {
             let is_due = state
                 .computed_at
                 .is_none_or(|at| at.elapsed() >= state.status_pause);
-            // After a repair the pause counts, so that one that does not help is not repeated at once.
+            // A round of upkeep outdates the status. After a repair, though, the status waits for its pause
+            // to end, so that a repair that does not help is not repeated at once.
             let is_outdated = result == Ok(true) && repair == Repair::None;
             if result != Ok(false) {
                 state.upkeep_error = state.log_failure(result.map(drop));
@@ -282,7 +292,8 @@ impl Archiver {
         }
     }
 
-    /// Runs `work` with the parts of this member. If it `is_long`, it pauses for writes, and ends at a stop.
+    /// Runs `work` with the view of this member that crate `archive` needs. If `is_long`, the work pauses to
+    /// make room for client writes, and is cancelled when the member stops.
     fn as_member<T>(
         &self,
         is_long: bool,

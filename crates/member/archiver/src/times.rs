@@ -1,8 +1,10 @@
 //! Notes the revision of this member at the start of each second, and keeps these marks across restarts.
 //!
-//! Each mark needs a read barrier of its own. Only that shows that the member is caught up: a follower with a slow disk, or
-//! one that is cut off, does not know the leader's commit index. The file is never synced: a crash loses the last
-//! marks, which leaves the times of some revisions unknown, but none wrong. `docs/formats/times.md` describes it.
+//! Each mark needs a read barrier of its own, because nothing else shows that the member is caught up: a
+//! follower that has a slow disk or is cut off does not know the leader's commit index.
+//!
+//! The file is never synced. A crash loses the last marks, which leaves the times of some revisions unknown,
+//! but makes none wrong. `docs/formats/times.md` describes the file.
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;
@@ -19,16 +21,17 @@ use types::ErrorKind;
 use crate::archiver::Archiver;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// A revision that is read later than this after the start of a second is no mark for it.
+/// A revision that is read later than this after the start of a second is not used as the mark for that
+/// second.
 const DELAY_MAX: Duration = Duration::from_millis(500);
 
-/// The file is rewritten when it has this many more records than twice the timeline.
+/// The file is rewritten once it has twice as many records as the timeline has marks, plus this many.
 const OUTDATED_RECORDS_MAX: usize = 4096;
 
 #[cfg_attr(test, derive(Default))]
 pub struct Times {
     pub timeline: Mutex<Timeline>,
-    /// `None` if the file can't be used. Times then last until the next restart.
+    /// This is `None` if the file can't be used. The marks are then lost at the next restart.
     file: Mutex<Option<MarkFile>>,
 }
 
@@ -94,11 +97,12 @@ impl Times {
 pub struct Timekeeper {
     pub replica: Arc<Replica>,
     pub times: Arc<Times>,
-    /// Marks are kept until it has archived their revisions.
+    /// If there is an archiver, marks are kept until it has archived their revisions.
     pub archiver: Option<Arc<Archiver>>,
 }
 
-/// Adds a mark with the current state. Returns whether that differs from the last one.
+/// Adds a mark for the current revision and log index. Returns whether they differ from those of the last
+/// mark.
 fn add_mark(keeper: &Timekeeper, secs: i64) -> bool {
     let mut timeline = keeper.times.timeline.lock();
     let commit = keeper.replica.store.appended();
@@ -120,7 +124,8 @@ fn add_mark(keeper: &Timekeeper, secs: i64) -> bool {
     has_changed
 }
 
-/// Marks the current second if no revision can have been created in it. The member must have caught up.
+/// Adds a mark for the current second at startup, if the revision is still that of the last mark, so that
+/// none can have been created within this second. The member must have caught up.
 pub fn mark_start(keeper: &Timekeeper) {
     let last = keeper.times.timeline.lock().marks().next_back();
     if keeper.replica.mvcc.current() == last.map_or(types::Revision::FIRST, |last| last.revision) {
@@ -128,7 +133,8 @@ pub fn mark_start(keeper: &Timekeeper) {
     }
 }
 
-/// Marks the next second, if the cluster stops with this member.
+/// Adds a mark for the next second if this member is the only voter. Nothing can change after it has stopped,
+/// so that mark is known in advance.
 pub fn mark_stop(keeper: &Timekeeper) {
     if keeper.replica.status.raft().lone_leader && keeper.times.timeline.lock().marks().len() > 0 {
         add_mark(keeper, moment::secs(SystemTime::now()) + 1);
@@ -146,30 +152,33 @@ pub async fn keep(keeper: Timekeeper) {
             && add_mark(&keeper, secs)
         {
             let keeper = keeper.clone();
-            // It fails only while the server stops.
+            // This fails only while the server is stopping.
             let _ = tasks::run_blocking(move || keeper.times.save()).await;
         }
     }
 }
 
-/// Returns the second that has just begun, if the barrier passes soon enough for the state to be that of its start.
+/// Returns the second that has just begun, if the barrier passes soon enough for the state to be that of its
+/// start.
 async fn confirmed_second(
     barrier: impl Future<Output = Result<(), ErrorKind>>,
     since_1970: impl Fn() -> Duration,
 ) -> Option<i64> {
     let began = since_1970();
     let left = DELAY_MAX.checked_sub(delay(began))?;
-    // The deadline is looked at first, so that the barrier does not get to warn of a slow read.
+    // The deadline is polled first, so that a barrier that has timed out does not log a warning about a slow
+    // read.
     tokio::select! {
         biased;
         () = tokio::time::sleep(left) => return None,
         passed = barrier => passed.ok()?,
     }
-    // A process that was paused finds the barrier passed, however late it is.
+    // If the process was paused, the barrier may seem to have passed in time. So the wall clock is checked
+    // too.
     (since_1970().checked_sub(began)? <= left).then_some(began.as_secs() as i64)
 }
 
-/// The time since the start of the second.
+/// Returns how far `time` is past the start of its second.
 fn delay(time: Duration) -> Duration {
     Duration::from_nanos(time.subsec_nanos().into())
 }

@@ -1,4 +1,5 @@
-//! Exchanges the members' histories and retentions. `docs/formats/peer.md` describes the request.
+//! Exchanges each member's history and retention with its peers. `docs/formats/peer.md` describes the
+//! request.
 
 use std::time::Duration;
 
@@ -11,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use super::Archiver;
 use super::record::Entry;
 
-/// Returns the record of a member. Those without an archive respond with 204, and Go and release 0.3.0 with
-/// 404.
+/// A request to this path returns the member's record. A member without an archive responds with 204, and
+/// etcd and release 0.3.0 respond with 404.
 pub const RUNS_PATH: &str = "/keelson/runs";
 
 #[derive(Default, Serialize, Deserialize)]
@@ -22,15 +23,16 @@ struct Response {
     entry: Entry,
     /// Release 0.4.0 has a retention too, but does not report it.
     retention_secs: Option<u64>,
-    /// Release 0.4.0 needs these three fields, and takes their defaults for a member that knows nothing.
+    /// Release 0.4.0 requires these three fields. It takes their default values to mean that the member knows
+    /// nothing.
     run: u64,
     earlier_runs: Vec<(u64, u64)>,
     has_history: bool,
 }
 
 impl Archiver {
-    /// The body of the response to [`RUNS_PATH`]. `None` until the member has caught up, because its data may
-    /// be of another lineage.
+    /// Returns the body of the response to [`RUNS_PATH`]. It is `None` until the member has caught up,
+    /// because until then its data may be of another lineage.
     pub fn runs_json(&self) -> Option<Vec<u8>> {
         let record = self.record.get();
         let response = Response {
@@ -43,9 +45,10 @@ impl Archiver {
             .filter(|_| self.state.lock().is_uploading)
     }
 
-    /// Returns the histories that this member and the others have recorded. The record keeps the others'
-    /// retentions, and their history if it has none, because they may be removed before this member reaches
-    /// the storage.
+    /// Requests the peers' records, and returns the histories that they and this member have recorded.
+    ///
+    /// The peers' retentions are saved in this member's record. So is a peer's history if the record has
+    /// none, because the peers may be removed before this member first reaches the storage.
     pub(super) fn ask_peers(&self) -> Vec<Recorded> {
         let (client, mut peers) = (MemberClient::of(&self.replica), self.replica.members());
         peers.retain(|it| it.id != self.replica.id && !self.state.lock().is_stopping);
@@ -77,7 +80,8 @@ impl Archiver {
         histories
     }
 
-    /// The longest retention of any member. [`Duration::MAX`] if one has run, but not reported its own.
+    /// Returns the longest retention of any member. It is [`Duration::MAX`], so that nothing expires, while a
+    /// member that has ever started has not reported its retention.
     pub(super) fn retention(&self) -> Duration {
         let (record, mut peers) = (self.record.get(), self.replica.members());
         peers.retain(|it| it.id != self.replica.id && !it.name.is_empty());

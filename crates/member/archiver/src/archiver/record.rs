@@ -1,4 +1,5 @@
-//! The record of a member's history in the archive. `docs/formats/archive.md` describes the file.
+//! The file in which a member records the history of the archive that it continues. `docs/formats/archive.md`
+//! describes it.
 //!
 //! The record is among the files of the store, so a member whose store was fetched or replaced has none.
 
@@ -17,7 +18,7 @@ const FILE_NAME: &str = "ARCHIVE";
 
 pub struct Record {
     path: PathBuf,
-    /// The inode of the store's directory.
+    /// The inode of the store's directory, by which a copy of that directory is recognized.
     inode: u64,
     content: Mutex<Content>,
 }
@@ -32,17 +33,18 @@ pub struct Content {
     inode: u64,
     /// The retention that each other member has last reported, in seconds.
     pub retentions: BTreeMap<String, Option<u64>>,
-    /// The fields of release 0.4.0 are kept. Without them, it would take a downgraded member for a copy.
+    /// The fields that only release 0.4.0 uses are preserved. After a downgrade, that release would otherwise
+    /// take the member for a copy.
     #[serde(flatten)]
     others: BTreeMap<String, serde_json::Value>,
 }
 
-/// The history that a member has last continued, and where.
+/// The history that a member has last continued, and the URL at which it did so.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Entry {
     history: String,
-    /// This is only a hash, because the peer port shows it, and only root may see the URL.
+    /// Only a hash of the URL is kept, because the peer port shows this entry, and only root may see the URL.
     url_hash: u64,
 }
 
@@ -57,8 +59,9 @@ impl Entry {
 
     pub fn seen_from(&self, url: &str) -> Option<Recorded> {
         let history = HistoryName::parse(&self.history)?;
-        // Release 0.4.0 has not recorded its URL. A directory is taken for the same, because an upgrade often
-        // comes with a reboot, after which the volume may not be mounted.
+        // Release 0.4.0 did not record the URL. A `file:` URL is assumed to be unchanged then, so that a
+        // volume that is not mounted is noticed. That is likely after the reboot that often comes with an
+        // upgrade.
         let is_here = *self == Entry::new(history, url) || self.url_hash == 0 && url.starts_with("file:");
         Some(Recorded { history, is_here })
     }
@@ -74,8 +77,8 @@ impl Record {
         Record { path, inode, content }
     }
 
-    /// Reads the record, and notes the member's settings in it. A lower retention for the same URL has to wait
-    /// for [`lower_retention`](Self::lower_retention).
+    /// Reads the record, and notes the member's settings in it. A lower retention for the same URL has to
+    /// wait for [`lower_retention`](Self::lower_retention).
     pub fn at_start(dir: &Path, config: &ArchiveConfig) -> Record {
         let (record, secs) = (Record::read(dir), config.retention.as_secs());
         record.change(|it| {
@@ -84,7 +87,8 @@ impl Record {
                 is_here: true,
             }) = it.entry.seen_from(&config.url)
             {
-                // A record of release 0.4.0 gets this URL, so that another one is recognized as new.
+                // A record of release 0.4.0 has no URL. It gets this one, so that a later change of the URL
+                // is noticed.
                 it.entry = Entry::new(history, &config.url);
                 if secs < it.retention_secs {
                     return;
@@ -95,7 +99,8 @@ impl Record {
         record
     }
 
-    /// Does nothing in a copy of the directory, which must not shorten the history of the original.
+    /// Sets the retention to `secs`, unless the store's directory is a copy. A copy must not shorten the
+    /// history of the original.
     pub fn lower_retention(&self, secs: u64) {
         self.change(|it| {
             if it.inode == self.inode {
@@ -108,7 +113,8 @@ impl Record {
         self.content.lock().clone()
     }
 
-    /// If the file can't be written, the change lasts until the member stops.
+    /// Changes the record and saves it. If the file can't be written, the change lasts only until the member
+    /// stops.
     pub fn change(&self, change: impl FnOnce(&mut Content)) {
         let mut content = self.content.lock();
         let before = content.clone();

@@ -1,4 +1,4 @@
-//! The state of the archive for `etcdctl archive status`, `doctor`, the console and the metrics.
+//! Reports the state of the archive to `etcdctl archive status`, `doctor`, the console and the metrics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,8 @@ const NOT_LOWERED: &str = "a lower retention takes effect three minutes after th
                            copied, first start the member once with the earlier retention, or give it another URL";
 
 impl Archiver {
-    /// The last status, updated by this member's uploads and failures since. It makes no request.
+    /// Returns the last computed status, updated with this member's uploads and failures since then. It does
+    /// not access the storage.
     pub fn facts(&self) -> doctor::Archive {
         let (has_leader, state) = (self.replica.leader().is_some(), self.state.lock());
         let (status, summary) = (&state.status, &state.status.summary);
@@ -24,7 +25,7 @@ impl Archiver {
         let last = summary.spans.last().map(|span| span.last).unwrap_or_default();
         let end = state.archived.as_ref().filter(|_| status.problem.is_none());
         let later = end.map(|it| it.position).unwrap_or_default();
-        // The lag of a status that has failed goes on growing.
+        // If the last status had a problem and a lag, that lag is assumed to have grown since.
         let stuck_since = state
             .computed_at
             .filter(|_| status.problem.is_some() && status.lag_secs > 0);
@@ -56,8 +57,8 @@ impl Archiver {
         }
     }
 
-    /// Lists the archive on a thread of its own, and responds within `limit`. It fails if the member has not
-    /// found its history yet, and knows of no problem.
+    /// Computes a new status on a separate thread, and returns within `limit`. It fails only if the member
+    /// has not found its history yet and has no error to report.
     pub async fn status(self: &Arc<Self>, limit: Duration) -> Result<ArchiveStatusResponse, Error> {
         let status = self.status_in_time(limit).await;
         let error = self.state.lock().error();
@@ -66,7 +67,7 @@ impl Archiver {
             archived => archived.map(|it| it.history.name.to_string()),
         };
         let mut problems = Vec::from_iter(error.map(|it| it.to_string()));
-        // A storage that fails would be named twice.
+        // If the storage fails, the uploader and the status both report that. It is shown only once.
         let is_news = |it: &Error| problems.is_empty() || !matches!(it, Error::Bucket(_) | Error::NoResponse);
         problems.extend(status.problem.filter(is_news).map(|it| it.to_string()));
         problems.dedup();
@@ -133,7 +134,8 @@ impl Archiver {
         }
     }
 
-    /// If the storage can't be listed, the lag is measured against the last known end of the archive.
+    /// Computes the status within `limit`. If the storage can't be listed, the lag is measured against the
+    /// last known end of the archive.
     async fn status_in_time(self: &Arc<Self>, limit: Duration) -> Status {
         let archiver = self.clone();
         let compute = async {
@@ -141,7 +143,7 @@ impl Archiver {
             contained(move || {
                 let _turn = turn;
                 let mut status = Status::default();
-                // The other half of the time is left for the last attempt.
+                // Retries end after half the limit, which leaves the last attempt time to finish.
                 let _ = archiver.state.retry(limit / 2, || {
                     status = archiver.compute_status();
                     status.problem.clone().map_or(Ok(()), Err)

@@ -26,19 +26,20 @@ pub struct SharedState {
 #[derive(Default)]
 pub struct State {
     pub archived: Option<Archived>,
-    /// The key with which this member encrypts.
+    /// The public half of the key with which this member encrypts objects.
     pub public_key: String,
-    /// The start of the first upload since the last one that has succeeded.
+    /// The time at which the first upload since the last successful one began. It is `None` if the last
+    /// upload succeeded and no new one has begun.
     pub behind_since: Option<Instant>,
     upload_error: Option<Error>,
     pub upkeep_error: Option<Error>,
     logged_at: Option<Instant>,
     has_panicked: bool,
-    /// The last status, when it was computed, and the time from then to the next.
+    /// The last status, the time at which it was computed, and the pause until the next one is due.
     pub status: Status,
     pub computed_at: Option<Instant>,
     pub status_pause: Duration,
-    /// The repair that the last status calls for, until the upkeep takes it.
+    /// The repair that the last status calls for. The upkeep thread takes it from here.
     pub repair: Repair,
     /// Whether the upload thread has started, and has not done its last upload.
     pub is_uploading: bool,
@@ -50,7 +51,7 @@ impl SharedState {
         self.state.lock()
     }
 
-    /// Waits until the next multiple of `interval`. Returns false if the member stops.
+    /// Waits until the wall clock reaches the next multiple of `interval`. Returns false if the member stops.
     pub fn wait(&self, interval: Duration) -> bool {
         let now = SystemTime::now().duration_since(UNIX_EPOCH + MARK_DELAY);
         let passed = Duration::from_nanos((now.unwrap_or_default().as_nanos() % interval.as_nanos()) as u64);
@@ -60,8 +61,8 @@ impl SharedState {
         !state.is_stopping
     }
 
-    /// Repeats the work of a request for up to `limit`, while it only came too early. A member that is
-    /// starting or busy must not look like one that fails.
+    /// Retries a request's work for up to `limit`, as long as it fails only because it came too early. A
+    /// member that is starting or busy must not look as if it had failed.
     pub fn retry<T>(&self, limit: Duration, mut work: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
         let began = Instant::now();
         loop {
@@ -106,26 +107,26 @@ impl SharedState {
 }
 
 impl State {
-    /// The end of this member's history, or the reason why it is not known.
+    /// Returns the end of this member's history, or the reason why it is not known.
     pub fn archived(&self) -> Result<Archived, Error> {
         self.archived
             .clone()
             .ok_or(self.error().unwrap_or(Error::NotCompared))
     }
 
-    /// Why this member cannot write the archive.
+    /// Returns the reason why this member cannot write the archive, if there is one.
     pub fn error(&self) -> Option<Error> {
         let panic = self.has_panicked.then_some(Error::Panicked);
         panic.or(self.upload_error.clone()).or(self.upkeep_error.clone())
     }
 
-    /// The time for which uploads have failed or not ended.
+    /// Returns the seconds for which uploads have been failing or hanging.
     pub fn lag_secs(&self) -> i64 {
         self.behind_since
             .map_or(0, |since| since.elapsed().as_secs() as i64)
     }
 
-    /// The last status, with the reason why there is no newer one.
+    /// Returns the last status, with `problem` as the reason why no newer one could be computed.
     pub fn status_with(&self, problem: Error) -> Status {
         Status {
             problem: Some(problem),
@@ -133,7 +134,8 @@ impl State {
         }
     }
 
-    /// Logs and returns the error, unless it says nothing about the archive.
+    /// Returns the error, and logs it if it is the first or `LOG_INTERVAL` has passed. Work that came too
+    /// early or was interrupted does not count as a failure.
     pub fn log_failure(&mut self, result: Result<(), Error>) -> Option<Error> {
         let error = result
             .err()

@@ -13,24 +13,24 @@ use settings::{ArchiveConfig, Config};
 
 use super::record::Record;
 
-/// The time for which a start, or an upload, waits for the storage to be opened.
+/// A starting member, or an upload, waits this long for the storage to be opened.
 pub(super) const OPEN_WAIT: Duration = Duration::from_secs(5);
-/// The time for [`check`]. A request gives up sooner, with a better error.
+/// The timeout of [`check`]. A single request to the storage times out sooner, and gives a better error.
 const CHECK_WAIT: Duration = Duration::from_secs(60);
 
 type Pending<T> = Receiver<Result<T, Error>>;
-/// Yields the bucket, and whether it is in the data directory.
+/// Receives the opened bucket, and whether it lies within the data directory.
 pub(super) type Opening = Pending<(Arc<dyn Bucket>, bool)>;
 
-/// Checks the key, the bucket and its permissions. It leaves nothing behind, unless the bucket forbids
+/// Checks the key, the bucket and its permissions. It leaves no object behind, unless the bucket forbids
 /// removals.
 pub fn check(config: &ArchiveConfig) -> Result<(), Error> {
     let config = config.clone();
     wait(&start(move || probe(&config)), CHECK_WAIT)
 }
 
-/// Opens the directory of a `file://` archive, if it responds in time. The archive reports other errors
-/// itself.
+/// Opens the directory of a `file://` archive, if it responds in time. Other failures just return `None`,
+/// because the uploader reports them later.
 pub fn open_directory(config: &Config) -> Option<File> {
     let url = config.archive.as_ref()?.url.clone();
     let store = replica::data_dir_of(config).store();
@@ -53,8 +53,8 @@ pub(super) fn open(url: String, config: &Config) -> Opening {
     })
 }
 
-/// Starts work for a request on a thread of its own, so that it takes none from other requests, and a panic
-/// is only an error.
+/// Runs a request's work on a thread of its own. So a hanging storage blocks no thread that other requests
+/// need, and a panic becomes an error.
 pub fn contained<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> impl Future<Output = Result<T, Error>> {
@@ -70,7 +70,8 @@ pub(super) fn wait<T>(pending: &Pending<T>, limit: Duration) -> Result<T, Error>
     })?
 }
 
-/// If the thread does not start or panics, the channel is closed.
+/// Runs `work` on a new thread. If the thread can't be started, or panics, the receiver finds the channel
+/// closed.
 fn start<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Pending<T> {
     let (sender, receiver) = channel();
     let _ = std::thread::Builder::new()
@@ -79,8 +80,8 @@ fn start<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'st
     receiver
 }
 
-/// The path of a `file://` URL. It is created unless the member has archived there: then its volume is not
-/// mounted.
+/// Returns the path of a `file://` URL, and creates the directory if it is missing. It is not created if the
+/// member has archived there before, because then its volume is probably not mounted.
 fn directory(url: &str, store: PathBuf) -> Option<PathBuf> {
     let Ok(Location::Directory(path)) = Location::parse(url) else {
         return None;
