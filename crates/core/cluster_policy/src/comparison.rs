@@ -1,6 +1,7 @@
-//! The comparison of the members' whole contents: the entry at which they compare, and what follows from the results.
+//! Defines the log entry at which members compare their whole contents, and judges the results.
 //!
-//! The entry is a request to list alarms. It changes nothing, and members in Go and older releases apply it like any other.
+//! The entry is a request to list alarms. It changes nothing, so etcd members and older releases can apply it
+//! like any other.
 
 use bytes::Bytes;
 use prost::Message;
@@ -9,14 +10,15 @@ use proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest};
 use serde::{Deserialize, Serialize};
 use types::MemberId;
 
-/// Listing alarms ignores the member ID. This one is the text `contents`.
+/// Listing alarms ignores the member ID, so that field is free to mark the request. Its bytes spell
+/// `contents`.
 const MARK: AlarmRequest = AlarmRequest {
     action: AlarmAction::Get as i32,
     member_id: u64::from_be_bytes(*b"contents"),
     alarm: AlarmType::None as i32,
 };
 
-/// The request that makes all members compare their contents as of its entry.
+/// Returns the request that makes all members compare their contents as of its log entry.
 pub fn request() -> InternalRaftRequest {
     InternalRaftRequest {
         alarm: Some(MARK),
@@ -24,14 +26,14 @@ pub fn request() -> InternalRaftRequest {
     }
 }
 
-/// The only field of an `InternalRaftRequest` that [`is_request`] reads.
+/// Decodes only the alarm field of an `InternalRaftRequest`, because [`is_request`] needs no other.
 #[derive(Clone, PartialEq, Message)]
 struct AlarmField {
     #[prost(message, optional, tag = "10")]
     alarm: Option<AlarmRequest>,
 }
 
-/// Whether an entry has a [`request`].
+/// Whether the data of a log entry is a [`request`] for a comparison.
 pub fn is_request(data: Bytes) -> bool {
     AlarmField::decode(data).is_ok_and(|request| request.alarm == Some(MARK))
 }
@@ -42,15 +44,17 @@ pub struct Digests {
     pub changes: u64,
     pub index: u64,
     pub tables: u64,
-    /// Release 0.3.0 lacks this.
+    /// Release 0.3.0 does not send this digest.
     pub tables_without_passwords: Option<u64>,
 }
 
-/// A part of the contents. Each is judged by itself, so that a lasting difference in one does not hide the other.
+/// A part of the contents. Each part is judged separately, so that a lasting difference in one does not hide
+/// a new one in the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
     Keys,
-    /// Leases, alarms, users and roles. Passwords do not count, because etcd up to 3.4 salted them on each member.
+    /// Leases, alarms, users and roles. Passwords do not count, because etcd up to 3.4 salted them on each
+    /// member.
     Tables,
 }
 
@@ -69,20 +73,20 @@ impl Part {
     }
 }
 
-/// The meaning of the results for one member. It decides only what the member reports. A majority need not be right: a member
-/// that has installed another one's state has its faults too.
+/// What a comparison means for one member. It decides only what the member reports, because a majority need
+/// not be right: a member that has installed another one's state has copied its faults too.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// A majority of the voters has what this member has.
+    /// A majority of the voters has the same contents as this member.
     Confirmed,
-    /// These voters have something else, and no majority agrees with this member.
+    /// These voters have other contents, and no majority agrees with this member.
     Differs(Vec<MemberId>),
     /// Too few voters have responded.
     Unknown,
 }
 
-/// Judges a member's `own` digests by those of the voters that have some, itself included if it votes. `voters` is the number
-/// of all.
+/// Compares a member's `own` digests with those of the voters that have responded. `digests` includes the
+/// member itself if it is a voter, and `voters` is the total number of voters.
 pub fn judge(part: Part, own: &Digests, digests: &[(MemberId, Digests)], voters: usize) -> Verdict {
     let others = digests.iter().filter(|(_, other)| !part.is_equal(own, other));
     let others: Vec<MemberId> = others.map(|(id, _)| *id).collect();

@@ -1,17 +1,19 @@
-//! The time at which a member requests the next [comparison of contents](crate::comparison). Times count from the start of the member.
+//! Decides when a member requests the next [comparison of contents](crate::comparison). All times count from
+//! the start of the member.
 
 use std::time::Duration;
 
-/// Time from the start to the first comparison, and from one to the next. Each member adds a random part of [`SPREAD`], so
-/// that usually only one of them requests it.
+/// The time from the start to the first comparison, and between two comparisons. Each member adds a random
+/// part of [`SPREAD`], so that usually only one of them sends the request.
 const FIRST_AFTER: Duration = Duration::from_secs(3600);
 const INTERVAL: Duration = Duration::from_secs(23 * 3600);
 const SPREAD: Duration = Duration::from_secs(600);
 
-/// Time after which a comparison is repeated that some member could not do. It doubles up to [`INTERVAL`].
+/// If a comparison has no result, it is repeated after this time, which doubles up to [`INTERVAL`].
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
-/// Time from an installation to the request for a comparison, and between two attempts to propose it.
+/// The time from installing a snapshot to requesting a comparison, and between two attempts to propose that
+/// request.
 const REQUEST_PAUSE: Duration = Duration::from_secs(2);
 
 pub struct Schedule {

@@ -1,23 +1,24 @@
 //! Decides when full disks raise alarm NOSPACE.
 //!
-//! A member stops when it cannot write its raft log. If a quorum did that, the cluster would serve nothing, not even the
-//! deletions that make room. So the alarm stops writes while there is still space for those. Full disks of a minority
-//! raise no alarm, because the other members can continue without them.
+//! A member stops when it cannot write its raft log. If a quorum did that, the cluster would serve nothing,
+//! not even the deletions that make room. So the alarm stops writes while there is still space for those.
+//! Full disks of a minority raise no alarm, because the other members can continue without them.
 
 use std::collections::VecDeque;
 
-/// Log space that is kept for deletions, compactions, leases and elections: half of a log file.
+/// This much log space, half of a log file, is reserved for deletions, compactions, leases and elections.
 const LOG_RESERVE_BYTES: u64 = 32_000_000;
 
-/// Disk space that is kept for rewriting the store. A smaller store needs only its own size.
+/// This much disk space is reserved for rewriting the store. A smaller store needs only its own size.
 const STORE_RESERVE_BYTES: u64 = 128 << 20;
 
-/// Requests in progress are still written after the alarm is proposed, to the log and to the store. So the reserve of the
-/// store is at least what was logged in this time.
+/// Requests in progress are still written to the log and the store after the alarm is proposed. So the
+/// store's reserve is at least what was logged within this many milliseconds.
 const RECENT_MS: u64 = 4000;
 
-/// Bytes that may be logged after the store has lost its reserve, so that a disk that another program fills briefly
-/// causes no outage. The store keeps more than this in memory while it cannot write.
+/// After the store has lost its reserve, this many more bytes may be logged before the disk counts as full.
+/// So another process that briefly fills the disk causes no outage. The store can keep more than this in
+/// memory while it cannot write.
 const GRACE_BYTES: u64 = 16_000_000;
 
 /// One measurement of a member's disks. The raft log may have a disk of its own.
@@ -32,18 +33,20 @@ pub struct DiskSpace {
     pub appendable_bytes: u64,
 }
 
-/// Tells whether the disk of this member counts as full.
+/// Decides whether the disk of this member counts as full.
 #[derive(Debug, Default)]
 pub struct FullDiskDetector {
-    /// The logged bytes at the last measurement in which the store had its reserve, or at the start.
+    /// The value of `logged_bytes` at the last measurement in which the store had its reserve, or 0 if there
+    /// was none.
     logged_with_reserve: u64,
-    /// Time and logged bytes of the measurements in the last [`RECENT_MS`], oldest first.
+    /// The time and the logged bytes of each measurement within the last [`RECENT_MS`], the oldest first.
     recent: VecDeque<(u64, u64)>,
 }
 
 impl FullDiskDetector {
-    /// Adds a measurement, and returns whether the disk is full. During alarm NOSPACE, it is full until it has twice the
-    /// reserves. With less, the alarm would soon be back.
+    /// Adds a measurement, and returns whether the disk is full. While alarm NOSPACE is active, the disk
+    /// counts as full until it has twice the reserves, because with less the alarm would soon be raised
+    /// again.
     pub fn observe(&mut self, now_ms: u64, space: DiskSpace, has_alarm: bool) -> bool {
         self.recent.retain(|(at_ms, _)| at_ms + RECENT_MS >= now_ms);
         self.recent.push_back((now_ms, space.logged_bytes));
@@ -65,12 +68,13 @@ impl FullDiskDetector {
 pub enum QuorumSpace {
     Enough,
     Lacking,
-    /// No quorum responds. This member may be cut off from one that has space, so it must not propose the alarm:
-    /// that would be committed when it is back.
+    /// No quorum responds. This member may be cut off from a quorum that has space. It must not propose the
+    /// alarm, because the proposal would be committed once it reconnects.
     Unknown,
 }
 
-/// Each item says whether a voter's disk has space, or is `None` if the voter does not respond.
+/// Judges the voters' disks. Each item is whether a voter has space, or `None` if that voter does not
+/// respond.
 pub fn quorum_space(voters: &[Option<bool>]) -> QuorumSpace {
     let is_quorum = |count: usize| 2 * count > voters.len();
     let responses = voters.iter().flatten();

@@ -1,27 +1,30 @@
 //! Decides whether a member may take part in raft under the member ID that it has.
 //!
 //! The cluster relies on what a member has promised under its ID: the votes it gave, and the entries it
-//! acknowledged. If its data is lost and it continues under the same ID, it can form a majority that has
-//! forgotten an acknowledged write. If two processes have the same ID, they can vote twice. When the data
-//! directory does not rule this out, the member asks the other members, and takes part in raft only after one
-//! of them has confirmed its ID:
+//! acknowledged. If the member loses its data and continues under the same ID, it can form a majority that
+//! has forgotten an acknowledged write. If two processes have the same ID, they can vote twice. When the data
+//! directory does not rule this out, the member requests reports from the others, and takes part in raft only
+//! after one of them has confirmed its ID:
 //!
-//! | data directory | possible reasons | refused if |
-//! |---|---|---|
-//! | empty | first start; lost disk | the ID has taken part in raft before |
-//! | a new log, with only the founding members | interrupted first start, perhaps after a lost disk | the same |
-//! | a restored backup | | the same, because a backup has to be restored on all members or on none |
-//! | data of a member with other peer URLs than in the flags | the member has moved; the directory is a copy from another member | a process with this ID runs at the old URLs |
+//! * **The directory is empty**, at a first start or after a lost disk. The ID is refused if it has taken
+//!   part in raft before.
+//! * **The log has only the bootstrap members**, because a first start was interrupted, perhaps after a lost
+//!   disk. The same rule applies.
+//! * **A backup was restored.** The same rule applies, because a backup has to be restored on all members or
+//!   on none.
+//! * **The data has other peer URLs than the flags**, because the member has moved, or the directory is a
+//!   copy from another member. The ID is refused if a process with this ID runs at the old URLs.
 //!
-//! In all other cases, the log has what the member has promised, and it asks nobody.
+//! In all other cases, the log has everything that the member has promised, so no confirmation is needed.
 //!
-//! Several members without data confirm each other. So a founder goes on asking, and accepts messages only from the members
-//! that have confirmed it ([`Confirmers`]), until its lineage has an identity. If it is restarted before, it asks anew
-//! ([`Progress`]). A majority without data still founds a second cluster while the others are away, unless it waits for them
-//! ([`is_confirmed_by_all`]).
+//! Members that have all lost their data would confirm each other. So a bootstrapping member keeps requesting
+//! reports until its lineage has an identity, and until then accepts messages only from members that have
+//! confirmed it ([`Confirmers`]). If it restarts before that, the check begins again ([`Progress`]). A
+//! majority without data can still bootstrap a second cluster while the others are down, unless it waits for
+//! them ([`is_confirmed_by_all`]).
 //!
-//! Reports of other members may be outdated, and those of Go members have less information. The reasons to
-//! refuse an ID stay true: a member that has published its client URLs has taken part in raft.
+//! Reports may be outdated, and those of etcd members have less information. But a reason to refuse an ID
+//! never goes out of date: a member that has once published its client URLs has taken part in raft.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -37,26 +40,29 @@ pub use confirmers::Confirmers;
 /// The state of a data directory whose member ID has to be confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LocalData {
-    /// No log. The member founds a cluster, or joins one to which it was added.
+    /// There is no log. The member bootstraps a cluster, or joins one to which it was added.
     Empty,
-    /// A log with only the founding members of the cluster, which this server has created, and an empty store.
+    /// This server has created the log, which has only the entries that add the bootstrap members. The store
+    /// is empty.
     New,
-    /// A backup that was restored for a new cluster. Its log has only the founding members, too.
+    /// A backup was restored for a new cluster. Its log, too, has only the entries that add the bootstrap
+    /// members.
     Restored,
-    /// The data of a member that is on record with other peer URLs than those in the flags.
+    /// The membership in the data lists this member with other peer URLs than the flags give.
     UrlsChanged,
 }
 
-/// How far an earlier process has come with founding a cluster from this log. The others may report its votes and its
-/// publication, which look like those of a member that has lost its data since.
+/// How far an earlier process got in bootstrapping a cluster with this log. Other members may report that
+/// process's votes and publication. Those must not be mistaken for the traces of a member that has since lost
+/// its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// The log has not taken part in raft.
+    /// No process has taken part in raft with this log.
     None,
-    /// The log has no entry with a lineage. So the entries that others have applied were committed without this member,
-    /// and they can replace it.
+    /// The log may have been used to vote, but has no entry with a lineage. So any entries that the others
+    /// have applied were committed without this member, and they are able to replace it.
     MayHaveVoted,
-    /// The log's first entry with a lineage has this ID.
+    /// The first entry in the log that proposes a lineage has this lineage ID.
     Proposed(u64),
 }
 
@@ -77,45 +83,49 @@ pub struct UnconfirmedMember {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerReport {
     pub cluster_id: ClusterId,
-    /// The ID of the process that has responded. Go members and older releases do not report this.
+    /// The member ID of the process that has responded. etcd members and older releases do not report it.
     pub id: Option<MemberId>,
     pub members: Vec<Member>,
-    /// The member that has the peer URLs of the unconfirmed member.
+    /// The listed member that has the peer URLs of the unconfirmed member.
     pub owner_of_urls: Option<MemberId>,
-    /// Members that have voted for the reporting member or acknowledged entries to it since it started. Go
-    /// members do not report this.
+    /// The members that have sent votes or acknowledgements to the reporting member since it started. etcd
+    /// members do not report them.
     pub promised_by: Vec<MemberId>,
-    /// Members that are connected to the reporting member. Go members do not report this.
+    /// The members that are connected to the reporting member. etcd members do not report them.
     pub connected: Vec<MemberId>,
-    /// The identity of the reporting member's lineage. Go members and older releases do not report this.
+    /// The identity of the reporting member's lineage. etcd members and older releases do not report it.
     pub lineage: Option<LineageIdentity>,
-    /// Whether the reporting member has applied the committed entries that its log had at its start. Go members and
-    /// older releases do not report this.
+    /// Whether the reporting member has applied all committed entries that its log had when it started. etcd
+    /// members and older releases do not report this.
     pub has_replayed: Option<bool>,
     /// The URL that the report comes from.
     pub url: String,
     /// Whether a majority had just confirmed that the reporting member is up to date.
     pub is_current: bool,
-    /// Whether the report comes from a URL at which the unconfirmed member itself is on record.
+    /// Whether the report comes from one of the peer URLs that the cluster lists for the unconfirmed member
+    /// itself.
     pub is_at_recorded_url: bool,
 }
 
-/// Why a member may not take part in raft.
+/// The reason why a member may not take part in raft.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// It has taken part under this ID before, and has lost its data.
+    /// The member has taken part under this ID before, and has lost its data.
     DataLost(MemberId),
-    /// It has a restored backup, and has already taken part in the cluster under this ID.
+    /// The member starts from a restored backup, but has already taken part in the running cluster under this
+    /// ID.
     FoundedAgain(MemberId),
-    /// The cluster is running, and has removed the member. It may have added it again under another ID.
+    /// The cluster is running, and has removed the member. If it has added the member again, this is the new
+    /// ID.
     Removed(Option<MemberId>),
-    /// It has the data of a member that is running at these URLs. Its own URLs may belong to another member.
+    /// The member has the data of another one that is running at these URLs. The ID is that of the member to
+    /// which its own URLs belong, if there is one.
     RunsAlready(Box<[String]>, Option<MemberId>),
-    /// It has no data, and the flags of the member with this ID, which is running.
+    /// The member has no data, and has the same flags as the running member with this ID.
     IdIsAlive(MemberId),
 }
 
-/// A member that may not take part in raft. The error text says what to do.
+/// The error of a member that may not take part in raft. Its text gives the operator the cure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
     pub member: UnconfirmedMember,
@@ -130,7 +140,8 @@ pub fn confirm(member: &UnconfirmedMember, reports: &[PeerReport]) -> Result<boo
     } else if let Some(duplicate) = reports.iter().find_map(|it| it.find_duplicate(member)) {
         Err(duplicate)
     } else {
-        // If the member was removed, it learns that when it takes part in raft.
+        // A member that has moved needs no further check. If it was removed, it learns that once it takes
+        // part in raft.
         Ok(reports
             .iter()
             .map(|it| it.cluster_id == member.cluster_id)
@@ -141,9 +152,11 @@ pub fn confirm(member: &UnconfirmedMember, reports: &[PeerReport]) -> Result<boo
     Ok(confirmations.contains(&true))
 }
 
-/// Whether every other founder confirms a member, or one member of a cluster that has served. Fewer may be a majority
-/// that has lost its data, while the member that still has it is away. Restored members do not wait for
-/// those at the URLs `without_data`, which join them later.
+/// Whether all other bootstrap members confirm `member`, or at least one member of a cluster that has served
+/// clients does. A mere majority is not enough, because it may have lost its data while the member that still
+/// has it is down.
+///
+/// A restored member does not wait for the members at the URLs in `without_data`, which join it later.
 pub fn is_confirmed_by_all(
     member: &UnconfirmedMember,
     reports: &[PeerReport],
@@ -168,22 +181,22 @@ impl PeerReport {
         self.members.iter().find(|member| member.id == id)
     }
 
-    /// The listed member that has the peer URLs of the member that has asked.
+    /// Returns the listed member that has the peer URLs of the member that requested the report.
     pub fn at_own_urls(&self) -> Option<&Member> {
         self.find(self.owner_of_urls?)
     }
 
-    /// Whether a listed member has taken part in raft.
+    /// Whether this report shows that a listed member has taken part in raft.
     pub fn has_taken_part(&self, member: &Member) -> bool {
         has_published(member) || self.promised_by.contains(&member.id)
     }
 
-    /// Whether a member of the cluster has published its client URLs.
+    /// Whether the cluster may have served clients, because one of its members has published its client URLs.
     pub fn has_served(&self) -> bool {
         self.members.iter().any(has_published)
     }
 
-    /// The ID of the reporting member.
+    /// Returns the ID of the member that is listed with the URL from which this report comes.
     pub fn reporter(&self) -> Option<MemberId> {
         let mut members = self.members.iter();
         members
@@ -204,7 +217,8 @@ impl PeerReport {
             _ => Err(Reason::DataLost(id)),
         };
         let is_same_cluster = self.cluster_id == member.cluster_id;
-        // As in etcd, the member ID alone counts without data: the flags may list other members than the founders.
+        // For a member without data, the member ID counts even if the cluster ID differs, as in etcd. The
+        // flags may list other members than those of the bootstrap, which gives another cluster ID.
         let own = self
             .find(member.id)
             .filter(|_| is_same_cluster || member.data == LocalData::Empty);
@@ -213,17 +227,19 @@ impl PeerReport {
                 lost(own.id)
             }
             (Some(_), _) => Ok(true),
-            // A report lists all founders, unless the reporting member has just started and not read its log yet.
+            // The report lacks this member. Unless the cluster has served, that proves nothing: the reporting
+            // member may just have started, and not have read all bootstrap members from its log yet.
             (None, _) if !is_same_cluster || !self.has_served() => Ok(false),
             (None, Some(here)) if self.has_taken_part(here) => lost(here.id),
             (None, here) => Err(Reason::Removed(here.map(|member| member.id))),
         }
     }
 
-    /// Whether the part that `own` has taken according to this report can be that of a log with this `progress`.
+    /// Whether the reported votes or publication of `own` can have come from this very log, given its
+    /// `progress`. In that case no data was lost.
     ///
-    /// A member that is killed between its first vote and its first entry with a lineage looks like one that has lost
-    /// its data. It may therefore be replaced under a new ID, or have to be restored again.
+    /// A member that is killed between its first vote and its first entry with a lineage looks like one that
+    /// has lost its data. It may therefore be replaced under a new ID, or have to be restored again.
     fn may_be_about(&self, progress: Progress, own: &Member) -> bool {
         match (progress, self.lineage.and_then(LineageIdentity::lineage)) {
             (Progress::None, _) | (Progress::MayHaveVoted, Some(_)) => false,
@@ -232,12 +248,13 @@ impl PeerReport {
         }
     }
 
-    /// Returns a reason if another process is running under this ID.
+    /// Returns the reason to refuse `member` if another process is running under its ID.
     fn find_duplicate(&self, member: &UnconfirmedMember) -> Option<Reason> {
         let own = self
             .find(member.id)
             .filter(|_| self.cluster_id == member.cluster_id)?;
-        // The recorded URL may belong to another member by now.
+        // The old URL may belong to another member by now, so the ID of the responding process is checked
+        // too.
         let is_own_process =
             self.is_at_recorded_url && self.id.or(self.reporter()).is_none_or(|id| id == own.id);
         let owner = self.owner_of_urls.filter(|owner| *owner != own.id);
@@ -250,7 +267,7 @@ fn has_published(member: &Member) -> bool {
     !member.client_urls.is_empty()
 }
 
-/// The reports that are known to be up to date, or all if there are none.
+/// Returns the reports that are known to be up to date, or all reports if none is.
 pub fn most_current(reports: &[PeerReport]) -> Vec<PeerReport> {
     let is_any_current = reports.iter().any(|report| report.is_current);
     let counts = |report: &&PeerReport| report.is_current || !is_any_current;

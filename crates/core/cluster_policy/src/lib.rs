@@ -1,13 +1,14 @@
-//! The decisions that members make by themselves about their cluster. Each decision is a function of facts that crate `cluster` or
-//! crate `replica` has collected, so tests can try all cases.
+//! The decisions that members make by themselves about their cluster. Each decision is a function of facts
+//! that crate `cluster` or crate `replica` has collected, so tests can try all cases.
 //!
 //! | module | decides |
 //! |---|---|
 //! | [`id_check`] | whether a member may take part in raft under its ID |
 //! | [`lineage`], [`meeting`] | which lineage a member has, and what it does when it meets another one |
-//! | [`rejoin`], [`replacement`] | whether a member without data joins, waits or is replaced, and the steps of that |
+//! | [`rejoin`], [`replacement`] | whether a member without data joins, waits or is replaced, and how |
 //! | [`promotion`] | when a learner becomes a voter |
-//! | [`state_hash`], [`comparison`], [`comparison_schedule`] | whether the members have the same data, and when that is checked |
+//! | [`state_hash`], [`comparison`] | whether the members have the same data |
+//! | [`comparison_schedule`] | when their contents are compared |
 //! | [`quota`], [`full_disk`] | when alarm NOSPACE is raised and cleared |
 //!
 //! None of this affects how a log entry is applied.

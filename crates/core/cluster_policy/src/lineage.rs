@@ -1,10 +1,11 @@
-//! The identity of a lineage: the descent of a cluster from one founding or one restore.
+//! Defines the identity of a lineage, which is the descent of a cluster from one bootstrap or one restore.
 //!
-//! Cluster and member IDs follow from flags, and raft compares logs only by index and term. So neither can tell a
-//! cluster from one that was founded again, or from its restored backup. `docs/formats/lineage.md` has the design,
-//! and [`meeting`](crate::meeting) decides what follows when two lineages meet.
+//! Cluster and member IDs are computed from flags, and raft compares logs only by index and term. So neither
+//! can distinguish a cluster from a second bootstrap with the same flags, or from its restored backup.
+//! `docs/formats/lineage.md` has the design, and [`meeting`](crate::meeting) decides what happens when two
+//! lineages meet.
 //!
-//! The identity is not part of the replicated state, because Go members would neither keep nor send it.
+//! The identity is not part of the replicated state, because etcd members would neither keep nor send it.
 
 use bytes::Bytes;
 use prost::Message;
@@ -16,9 +17,9 @@ use state_machine::Proposable;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lineage {
-    /// A random number.
+    /// A random number that identifies the lineage.
     pub id: u64,
-    /// Seconds since 1970, by the clock of the member that drew the ID.
+    /// The time at which the ID was drawn, in seconds since 1970, by the clock of the member that drew it.
     pub founded_secs: u64,
     pub origin: Origin,
 }
@@ -32,15 +33,17 @@ pub enum Origin {
         revision: i64,
         keys: i64,
     },
-    /// The lineage is older than its identity.
+    /// The cluster existed before it got this identity, so its first state is not known.
     Earlier,
 }
 
-/// The record of a member that is [`LineageIdentity::Founding`]. After its first election, the log no longer shows that.
+/// What a member stores while it is [`LineageIdentity::Founding`]. After its first election, the log alone no
+/// longer shows that it is bootstrapping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Founding {
     pub origin: Origin,
-    /// The number of founders in its first log. It is 0 if the member has joined others that were founding.
+    /// The number of bootstrap members in the member's first log. It is 0 if the member has joined others
+    /// that were still bootstrapping.
     pub founders: u64,
 }
 
@@ -48,19 +51,21 @@ pub struct Founding {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LineageIdentity {
-    /// The member may have missed the entry with the identity, or there is none.
+    /// The member may have missed the entry with the identity, or the cluster has no identity.
     #[default]
     Unknown,
-    /// The member has applied its lineage from the beginning, and no entry had an identity yet.
+    /// The member has applied all entries since the bootstrap, and none of them had an identity yet.
     Founding(Origin),
     Known(Lineage),
 }
 
 impl LineageIdentity {
-    /// The identity after a log entry with this lineage is applied. `has_asked`: this member has found that no other
-    /// has an identity, and has applied no such entry since it began to ask.
+    /// Returns the identity after a log entry that proposes `lineage` is applied.
     ///
-    /// A log can have several of these entries. Any other member can't tell which one counts, and has to ask.
+    /// A log can have several such entries, and only the first counts. A member knows that this is the first
+    /// if it has applied all entries since the bootstrap, or if `has_asked`: it has found that no other
+    /// member has an identity, and has applied no such entry since it began that query. Any other member has
+    /// to request the identity from its peers.
     pub fn after_entry(self, lineage: Lineage, has_asked: bool) -> LineageIdentity {
         match self {
             LineageIdentity::Founding(_) => LineageIdentity::Known(lineage),
@@ -71,7 +76,8 @@ impl LineageIdentity {
         }
     }
 
-    /// The identity after a snapshot has replaced entries that this member never saw.
+    /// Returns the identity after a snapshot is installed. The snapshot may stand for the entry with the
+    /// identity, which this member will then never see.
     pub fn after_snapshot(self) -> LineageIdentity {
         match self {
             LineageIdentity::Founding(_) => LineageIdentity::Unknown,
@@ -117,19 +123,21 @@ pub struct Summary {
     pub identity: LineageIdentity,
     pub revision: i64,
     pub keys: i64,
-    /// Whether it has had a key or a change of users, or has a lease. Entries of the log that are not applied count too.
+    /// Whether the lineage has ever had a key or a change of users, or has a lease now. Log entries that are
+    /// not applied yet count too.
     pub is_written: bool,
 }
 
-/// The identity on which these members agree, for one that does not know it. `None` if none knows it, or they differ.
+/// Returns the lineage that these members agree on, so that a member that does not know it can adopt it.
+/// Returns `None` if none of them knows it, or if they differ.
 pub fn agreed(identities: impl IntoIterator<Item = LineageIdentity>) -> Option<Lineage> {
     let mut known = identities.into_iter().filter_map(LineageIdentity::lineage);
     let first = known.next()?;
     known.all(|other| other == first).then_some(first)
 }
 
-/// The identity of a member without data that joins members with these identities. If they are all still founding their
-/// lineage, it is one of the founders.
+/// Returns the identity that a member without data takes when it joins members with these identities. If they
+/// are all still bootstrapping, it takes part in that bootstrap.
 pub fn inherited(identities: impl IntoIterator<Item = LineageIdentity>) -> LineageIdentity {
     let identities: Vec<LineageIdentity> = identities.into_iter().collect();
     match (agreed(identities.iter().copied()), identities.first()) {
@@ -145,8 +153,8 @@ pub struct Publication {
     pub lineage: Option<Lineage>,
 }
 
-/// The part of an `InternalRaftRequest` that only Keelson reads. Protobuf reserves the field's number, so etcd will
-/// never use it.
+/// The field that Keelson adds to an `InternalRaftRequest`. Its number is in the range that protobuf
+/// reserves, so etcd will never use it.
 #[derive(Clone, PartialEq, Message)]
 struct Extension {
     #[prost(bytes = "bytes", optional, tag = "19001")]
@@ -172,7 +180,7 @@ impl Proposable for Publication {
     }
 }
 
-/// The lineage in the data of an entry that publishes a member.
+/// Returns the lineage that a log entry proposes, if the entry publishes a member and has one.
 pub fn of_entry(data: Bytes) -> Option<Lineage> {
     serde_json::from_slice(&Extension::decode(data).ok()?.lineage?).ok()
 }

@@ -1,12 +1,13 @@
-//! A member's reaction to a caller of another lineage or cluster.
+//! Decides how a member reacts when a member of another lineage or cluster calls it.
 //!
-//! The two exchange nothing in any case. Beyond that, only the caller's list of members counts: no clock,
-//! origin or revision can tell which side an operator wants. The rule is:
+//! The two never exchange data. Whether more happens depends only on the caller's list of members, because no
+//! clock, origin or revision can show which side the operator wants. The rule is:
 //!
 //! 1. A member without data **yields** to a cluster that counts on it.
-//! 2. A sole voter with data **halts** beside a quorum that lists its name and its peer URL.
+//! 2. A sole voter with data **halts** if the other cluster has a quorum and lists its name and its peer URL.
 //!
-//! So an address alone stops no member that has data, and nothing stops several voters that have data.
+//! So a reused address alone never stops a member that has data, and nothing stops a cluster of several
+//! voters that has data.
 
 use types::{ClusterId, MemberId};
 
@@ -30,16 +31,17 @@ pub struct Called<'a> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reaction {
-    /// Go on serving.
+    /// Report the meeting, and keep serving.
     Report,
     /// Go out of service.
     Halt,
-    /// Give up the own lineage, and join the other one as a member without data does.
+    /// Give up this member's own lineage, and join the other cluster as a member without data does.
     Yield,
 }
 
 impl Called<'_> {
-    /// Whether a report is from a member of this lineage, which may have taken the caller's place since its last call.
+    /// Whether a report comes from a member of this lineage. Such a member may have taken over the caller's
+    /// address since the last call.
     pub fn is_of_own_member(&self, report: &PeerReport) -> bool {
         report.cluster_id == self.cluster_id
             && !report
@@ -48,7 +50,8 @@ impl Called<'_> {
             && report.reporter().is_some_and(|id| self.members.contains(&id))
     }
 
-    /// `is_written` is about the caller's lineage. `is_member`: this member lists the caller's ID or URL.
+    /// Decides how to react to the caller that has sent `report`. `is_written` is whether the caller's
+    /// lineage has data, and `is_member` whether this member lists the caller's ID or URL.
     pub fn reaction(&self, report: &PeerReport, is_written: bool, is_member: bool) -> Reaction {
         let listed = report.at_own_urls().filter(|_| !self.is_of_own_member(report));
         // An added member has no name until it starts.
@@ -57,14 +60,17 @@ impl Called<'_> {
         };
         let is_same_token = report.cluster_id == self.cluster_id || listed.id == self.id;
         if self.is_written {
-            // A halt outlasts an election in the other cluster, and the replacement of this member there.
+            // A member that has halted stays so while the caller lists it. Otherwise it would serve again
+            // during an election in the other cluster, or while it is being replaced there.
             let is_named = report.is_current && (is_same_token || !listed.name.is_empty());
             let halts = self.is_sole_voter && (is_named || self.is_halted);
             return if halts { Reaction::Halt } else { Reaction::Report };
         }
-        // Bootstrap members whose lists differ would otherwise yield to each other.
+        // The other cluster must have data or have served. Otherwise two bootstrapping members whose lists
+        // differ would yield to each other.
         let exists = is_written || report.has_served();
-        // With another token, several members bootstrap on purpose, unless an operator has added one elsewhere.
+        // Several members that bootstrap with another token do so on purpose. One of them yields only if an
+        // operator has added it to the other cluster.
         let is_added = !report.has_taken_part(listed) && Stamp::of(listed).is_none();
         let counts_on_this = is_same_token || report.is_current && (self.is_sole_voter || is_added);
         if exists && counts_on_this && (self.is_sole_voter || is_member) {

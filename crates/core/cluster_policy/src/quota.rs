@@ -1,8 +1,8 @@
-//! Decisions about a store that fills up: when to warn, and when alarm NOSPACE can be cleared.
+//! Decides when to warn of a store that is filling up, and when alarm NOSPACE can be cleared.
 //!
 //! A member raises the alarm for the whole cluster when its store reaches its quota. The leader then observes
-//! the stores of all members, and clears the alarm when every one has had [room](StoreSize::has_room) for some
-//! time. A member whose size is unknown may be full, so the alarm stays.
+//! the stores of all members, and clears the alarm when every one has had [room](StoreSize::has_room) for
+//! some time. A member whose size is unknown may be full, so the alarm stays.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,34 +10,36 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreSize {
     pub bytes: u64,
-    /// `None`: there is no limit.
+    /// It is `None` if the store has no limit.
     pub quota_bytes: Option<u64>,
-    /// See [`full_disk`](crate::full_disk). Older releases do not report it.
+    /// Whether the member's disk counts as full: see [`full_disk`](crate::full_disk). Older releases do not
+    /// report this.
     #[serde(default)]
     pub is_disk_full: bool,
 }
 
 impl StoreSize {
-    /// Whether the store is at least a tenth below its quota. With less room, the alarm would soon be back.
+    /// Whether the store is at least a tenth below its quota. With less room, the alarm would soon be raised
+    /// again.
     pub fn has_room(&self) -> bool {
         self.quota_bytes
             .is_none_or(|quota| self.bytes <= quota - quota / 10)
     }
 }
 
-/// Time without an observation after which the earlier ones no longer count.
+/// If two observations are further apart than this, the timer starts again.
 const OBSERVATION_GAP_MAX_MS: u64 = 30_000;
 
 /// Measures for how long all members have had room.
 #[derive(Debug, Default)]
 pub struct RoomTimer {
-    /// The first and the last observation since when all members had room.
+    /// The times of the first and the latest observation in the current run in which all members had room.
     observed_ms: Option<(u64, u64)>,
 }
 
 impl RoomTimer {
-    /// Adds an observation of all members' stores; `None` is an unknown size. Returns whether all of them have
-    /// had room for `time_ms`, so that the alarm can be cleared.
+    /// Adds an observation of all members' stores; `None` is an unknown size. Returns whether all of them
+    /// have had room for `time_ms`, so that the alarm can be cleared.
     pub fn observe(
         &mut self,
         now_ms: u64,
@@ -60,9 +62,9 @@ impl RoomTimer {
     }
 }
 
-/// Percentages of the quota at which a member logs a warning.
+/// A member logs a warning when its store reaches each of these percentages of the quota.
 const WARNING_PERCENTS: [u64; 2] = [80, 95];
-/// A warning is repeated only if the store was smaller by this percentage of the quota in between.
+/// A warning is repeated only after the store has shrunk below its threshold by this percentage of the quota.
 const WARNING_RESET_PERCENT: u64 = 10;
 
 /// Decides when a member warns of its growing store.
@@ -73,8 +75,8 @@ pub struct QuotaWarnings {
 }
 
 impl QuotaWarnings {
-    /// Adds an observation of this member's store. Returns the percentage of the quota to warn of, if there is
-    /// a new reason to.
+    /// Adds an observation of this member's store. If the store has newly crossed a threshold, returns that
+    /// percentage so that the caller can log a warning.
     pub fn observe(&mut self, store: StoreSize) -> Option<u64> {
         let quota = store.quota_bytes.filter(|quota| *quota > 0)?;
         let is_above =

@@ -1,7 +1,8 @@
-//! A member without data that has learned of a running cluster which counts on it.
+//! Decides what a member without data does once it has learned of a running cluster that counts on it.
 //!
-//! It stores that as an [`Affiliation`], so that no restart makes it found a cluster of its own. Then it asks the members again
-//! and again, and judges each round of reports anew.
+//! The member stores what it has learned as an [`Affiliation`], so that it does not bootstrap a cluster of
+//! its own after a restart. Then it keeps requesting reports from the other members, and judges each round of
+//! them afresh.
 
 use std::collections::BTreeSet;
 
@@ -12,31 +13,35 @@ use types::{ClusterId, MemberId};
 use crate::id_check::{PeerReport, most_current};
 use crate::replacement::Replacement;
 
-/// The knowledge of a member without data about its cluster. Release 0.3.0 stored this only with a replacement.
+/// What a member without data knows about its cluster. Release 0.3.0 stored this only together with a
+/// replacement.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Affiliation {
     pub cluster_id: u64,
-    /// Peer URLs of the other members. The flags of a cluster's first member have none.
+    /// The peer URLs of the other members. They are stored because the flags of a cluster's first member list
+    /// no others.
     pub urls: BTreeSet<String>,
     /// The ID under which this member is known to have taken part.
     pub lost: Option<u64>,
-    /// It is stored before the lost ID is removed. Otherwise the member could not tell that removal from one by an operator.
+    /// The replacement is stored before the removal of the lost ID is proposed. Otherwise a restarted member
+    /// could not distinguish its own removal from one by an operator.
     pub replacement: Option<Replacement>,
-    /// Whether the replacement waits for an operator. Then nothing was proposed.
+    /// Whether the replacement waits for an operator. In that case, none of its changes has been proposed.
     pub is_held: bool,
 }
 
-/// The meaning of one round of reports.
+/// What one round of reports shows about this member's position in its cluster.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Standing {
     /// Every other member has responded, and none has data that has served.
     ClusterIsGone,
-    /// The cluster waits for a member at this one's peer URLs.
+    /// The cluster lists a member with this one's peer URLs that has not started yet. This member can join
+    /// under that ID.
     Added(PeerReport, MemberId),
-    /// The member at this one's peer URLs has taken part in raft.
+    /// The member that is listed with this one's peer URLs has taken part in raft, so its data is lost.
     Lost(PeerReport, Member),
-    /// A quorum has no member at this one's peer URLs.
+    /// An up-to-date report lists no member with this one's peer URLs.
     Removed(PeerReport),
     TwoLineages,
     /// The reports are missing, or may be outdated.
@@ -44,12 +49,13 @@ pub enum Standing {
 }
 
 impl Affiliation {
-    /// The replacement whose changes this member may have proposed.
+    /// Returns the replacement if this member may already have proposed some of its changes.
     pub fn proposed(&self) -> Option<&Replacement> {
         self.replacement.as_ref().filter(|_| !self.is_held)
     }
 
-    /// `without_data` are the URLs of the members that have responded that they wait too.
+    /// Judges one round of reports. `without_data` has the URLs of the members that have responded that they
+    /// have no data either.
     pub fn standing(&self, reports: &[PeerReport], without_data: &BTreeSet<String>) -> Standing {
         let has_served = |it: &PeerReport| it.has_replayed == Some(false) || it.has_served();
         let is_blank = |url: &String| without_data.contains(url) || reports.iter().any(|it| it.url == *url);
@@ -64,7 +70,8 @@ impl Affiliation {
             return Standing::TwoLineages;
         }
         let usable = most_current(&reports).into_iter();
-        // A member that lags may not have applied an addition yet.
+        // A report that lists this member is preferred, because a lagging member may not have applied its
+        // addition yet.
         let Some(report) = usable.max_by_key(|report| report.owner_of_urls.is_some()) else {
             return Standing::Unknown;
         };
@@ -84,14 +91,16 @@ impl Affiliation {
         } else if report.is_current || self.lost != Some(listed.id.0) {
             Standing::Added(report, listed.id)
         } else {
-            // The reporting member may have been down since the founding.
+            // This ID is known to have taken part, but the report does not show that. The reporting member
+            // may have been down since the bootstrap.
             Standing::Unknown
         }
     }
 }
 
-/// Whether the flags leave no doubt that this server is the `lost` member of the cluster `cluster_id`. `founded` is the
-/// cluster ID that the flags give; `None` with `--initial-cluster-state=existing`.
+/// Whether the flags leave no doubt that this server is the `lost` member of the cluster `cluster_id`.
+/// `founded` is the cluster ID that follows from the flags. It is `None` if they give none, as with
+/// `--initial-cluster-state=existing`.
 pub fn may_replace(name: &str, founded: Option<ClusterId>, lost: &Member, cluster_id: ClusterId) -> bool {
     // A member that was added has no name until it publishes one.
     (lost.name == name || lost.name.is_empty()) && founded.is_none_or(|founded| founded == cluster_id)

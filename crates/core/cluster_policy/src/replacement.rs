@@ -1,24 +1,23 @@
 //! Decides how a member that lost its data is replaced.
 //!
-//! The cluster relies on the votes and entries that a member has promised under its ID, so no server may use the
-//! ID without them. The server gets a new one, in three membership changes:
+//! The cluster relies on the votes and entries that a member has promised under its ID, so no server may use
+//! that ID without them. The server gets a new ID instead, through three membership changes:
 //!
-//! | change | condition |
-//! |---|---|
-//! | remove the old ID | no process runs under it, no other member was just replaced, the other voters form a quorum, and a learner may be added |
-//! | add a learner with the same peer URLs | the old ID is removed |
-//! | promote the learner | it has caught up, and the other voters form the new quorum without it |
+//! 1. The old ID is removed. That requires that no process runs under it, no other member was just replaced,
+//!    the other voters form a quorum, and the cluster has room for a learner.
+//! 2. A learner with the same peer URLs is added.
+//! 3. The learner is promoted once it has caught up, and the other voters form the new quorum without it.
 //!
 //! No acknowledged write is lost, because the removal is a log entry: a majority of the voters has to store
 //! it together with all entries before it, and the old ID no longer acknowledges anything. If the only copies
 //! of a write are on the lost disk and on a member that is down, the removal can't be committed, and the
 //! replacement waits for that member.
 //!
-//! The new ID contains the time of the replacement (see [`Stamp`]). So the member list shows which members were
-//! replaced and when, also if it comes from a member in Go.
+//! The new ID encodes the time of the replacement (see [`Stamp`]). So the member list shows which members
+//! were replaced and when, even if it comes from an etcd member.
 //!
-//! [`Replacement::next_step`] is called with new observations until it returns [`Step::Done`]. Outdated ones
-//! do no harm: members refuse a change that was already made.
+//! The caller repeats [`Replacement::next_step`] with new observations until it returns [`Step::Done`].
+//! Outdated observations do no harm, because members refuse a change that was already made.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,7 +28,7 @@ use types::MemberId;
 use state_machine::membership::member_id;
 use state_machine::{Member, MemberChange};
 
-/// Time within which the clocks of two processes of one member are taken to agree.
+/// The clocks of two successive processes of one member are assumed to differ by less than this.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(3600);
 
 /// The replacement of one member.
@@ -38,16 +37,16 @@ pub struct Replacement {
     /// The ID whose data is lost.
     #[serde(with = "state_machine::membership::id_as_number")]
     pub lost: MemberId,
-    /// The member in its place, with the same peer URLs. It stays a learner only if the lost one was a
+    /// The member that replaces it, with the same peer URLs. It stays a learner only if the lost one was a
     /// learner.
     pub new: Member,
 }
 
-/// The information in the ID of a member that a replacement has added.
+/// The information that a replacement encodes in the ID of the new member.
 ///
-/// The low half of the ID is a hash of the stamp and the peer URLs. The high half is the time, XORed with the low
-/// half. Any other ID, such as one from `member add`, has a stamp with a probability of 2^-31. A member whose peer
-/// URLs are updated loses its stamp.
+/// The low half of the ID is a hash of the stamp and the peer URLs. The high half is the time, XORed with the
+/// low half. Any other ID, such as one from `member add`, is mistaken for a stamp with a probability of
+/// 2^-31. A member loses its stamp when its peer URLs are updated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
     /// The time of the replacement, by the clock of the new member.
@@ -79,7 +78,8 @@ impl Stamp {
         MemberId(((secs ^ hash) << 32) | hash)
     }
 
-    /// A time in the future counts too, because clocks differ.
+    /// Whether the replacement happened within `span` of now. A time in the future counts too, because clocks
+    /// differ.
     fn is_within(self, span: Duration, now_secs: u64) -> bool {
         now_secs.abs_diff(self.unix_secs.into()) < span.as_secs()
     }
@@ -87,42 +87,43 @@ impl Stamp {
 
 /// Whether a member is a voter, or a learner on its way to become one.
 pub fn is_meant_to_vote(member: &Member) -> bool {
-    // Members in Go forget `promote_when_ready`.
+    // etcd members drop `promote_when_ready`, so the stamp is checked too.
     !member.is_learner
         || member.promote_when_ready
         || Stamp::of(member).is_some_and(|stamp| !stamp.stays_learner)
 }
 
-/// The state of the cluster.
+/// The facts about the cluster from which the next step of a replacement is decided.
 #[derive(Clone, Debug, Default)]
 pub struct Observation {
     pub members: Vec<Member>,
     /// The members that respond.
     pub responding: BTreeSet<MemberId>,
-    /// Whether a member lists a connection of the lost ID.
+    /// Whether any member reports a connection from the lost ID.
     pub lost_id_is_used: bool,
     /// Whether the new member has applied all entries that were committed shortly before.
     pub has_caught_up: bool,
     /// The time since the loss was noticed.
     pub waited: Duration,
-    /// The clock, in seconds since 1970.
+    /// The current time, in seconds since 1970.
     pub now_secs: u64,
-    /// Whether this replacement has met [`Obstacle::ReplacedRecently`] before. Time does not lift that obstacle,
-    /// or a mistake in a rollout would only take longer to reach all members.
+    /// Whether this replacement has met [`Obstacle::ReplacedRecently`] before. That obstacle does not expire,
+    /// or a mistake in a rollout would still reach all members, only more slowly.
     pub is_held: bool,
 }
 
-/// The limits of a replacement.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Time in which an operator, or software that manages the cluster, can replace the member instead.
+    /// The replacement waits this long, so that an operator, or software that manages the cluster, can
+    /// replace the member instead.
     pub delay: Duration,
-    /// The limit of learners in a cluster.
+    /// The maximum number of learners in a cluster.
     pub learners_max: usize,
-    /// Time after the replacement of another member in which this one needs an operator. `None`: it never does. Losses in
-    /// quick succession rather come from a mistake, such as a wrong data directory in a rollout.
+    /// If another member was replaced within this time, this replacement needs an operator. With `None`, it
+    /// never does. Losses in quick succession usually come from a mistake, such as a wrong data directory in
+    /// a rollout.
     pub interval: Option<Duration>,
-    /// Time after which members no longer list the connections of a process that has ended.
+    /// The time after which members no longer list the connections of a process that has ended.
     pub connection_timeout: Duration,
 }
 
@@ -132,16 +133,17 @@ pub enum Step {
     Wait(Obstacle),
     /// Propose this change.
     Change(MemberChange),
-    /// An operator has added a member with the same peer URLs, which takes the place of the new one.
+    /// An operator has added a member with the same peer URLs. This server uses that ID instead of the
+    /// planned one.
     AddedByOther(MemberId),
-    /// Another process runs under the ID, so it is not lost. This server has to end: if it waited, it would take
-    /// the place of that member at its next restart.
+    /// Another process runs under the ID, so it is not lost. This server has to exit. If it waited, it would
+    /// replace that member as soon as that one restarts.
     IdIsAlive,
     /// The new member has its final role.
     Done,
 }
 
-/// Why a replacement waits.
+/// The reason why a replacement waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Obstacle {
     Delay,
@@ -149,18 +151,20 @@ pub enum Obstacle {
     LostIdIsUsed,
     /// Another member was replaced within [`Limits::interval`].
     ReplacedRecently,
-    /// The flags do not show that this server is the lost member: see [`may_replace`](crate::rejoin::may_replace).
+    /// The flags do not show that this server is the lost member: see
+    /// [`may_replace`](crate::rejoin::may_replace).
     OtherFlags,
     TwoLineages,
     /// The other voters do not form a quorum.
     NoQuorum,
-    /// The cluster has as many learners as it may have. Another member may be being replaced.
+    /// The cluster already has the maximum number of learners, perhaps because another member is being
+    /// replaced.
     TooManyLearners,
     CatchingUp,
 }
 
 impl Replacement {
-    /// The replacement of `lost` at the time `now_secs`, by a member with these peer URLs.
+    /// Plans the replacement of `lost`, at the time `now_secs`, by a member with these peer URLs.
     pub fn new(lost: &Member, peer_urls: Vec<String>, now_secs: u64) -> Self {
         // An ID can't be used twice, so the time has to differ from that of the previous replacement.
         let previous = Stamp::of(lost).filter(|stamp| stamp.is_within(CLOCK_TOLERANCE, now_secs));
@@ -180,7 +184,6 @@ impl Replacement {
         }
     }
 
-    /// Determines the next step.
     pub fn next_step(&self, seen: &Observation, limits: Limits) -> Step {
         let find = |id| seen.members.iter().find(|member| member.id == id);
         let has_url = |member: &&Member| {
@@ -198,7 +201,8 @@ impl Replacement {
                 }
                 None => Step::Change(MemberChange::Add(Member {
                     is_learner: true,
-                    // The leader promotes it, too, in case this server loses its data again.
+                    // With this flag the leader promotes the learner too, in case this server loses its data
+                    // again before it can.
                     promote_when_ready: !self.new.is_learner,
                     ..self.new.clone()
                 })),
@@ -207,7 +211,8 @@ impl Replacement {
     }
 
     fn remove(&self, seen: &Observation, limits: Limits, lost: &Member) -> Step {
-        // The quorum of the members as they are now is at least that of the members without this one.
+        // The other voters must form a quorum of the current membership. That is also enough for the smaller
+        // membership after the removal.
         let quorum = quorum(seen.voters().count());
         Step::Wait(match () {
             () if seen.lost_id_is_used && seen.waited > limits.connection_timeout => return Step::IdIsAlive,
@@ -227,7 +232,7 @@ impl Replacement {
         })
     }
 
-    /// The members that have nothing to do with this replacement.
+    /// Returns all members except the lost one and the new one.
     fn others<'a>(&self, seen: &'a Observation) -> impl Iterator<Item = &'a Member> {
         let own = [self.lost, self.new.id];
         seen.members

@@ -1,13 +1,13 @@
 //! The rolling state hash, which detects at run time that members have applied entries differently.
 //!
-//! The digest of an entry ([`Applied::digest`](state_machine::Applied)) is a hash of its changes to keys, leases,
-//! users and alarms. [`StateHashes`] are running sums of the digests. They may begin at any entry: the
-//! difference between two sums is a hash of the entries between them. All members that applied these entries
-//! have the same difference, regardless of batches, restarts, and the snapshots they began with.
+//! The digest of an entry ([`Applied::digest`](state_machine::Applied)) is a hash of its changes to keys,
+//! leases, users and alarms. [`StateHashes`] are running sums of the digests. They may begin at any entry:
+//! the difference between two sums is a hash of the entries between them. All members that applied these
+//! entries have the same difference, regardless of batches, restarts, and the snapshots they began with.
 //!
-//! Members send each other [`PartialSum`]s, the sums at some indexes: at multiples of 1024, which all members keep
-//! for long, and at the newest ones. If two members have two marks in common, they can compare the entries
-//! between these.
+//! Members send each other [`PartialSum`]s, or *marks*, which are the sums at certain indexes: at multiples
+//! of 1024, which all members keep for a long time, and at the newest entries. If two members have marks at
+//! two common indexes, they can compare the entries between those.
 //!
 //! The digest leaves out what may differ between members: the storage version, and the times of a lease,
 //! which depend on a member's settings.
@@ -17,17 +17,18 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 use types::{Index, MemberId};
 
-/// Distance between the indexes whose sums are kept for long.
+/// The sums at multiples of this index are kept for a long time.
 const SPACING: Index = 1024;
-/// Number of sums that are kept for long. They cover half a million entries, some ten seconds at full load.
+/// This many sums at multiples of `SPACING` are kept. They cover half a million entries, or about ten seconds
+/// at full load.
 const ALIGNED_MAX: usize = 512;
-/// Number of sums kept for the newest entries, so that members whose applied indexes differ a little have a
-/// recent mark in common.
+/// The sums of this many newest entries are kept, so that members whose applied indexes differ a little still
+/// have a recent mark in common.
 const RECENT_MAX: usize = 2048;
-/// Maximum number of marks that are read from another member's response. Ours never send more.
+/// At most this many marks are read from another member's response. A Keelson member never sends more.
 pub const MARKS_MAX: usize = ALIGNED_MAX + 3;
 
-/// The sum of the digests from the beginning of the sums up to an entry.
+/// The sum of the digests of all entries up to `index`, counted from wherever the member began to sum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartialSum {
     pub index: Index,
@@ -46,13 +47,13 @@ pub struct Window {
 #[derive(Clone, Debug)]
 pub struct StateHashes {
     aligned: VecDeque<PartialSum>,
-    /// The sums at the newest indexes, without gaps. Never empty.
+    /// The sums at the newest indexes, without gaps. It is never empty.
     recent: VecDeque<u64>,
     last: Index,
 }
 
 impl StateHashes {
-    /// Sums that begin after the entry `applied`.
+    /// Begins to sum after the entry `applied`.
     pub fn new(applied: Index) -> Self {
         StateHashes {
             aligned: VecDeque::new(),
@@ -61,7 +62,8 @@ impl StateHashes {
         }
     }
 
-    /// Adds an entry. If it is not the next one, as after a snapshot, new sums begin.
+    /// Adds the digest of an entry. If the entry does not follow the last one, as after a snapshot, the sums
+    /// start again.
     pub fn push(&mut self, index: Index, digest: u64) {
         if index != self.last + 1 {
             *self = StateHashes::new(index.saturating_sub(1));
@@ -105,8 +107,9 @@ impl StateHashes {
         }
     }
 
-    /// The marks to send to a member that requests them from the index `from` on: the one at `from`, if it is
-    /// still kept, those that are kept for long, and the oldest and newest of the recent ones.
+    /// Returns the marks for a member that requests them from the index `from` on. These are the mark at
+    /// `from` if it is still kept, those at multiples of `SPACING`, and the oldest and newest of the recent
+    /// ones.
     pub fn marks(&self, from: Index) -> Vec<PartialSum> {
         let later = self
             .aligned
@@ -120,8 +123,9 @@ impl StateHashes {
         marks
     }
 
-    /// Compares these sums with another member's marks, which are ordered by index. Returns the last index
-    /// that both have, and the first window in which they differ. `None` if they have no index in common.
+    /// Compares these sums with another member's marks, which must be ordered by index. Returns the last
+    /// index that both have, and the first window in which they differ, if any. Returns `None` if they have
+    /// no index in common.
     pub fn compare(&self, theirs: &[PartialSum]) -> Option<(Index, Option<Window>)> {
         let mut common = theirs.iter().take(MARKS_MAX).filter_map(|mark| {
             let own = self.mark(mark.index)?;
@@ -142,18 +146,19 @@ impl StateHashes {
     }
 }
 
-/// The members with wrong data.
+/// The result of comparing the members' hashes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// None of them: all hashes are equal.
+    /// All hashes are equal.
     Equal,
-    /// These members. A quorum agrees on another hash.
+    /// These members differ from a quorum that agrees on another hash.
     Wrong(Vec<MemberId>),
-    /// Unknown: the hashes differ, and no quorum agrees.
+    /// The hashes differ, and no quorum agrees on one.
     Undecided,
 }
 
-/// Compares hashes of the same data, one from each member that could compute it, in a cluster of `members`.
+/// Compares hashes of the same data, one from each member that could compute it. `members` is the size of the
+/// whole cluster.
 pub fn compare_members<H: PartialEq + Copy>(hashes: &[(MemberId, H)], members: usize) -> Verdict {
     let Some((_, first)) = hashes.first() else {
         return Verdict::Equal;

@@ -1,10 +1,12 @@
-//! The members whose raft messages a founder accepts.
+//! Tracks the members whose raft messages a bootstrapping member accepts.
 //!
-//! A member that has just started lists the members as of the entries that it has replayed so far. To it, a founder that
-//! has lost its data looks like one that has never started. So its confirmation is provisional, and the founder asks again.
+//! A member that has just started lists the membership as of the entries that it has replayed so far. To that
+//! member, a bootstrap member that has lost its data looks like one that has never started. So its
+//! confirmation is only provisional, and has to be requested again.
 //!
-//! Members in Go do not report the end of their replay. But they send no raft message before they have applied the first
-//! megabyte of their log, which has the publications of the founders.
+//! etcd members do not report the end of their replay. But they send no raft message before they have applied
+//! the first megabyte of their log, which contains the publications of the bootstrap members. So a
+//! confirmation that follows such a message is final.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +36,7 @@ impl Confirmers {
         self.0.get(&id) == Some(&Confirmation::Final)
     }
 
-    /// Records a raft message of a member. Returns whether it is accepted.
+    /// Records that a member has sent a raft message, and returns whether the message is accepted.
     pub fn receive_message(&mut self, from: MemberId) -> bool {
         if let Some(Confirmation::Provisional { has_sent }) = self.0.get_mut(&from) {
             *has_sent = true;
@@ -42,15 +44,17 @@ impl Confirmers {
         self.is_final(from)
     }
 
-    /// The provisional confirmers that have sent a raft message. They have replayed their logs by now.
+    /// Returns the provisional confirmers that have sent a raft message, which shows that they have replayed
+    /// their logs.
     pub fn senders(&self) -> BTreeSet<MemberId> {
         let has_sent =
             |(_, it): &(&MemberId, &Confirmation)| **it == Confirmation::Provisional { has_sent: true };
         self.0.iter().filter(has_sent).map(|(id, _)| *id).collect()
     }
 
-    /// For a founder that has published its client URLs. Reports that list them look like those about a founder without
-    /// data, so a provisional confirmer that becomes the leader would otherwise be ignored for ever.
+    /// Makes all confirmations final. A member calls this once it has published its client URLs, because from
+    /// then on every report makes it look like a member that has lost its data. Otherwise it would ignore a
+    /// provisional confirmer forever, even if that one became the leader.
     pub fn make_all_final(&mut self) {
         self.0.values_mut().for_each(|it| *it = Confirmation::Final);
     }
