@@ -1,4 +1,4 @@
-//! The file in which a member without data remembers its cluster: see [`Affiliation`].
+//! Reads and writes the file in which a member without data remembers its cluster: see [`Affiliation`].
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
@@ -20,15 +20,16 @@ pub struct FileError {
 
 #[derive(Serialize, Deserialize)]
 struct File {
-    /// See [`flags`]. Release 0.3.0 lacks it.
+    /// The [`flags`] with which the file was written. Release 0.3.0 did not store them.
     flags: Option<String>,
     #[serde(flatten)]
     affiliation: Affiliation,
 }
 
-/// The flags that say which cluster is meant. An operator who changes them overrules what the member remembers.
+/// Returns the flags that identify the cluster, as text. An operator who changes them overrules what the
+/// member remembers.
 fn flags(config: &Config) -> String {
-    // With discovery, the list is known only during a start.
+    // With discovery, the list of members is known only during a start, so it is left out.
     let listed = config
         .discovery
         .is_none()
@@ -42,7 +43,8 @@ fn with_file<T>(config: &Config, work: impl FnOnce(&Path) -> io::Result<T>) -> R
     work(&path).map_err(|error| FileError { path, error })
 }
 
-/// `None` if there is no file for these flags. After an error, the member must not found a cluster.
+/// Returns `None` if there is no file, or if it was written with other flags. After an error, the member must
+/// not bootstrap a cluster, because it may belong to one.
 pub fn load(config: &Config) -> Result<Option<Affiliation>, FileError> {
     with_file(config, |path| {
         let file: File = match RealDisk.open(path) {

@@ -1,19 +1,21 @@
-//! Starts a member without data, which either founds a cluster or joins a running one.
+//! Starts a member without data, which either bootstraps a cluster or joins a running one.
 //!
-//! * **New**: `--initial-cluster` lists the founders. Each of them computes the same member IDs from the list
-//!   and begins its log with the same entries, so they agree without any communication.
+//! * **New**: `--initial-cluster` lists the bootstrap members. Each of them computes the same member IDs from
+//!   the list and begins its log with the same entries, so they agree without any communication.
 //! * **Existing**: an operator has added this member with `MemberAdd`, which created its ID. The member
 //!   requests its ID and the cluster ID from the members in `--initial-cluster`, which must list the members
-//!   of the cluster. The log begins empty and the leader fills it. With `--join-timeout` the member may start before
-//!   it is added: it repeats the request until the cluster lists its peer URLs, whichever other members that has.
-//!   Such a member also joins if its flags say "new", but the listed members turn out to belong to a running cluster.
+//!   of the cluster. The log begins empty and the leader fills it. With `--join-timeout`, the member may
+//!   start before it is added: it repeats the request until the cluster lists its peer URLs, whatever other
+//!   members the cluster has. Such a member also joins if its flags say "new" but the listed members turn out
+//!   to belong to a running cluster.
 //!
 //! Instead of `--initial-cluster`, DNS or a discovery service may provide the members (crate [`discovery`]).
-//! DNS is queried first of all. Only founders use the discovery service. They do so after all other checks,
-//! because a registered member is expected to start.
+//! DNS is queried before anything else. Only bootstrap members use the discovery service. They do so after
+//! all other checks, because a registered member is expected to start.
 //!
 //! In all cases the member first requests reports from running members, because it may have taken part before
-//! and lost its data: see [`cluster_policy::id_check`]. Then it stores what it has learned, and [`rejoin`] takes over.
+//! and lost its data: see [`cluster_policy::id_check`]. If so, it stores what it has learned, and [`rejoin`]
+//! takes over.
 //!
 //! A member that has data takes its IDs from its log, whatever the flags say.
 
@@ -50,7 +52,7 @@ const SILENT_POD: &str = "this member has no data, and waits for a pod that was 
 
 pub use discovery::service::JoinError;
 
-/// Pause between two requests of a member that waits to be added.
+/// The pause between two requests of a member that waits to be added.
 pub(crate) const JOIN_PAUSE: Duration = Duration::from_millis(500);
 
 /// Why a member without data can't start.
@@ -113,7 +115,7 @@ pub enum BootstrapError {
 }
 
 impl BootstrapError {
-    /// The reason to wait, if a change in the cluster can end this error.
+    /// Returns what the member is waiting for, if a change in the cluster can still resolve this error.
     fn reason_to_wait(&self) -> Option<&'static str> {
         match self {
             Self::NoResponse(_) => Some(
@@ -137,8 +139,8 @@ impl From<Refusal> for BootstrapError {
     }
 }
 
-/// Removes the members' names. Each founder that uses DNS assigns other names to the others, but all must
-/// begin with the same log entries. Members publish their names once they run.
+/// Removes the members' names. With DNS, each bootstrap member makes up different names for the others, but
+/// all must begin with the same log entries. Members publish their real names once they run.
 fn without_names(mut bootstrap: Bootstrap) -> Bootstrap {
     for member in &mut bootstrap.members {
         member.name.clear();
@@ -146,17 +148,18 @@ fn without_names(mut bootstrap: Bootstrap) -> Bootstrap {
     bootstrap
 }
 
-/// The result of asking the members in the flags.
+/// The result of contacting the members that the flags list.
 enum Contact {
     Start(Bootstrap),
-    /// A running cluster knows that this member has taken part.
+    /// A running cluster reports that this member has taken part before, so it must rejoin that cluster.
     Rejoin(Affiliation),
 }
 
 /// Determines the IDs and members with which this member starts.
 ///
 /// # Errors
-/// If the flags contradict each other or the running cluster, or if no member of the running cluster responds.
+/// If the flags contradict each other or the running cluster, or if no member of the running cluster
+/// responds.
 pub fn begin(context: &Context) -> LocalBoxFuture<'_, Result<Bootstrap, BootstrapError>> {
     Box::pin(async move {
         context
@@ -196,7 +199,7 @@ pub fn begin(context: &Context) -> LocalBoxFuture<'_, Result<Bootstrap, Bootstra
     })
 }
 
-/// The affiliation of a member that the members at `urls` have refused.
+/// Returns the affiliation to store after the members at `urls` have refused this member's ID.
 pub fn affiliate_refused(refusal: &Refusal, urls: Vec<String>) -> Affiliation {
     let lost = match refusal.reason {
         Reason::DataLost(id) => id,
@@ -210,7 +213,7 @@ pub fn affiliate_refused(refusal: &Refusal, urls: Vec<String>) -> Affiliation {
     }
 }
 
-/// The affiliation of a member that yields to the cluster of this report.
+/// Returns the affiliation to store when this member yields to the cluster that has sent `report`.
 pub fn affiliate_reported(report: &PeerReport) -> Affiliation {
     let lost = report.at_own_urls().filter(|own| report.has_taken_part(own));
     Affiliation {
@@ -221,7 +224,8 @@ pub fn affiliate_reported(report: &PeerReport) -> Affiliation {
     }
 }
 
-/// Warns if the data is of a cluster of one, and the flags describe another cluster. No other member could report that.
+/// Warns if this member is a cluster of one while its flags list other members or other peer URLs. There is
+/// no other member that could report the mismatch.
 pub fn warn_if_flags_are_ignored(replica: &Replica) {
     let (config, members) = (&replica.config, replica.members());
     let [own] = &members[..] else { return };
@@ -247,7 +251,7 @@ pub fn warn_if_flags_are_ignored(replica: &Replica) {
     }
 }
 
-/// Whether the cluster has other peer URLs for this member than its flag.
+/// Whether the cluster lists this member with other peer URLs than `--initial-advertise-peer-urls` gives.
 pub fn is_listed_with_other_urls(replica: &Replica) -> bool {
     let (membership, advertised) = (
         &replica.status.replicated().membership,
@@ -257,7 +261,6 @@ pub fn is_listed_with_other_urls(replica: &Replica) -> bool {
     own.is_some_and(|own| BTreeSet::from_iter(&own.peer_urls) != BTreeSet::from_iter(&advertised))
 }
 
-/// Looks up the members in DNS.
 async fn look_up_members(
     config: &Config,
     domain: &str,
@@ -294,7 +297,8 @@ fn with_members(config: &Config, initial_cluster: InitialCluster) -> Config {
     }
 }
 
-/// Combines what each member has registered about itself. This is untrusted text.
+/// Combines the entries that the members have registered with the discovery service. They are untrusted
+/// input.
 fn parse_registrations(members: &[String]) -> Result<InitialCluster, BootstrapError> {
     let mut cluster = InitialCluster::new();
     for member in members {
@@ -314,8 +318,8 @@ fn parse_registrations(members: &[String]) -> Result<InitialCluster, BootstrapEr
     }
 }
 
-/// Replaces `--initial-cluster` by the list in `KEELSON_POSSIBLE_MEMBERS`, if there is one. While a chart scales down,
-/// the cluster lives in pods that the flag no longer lists.
+/// Replaces `--initial-cluster` by the list in `KEELSON_POSSIBLE_MEMBERS`, if that is set. While the Helm
+/// chart scales down, members may still run in pods that the flag no longer lists.
 fn with_possible_members(context: &Context) -> Context {
     let list = std::env::var("KEELSON_POSSIBLE_MEMBERS").ok();
     let mut context = context.clone();
@@ -325,8 +329,11 @@ fn with_possible_members(context: &Context) -> Context {
     context
 }
 
-/// Whether a member with `--join-timeout` finds a cluster that was restored, or has other IDs than its flags give. All
-/// pods of a StatefulSet have the same flags, and those do not describe a cluster that has grown or shrunk.
+/// Whether a member with `--join-timeout` should join a running cluster although its flags say "new". That is
+/// so if the cluster was restored, or differs from the one that the flags describe. All pods of a StatefulSet
+/// have the same flags, which no longer describe a cluster that has grown or shrunk.
+///
+/// The call waits as long as a member that does not respond might have such a cluster.
 async fn finds_cluster(context: &Context, config: &Config, founder: &Bootstrap) -> bool {
     if config.join_timeout.is_none() {
         return false;
@@ -352,7 +359,8 @@ async fn finds_cluster(context: &Context, config: &Config, founder: &Bootstrap) 
         };
         if let Some(report) = reports().find(|it| it.has_served()) {
             let lacks_id = report.members.iter().all(|member| member.id != founder.id);
-            // A cluster that began with these flags has the same IDs, but a bootstrap would not ask this member.
+            // A cluster that began with these flags has the same IDs. But if the reporting member is not in
+            // `--initial-cluster`, a bootstrap would never contact it.
             let is_unlisted = !other_peer_urls(config).contains(&report.url);
             return is_restored(report) || lacks_id || is_unlisted || report.cluster_id != founder.cluster_id;
         }
@@ -384,10 +392,11 @@ async fn finds_cluster(context: &Context, config: &Config, founder: &Bootstrap) 
     }
 }
 
-/// Whether one of these members has a pod. Silence does not show that there is none, but a missing name does.
+/// Whether one of these members may still have a pod. That a member does not respond proves nothing, but a
+/// name that DNS does not know shows that its pod is gone.
 async fn has_silent_pod(silent: impl Iterator<Item = (&String, &Vec<Url>)>) -> bool {
     for url in silent.flat_map(|(_, urls)| urls) {
-        // The dot keeps the search domains out, which may have a wildcard.
+        // The final dot stops the resolver from trying the search domains, where a wildcard could match.
         let found = dialer::addresses(&format!("{}.", url.host()), 0).await;
         if !found.is_err_and(|error| error.problem == Problem::NoSuchHost) {
             return true;
@@ -396,10 +405,11 @@ async fn has_silent_pod(silent: impl Iterator<Item = (&String, &Vec<Url>)>) -> b
     false
 }
 
-/// Founds a cluster, unless running members know that this one has taken part before.
+/// Bootstraps a cluster, unless running members report that this member has taken part before.
 async fn found_cluster(context: &Context, founder: Bootstrap) -> Result<Contact, BootstrapError> {
     let config = &*context.config;
-    // Usually no other member runs yet. Module `id_check` requests reports again before this member takes part in raft.
+    // Usually no other member runs yet. Module `id_check` requests reports again before this member takes
+    // part in raft.
     let urls = other_peer_urls(config);
     let received = ReportQuery::before_start(context, STARTING_TIMEOUT, false)
         .send(&urls)
@@ -452,7 +462,7 @@ pub fn founder_bootstrap(config: &Config) -> Bootstrap {
     )
 }
 
-/// The IDs and members that the flags give. `None` with `--initial-cluster-state=existing`.
+/// Returns the IDs and members that follow from the flags, or `None` with `--initial-cluster-state=existing`.
 pub fn founder(config: &Config) -> Option<Bootstrap> {
     (config.initial_cluster_state == ClusterState::New).then(|| founder_bootstrap(config))
 }
@@ -467,8 +477,8 @@ async fn join_cluster(context: &Context) -> Result<Contact, BootstrapError> {
     if urls.is_empty() {
         return Err(BootstrapError::NoOtherMember);
     }
-    // Once this member is added to a cluster of one, there is no quorum until it runs, so no report can be up
-    // to date.
+    // A cluster of one that has added this member has no quorum until this member runs. No report can be up
+    // to date then, so there is no point in waiting for one.
     let wants_current = config.initial_cluster.len() > 2;
     let query = ReportQuery::before_start(context, RUNNING_TIMEOUT, wants_current);
     let began = Instant::now();
@@ -501,7 +511,7 @@ async fn join_cluster(context: &Context) -> Result<Contact, BootstrapError> {
     }
 }
 
-/// Decides how this member joins, by the reports of the members at `urls`.
+/// Decides how this member joins, based on the reports of the members at `urls`.
 fn join_by_reports(
     config: &Config,
     urls: &[String],
@@ -510,8 +520,10 @@ fn join_by_reports(
     if reports.is_empty() {
         return Err(BootstrapError::NoResponse(urls.join(",")));
     }
-    // The flags of a member that has lost its data list the members as they were when it joined. It has not published
-    // itself in a restored cluster, or under the ID of an interrupted replacement.
+    // A member that has lost its data still has the flags with which it first joined, so they need not match
+    // the current members. It is recognized by its name or by a stamp, because the ID check alone misses it
+    // where it has not published itself: in a restored cluster, or under the ID of an interrupted
+    // replacement.
     let is_returning = |member: &Member| member.name == config.name || Stamp::of(member).is_some();
     let has_lost_data = |report: &PeerReport, own: &Member| {
         is_returning(own) || confirm_id(config, own.id, report.cluster_id, &reports).is_err()
@@ -519,7 +531,8 @@ fn join_by_reports(
     let current = most_current(&reports);
     let (id, report) = find_added_member(config, &current).or_else(|error| {
         let listed = current.iter().find_map(|it| Some((it.at_own_urls()?, it)));
-        // The flags of a member that may wait were written before the others were known.
+        // With `--join-timeout`, the flags were written before the other members were known. So it is enough
+        // that the cluster lists this member's peer URLs.
         let listed = listed.filter(|(own, it)| config.join_timeout.is_some() || has_lost_data(it, own));
         listed.map(|(own, it)| (own.id, it)).ok_or(error)
     })?;
@@ -530,7 +543,7 @@ fn join_by_reports(
     })
 }
 
-/// The bootstrap of the member that has this ID in the cluster of `report`.
+/// Returns the `Bootstrap` with which this member joins the cluster of `report` under `id`.
 pub(crate) fn joining(id: MemberId, report: &PeerReport, reports: &[PeerReport]) -> Bootstrap {
     let of_cluster = reports.iter().filter(|it| it.cluster_id == report.cluster_id);
     Bootstrap {
@@ -542,7 +555,7 @@ pub(crate) fn joining(id: MemberId, report: &PeerReport, reports: &[PeerReport])
     }
 }
 
-/// Checks that this member can join a running cluster.
+/// Fails if the versions of the running cluster do not permit this member to join.
 async fn check_versions(context: &Context, bootstrap: &Bootstrap) -> Result<(), BootstrapError> {
     let client = MemberClient::new(bootstrap.cluster_id, context.client.clone());
     let mut others = bootstrap.members.clone();
@@ -551,8 +564,8 @@ async fn check_versions(context: &Context, bootstrap: &Bootstrap) -> Result<(), 
     may_join.then_some(()).ok_or(BootstrapError::Incompatible)
 }
 
-/// Finds this member in the reports. Reports that lack it are ignored if others have it, because they may be
-/// outdated.
+/// Finds this member's ID in the reports. If some reports list it, those that do not are ignored, because
+/// they may be outdated.
 fn find_added_member<'a>(
     config: &Config,
     reports: &'a [PeerReport],
@@ -568,8 +581,8 @@ fn find_added_member<'a>(
     found.pop_last().map_or_else(|| failures.swap_remove(0), Ok)
 }
 
-/// Matches the listed members with those of the running cluster by their peer URLs, which yields this
-/// member's ID.
+/// Matches the members in `--initial-cluster` with those of the running cluster by their peer URLs, and
+/// returns this member's ID.
 fn match_members(config: &Config, members: &[Member]) -> Result<MemberId, BootstrapError> {
     let listed = &config.initial_cluster;
     if members.len() != listed.len() {

@@ -1,5 +1,5 @@
-//! Compares everything that this member holds with the others: once a day, and after it has installed a snapshot.
-//! `docs/formats/comparison.md` describes it, and [`cluster_policy::comparison`] has the rules.
+//! Compares everything that this member holds with the others: once a day, and after it has installed a
+//! snapshot. `docs/formats/comparison.md` describes it, and [`cluster_policy::comparison`] has the rules.
 //!
 //! Each member judges only itself, and only reports a difference. An operator decides which member is right.
 
@@ -27,20 +27,21 @@ use types::{Index, MemberId};
 use crate::member_client::MemberClient;
 use crate::response::{self, HttpResponse};
 
-/// Returns the digests at an entry. Members in Go and older releases respond with 404.
+/// A request to this path returns a member's digests as of a log entry. etcd members and older releases
+/// respond with 404.
 pub const CONTENTS_PATH: &str = "/keelson/contents";
 
 /// The first and the longest pause between two requests for the digests of members that are still reading.
 const POLL_PAUSE_MIN: Duration = Duration::from_millis(100);
 const POLL_PAUSE_MAX: Duration = Duration::from_secs(10);
-/// Time after which a member that still has no digests counts as unavailable.
+/// A member that still has no digests after this time counts as unavailable.
 const POLL_TIMEOUT: Duration = Duration::from_secs(3600);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 const CURE: &str = "Compare the data of the members with `etcdctl get --consistency=s`. Then run `etcdctl endpoint refetch \
     --from=NAME` at each wrong member, with the name of a right one. A majority is no proof, because a new member copies the leader";
 
-/// Pause after each step of reading. It limits a comparison to some 50 MB/s, also while no client writes.
+/// The pause after each step of reading limits a comparison to about 50 MB/s, even while no client writes.
 const STEP_PAUSE: Duration = Duration::from_millis(1);
 
 fn to_digests(contents: Contents) -> Digests {
@@ -57,9 +58,10 @@ fn to_digests(contents: Contents) -> Digests {
 enum Reply {
     Done(Digests),
     Pending,
-    /// The request has failed, or it could not do this comparison. It may do the next.
+    /// The request has failed, or the member could not do this comparison. It may be able to do the next one.
     Unavailable,
-    /// It does not know the path, or one of the two has no identity.
+    /// The member's digests can't be compared: it does not know the path, or the two members are not known to
+    /// have the same lineage.
     Absent,
 }
 
@@ -79,7 +81,8 @@ pub async fn run(replica: Arc<Replica>) {
         schedule.on_install(now());
     }
     loop {
-        // Biased: a comparison that was requested before an installation must not count as the one that is due after it.
+        // The order matters: a comparison that was requested before a snapshot was installed must not count
+        // as the one that is due after the installation.
         tokio::select! {
             biased;
             requested = replica.comparisons.next() => {
@@ -101,7 +104,8 @@ pub async fn run(replica: Arc<Replica>) {
     }
 }
 
-/// Returns whether an early repetition would be of no use.
+/// Does one comparison, and reports the result. Returns false if it should be repeated soon, because it has
+/// found a difference, or members that are needed for a verdict could not take part.
 async fn compare(replica: &Arc<Replica>, requested: Requested) -> bool {
     let index = requested.index;
     let read = read_contents(replica, requested).await;
@@ -161,7 +165,7 @@ async fn compare(replica: &Arc<Replica>, requested: Requested) -> bool {
             .any(|(_, it)| matches!(it, Reply::Pending | Reply::Unavailable))
 }
 
-/// Asks all voters until a majority agrees with this member, or none is still reading.
+/// Polls all voters until a majority agrees with this member, or none is still computing its digests.
 async fn collect_replies(replica: &Replica, own: Digests, index: Index) -> Vec<(MemberId, Reply)> {
     let (mut pause, deadline) = (POLL_PAUSE_MIN, Instant::now() + POLL_TIMEOUT);
     loop {
@@ -184,7 +188,8 @@ async fn collect_replies(replica: &Replica, own: Digests, index: Index) -> Vec<(
     }
 }
 
-/// The text for the member's status, if a part differs. Crate `doctor` recognizes its beginning.
+/// Returns the text for the member's status if a part differs. Crate `doctor` recognizes this text by its
+/// beginning.
 fn describe(index: Index, verdicts: &[(Part, Verdict)]) -> Option<String> {
     let describe_part = |(part, verdict): &(Part, Verdict)| {
         let Verdict::Differs(others) = verdict else {
@@ -206,7 +211,8 @@ fn describe(index: Index, verdicts: &[(Part, Verdict)]) -> Option<String> {
     })
 }
 
-/// Has the text of a known difference, or nothing. It is moved aside with the store.
+/// Returns the path of the file that keeps the text of a known difference across restarts. The file is in the
+/// store's directory, so it is moved aside together with a replaced store.
 fn difference_file(replica: &Replica) -> PathBuf {
     data_dir_of(&replica.config).store().join("DIFFERS")
 }
@@ -233,7 +239,8 @@ async fn read_contents(replica: &Arc<Replica>, requested: Requested) -> Result<C
         Contents::of(&snapshot, &replica.mvcc, &|| {
             pacer.pause();
             std::thread::sleep(STEP_PAUSE);
-            // The snapshot keeps rewritten segments from being freed.
+            // The snapshot keeps rewritten segments from being freed, so the comparison gives up if the disk
+            // is nearly full.
             let takes_space =
                 replica.store.removed_files().bytes_in_use() > 0 && replica.store.is_disk_nearly_full();
             awaited.strong_count() > 0 && !takes_space

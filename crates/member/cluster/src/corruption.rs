@@ -1,19 +1,22 @@
-//! Checks whether all members have the same data, and which ones are wrong if not.
+//! Checks whether all members have the same data and, if not, which ones are wrong.
 //!
-//! | check | when | compares |
-//! |---|---|---|
-//! | initial | before a restarted member serves clients, with gate `InitialCorruptCheck` | `HashKV` at this member's revision |
-//! | periodic | every `--corrupt-check-time`, on the leader | `HashKV` at the leader's revision |
-//! | compaction | every `--compact-hash-check-time`, on the leader, with gate `CompactHashCheck` | the hashes that members computed at compactions |
-//! | rolling | every two seconds, on the leader | hashes of the changes that entries made, see [`cluster_policy::state_hash`] |
+//! * The *initial* check runs before a restarted member serves clients, with gate `InitialCorruptCheck`. It
+//!   compares `HashKV` at this member's revision.
+//! * The *periodic* check runs on the leader every `--corrupt-check-time`. It compares `HashKV` at the
+//!   leader's revision.
+//! * The *compaction* check runs on the leader every `--compact-hash-check-time`, with gate
+//!   `CompactHashCheck`. It compares the hashes that members computed at compactions.
+//! * The *rolling* check runs on the leader every two seconds. It compares hashes of the changes that entries
+//!   made: see [`cluster_policy::state_hash`].
 //!
-//! The first three are etcd's, and include members in Go. A mismatch raises alarm CORRUPT for the members
-//! that differ from a quorum, which may include the leader. If no quorum agrees, the alarm has member ID 0,
-//! which stands for the whole cluster. The members' IDs come from the membership, not from their responses.
+//! The first three checks are etcd's, and include etcd members. A mismatch raises alarm CORRUPT for the
+//! members that differ from a quorum, which may include the leader. If no quorum agrees, the alarm has member
+//! ID 0, which stands for the whole cluster. The members' IDs come from the membership, not from their
+//! responses.
 //!
-//! The last one only works between Keelson members, costs next to nothing, and judges no member. It starts a
-//! [comparison of contents](crate::comparison), which reports. It starts etcd's check too, if the periodic
-//! or the compaction check is on.
+//! The rolling check works only between Keelson members, costs almost nothing, and blames no member. On a
+//! mismatch it starts a [comparison of contents](crate::comparison), which reports the difference. It also
+//! runs etcd's check, if the periodic or the compaction check is enabled.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -36,18 +39,18 @@ use types::{ErrorKind, Index, MemberId};
 use crate::member_client::MemberClient;
 use crate::{list, response};
 
-/// Returns marks of the rolling hash. Members in Go respond with 404.
+/// A request to this path returns marks of the rolling hash. etcd members respond with 404.
 pub const STATE_HASH_PATH: &str = "/keelson/statehash";
-/// Returns `HashKV` on the peer port.
+/// A request to this path on the peer port returns the result of `HashKV`.
 pub const HASH_KV_PATH: &str = "/members/hashkv";
-/// Interval of the rolling check.
 const ROLLING_INTERVAL: Duration = Duration::from_secs(2);
-/// Time between two reports of the rolling check, because members that differ once differ at most entries.
+/// The rolling check reports at most once in this time, because members that differ once will differ at most
+/// later entries too.
 const REPORT_INTERVAL: Duration = Duration::from_secs(3600);
-/// Rounds in which a mismatch without a quorum is checked again before the alarm is raised. Members that did
-/// not respond or that lag may still complete a quorum.
+/// If no quorum agrees on a hash, the check is repeated this many times before the alarm is raised. Members
+/// that did not respond or that lag may still complete a quorum.
 const UNDECIDED_ROUNDS_MAX: u32 = 3;
-/// Pause between these rounds.
+/// The pause between these repetitions.
 const UNDECIDED_PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -73,8 +76,9 @@ struct HashHeader {
 
 /// Serves `GET /members/hashkv`.
 ///
-/// Only some Keelson members of a cluster may have the [row of `--bump-revision`](mvcc::BUMP_ROW), so they compare their
-/// hashes without it. Unlike members in Go, no release of Keelson sends a `User-Agent`.
+/// The [row of `--bump-revision`](mvcc::BUMP_ROW) may exist on some Keelson members of a cluster but not on
+/// others, so Keelson members compare their hashes without it. The caller is an etcd member if it sends a
+/// `User-Agent`, which no release of Keelson does.
 pub async fn hash_kv(replica: &Replica, headers: &HeaderMap, body: &[u8]) -> Response<Bytes> {
     let cluster = headers.get(response::CLUSTER_ID).and_then(|id| id.to_str().ok());
     if cluster.is_some_and(|cluster| cluster != replica.cluster_id.to_string()) {
@@ -103,7 +107,7 @@ pub async fn hash_kv(replica: &Replica, headers: &HeaderMap, body: &[u8]) -> Res
     }
 }
 
-/// The error text on the peer port. Other members compare it.
+/// Returns the error text for the peer port. It must equal etcd's, because etcd members compare it.
 fn hash_error(error: &RangeError) -> String {
     match error.kind() {
         Some(ErrorKind::Compacted) => "mvcc: required revision has been compacted".into(),
@@ -112,7 +116,7 @@ fn hash_error(error: &RangeError) -> String {
     }
 }
 
-/// This member's hash of all keys at `revision`. 0 stands for the current one.
+/// Computes this member's hash of all keys at `revision`, where 0 stands for the current revision.
 pub fn own_hash(replica: &Replica, revision: i64) -> BoxFuture<'_, Result<HashKv, RangeError>> {
     Box::pin(async move {
         let began = Instant::now();
@@ -146,8 +150,9 @@ async fn peer_hashes(replica: &Replica, revision: i64) -> Vec<(MemberId, Option<
     join_all(requests).await
 }
 
-/// The hashes that cover the same history as this member's. An equivalent hash is replaced by this member's
-/// own. `None` stands for a member that is ahead of its leader, which is a mismatch too.
+/// Returns this member's hash, and those of the peers that have the same compact revision. A hash that is
+/// equivalent to this member's is replaced by it, so that the two compare equal. A member that is ahead of
+/// its leader gets `None`, because that is a mismatch too.
 fn comparable_hashes(
     (id, own): (MemberId, HashKv),
     peers: &[(MemberId, Option<HashResponse>)],
@@ -213,7 +218,7 @@ pub async fn check_periodically(replica: Arc<Replica>) {
     }
 }
 
-/// Compares the hashes at this member's revision.
+/// Compares the members' hashes at this member's current revision.
 async fn check_now(replica: &Replica) {
     match own_hash(replica, 0).await {
         Ok(own) => _ = compare_with_peers(replica, own, "found hash mismatch").await,
@@ -221,14 +226,14 @@ async fn check_now(replica: &Replica) {
     }
 }
 
-/// Whether a mismatch without a quorum should be checked again, because members whose hash is unknown may
-/// complete one.
+/// Whether a mismatch should be checked again, because no quorum agrees yet but the members with unknown
+/// hashes may complete one. `undecided` is the number of earlier rounds.
 fn is_undecided(verdict: &Verdict, known: usize, members: usize, undecided: u32) -> bool {
     *verdict == Verdict::Undecided && known < members && undecided < UNDECIDED_ROUNDS_MAX
 }
 
-/// Compares a hash with those of the other members, and raises the alarm for those that are wrong.
-/// Returns whether that is final, because a mismatch was found or all members agree.
+/// Compares a hash with those of the other members, and raises the alarm for those that are wrong. Returns
+/// whether the result is final, which it is if a mismatch was found or all members agree.
 async fn compare_with_peers(replica: &Replica, own: HashKv, mismatch: &str) -> bool {
     for round in 0.. {
         let peers = peer_hashes(replica, own.revision).await;
@@ -333,7 +338,7 @@ pub fn state_hash(replica: &Replica, body: &[u8]) -> Response<Bytes> {
 pub async fn check_state_hashes(replica: Arc<Replica>) {
     let may_raise_alarm =
         periodic_interval(&replica).is_some() || replica.config.feature_gates.enabled(Gate::CompactHashCheck);
-    // The last index up to which each member's sums have been compared.
+    // `compared` has, for each member, the last index up to which its sums have been compared.
     let (mut compared, mut report_at) = (HashMap::<MemberId, Index>::new(), Instant::now());
     loop {
         tokio::time::sleep(ROLLING_INTERVAL).await;

@@ -1,6 +1,7 @@
 //! Reports damage in the store of this member, and keeps it from leading.
 //!
-//! A leader sends its state to members that lag. With one damaged record it can't, and none of them catches up.
+//! A leader sends its state to members that lag. With even one damaged record it can't, and they would never
+//! catch up.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +15,8 @@ use replica::Replica;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The pause after a transfer doubles up to this limit. If all voters are damaged, they pass the leadership around.
+/// The pause after a transfer of the leadership doubles up to this limit, because the voters pass the
+/// leadership around forever if all of them are damaged.
 const TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(600);
 
 const DETAILS: &str = "this member has found damaged records, and returns errors for their keys until \
@@ -36,7 +38,8 @@ pub async fn monitor(replica: Arc<Replica>) {
         tasks::next_period(CHECK_INTERVAL).await;
         let is_damaged = replica.store.has_known_damage();
         replica.metrics.store_damaged.set(is_damaged.into());
-        // Most repairs take less time than a change of the leader is worth.
+        // Most repairs are so quick that a change of leader is not worth it. So the damage must last for two
+        // checks.
         let stays_damaged = std::mem::replace(&mut was_damaged, is_damaged) && is_damaged;
         if !stays_damaged || Instant::now() < transfer_at {
             continue;
@@ -55,7 +58,8 @@ pub async fn monitor(replica: Arc<Replica>) {
     }
 }
 
-/// The responding voter with the longest log. Writes wait during a transfer, so it must not have to catch up first.
+/// Returns the responding voter with the longest log. Writes wait during a transfer, so the successor should
+/// have as little as possible to catch up on.
 fn successor(own: MemberId, progress: &BTreeMap<MemberId, Progress>) -> Option<MemberId> {
     let is_ready = |it: &Progress| !it.learner && it.recently_active && !it.awaits_snapshot && !it.is_probed;
     let candidates = progress.iter().filter(|(id, it)| **id != own && is_ready(it));

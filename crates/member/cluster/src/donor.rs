@@ -1,6 +1,8 @@
-//! Gives a member with a damaged store what it lacks. `docs/formats/repair.md` describes the requests.
+//! Provides records or the whole state to a member whose store is damaged. `docs/formats/repair.md` describes
+//! the requests.
 //!
-//! Like a raft stream, they are served only to a caller that names this cluster and one of its members.
+//! Like a raft stream, these requests are served only if the caller names this cluster and one of its
+//! members.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,16 +19,18 @@ use tokio::sync::Semaphore;
 use crate::response::{self, CLUSTER_ID, HttpResponse};
 use replica::Replica;
 
-/// Returns single changes. Members in Go and older releases respond with 404.
+/// A request to this path returns single changes. etcd members and older releases respond with 404.
 pub const RECORDS_PATH: &str = "/keelson/records";
-/// Returns the whole state, part by part.
+/// Requests to this path return the whole state, one part at a time.
 pub const STATE_PATH: &str = "/keelson/state";
 
-/// Timeouts for a response of each path. The last one of a state lists all its changes.
+/// The timeouts for one response on each path. That for the state is longer, because the last response lists
+/// all of its changes.
 pub const RECORDS_TIMEOUT: Duration = Duration::from_secs(4);
 pub const STATE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Responses that are read at the same time. Each takes some 8 MiB of memory. Further requests are refused.
+/// At most two responses are read from the store at a time, because each takes about 8 MiB of memory. Further
+/// requests are refused.
 static READERS: Semaphore = Semaphore::const_new(2);
 
 type Refusal = (StatusCode, String);
@@ -41,7 +45,8 @@ pub async fn records(replica: &Arc<Replica>, headers: &HeaderMap, body: Bytes) -
 
 /// Serves [`STATE_PATH`].
 ///
-/// The state has every acknowledged write. The caller's log may have lost its end too, and its store can no longer show that.
+/// A read barrier ensures that the state has every acknowledged write. The caller may have lost the end of
+/// its log too, and can't detect that without its store.
 pub async fn state(replica: &Arc<Replica>, headers: &HeaderMap, body: Bytes) -> HttpResponse {
     let is_same_lineage = replica.lineages.is_same(headers.get(LINEAGE_HEADER));
     let is_current = is_same_lineage && replica.read_barrier().await.is_ok();
@@ -125,7 +130,7 @@ fn invalid(error: impl ToString) -> Refusal {
     (StatusCode::BAD_REQUEST, error.to_string())
 }
 
-/// The error may name files, so only the log gets it.
+/// The error may contain file names, so it is logged but not sent to the caller.
 fn failed(error: impl std::fmt::Display) -> Refusal {
     tracing::warn!(%error, "cannot read the state for another member");
     (

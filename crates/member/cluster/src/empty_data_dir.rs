@@ -1,7 +1,8 @@
-//! The data directory of a member that has started without data.
+//! Guards the data directory of a member that has started without data.
 //!
-//! Such a member may wait for long, and meanwhile an operator may mount, move or copy its real data into place. Then it
-//! ends and leaves the data alone. It does not start from them by itself, because a copy may not be complete yet.
+//! Such a member may wait for a long time, and meanwhile an operator may mount, move or copy its real data
+//! into the directory. The member then exits and leaves the data alone. It does not start from that data on
+//! its own, because a copy may not be complete yet.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -16,7 +17,6 @@ use settings::Config;
 use crate::affiliation;
 use crate::bootstrap::BootstrapError;
 
-/// Pause between two looks at the directory.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Returns an error if the directory has data.
@@ -25,7 +25,7 @@ pub fn check(config: &Config) -> Result<(), StartError> {
     Ok(Storage::check_no_data(&disk, &data_dir_of(config))?)
 }
 
-/// Returns when the directory has data.
+/// Waits until data appears in the directory, and returns the error with which the member exits.
 pub async fn wait_for_data(config: &Config) -> StartError {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
@@ -35,19 +35,21 @@ pub async fn wait_for_data(config: &Config) -> StartError {
     }
 }
 
-/// Empties the directory of a member that has stopped, and whose lineage was never written to, so that it joins the cluster
-/// of this `affiliation`.
+/// Empties the directory of a stopped member whose lineage was never written to, so that the member can join
+/// the cluster of this `affiliation`.
 ///
 /// # Errors
-/// If there is other data.
+/// If the directory has any other data.
 pub fn leave(replica: &Replica, affiliation: &Affiliation) -> Result<(), BootstrapError> {
     let (disk, config): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), &*replica.config);
     let (dir, now) = (data_dir_of(config), SystemTime::now());
     let identity = replica.lineages.identity();
-    // After an election, its log may have an entry that only other members have applied.
+    // After an election, the log may have an entry that only other members have applied. Data that may have
+    // been used is moved aside instead of removed.
     let may_be_used =
         replica.status.raft().term > BOOTSTRAP_TERM || identity.origin() != Some(Origin::Nothing);
-    // Nothing is written into data that has arrived meanwhile.
+    // The check comes before the affiliation is saved, so that nothing is written into data that has appeared
+    // in the meantime.
     let checked = if may_be_used {
         removal::check_room_aside(&*disk, &dir)
             .and_then(|()| removal::check_unwritten(&disk, &dir, identity.lineage()))

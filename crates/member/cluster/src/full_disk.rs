@@ -1,8 +1,8 @@
 //! Raises alarm NOSPACE before full disks stop a quorum. etcd only looks at its quota.
 //!
-//! Each member measures its own disk. When that is full, it asks the other voters about theirs. The alarm is the same log
-//! entry as for the quota, so members in Go understand it. [`cluster_policy::full_disk`] decides, and
-//! [`nospace`](super::nospace) clears the alarm.
+//! Each member measures its own disk. When that is full, it requests the state of the other voters' disks.
+//! The alarm is the same log entry as for the quota, so etcd members understand it.
+//! [`cluster_policy::full_disk`] makes the decision, and [`nospace`](super::nospace) clears the alarm.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,12 +17,12 @@ use tasks::{join_all, run_blocking};
 use crate::member_client::{MemberClient, Unanswered};
 use replica::Replica;
 
-/// Returns the size of a member's store. Members in Go respond with 404.
+/// A request to this path returns the size of a member's store. etcd members respond with 404.
 pub const STORE_SIZE_PATH: &str = "/keelson/storesize";
 
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
-/// The next measurement comes before writes at this rate can fill the disk.
+/// The disk is measured again before writes at this rate could fill it.
 const FILL_BYTES_PER_SECOND: f64 = 2e9;
 
 pub async fn raise_alarm_in_time(replica: Arc<Replica>) {
@@ -42,7 +42,8 @@ pub async fn raise_alarm_in_time(replica: Arc<Replica>) {
         if is_full && !has_alarm && ask_voters(&replica).await == QuorumSpace::Lacking {
             raise_alarm(&replica, space).await;
         }
-        // There is no need to ask the others often: each of them asks as soon as its own disk is full.
+        // There is no need to poll the others often, because each of them checks the quorum as soon as its
+        // own disk is full.
         tasks::next_period(if is_full { INTERVAL_MAX } else { interval(space) }).await;
     }
 }
@@ -64,7 +65,7 @@ async fn raise_alarm(replica: &Replica, space: DiskSpace) {
     }
 }
 
-/// Asks all voters whether their disks have space.
+/// Requests the state of each voter's disk, and returns whether a quorum has space.
 pub async fn ask_voters(replica: &Replica) -> QuorumSpace {
     let members = replica.members();
     let spaces = members.iter().filter(|it| !it.is_learner).map(async |member| {
@@ -82,7 +83,8 @@ pub(crate) async fn store_size_of(replica: &Replica, member: &Member) -> Result<
         .await
 }
 
-/// `None` if the member does not respond. Members in Go do not report their disk, and count as having space.
+/// Returns `None` if the member does not respond. etcd members do not report their disk, and count as having
+/// space.
 fn has_space(response: Result<StoreSize, Unanswered>) -> Option<bool> {
     match response {
         Ok(size) => Some(!size.is_disk_full),

@@ -1,4 +1,5 @@
-//! Has other members confirm the ID of a running one. [`cluster_policy::id_check`] has the rules.
+//! Gets the ID of a running member confirmed by the other members. [`cluster_policy::id_check`] has the
+//! rules.
 
 use std::collections::BTreeSet;
 use std::slice;
@@ -16,9 +17,9 @@ use crate::bootstrap::{is_listed_with_other_urls, other_peer_urls};
 use crate::reports::{RUNNING_TIMEOUT, ReportQuery, Reports, STARTING_TIMEOUT};
 use crate::waiting::{CATCHING_UP, Reminder, Waiting};
 
-/// Pause between rounds of requests.
+/// The pause between two rounds of requests.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
-/// The same for a member that has moved, and takes part in raft already.
+/// The pause between rounds for a member that has moved to other peer URLs, and already takes part in raft.
 const MOVED_PAUSE: Duration = Duration::from_secs(1);
 
 const UNCONFIRMED_FOUNDER: &str = "no other member has confirmed the ID of this one; start the others, and open the \
@@ -40,14 +41,16 @@ pub struct IdCheck<'a> {
     replica: &'a Replica,
     waiting: &'a Waiting,
     member: UnconfirmedMember,
-    /// The peer URLs of the other members. A late founder learns of members that were added from the reports.
+    /// The peer URLs of the other members. The reports add to them, because members may have been added
+    /// before this bootstrap member first started.
     urls: BTreeSet<String>,
 }
 
 impl<'a> IdCheck<'a> {
     pub fn new(replica: &'a Replica, waiting: &'a Waiting, member: UnconfirmedMember) -> Self {
-        // A member that had joined founders may not have received the entries that add them. One that has moved may
-        // have missed the replacement of all others.
+        // In two cases the log may lack the other members, so the URLs in the flags are used too. A member
+        // that joined during the bootstrap may not have received the entries that add them. A member that has
+        // moved may have missed the replacement of all others.
         let urls = match (member.data, member.progress) {
             (LocalData::Empty, Progress::MayHaveVoted) | (LocalData::UrlsChanged, _) => {
                 other_peer_urls(&replica.config)
@@ -66,12 +69,13 @@ impl<'a> IdCheck<'a> {
         self.urls.iter().cloned().collect()
     }
 
-    /// Whether the member has a log with only the founders.
+    /// Whether the member's log has only the entries that add the bootstrap members.
     pub fn is_of_founder(&self) -> bool {
         matches!(self.member.data, LocalData::New | LocalData::Restored)
     }
 
-    /// Repeats the check until this member takes part in raft with all others. Returns only if it is refused.
+    /// Repeats the check until this member takes part in raft with all others. The future completes only if
+    /// the ID is refused.
     pub fn wait_for_refusal(&mut self) -> LocalBoxFuture<'_, Refusal> {
         Box::pin(async move {
             let (replica, mut reminder) = (self.replica, Reminder::new(Instant::now()));
@@ -85,7 +89,8 @@ impl<'a> IdCheck<'a> {
                 }
                 tokio::time::sleep(ROUND_PAUSE).await;
             }
-            // The data may be a copy, whose original starts later.
+            // The data may be a copy whose original starts later. So the check goes on as long as the cluster
+            // lists the old URLs.
             while self.member.data == LocalData::UrlsChanged && is_listed_with_other_urls(replica) {
                 let reports = self.request_reports(RUNNING_TIMEOUT).await.reports;
                 if let Err(refusal) = confirm(&self.member, &reports) {
@@ -104,17 +109,19 @@ impl<'a> IdCheck<'a> {
         let (without_data, mut reports) = (received.without_data(), received.reports);
         let (replica, member) = (self.replica, &self.member);
         if member.progress != Progress::None && !replica.lineages.identity().is_founding() {
-            // Its own log has given it an identity, which keeps other lineages out from now on.
+            // The member's own log has given it an identity, which keeps other lineages out from now on.
             self.take_part();
             return Ok(());
         }
         if replica.peers.takes_part() {
-            // A member whose messages are accepted may report the votes of this process, so only the others count.
+            // A member whose messages are accepted may report the votes of this very process, which would
+            // look like those of an earlier one. So only the reports of the other members count.
             let is_founding = replica.lineages.identity().is_founding();
             let is_unsettled = |id| is_founding && !replica.lineages.confirmers().is_final(id);
             reports.retain(|report| report.reporter().is_none_or(is_unsettled));
         }
-        // Any member may report the publication of this process, which looks like that of an earlier one.
+        // Once this process has published itself, any member may report that, and it looks like the
+        // publication of an earlier process. So the reports can no longer refuse the ID.
         if replica.may_have_published.load(Ordering::SeqCst) {
             replica.lineages.confirmers().make_all_final();
         } else {
@@ -124,7 +131,8 @@ impl<'a> IdCheck<'a> {
             let transport = replica.peers.transport();
             transport.introduce(&other.url, STARTING_TIMEOUT).await;
         }
-        // A member of another lineage can refuse this one, but not confirm it. Nor can one that is replaying its log.
+        // A member of another lineage can refuse this ID, but can't confirm it. The same holds for a member
+        // that is still replaying its log.
         let own = replica.lineages.identity();
         reports.retain(|report| !report.lineage.is_some_and(|other| other.differs_from(own)));
         if member.data != LocalData::UrlsChanged {
@@ -198,8 +206,9 @@ impl<'a> IdCheck<'a> {
     }
 }
 
-/// Returns if this member has proposed its publication as a founder, and then has no leader for long. The members that
-/// confirmed its ID may be gone, and the reports of others can be judged only against its log, which a restart does.
+/// Completes if this bootstrap member has proposed its publication, and then has no leader for a long time.
+/// The members that confirmed its ID may be gone. The reports of the remaining ones can be judged only
+/// against its log, and that takes a restart.
 pub fn wait_for_stalled_founding(replica: &Replica) -> LocalBoxFuture<'_, ()> {
     Box::pin(async move {
         while replica.lineages.identity().is_founding() {
@@ -253,8 +262,8 @@ mod tests {
 
     use super::*;
 
-    /// The leader drops the proposal, as it does until it has confirmed the sender. No task expires proposals here, so a
-    /// founder that waited for the request timeout would never repeat it.
+    /// The leader drops the proposal, as it does until it has confirmed the sender. No task expires proposals
+    /// here, so a bootstrap member that waited for the request timeout would never repeat it.
     #[tokio::test]
     async fn founder_repeats_a_dropped_publication_before_the_request_timeout() {
         let dir = tempfile::tempdir().unwrap();

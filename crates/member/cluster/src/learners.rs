@@ -1,8 +1,8 @@
 //! Promotes learners that have caught up, if that was requested when they were added.
 //!
-//! The request is a part of the learner's record, which all Keelson members store. So any of them continues
-//! when the leader changes. Members in Go drop it. While one of these leads, the others ask it to promote the
-//! learner, as they do for `etcdctl member promote`; with authentication enabled, it refuses.
+//! The request is part of the learner's record, which all Keelson members store, so any of them can continue
+//! when the leader changes. etcd members drop that part. While an etcd member leads, the others send it the
+//! same request as for `etcdctl member promote`. It refuses that if authentication is enabled.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,9 +18,8 @@ use crate::full_disk::store_size_of;
 use crate::member_client::Unanswered;
 use crate::{Context, leader_requests};
 
-/// Pause between two looks at the learners.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Pause between two requests to a leader in Go.
+/// The pause between two requests to a leader that runs etcd.
 const GO_LEADER_INTERVAL: Duration = Duration::from_secs(5);
 
 pub async fn promote_when_ready(replica: Arc<Replica>, context: Context) {
@@ -49,7 +48,7 @@ pub async fn promote_when_ready(replica: Arc<Replica>, context: Context) {
                 tracing::info!("member-id" = %learner, "promoted a learner that has caught up");
             }
             Ok(None) | Err(ErrorKind::LearnerNotReady | ErrorKind::NotLeader) => {}
-            // Another member was faster.
+            // Another member has promoted or removed the learner first.
             Err(ErrorKind::MemberNotLearner | ErrorKind::MemberNotFound) => {}
             Err(error) => tracing::warn!(error = %error, "failed to promote a learner; will try again"),
         }

@@ -1,11 +1,11 @@
-//! How a member founds or joins its cluster, and looks after it. This crate sends all requests between members except
-//! raft's, collects facts from them, and carries out what crate [`cluster_policy`] decides.
+//! Bootstraps or joins a cluster, and then looks after it. This crate sends all requests between members
+//! except raft's, collects facts from the responses, and carries out what crate [`cluster_policy`] decides.
 //!
 //! | before the member runs | |
 //! |---|---|
-//! | [`bootstrap`] | founds a cluster or joins one, without data |
-//! | [`rejoin`], [`affiliation`] | waits for a cluster that counts on this member, and has the member replaced |
-//! | [`preflight`] | asks the others before a start changes a directory in a way that is hard to undo |
+//! | [`bootstrap`] | bootstraps a cluster or joins one, without data |
+//! | [`rejoin`], [`affiliation`] | waits for a cluster that counts on this member, and gets it a new ID |
+//! | [`preflight`] | checks with the others before a start makes a change that is hard to undo |
 //! | [`refetch`] | replaces the store by the state of another member |
 //!
 //! | while it runs | |
@@ -72,10 +72,10 @@ const CONTRADICTED: &str = "this member is out of service; restart it, and if th
 #[derive(Clone)]
 pub struct Context {
     pub config: Arc<Config>,
-    /// For requests to other members.
+    /// The client for requests to other members.
     pub client: peer::Client,
     pub waiting: Waiting,
-    /// Records a change of the membership that this member has made by itself.
+    /// Writes to the audit log a membership change that this member has made on its own.
     pub audit: Arc<dyn Fn(&MemberChange) + Send + Sync>,
 }
 

@@ -10,7 +10,8 @@ use replica::{Replica, background};
 
 use crate::reports::{RUNNING_TIMEOUT, ReportQuery};
 
-/// The first and the longest pause between two attempts to learn the identity. Beside Go members it may never exist.
+/// The first and the longest pause between two attempts to learn the identity. A cluster with etcd members
+/// may never get one.
 const LEARN_PAUSE_MIN: Duration = Duration::from_millis(500);
 const LEARN_PAUSE_MAX: Duration = Duration::from_secs(60);
 
@@ -53,7 +54,7 @@ async fn ask_members(replica: &Arc<Replica>) {
     if let Some(lineage) = lineage::agreed(reports.iter().filter_map(|report| report.lineage)) {
         let replica = replica.clone();
         let adopt = move || replica.peers.reconnect(&replica.lineages.adopt(lineage));
-        // It fails only while the server stops.
+        // This fails only while the server is stopping.
         let _ = tasks::run_blocking(adopt).await;
     } else if others.iter().all(|member| has_none(&member.peer_urls)) && replica.lineages.found_none(began) {
         // After an error, the next attempt proposes it again.

@@ -13,15 +13,16 @@ use types::MemberId;
 
 use crate::reports::{ReportQuery, STARTING_TIMEOUT};
 
-/// Time for which the only founder of a cluster listens for others. It may be the first member of a cluster that has
-/// grown since, and have lost its data. Then the other members try to connect twice or more in this time.
+/// A member that bootstraps alone waits this long for calls before it serves. It may be the first member of a
+/// cluster that has grown since, and have lost its data. In that case, the other members try to connect at
+/// least twice within this time.
 const LONE_FOUNDER_DELAY: Duration = Duration::from_millis(400);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The intervals at which a meeting is judged again, and at which it is logged.
+/// A meeting is judged again at the first interval, and logged again at the second.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
-/// The interval at which a judgement in progress looks for new callers.
+/// While callers are being judged, the member checks for new ones at this interval.
 const NEW_CALLER_INTERVAL: Duration = Duration::from_millis(50);
 
 const CHOICES: &str = "Stop the members of the unwanted one, move their data directories away and start \
@@ -29,26 +30,28 @@ const CHOICES: &str = "Stop the members of the unwanted one, move their data dir
     members and run `etcdutl recover DIRECTORY --data-dir=NEW` with its data. To keep this member's history while the \
     other runs, run `etcdctl endpoint keep` at this member";
 
-/// Lets the only founder of a cluster meet those that count on it, before it serves.
+/// Delays a member that bootstraps alone, so that a cluster that counts on it can call before it serves
+/// clients.
 pub async fn listen_for_callers(replica: &Replica) {
     if replica.lineages.is_founding_alone() {
         tokio::time::sleep(LONE_FOUNDER_DELAY).await;
-        // `wait_to_yield` ends the member meanwhile.
+        // If the member has to yield, it must not serve. It waits here until `wait_to_yield` stops it.
         while judge_callers(replica).await.is_some() {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 }
 
-/// Judges the callers of a sole voter again before it serves. At their first call, it may not have known that it is one.
+/// Judges the callers of a sole voter again before it serves. When they first called, it may not have known
+/// yet that it is the sole voter.
 pub async fn judge_before_serving(replica: &Replica) {
     if replica.lineages.is_alone() {
         judge_callers(replica).await;
     }
 }
 
-/// Halts this member and lets it continue, as its callers require. Returns only if it has to yield, with the report of the
-/// cluster that it joins.
+/// Keeps judging the callers, and halts or resumes this member accordingly. The future completes only if the
+/// member has to yield, with the report of the cluster that it then joins.
 pub fn wait_to_yield(replica: &Replica) -> LocalBoxFuture<'_, PeerReport> {
     Box::pin(async move {
         let mut log_at = Instant::now();
@@ -73,9 +76,11 @@ pub fn wait_to_yield(replica: &Replica) -> LocalBoxFuture<'_, PeerReport> {
     })
 }
 
-/// Asks each caller for its members, and halts or resumes. Returns the report of a cluster to yield to.
+/// Requests each caller's list of members, and halts or resumes this member. If it has to yield, returns the
+/// report of the other cluster.
 async fn judge_callers(replica: &Replica) -> Option<PeerReport> {
-    // A caller without a quorum takes seconds to respond. Those that begin to call meanwhile must not wait for it.
+    // A caller without a quorum takes seconds to respond. A new caller must not wait for that, so it makes
+    // the round start again.
     let judged = loop {
         let callers = replica.lineages.callers();
         tokio::select! {
@@ -101,10 +106,12 @@ async fn wait_for_new_caller(replica: &Replica, known: &[Contact]) {
     }
 }
 
-/// `None` for a member of another cluster that only has an outdated address.
+/// Decides how to react to one caller. Returns `None` for a member of another cluster that calls only because
+/// it has an outdated address.
 async fn judge(replica: &Replica, other: Contact) -> Option<(Meeting, Option<PeerReport>)> {
     let (is_written, is_sole_voter) = (replica.lineages.summary().is_written, replica.lineages.is_alone());
-    // A caller takes seconds to show that it has no quorum, so it is asked only if that matters.
+    // A caller takes seconds to find that it has no quorum, so an up-to-date report is requested only if that
+    // matters.
     let wants_current = other.is_of_other_cluster || is_written && is_sole_voter;
     let query = ReportQuery::of(replica, REQUEST_TIMEOUT, wants_current);
     let report = query.send(&other.urls).await.reports.pop();
@@ -131,7 +138,8 @@ async fn judge(replica: &Replica, other: Contact) -> Option<(Meeting, Option<Pee
         replica.status.set_halted(true);
     }
     if let Some(report) = report.as_ref().filter(|_| reaction == Reaction::Halt) {
-        // A sole voter calls no member, so the other side would not learn of it.
+        // A sole voter calls no other member, so without this call the other cluster would never learn of the
+        // conflict.
         replica
             .peers
             .transport()
@@ -161,7 +169,8 @@ fn set_meetings(replica: &Replica, meetings: Vec<Meeting>) {
         .iter()
         .any(|meeting| meeting.reaction != Reaction::Report);
     if replica.status.is_halted() && !halts {
-        // As after a lost quorum, no client could renew a lease meanwhile.
+        // No client could renew a lease during the halt. So all leases get their full time again, as after a
+        // lost quorum.
         let mut lessor = replica.lessor.lock();
         if lessor.is_primary() {
             lessor.promote(
@@ -174,7 +183,8 @@ fn set_meetings(replica: &Replica, meetings: Vec<Meeting>) {
     replica.lineages.set_meetings(meetings);
 }
 
-/// Carries out an operator's decision that this member's lineage is the right one. Returns the members of the others.
+/// Carries out an operator's decision that this member's lineage is the right one. Returns the members whose
+/// lineages were dismissed.
 pub fn keep(replica: &Replica) -> std::io::Result<Vec<MemberId>> {
     let dismissed = replica.lineages.dismiss()?;
     set_meetings(replica, Vec::new());
@@ -188,14 +198,14 @@ fn log_meeting(replica: &Replica, meeting: &Meeting) {
         "remote-peer-id" = %meeting.other.id,
         "remote-peer-urls" = meeting.other.urls.join(","),
         "is-halted" = meeting.reaction != Reaction::Report,
-        // Start scripts wait for this text of etcd to find a member that its cluster does not accept.
+        // Start scripts look for this text in etcd's log to detect a member that its cluster does not accept.
         error = replica.leader().is_none().then_some("cluster ID mismatch"),
         cure = cure(meeting),
         "two members have different histories of this cluster; neither is changed"
     );
 }
 
-/// Describes a current meeting, without addresses.
+/// Describes a current meeting for `/health`. The text has no addresses, because anyone can read it.
 pub fn notice(replica: &Replica) -> Option<String> {
     let meeting = replica.lineages.meetings().into_iter().next()?;
     let details = format!(
@@ -208,7 +218,7 @@ pub fn notice(replica: &Replica) -> Option<String> {
     Some(doctor::Notice::TwoHistories.with_details(&details))
 }
 
-/// The simplest cure is first.
+/// Returns the operator's options, the simplest first.
 fn cure(meeting: &Meeting) -> String {
     let removal = meeting.listed_id.map(|id| {
         format!("If this member is a cluster of its own, run `etcdctl member remove {id}` in the other one. If not: ")

@@ -1,8 +1,9 @@
 //! Clears alarm NOSPACE when all members have room again. etcd waits for `etcdctl alarm disarm`.
 //!
-//! Only the leader does this, with the same log entry as the command, so members in Go understand it. They
-//! report the size of their store and its quota only as metrics on their client port. If a running member's size
-//! is not known, or no quorum has [disk space](super::full_disk), the alarm stays. [`RoomTimer`] decides.
+//! Only the leader does this, with the same log entry as that command, so etcd members understand it. etcd
+//! members report the size and quota of their store only as metrics on their client port. The alarm stays if
+//! the size of a running member is not known, or if no quorum has [disk space](super::full_disk).
+//! [`RoomTimer`] makes the decision.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +23,7 @@ use crate::full_disk::{ask_voters, store_size_of};
 use crate::member_client::{MemberClient, Unanswered};
 use crate::response;
 
-/// Interval between two observations, at most. A shorter `--nospace-clear-delay` has ten in its time.
+/// The stores are observed ten times per `--nospace-clear-delay`, but the interval stays within these limits.
 const INTERVAL_MAX: Duration = Duration::from_secs(5);
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
@@ -43,7 +44,8 @@ pub async fn clear_when_all_have_room(replica: Arc<Replica>) {
         tasks::next_period(interval).await;
         let raft = replica.status.raft();
         let alarms = replica.alarms();
-        // Members of 3.5 forget alarm CORRUPT when NOSPACE is cleared.
+        // etcd 3.5 forgets alarm CORRUPT when NOSPACE is cleared, so nothing is cleared while both are
+        // active.
         let is_corrupt = alarms
             .iter()
             .any(|alarm| alarm.alarm != AlarmType::Nospace as i32);
@@ -112,8 +114,8 @@ fn report_members_without_room(stores: &[(MemberId, Option<StoreSize>)], reporte
     *reported = members;
 }
 
-/// The sizes of the members' stores. `None`: the member does not report it. A member that is down is left out, unless
-/// it has raised the alarm. If it comes back without room, it raises its own.
+/// Returns the size of each member's store, or `None` if the member does not report it. A member that is down
+/// is left out, unless it has raised the alarm. If it restarts without room, it raises an alarm of its own.
 async fn store_sizes(replica: &Replica, alarms: &[AlarmMember]) -> Vec<(MemberId, Option<StoreSize>)> {
     let others = replica.other_members();
     let sizes = others.iter().map(async |member| {

@@ -7,7 +7,7 @@ use tasks::spawn;
 
 use crate::{Context, comparison, corruption, damage, full_disk, learners, nospace, repair, versions};
 
-/// Spawns them on the current runtime.
+/// Spawns these tasks on the current runtime.
 pub fn spawn_tasks(replica: &Arc<Replica>, context: &Context) {
     let replica = || replica.clone();
     spawn(versions::maintain_cluster_version(replica()));

@@ -1,4 +1,4 @@
-//! Asks the other members before a start changes a data directory in a way that is hard to undo.
+//! Checks with the other members before a start changes a data directory in a way that is hard to undo.
 
 use std::cell::LazyCell;
 use std::sync::Arc;
@@ -16,10 +16,12 @@ use crate::member_client::MemberClient;
 use crate::reports::{ReportQuery, STARTING_TIMEOUT};
 use crate::{Context, versions};
 
-/// Timeout for the members that may have replaced this one. It delays a start while all of them hang.
+/// The timeout for finding out whether the cluster has replaced this member. It is short, because it delays
+/// the start if all other members hang.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Checks a start with `--force-new-cluster`, or from a directory of etcd. The error is a message for the operator.
+/// Checks a start with `--force-new-cluster`, or from a directory of etcd. The error is a message for the
+/// operator.
 pub fn check(context: &Context) -> LocalBoxFuture<'_, Result<(), String>> {
     Box::pin(async move {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
@@ -31,14 +33,15 @@ pub fn check(context: &Context) -> LocalBoxFuture<'_, Result<(), String>> {
         match LoggedCluster::read(&disk, &dir) {
             Ok(logged) if is_forced => check_force(context, &logged).await,
             Ok(logged) => check_conversion(context, &logged).await,
-            // The start itself reports that.
+            // The start itself will report this error.
             Err(_) => Ok(()),
         }
     })
 }
 
-/// With `--join-timeout`, a removed member waits until its cluster has added a new member at the same peer URLs,
-/// and then moves its data aside. A StatefulSet that shrinks and grows again gives its new pods the old volumes.
+/// With `--join-timeout`, a removed member waits until its cluster has added a new member at the same peer
+/// URLs, and then moves its data aside. A StatefulSet that shrinks and grows again gives its new pods the old
+/// volumes.
 pub async fn make_room_for_successor(context: &Context) -> Result<(), StartError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let dir = data_dir_of(&context.config);
@@ -55,7 +58,8 @@ pub async fn make_room_for_successor(context: &Context) -> Result<(), StartError
                 logged.cluster_id == report.cluster_id && report.members.iter().all(|it| it.id != logged.id)
             })
     };
-    // The first round is quick even without a quorum. Only the later ones rule out outdated reports.
+    // The first round does not wait for a quorum, so that a normal start stays quick. If it shows a removal,
+    // later rounds confirm that with up-to-date reports.
     let mut wants_current = false;
     loop {
         let query = ReportQuery::before_start(context, SUCCESSOR_TIMEOUT, wants_current);
@@ -85,14 +89,16 @@ pub async fn make_room_for_successor(context: &Context) -> Result<(), StartError
     )?)
 }
 
-/// A flag that was left in place would remove the healthy members, with the writes that this one lacks.
+/// Refuses `--force-new-cluster` while the other members have a quorum. A flag that was left in place by
+/// mistake would otherwise remove the healthy members, and lose the writes that this one lacks.
 async fn check_force(context: &Context, logged: &LoggedCluster) -> Result<(), String> {
     let query = ReportQuery::before_start(context, STARTING_TIMEOUT, true);
     let reports = query.send(&logged.other_peer_urls()).await.reports;
     let counts_on_this =
         |it: &&PeerReport| it.cluster_id == logged.cluster_id && it.owner_of_urls == Some(logged.id);
     let reports: Vec<&PeerReport> = reports.iter().filter(counts_on_this).collect();
-    // They may be electing a leader just now.
+    // Responses from a majority count even if none is up to date, because the members may be electing a
+    // leader just now.
     let is_quorum = |report: &PeerReport| {
         let voters = || report.members.iter().filter(|member| !member.is_learner);
         let responding = voters().filter(|voter| reports.iter().any(|it| it.reporter() == Some(voter.id)));
@@ -111,7 +117,8 @@ async fn check_force(context: &Context, logged: &LoggedCluster) -> Result<(), St
     }
 }
 
-/// etcd can't start from a converted directory, so a member that will be refused must not convert it.
+/// Fails if the cluster would refuse this member. That must be known before its directory is converted,
+/// because etcd can't start from a converted one.
 async fn check_conversion(context: &Context, logged: &LoggedCluster) -> Result<(), String> {
     let config = &context.config;
     let client = MemberClient::new(logged.cluster_id, context.client.clone());

@@ -1,12 +1,12 @@
-//! Replaces the store of a member that does not run by the state of another one: see [`data_dir::Refetch`]. A member does so
-//! by itself if it can't use its store, and on an operator's order if its contents are wrong.
+//! Replaces the store of a stopped member by the state of another member: see [`data_dir::Refetch`]. A member
+//! does this on its own if it can't use its store, and on an operator's order if its contents are wrong.
 //!
-//! It needs a member of the same lineage that has a quorum. That quorum must not include this member, so
-//! that the state has every acknowledged write even if this member's log has lost its end. Without one, an
-//! unusable store is rebuilt from the log if that reaches back, and else stays as it is.
+//! The donor must be of the same lineage and have a quorum. That quorum must not include this member, so that
+//! the state has every acknowledged write even if this member's log has lost its end. Without a donor, an
+//! unusable store is rebuilt from the log if the log goes back far enough, and otherwise stays as it is.
 //!
-//! A start replaces the whole store, because it does not know the key of a damaged record, and so can't tell which keys
-//! are still right.
+//! At a start, the whole store is replaced. The key of a damaged record is not known then, so there is no way
+//! to find out which keys are still right.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -25,13 +25,15 @@ use crate::donor::{STATE_PATH, STATE_TIMEOUT};
 use crate::member_client::MemberClient;
 use crate::reports::{RUNNING_TIMEOUT, ReportQuery};
 
-/// Time without progress after which the member ends. Other members that were started with it respond by then.
+/// A member with an unusable store gives up after this time without progress. Other members that were started
+/// together with it respond by then.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(20);
 
-/// The same for a member that can return with its own store. The cluster may need its vote.
+/// A member that fetches on an operator's order gives up sooner. It can restart with its own store, and the
+/// cluster may need its vote.
 const ORDER_ENDS_AFTER: Duration = Duration::from_secs(2);
 
-/// Pause after a request that was of no use.
+/// The pause after a failed request.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 const FETCHING: &str = "this member fetches the state of another member";
@@ -48,7 +50,8 @@ pub enum FetchStore {
 /// Passes an operator's order from its handler to the code that restarts the member.
 pub type OrderSlot = tokio::sync::SetOnce<FetchStore>;
 
-/// Checks that this member can fetch the state of `donor` while the cluster goes on. The error says why not.
+/// Checks that this member can fetch the state of `donor` while the cluster keeps serving. The error is the
+/// reason why it can't.
 pub fn order(replica: &Replica, donor: MemberId) -> BoxFuture<'_, Result<FetchStore, String>> {
     Box::pin(async move {
         let replicated = replica.status.replicated();
@@ -80,7 +83,7 @@ pub fn order(replica: &Replica, donor: MemberId) -> BoxFuture<'_, Result<FetchSt
     })
 }
 
-/// Whether the store is a mount point. Then the new one can't take its place.
+/// Whether the store is a mount point, in which case a new store can't be renamed over it.
 fn is_store_mounted(config: &Config) -> bool {
     let dir = data_dir_of(config);
     let mounts = [dir.member(), dir.store()].map(|path| mount_of(&path));
@@ -172,15 +175,15 @@ pub fn fetch_store<'a>(context: &'a Context, why: &'a FetchStore) -> LocalBoxFut
     })
 }
 
-/// Asks one member until it fails, and then the next. Removes the donors that lack the route. Returns the last error if none
-/// is of use.
+/// Fetches the state from one donor until a request fails, and then from the next. Donors that respond with
+/// 404 are removed from the list. Returns the last error if no donor provides the state.
 async fn receive_state(
     fetching: &Fetching,
     client: &MemberClient,
     donors: &mut Vec<String>,
     patience: Duration,
 ) -> Result<proto::raftpb::Snapshot, String> {
-    // Members that don't respond can take all the time, but each gets a request.
+    // Donors that do not respond can use up all the time, but each donor still gets at least one request.
     let (mut deadline, mut not_asked) = (Instant::now() + patience, donors.len());
     loop {
         let request = fetching.request().map_err(|error| error.to_string())?;

@@ -1,11 +1,11 @@
-//! Brings a member without data back into the cluster that counts on it. [`cluster_policy::rejoin`] judges the reports, and
-//! [`cluster_policy::replacement`] decides the steps to a new ID.
+//! Returns a member without data to the cluster that counts on it. [`cluster_policy::rejoin`] judges the
+//! reports, and [`cluster_policy::replacement`] decides the steps to a new ID.
 //!
 //! The member proposes the changes itself, through the other members. It needs only requests that all members
 //! of etcd 3.5 and later understand: `/members`, `/downgrade/enabled` and proposals in raft messages.
 //!
 //! 1. [`rejoin`] runs before there is a log. It returns when the cluster has an unused ID for this member.
-//! 2. [`promote`] runs in the new member, until it votes.
+//! 2. [`promote`] runs in the new member, until that is a voter.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -25,20 +25,24 @@ use crate::reports::{ReportQuery, Reports};
 use crate::waiting::Reminder;
 use crate::{Context, affiliation, empty_data_dir};
 
-/// Timeout for each request to another member.
+/// The timeout for each request to another member.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pause between two steps.
+/// The pause between two steps of a replacement.
 const STEP_PAUSE: Duration = Duration::from_millis(200);
-/// Time for which a voter must have been connected to count for the quorum after a promotion.
+/// A voter counts toward the quorum after a promotion only if it has been connected for this long.
 const CONNECTED_FOR: Duration = Duration::from_secs(1);
-/// After this many attempts to add the new ID, it counts as removed after it was added.
+/// If the new ID is still not listed after this many attempts to add it, it is assumed to have been added and
+/// then removed by an operator.
 const ADDITIONS_MAX: u32 = 50;
-/// Pause between two requests to this member's own peer URLs, each of which may take its timeout.
+/// The pause between two checks for another process at this member's peer URLs. Each check may take its whole
+/// timeout.
 const PROBE_PAUSE: Duration = Duration::from_secs(4);
-/// Time in which an operator who has removed the lost ID can add a new one, before this server ends.
+/// After an operator has removed the lost ID, this server waits this long for a new one to be added before it
+/// exits.
 const OPERATOR_ADDS_WITHIN: Duration = Duration::from_secs(15);
-/// Time after which a member that can't be replaced exits, unless `--join-timeout` is longer. An election takes
-/// less. The exit stops a rollout that would otherwise go on to empty the other members.
+/// A member that can't be replaced exits after this time, or after `--join-timeout` if that is longer. An
+/// election takes less time. The exit stops a rollout that would otherwise go on to wipe the data of the
+/// other members.
 const EXIT_AFTER: Duration = Duration::from_secs(5);
 /// Stands for a lost ID that is no longer known. No member has it.
 const UNKNOWN_ID: MemberId = MemberId(0);
@@ -66,8 +70,8 @@ pub async fn rejoin(
     };
     let mut reminder = Reminder::new(Instant::now());
     let join_timeout = context.config.join_timeout.unwrap_or_default();
-    // Of two members that wait, the first one goes on. If they began together, that is the one with the lower
-    // URL.
+    // If two members without data wait, the one that began first is replaced first. If they began together,
+    // it is the one with the lower URL.
     let (mut is_second, mut replaceable_at) = (true, Instant::now());
     loop {
         let received = driver.request_reports().await;
@@ -89,7 +93,8 @@ pub async fn rejoin(
             Standing::TwoLineages => Step::Wait(Obstacle::TwoLineages),
             Standing::Unknown => Step::Wait(Obstacle::NoQuorum),
         };
-        // A replacement that has begun is finished, however slowly the others respond.
+        // The time until the exit starts again while this member can be replaced. A replacement that has
+        // begun is always finished, however slowly the others respond.
         if driver.affiliation.proposed().is_some()
             || !is_second && !gives_way && step != Step::Wait(Obstacle::NoQuorum)
         {
@@ -104,7 +109,8 @@ pub async fn rejoin(
             if context.waiting.set(&cure) {
                 tracing::info!(reason = cure, "waiting before this member is replaced");
             }
-            // No election changes that another member has lost its data before this one.
+            // If another member lost its data before this one, no election can change that. So there is no
+            // need to wait for one before the exit.
             let is_certain = is_second && !reports.is_empty() && driver.affiliation.proposed().is_none();
             let exits = replaceable_at.elapsed()
                 > if is_certain {
@@ -133,15 +139,17 @@ fn unix_secs() -> u64 {
     now.unwrap_or_default().as_secs()
 }
 
-/// Has the changes made that need no log.
+/// Proposes the membership changes that come before this member has a log: removing the lost ID, and adding
+/// the new one.
 struct Driver<'a> {
     context: &'a Context,
-    /// As it is on disk.
+    /// This is always equal to the stored file.
     affiliation: Affiliation,
-    /// When this process first saw its ID listed as started, and as removed.
+    /// The times at which this process first found that its ID had lost its data, and that it had been
+    /// removed.
     lost_since: Option<Instant>,
     removed_since: Option<Instant>,
-    /// When the own peer URLs are next checked for another process.
+    /// The time of the next check for another process at this member's peer URLs.
     probe_at: Instant,
     /// The number of times that this process has proposed to add the new ID.
     additions: u32,
@@ -166,7 +174,8 @@ impl Driver<'_> {
         joining(id, report, reports)
     }
 
-    /// Has the lost ID removed, unless that is unsafe, or it `gives_way` to another member without data.
+    /// Proposes to remove the lost ID, unless that is unsafe or this member `gives_way` to another member
+    /// without data.
     async fn remove(
         &mut self,
         report: &PeerReport,
@@ -179,7 +188,8 @@ impl Driver<'_> {
         let Some(delay) = config.auto_replace_delay else {
             return Err(self.refusal(Reason::DataLost(lost.id)));
         };
-        // The flags of a member that may wait to be added need not describe its cluster.
+        // With `--join-timeout`, the flags need not describe the cluster, so the cluster ID that follows from
+        // them is not compared.
         let founder = founder(config).filter(|_| config.join_timeout.is_none());
         let founded = founder.map(|founder| founder.cluster_id);
         let is_permitted = may_replace(&config.name, founded, lost, report.cluster_id);
@@ -194,7 +204,8 @@ impl Driver<'_> {
         self.lost_since.get_or_insert_with(Instant::now);
         let mut peer_urls = config.peer_urls();
         peer_urls.sort_unstable();
-        // The new ID has the role of the lost member, and the time of its removal.
+        // The replacement is planned anew in each round, so that the new ID has the current role of the lost
+        // member and the time of its removal.
         let replacement = Replacement::new(lost, peer_urls, unix_secs());
         let step = match replacement.next_step(&self.observe(report, reports), limits(config)) {
             Step::IdIsAlive => return Err(self.refusal(Reason::IdIsAlive(lost.id))),
@@ -224,7 +235,8 @@ impl Driver<'_> {
         Ok(step)
     }
 
-    /// Has the new ID added, if this member has proposed the removal of the lost one.
+    /// Proposes to add the new ID, if it was this member that proposed the removal of the lost one. Otherwise
+    /// it waits for an operator to add one.
     async fn add(&mut self, report: &PeerReport, reports: &[PeerReport]) -> Result<Step, BootstrapError> {
         self.learn(report, None)?;
         let proposed = self
@@ -253,7 +265,8 @@ impl Driver<'_> {
         Ok(step)
     }
 
-    /// Stores what a report shows. A replacement in another cluster or of another lost ID no longer holds.
+    /// Updates the stored affiliation from a report. A stored replacement is dropped if it was for another
+    /// cluster or another lost ID.
     fn learn(&mut self, report: &PeerReport, lost: Option<MemberId>) -> Result<(), BootstrapError> {
         let mut known = self.affiliation.clone();
         let is_outdated = |it: &mut Replacement| {
@@ -277,7 +290,8 @@ impl Driver<'_> {
 
     fn save(&mut self, affiliation: Affiliation) -> Result<(), BootstrapError> {
         let config = &self.context.config;
-        // This precedes each change of the membership, after which the real data would be of no use.
+        // Each membership change is preceded by a save, and would make the member's real data useless. So
+        // this is the last chance to notice that the data has appeared.
         empty_data_dir::check(config)?;
         affiliation::save(config, &affiliation)?;
         self.affiliation = affiliation;
@@ -359,7 +373,7 @@ impl Driver<'_> {
     }
 }
 
-/// The reason for a member's wait, and its cure.
+/// Returns the reason why a member waits, together with the cure.
 fn advice(obstacle: Obstacle, lost: MemberId) -> String {
     let text = match obstacle {
         Obstacle::Delay => {
@@ -406,13 +420,14 @@ fn limits(config: &Config) -> Limits {
         delay: config.auto_replace_delay.unwrap_or_default(),
         learners_max: config.max_learners,
         interval: config.auto_replace_interval,
-        // The others close a connection that is silent for their read timeout. They may be late on a busy machine.
+        // The other members close a connection that is silent for their read timeout. On a busy machine, that
+        // can take longer.
         connection_timeout: config.raft_read_timeout.saturating_mul(3),
     }
 }
 
 /// Makes this member a voter once it has caught up, if it replaces one that has lost its data. Clients should
-/// not be served before, because a learner refuses most of their requests.
+/// not be served before that, because a learner refuses most of their requests.
 pub fn promote<'a>(replica: &'a Replica, context: &'a Context) -> LocalBoxFuture<'a, ()> {
     Box::pin(async move {
         if let Some(replacement) = unfinished(replica) {
@@ -427,13 +442,14 @@ pub fn promote<'a>(replica: &'a Replica, context: &'a Context) -> LocalBoxFuture
 
 async fn become_voter(replica: &Replica, context: &Context, replacement: &Replacement) {
     loop {
-        // After a read barrier, this member has applied all changes of the membership, and can decide by it.
+        // After a read barrier, this member has applied all membership changes, so it can decide by its own
+        // list of members.
         let has_caught_up = replica.read_barrier().await.is_ok();
         if has_caught_up {
             match replacement.next_step(&observe(replica), limits(&replica.config)) {
                 Step::Change(change) => match replica.change_members(&change).await {
                     Ok(_) => (context.audit)(&change),
-                    // The leader was faster.
+                    // The leader has promoted this member first.
                     Err(ErrorKind::MemberNotLearner) => {}
                     Err(error) => tracing::warn!(%error, "this member was not promoted yet"),
                 },
@@ -456,7 +472,7 @@ async fn become_voter(replica: &Replica, context: &Context, replacement: &Replac
     );
 }
 
-/// The replacement that has added this member, unless it is known to be complete.
+/// Returns the replacement that has added this member, unless it is known to be complete.
 fn unfinished(replica: &Replica) -> Option<Replacement> {
     let stored = affiliation::load(&replica.config)
         .ok()
@@ -465,7 +481,8 @@ fn unfinished(replica: &Replica) -> Option<Replacement> {
     if let Some(replacement) = stored.filter(|replacement| replacement.new.id == replica.id) {
         return Some(replacement);
     }
-    // The file is gone if the data was lost again before this member had taken part. So is the lost ID.
+    // If the data was lost again before this member took part, the file and the lost ID are gone. The stamp
+    // in the member's ID still shows the replacement.
     let replicated = replica.status.replicated();
     let own = replicated.membership.get(replica.id)?;
     let stamp = Stamp::of(own)?;
@@ -478,7 +495,7 @@ fn unfinished(replica: &Replica) -> Option<Replacement> {
     })
 }
 
-/// The cluster as a member sees it that has caught up.
+/// Describes the cluster from this member's own state. The member must have caught up.
 fn observe(replica: &Replica) -> Observation {
     let replicated = replica.status.replicated();
     let members: Vec<Member> = replicated.membership.members().cloned().collect();

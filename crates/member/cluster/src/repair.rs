@@ -1,4 +1,5 @@
-//! Repairs the damaged segments of a running member with changes from the others. [`store::Repair`] verifies them.
+//! Repairs the damaged segments of a running member with changes from the others. [`store::Repair`] verifies
+//! them.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -17,13 +18,15 @@ use crate::donor::{RECORDS_PATH, RECORDS_TIMEOUT};
 use crate::member_client::MemberClient;
 use replica::Replica;
 
-/// Interval at which to look for known damage. An entry that needs a damaged value waits this long.
+/// The store is checked for known damage at this interval. An entry that needs a damaged value may wait this
+/// long for the repair to begin.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The pause between two attempts for one segment doubles up to this limit. Each reads the segment.
+/// The pause between two attempts to repair a segment doubles up to this limit, because each attempt reads
+/// the whole segment.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// Most keys that the log names for one segment.
+/// The log names at most this many keys of one segment.
 const LOGGED_KEYS_MAX: usize = 1000;
 
 /// The attempts to repair one segment.
@@ -34,7 +37,7 @@ struct Attempts {
     logged_missing: usize,
 }
 
-/// Runs as long as the member does.
+/// Repairs segments as their damage becomes known, and never returns.
 pub async fn run(replica: Arc<Replica>) {
     let mut files: HashMap<PathBuf, Attempts> = HashMap::new();
     loop {
@@ -93,7 +96,8 @@ async fn attempt(replica: &Arc<Replica>, path: &Path, logged_missing: &mut usize
     Ok(())
 }
 
-/// Sends a request to all other members. One that fails offers nothing.
+/// Sends the request to all other members, and returns the copies that they offer. Members that fail are
+/// skipped.
 async fn fetch_copies(replica: &Replica, request: Bytes) -> Vec<Copies> {
     let (client, others) = (MemberClient::of(replica), replica.other_members());
     let requests = others.iter().map(async |member| {

@@ -2,8 +2,8 @@
 //!
 //! * `GET /members` returns the members. All releases of etcd have it. The list may be outdated, because a
 //!   member returns what it has applied.
-//! * `GET /downgrade/enabled` succeeds only after the member has heard from a quorum. The list that it
-//!   returns next is up to date.
+//! * `GET /downgrade/enabled` succeeds only after the member has heard from a quorum. So a list of members
+//!   that is requested after it is up to date.
 //! * [`CONTACTS_PATH`] returns the members whose votes and acknowledgements a member has received, and those
 //!   that are connected to it. Only Keelson has it.
 
@@ -27,20 +27,20 @@ use crate::member_client::RESPONSE_BYTES_MAX;
 use crate::response::{self, CLUSTER_ID};
 use crate::versions::DOWNGRADE_ENABLED;
 
-/// The body of status 503, with which a member without data responds to every request while it waits.
+/// A member without data responds to every request with status 503 and this body while it waits.
 pub const NO_DATA: &str = "this member has no data, and waits for its cluster";
 
-/// Returns the `Contacts` of a member. Members in Go respond with 404.
+/// A request to this path returns the `Contacts` of a member. etcd members respond with 404.
 pub const CONTACTS_PATH: &str = "/keelson/contacts";
 
-/// Timeout for a member to hear from a quorum. If there is no quorum, perhaps because the member that starts
-/// is missing, the whole timeout passes.
+/// The timeout for a member to hear from a quorum. If there is no quorum, perhaps because it needs the member
+/// that is starting, the request takes this whole time.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for the remaining reports, once one of them suffices.
+/// Once a sufficient report has arrived, each remaining one gets only this much more time.
 const OTHERS_TIMEOUT: Duration = Duration::from_millis(500);
-/// Timeout for members that may be starting at the same time and don't serve yet.
+/// The timeout for members that may be starting at the same time, and so may not respond yet.
 pub const STARTING_TIMEOUT: Duration = Duration::from_millis(300);
-/// Timeout for members that should be running.
+/// The timeout for members that should be running.
 pub const RUNNING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The other members that a member has heard from.
@@ -48,15 +48,15 @@ pub const RUNNING_TIMEOUT: Duration = Duration::from_secs(5);
 struct Contacts {
     /// A random number that identifies the process.
     process: u64,
-    /// The member's own ID. `None` in older releases.
+    /// The member's own ID. Older releases do not send it.
     id: Option<u64>,
-    /// Those that have sent votes or acknowledgements since the process started.
+    /// The members that have sent votes or acknowledgements since the process started.
     #[serde(rename = "relied_on")]
     promised_by: Vec<u64>,
-    /// Those that are connected now.
+    /// The members that are connected now.
     #[serde(default)]
     connected: Vec<u64>,
-    /// `None` in older releases.
+    /// Older releases do not send this.
     #[serde(rename = "history")]
     lineage: Option<LineageIdentity>,
     /// See [`PeerReport::has_replayed`].
@@ -68,15 +68,15 @@ pub struct ReportQuery<'a> {
     pub client: &'a peer::Client,
     /// The peer URLs in this member's flags.
     pub peer_urls: &'a [Url],
-    /// The peer URLs that the cluster has for this member, if requests are sent to them too.
+    /// The peer URLs that the cluster lists for this member, if reports are requested from them too.
     pub recorded_urls: &'a [String],
-    /// The number of this process, which recognizes its own response by it.
+    /// The random number of this process, by which it recognizes a response from itself.
     pub process: Option<u64>,
-    /// Timeout of each request.
+    /// The timeout of each request.
     pub timeout: Duration,
     /// Whether to wait for a report that is up to date.
     pub wants_current: bool,
-    /// Whether to wait for every report, although one has arrived.
+    /// Whether to wait for all reports, even after a sufficient one has arrived.
     pub wants_all: bool,
 }
 
@@ -112,7 +112,7 @@ impl Reports {
         waiting.map(|(url, _)| url.clone()).collect()
     }
 
-    /// Each URL that has no report, with its error, for the log.
+    /// Lists each URL that gave no report together with its error, for the log.
     pub fn describe_failures(&self) -> String {
         let failures = self.failures.iter().map(|(url, error)| format!("{url}: {error}"));
         failures.collect::<Vec<_>>().join("; ")
@@ -120,7 +120,7 @@ impl Reports {
 }
 
 impl<'a> ReportQuery<'a> {
-    /// The query of a member that does not run.
+    /// Returns the query for a member that is not running yet.
     pub fn before_start(context: &'a Context, timeout: Duration, wants_current: bool) -> Self {
         ReportQuery {
             client: &context.client,
@@ -165,14 +165,14 @@ impl<'a> ReportQuery<'a> {
         }
     }
 
-    /// The report of the member at `url`. `None` if that is this process.
+    /// Requests the report of the member at `url`. Returns `None` if that URL leads to this very process.
     async fn request_report(&self, url: &str) -> Result<Option<PeerReport>, ReportError> {
         let is_current = self.wants_current
             && self
                 .get(url, DOWNGRADE_ENABLED, CONFIRM_TIMEOUT)
                 .await
                 .is_ok_and(|response| response.status() == StatusCode::OK);
-        // This comes first, so that the list of members is not older than `has_replayed`.
+        // The contacts are requested first, so that the list of members is not older than `has_replayed`.
         let contacts = self.get(url, CONTACTS_PATH, self.timeout).await?;
         let response = self.get(url, "/members", self.timeout).await?;
         let (cluster_id, members) = read_members(&response)?;

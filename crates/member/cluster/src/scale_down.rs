@@ -1,8 +1,8 @@
 //! Delays the stop of a member in a pod of the Helm chart, and removes the member if its pod was scaled away.
 //!
-//! Kubernetes stops such pods at once, but the cluster needs their votes to remove them. The chart tells them
-//! apart from pods that restart: their `KEELSON_HOLD_URL` leads to the metrics port of a member, and that of
-//! other pods leads nowhere.
+//! Kubernetes stops such pods right away, but the cluster needs their votes to remove their members. The
+//! chart distinguishes them from pods that only restart: their `KEELSON_HOLD_URL` leads to the metrics port
+//! of a member, while that of other pods leads nowhere.
 
 use std::time::{Duration, Instant};
 
@@ -16,17 +16,19 @@ use state_machine::{Member, MemberChange};
 use crate::Context;
 use crate::member_client::RESPONSE_BYTES_MAX;
 
-/// Kubernetes takes a moment to update the rules of a service on every node.
+/// Every member keeps serving for this long after the signal, because Kubernetes takes a moment to update the
+/// rules of a service on every node.
 const DRAIN: Duration = Duration::from_secs(5);
-/// A member that has to leave stays through requests that reach a stopped pod.
+/// Each response from the hold URL keeps the member running for this long. That outlasts requests that fail
+/// because they reach a stopped pod.
 const HOLD: Duration = Duration::from_secs(45);
-/// The longest time for which a member waits to learn whether it has to leave.
+/// A member waits at most this long to learn whether it has to leave.
 const PATIENCE: Duration = Duration::from_secs(45);
-/// Time for which all members must have been connected before one leaves.
+/// All members must have been connected for this long before one of them leaves.
 const CONNECTED_FOR: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Runs between the signal to stop and the stop, while the member still serves.
+/// Runs after the signal to stop, while the member still serves. The member stops when this returns.
 pub async fn linger(replica: &Replica, context: &Context) {
     let Ok(url) = std::env::var("KEELSON_HOLD_URL") else {
         return;
@@ -48,22 +50,23 @@ pub async fn linger(replica: &Replica, context: &Context) {
     }
 }
 
-/// Returns `None` if the outcome shows neither, as after a timeout on a busy node.
+/// Whether the hold URL responds, which means that this pod was scaled away. Returns `None` if the result
+/// proves nothing, as after a timeout on a busy node.
 async fn is_held(url: &str) -> Option<bool> {
     let request = Request::get("/livez").body(Bytes::new()).ok()?;
-    // A connection that was kept would outlive a change of the service.
+    // Each request uses a new client, because a reused connection would hide a change of the service.
     let client = Client::new(None, DRAIN);
     match client.call(url, request, DRAIN, RESPONSE_BYTES_MAX).await {
         Ok(response) => (response.status() == 200).then_some(true),
         Err(CallError::Refused) => Some(false),
-        // The chart was uninstalled.
+        // The name no longer exists, so the chart was uninstalled.
         Err(error) if error.to_string().contains(&Problem::NoSuchHost.to_string()) => Some(false),
         Err(_) => None,
     }
 }
 
-/// Members leave one at a time, from the highest number down, and only while none is missing. So those that
-/// stay always have a quorum.
+/// Members leave one at a time, from the highest pod number down, and only while all members are connected.
+/// So those that stay always have a quorum.
 fn may_leave(replica: &Replica) -> bool {
     let replicated = replica.status.replicated();
     let membership = &replicated.membership;

@@ -1,4 +1,4 @@
-//! A founder that runs within a test, without ports.
+//! Starts a bootstrap member within a test, without opening any ports.
 
 use std::sync::Arc;
 use std::time::Duration;

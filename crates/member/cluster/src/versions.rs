@@ -6,12 +6,13 @@
 //! `/version` and `Status` show this.
 //!
 //! An operator enables a downgrade, which is recorded in the log. The leader then lowers the cluster version,
-//! and ends the downgrade once all members run the target's release. etcd lowers the version by one minor
-//! release at a time, and all members must be replaced before the next step. Keelson supports all cluster
-//! versions from [`state_machine::OLDEST`] on, and members report that at [`OLDEST_PATH`]. If all members
-//! support it, an operator can therefore request the next step as soon as the last one is reached. The
-//! cluster version then stays low until all members are replaced, or until the operator cancels the
-//! downgrade.
+//! and ends the downgrade once all members run the target release. etcd lowers the version by one minor
+//! release at a time, and all members must be replaced before the next step.
+//!
+//! Keelson supports all cluster versions from [`state_machine::OLDEST`] on, and members report that at
+//! [`OLDEST_PATH`]. If all members support the next lower version, an operator can therefore request it as
+//! soon as the previous step is reached. The cluster version then stays low until all members are replaced,
+//! or until the operator cancels the downgrade.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,13 +33,14 @@ use types::{ErrorKind, Term};
 use crate::member_client::MemberClient;
 use crate::response;
 
-/// Interval at which the leader checks the version.
+/// The leader checks the members' versions at this interval.
 const INTERVAL: Duration = Duration::from_secs(4);
 
-/// Returns the oldest cluster version that a member supports. Members in Go respond with 404.
+/// A request to this path returns the oldest cluster version that a member supports. etcd members respond
+/// with 404.
 pub const OLDEST_PATH: &str = "/keelson/oldest";
 
-/// The response comes only after this member has heard from a quorum.
+/// A member responds to this path only after it has heard from a quorum.
 pub const DOWNGRADE_ENABLED: &str = "/downgrade/enabled";
 
 /// The response to `GET /version`.
@@ -76,7 +78,7 @@ pub async fn maintain_cluster_version(replica: Arc<Replica>) {
 
 async fn update_cluster_version(replica: &Replica, term: Term) -> Result<(), ErrorKind> {
     let servers = server_versions(replica).await;
-    // Read this after the responses, which may have taken long.
+    // The state is read only now, because it may have changed while the responses were awaited.
     let versions = replica.status.replicated().versions.clone();
     let version = match versions.next(servers) {
         Ok(Some(version)) => version,
@@ -149,7 +151,7 @@ pub async fn end_downgrade(replica: Arc<Replica>) {
     }
 }
 
-/// The release of each member. `None` if a member does not respond.
+/// Returns the release of each member, or `None` for a member that does not respond.
 async fn server_versions(replica: &Replica) -> Vec<Option<Version>> {
     let own = Version::parse(VERSION);
     let members = replica.members();
@@ -236,8 +238,9 @@ pub async fn may_join(client: &MemberClient, others: &[Member]) -> bool {
     are_supported(&cluster_versions(&versions), is_downgrading(client, others).await)
 }
 
-/// The reported cluster versions. A cluster that waits for this member to elect its first leader has none, and will
-/// have at most the versions of its servers.
+/// Returns the cluster versions that the members report. A cluster that needs this member to elect its first
+/// leader has no version yet. The releases of its members are returned instead, because its version can't
+/// exceed them.
 fn cluster_versions(reported: &[&MemberVersions]) -> Vec<Version> {
     let decided: Vec<Version> = reported
         .iter()
@@ -296,7 +299,7 @@ pub fn oldest(replica: &Replica) -> Response<Bytes> {
     response::with_cluster_id(replica, answer)
 }
 
-/// Whether all members support the cluster version `target`. Members in Go support their own version and the
+/// Whether all members support the cluster version `target`. etcd members support their own version and the
 /// one below it.
 async fn all_support(replica: &Replica, target: Version) -> bool {
     let (client, others) = (MemberClient::of(replica), replica.other_members());
@@ -338,7 +341,7 @@ pub fn downgrade<'a>(
         let found = versions.version().ok_or(ErrorKind::ClusterVersionUnavailable)?;
         match action {
             DowngradeAction::Enable => replica.propose(set_downgrade(target)).await.map(drop)?,
-            // Canceling succeeds without a downgrade, too.
+            // Canceling also succeeds if no downgrade is enabled.
             DowngradeAction::Cancel if versions.downgrade().enabled => {
                 replica.propose(set_downgrade(None)).await.map(drop)?
             }

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Time after which the log says what a member waits for, and at which it repeats that.
+/// The log first reports what a member is waiting for after this time, and then repeats that at the interval
+/// below.
 const FIRST_REMINDER: Duration = Duration::from_secs(5);
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -25,7 +26,7 @@ impl Default for Waiting {
 }
 
 impl Waiting {
-    /// Returns whether the reason is new. Has no effect after [`end`](Self::end).
+    /// Sets the reason, and returns whether it has changed. It has no effect after [`end`](Self::end).
     pub fn set(&self, reason: &str) -> bool {
         let mut current = self.0.lock();
         current
