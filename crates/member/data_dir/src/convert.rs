@@ -1,14 +1,14 @@
-//! Converts a data directory from Keelson's layout to Go's and back, while no server has it open.
+//! Converts a data directory from Keelson's layout to etcd's and back, while no server has it open.
 //!
 //! The raft log and the `.snap` files are the same in both layouts. Only the database is converted, at the
 //! same applied index, between `member/kv` and `member/snap/db`. The new database is durable before the old
 //! one is renamed. So after a crash, one of the two servers can start from the directory, and another call
 //! completes the conversion. The lock on the log prevents both kinds of servers from starting meanwhile.
 //!
-//! For Go, a new snapshot at the applied index becomes the beginning of the log. Its `.snap` file contains
-//! the members and the cluster version, because members up to 3.5 read them there. These members also exit
-//! when they apply an entry that sets a cluster version above their own, even if a later entry lowers it
-//! again.
+//! For etcd, a new snapshot at the applied index becomes the beginning of the log. Its `.snap` file contains
+//! the members and the cluster version, because etcd up to 3.5 reads them there. The snapshot also keeps
+//! those releases from applying earlier entries: they exit at an entry that sets a cluster version above
+//! their own, even if a later entry lowers it again.
 
 use std::fmt;
 use std::io::{self, IoSlice};
@@ -27,7 +27,7 @@ use crate::removal::{self, CONVERTED};
 use crate::survey::ReadLog;
 use crate::{DataDir, Options, Storage, StorageError, exists};
 
-/// Why a directory was not converted. It can be used as before.
+/// The reason why a directory was not converted. The directory can still be used as before.
 #[derive(Debug, Error)]
 pub enum ConvertError {
     #[error(transparent)]
@@ -59,16 +59,15 @@ pub enum ConvertError {
     Write { path: PathBuf, error: io::Error },
 }
 
-/// The result of a conversion.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     /// The path of the new database.
     pub database: PathBuf,
-    /// The new path of the old database. `None` if there was nothing to convert.
+    /// The new path of the old database, or `None` if there was nothing to convert.
     pub old_database: Option<PathBuf>,
     /// The cluster version. Older releases refuse to start from the directory.
     pub cluster_version: Option<Version>,
-    /// The size of a new database for etcd.
+    /// The size of the database in etcd's format, from which the operator can choose etcd's quota.
     pub etcd_bytes: Option<u64>,
 }
 
@@ -106,15 +105,16 @@ impl fmt::Display for Report {
     }
 }
 
-/// Converts a directory to Go's layout. Fails if release `target` can't start from it. `now` is for the names of what is
-/// moved aside.
+/// Converts a directory to etcd's layout. Fails if release `target` can't start from it. `now` becomes part
+/// of the names of files that are moved aside.
 pub fn to_bolt(dir: &DataDir, target: Option<Version>, now: SystemTime) -> Result<Report, ConvertError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let db = dir.database();
     if !exists(&*disk, &dir.store())? {
         return nothing_to_do(&*disk, dir, db);
     }
-    // If there is a database too, it is judged as at a start, and not overwritten.
+    // If the directory also has a database of etcd, opening judges it as a start would, so that it is never
+    // overwritten.
     let (mut storage, _) = Storage::open_existing(disk.clone(), dir, &Options::default(), now)?;
     let export = Export::new(
         storage.store.snapshot()?,
@@ -135,7 +135,7 @@ pub fn to_bolt(dir: &DataDir, target: Option<Version>, now: SystemTime) -> Resul
     }
     let etcd_bytes = Some(export.len());
     write_db(&*disk, export, &db)?;
-    // The log stays locked.
+    // Only the store is closed. The log stays locked until the conversion is complete.
     drop((storage.store, storage.recovered));
     let old = removal::keep_original(&*disk, &dir.store(), CONVERTED, now)?;
     Ok(Report {
@@ -183,7 +183,8 @@ pub fn to_first_native(dir: &DataDir, now: SystemTime) -> Result<PathBuf, Conver
     Ok(database)
 }
 
-/// The result for a directory that already has the requested layout. Fails if there is no database at all.
+/// Returns the report for a directory that already has the requested layout. Fails if there is no database at
+/// all.
 fn nothing_to_do(disk: &dyn Disk, dir: &DataDir, database: PathBuf) -> Result<Report, ConvertError> {
     if exists(disk, &database)? {
         Ok(Report {

@@ -9,7 +9,7 @@ use types::{Index, Term};
 
 use crate::{DataDir, GroupMismatch, InstallError, LoadStateError};
 
-/// The cure for data that is of no use.
+/// The cure for data from which the member can't start.
 const REPLACE: &str = "remove this member from the cluster, move its data directory aside, and add it again, or restore a backup";
 
 #[derive(Debug, Error)]
@@ -21,7 +21,7 @@ pub enum StorageError {
          volume, and try again there"
     )]
     Immovable(PathBuf),
-    /// The directory was written by Go etcd, but its log is missing.
+    /// The directory was written by etcd, but its log is missing.
     #[error(
         "{0} has an etcd database in member/snap/db, but no raft log: restore its member/wal (see \
          --wal-dir), or restore a backup into an empty --data-dir"
@@ -49,7 +49,7 @@ pub enum StorageError {
          data is in place"
     )]
     LogVanished(PathBuf),
-    /// The error of [`disk::Pinned::check`].
+    /// Another directory was moved or mounted over one that was in use: see [`disk::Pinned::check`].
     #[error("cannot access data directory: {0}")]
     Exchanged(std::io::Error),
     #[error(
@@ -99,7 +99,7 @@ pub enum StorageError {
         wal.display(), member.display()
     )]
     StateMissing { member: PathBuf, wal: PathBuf },
-    /// The database of a Go member can't be converted.
+    /// The database of an etcd member can't be converted.
     #[error(transparent)]
     Convert(#[from] ImportError),
     /// A snapshot from the leader can't be installed.
@@ -135,7 +135,8 @@ pub enum StorageError {
         states: Box<[Found; 2]>,
         wal: PathBuf,
         last: Index,
-        /// A sentence about those that the log does not continue, if there are any.
+        /// A sentence that names the states which the log does not continue. It is empty if the log continues
+        /// both.
         hint: &'static str,
     },
 }
@@ -146,7 +147,8 @@ impl StorageError {
         matches!(self, StorageError::Log(wal::OpenError::Locked { .. }))
     }
 
-    /// Whether the log was read, and the store is damaged, ends before the log begins, or is missing.
+    /// Whether fetching or rebuilding the store would help: the log could be read, but the store is damaged,
+    /// ends before the log begins, or is missing.
     pub fn needs_another_store(&self) -> bool {
         use store::OpenError::{Damaged, Gap};
         matches!(
@@ -158,7 +160,8 @@ impl StorageError {
         )
     }
 
-    /// For `map_err`: an error in the directory of a member that has started without data.
+    /// Returns a function for `map_err`, which wraps an error that occurred while checking that a directory
+    /// still has no data.
     pub(crate) fn unchecked(dir: &DataDir) -> impl FnOnce(StorageError) -> Self {
         move |error| StorageError::Unchecked {
             data_dir: dir.path.clone(),
@@ -166,7 +169,7 @@ impl StorageError {
         }
     }
 
-    /// For `map_err`: adds the path to an I/O error.
+    /// Returns a function for `map_err`, which adds the path to an I/O error.
     pub(crate) fn at(path: &Path) -> impl Fn(std::io::Error) -> Self + use<> {
         let path = path.to_owned();
         move |error| StorageError::Directory {

@@ -1,4 +1,5 @@
-//! `--force-new-cluster`: turns one member into a cluster of its own, after all other members were lost.
+//! Implements `--force-new-cluster`, which turns one member into a cluster of its own after all other members
+//! were lost.
 
 use std::collections::BTreeSet;
 
@@ -8,12 +9,12 @@ use proto::raftpb::{Entry, EntryType};
 use state_machine::MemberChange;
 use types::MemberId;
 
-/// Removes all other members from the cluster, by new entries that count as committed from the start. Returns these
-/// entries; they have to be written to the log together with the new hard state. The member ID and the cluster ID stay the
-/// same.
+/// Removes all other members from the cluster, by appending entries that count as committed right away.
+/// Returns these entries, which the caller must write to the log together with the new hard state. The member
+/// ID and the cluster ID stay the same.
 pub fn remove_other_members(id: MemberId, restored: &mut Restored) -> Result<Vec<Entry>, ConfChangeError> {
-    // The commit index on disk lags, so later entries may have been acknowledged too. The log is cut only before a
-    // pending change of the members, which could remove this one.
+    // The commit index on disk lags, so later entries may have been acknowledged too, and are kept. The log
+    // is cut only before a membership change among those entries, because that could remove this member.
     let known = restored.hard_state.commit.max(restored.applied);
     let later = restored.entries.iter().filter(|entry| entry.index > known);
     let kept = later.take_while(|entry| change_of(entry).is_none()).last();

@@ -1,10 +1,12 @@
-//! Converts the data directory of a Go member, up to release 3.7.
+//! Converts the data directory of an etcd member, up to release 3.7.
 //!
 //! ```text
 //!   member/wal, member/snap/*.snap      stay as they are: the formats are the same
 //!   member/snap/db                      is converted to member/kv, then renamed to db.imported
 //! ```
-//! The directory `kv` is created atomically. Log entries after the database's applied index are applied as after any start.
+//!
+//! The directory `kv` is created atomically. Log entries after the database's applied index are applied as
+//! after any start.
 
 use std::sync::Arc;
 
@@ -14,7 +16,8 @@ use snapshot_db::{LogPosition, v2store};
 
 use crate::{DataDir, StorageError, raft_group};
 
-/// Creates the store from the database. The log begins with `snapshot`, `entries` follow, and it continues the database.
+/// Creates the store from etcd's database. `snapshot` and `entries` are the log, which must continue the
+/// database.
 pub fn import(
     disk: &Arc<dyn Disk>,
     dir: &DataDir,

@@ -1,10 +1,10 @@
 //! Replaces the content of the store by a snapshot from the leader.
 //!
-//! Before this begins, a database was received into the directory of raft snapshots, or the changes that the
-//! store lacks into its own directory, and the log has a record of the snapshot. The store adopts the whole
-//! content at once. Then the state in memory is restored from the store, as at a start. The received files are
-//! removed last, so that the next start can complete the installation after a crash
-//! ([`Storage::open`](crate::Storage::open)).
+//! Before this begins, the log has a record of the snapshot, and the leader's data has been received: either
+//! a database in the directory of raft snapshots, or the changes that the store lacks in the store's own
+//! directory. The store adopts the whole content at once. Then the state in memory is restored from the
+//! store, as at a start. The received files are removed last, so that the next start can complete the
+//! installation after a crash ([`Storage::open`](crate::Storage::open)).
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -36,7 +36,7 @@ pub enum InstallError {
     /// The store has adopted the database, but the state can't be restored from it.
     #[error(transparent)]
     LoadState(#[from] LoadStateError),
-    /// The store has adopted the database, and refuses to start from it.
+    /// The store has adopted the database, but its list of members disagrees with the raft group.
     #[error(transparent)]
     Group(#[from] GroupMismatch),
 }
@@ -65,8 +65,8 @@ pub struct Installer {
     pub options: StateOptions,
 }
 
-/// Reads the received state at the index of `snapshot` into new files of the store: from `database`, or from
-/// changes if that does not exist.
+/// Loads the leader's state at the index of `snapshot` into new files of the store. It reads the file
+/// `database` if that exists, and otherwise the received changes.
 pub fn load<'a>(
     disk: &dyn Disk,
     database: &Path,
@@ -86,8 +86,8 @@ pub fn load<'a>(
 }
 
 impl Installer {
-    /// Replaces the content of the store durably, and restores the state from it. `lessor` has the leases as of the
-    /// current content.
+    /// Replaces the content of the store durably, and restores the state from it. `lessor` has the leases as
+    /// of the current content.
     pub fn install(
         &self,
         snapshot: &Snapshot,

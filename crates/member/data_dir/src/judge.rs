@@ -1,13 +1,13 @@
-//! Decides what a start does with a data directory, from what is in it.
+//! Decides what a start does with a data directory, based on what the directory contains.
 //!
-//! A directory has a log, and up to two states that the log may continue: our store, and the database of Go etcd. Both
-//! are there after a crash in a conversion, after Go etcd was started on our directory, and after one directory was
-//! copied over another. A state is used only if nothing speaks against its belonging to the log. The table is in
-//! `docs/formats/data-directory.md`.
+//! A directory has a log, and up to two states that the log may continue: Keelson's store and etcd's
+//! database. Both exist after a crash during a conversion, after etcd was started on Keelson's directory, and
+//! after one directory was copied over another. A state is used only if there is no evidence that it belongs
+//! to another log. `docs/formats/data-directory.md` has the table of all cases.
 //!
-//! Index and term do not identify a lineage: two clusters with the same flags soon both have an entry 9 of term 2. So
-//! two states are also compared by their keys. A single state of another lineage passes as the log's own only if one of
-//! the two has no identity.
+//! Index and term do not identify a lineage: two clusters with the same flags will soon both have an entry 9
+//! of term 2. So two states are also compared by their keys. If there is only one state, and it is of another
+//! lineage, that can go unnoticed only if the state or the log has no identity.
 
 use std::collections::BTreeSet;
 
@@ -29,17 +29,18 @@ pub struct Facts {
 pub struct Log {
     /// The ID of this member.
     pub id: u64,
-    /// The index of the snapshot that the log continues; 0 if it has all entries.
+    /// The index of the snapshot that the log continues, or 0 if the log has all entries.
     pub start: Index,
     /// The terms of the entry at `start` and of all later ones.
     pub terms: Vec<Term>,
-    /// The IDs of this member, and of all that the snapshot and the entries name.
+    /// The IDs of this member and of all members that the snapshot or the entries name.
     pub members: BTreeSet<u64>,
     /// The identity of its lineage, if it has one.
     pub lineage: Option<u64>,
     /// Whether the state at `start` has arrived from the leader, and can be installed.
     pub has_received_start: bool,
-    /// Whether the cluster was restored from a backup, whose keys are in no entry.
+    /// Whether the cluster was restored from a backup. The backup's keys are in no log entry, so the log
+    /// alone can't rebuild the state.
     pub is_restored: bool,
 }
 
@@ -50,7 +51,7 @@ pub struct State {
     pub index: Index,
     /// Its term, if it is known.
     pub term: Option<Term>,
-    /// The IDs of the members. Empty if they are not known for certain.
+    /// The IDs of the members. The set is empty if they are not known for certain.
     pub members: BTreeSet<u64>,
     /// The ID of the voter, if the store has only one.
     pub sole_voter: Option<u64>,
@@ -65,10 +66,12 @@ pub struct State {
 pub enum Plan {
     /// The member is new, and needs a log.
     Create,
-    /// The store is used, or an empty one. A state that has arrived from the leader is installed in it.
+    /// The store is used, or an empty one is created. If a state has arrived from the leader, it is installed
+    /// in the store.
     UseStore,
-    /// The store is used, and the log begins anew after it. A copy of a running member is like that if its log was copied
-    /// first. Only the sole voter may do so, because no other member relies on its votes and acknowledgements.
+    /// The store is ahead of the log, which begins again after it. That happens in a copy of a running member
+    /// whose log was copied first. Only a sole voter may do this, because no other member relies on its votes
+    /// and acknowledgements.
     UseStoreAfterLog,
     ImportDatabase,
 }
@@ -81,7 +84,7 @@ pub enum Refusal {
     LogWithoutState,
     Store(Misfit),
     Database(Misfit),
-    /// The store and the database can't both belong to the log, and nothing proves which does.
+    /// The store and the database can't both belong to the log, and nothing proves which of them does.
     TwoStates,
 }
 
@@ -92,14 +95,15 @@ pub enum Misfit {
     Behind,
     /// The state has applied entries after the end of the log.
     Ahead,
-    /// The log has another identity, or an entry of another term at the state's index, or names none of its members.
+    /// The state is of another lineage. The log has another identity, has an entry of another term at the
+    /// state's index, or names none of the state's members.
     Foreign,
 }
 
 pub fn judge(facts: &Facts) -> Result<Plan, Refusal> {
     let database = facts.database.as_ref().filter(|state| !state.is_blank);
     let Some(log) = &facts.log else {
-        // Even a blank store shows that there was a log, which may have had votes.
+        // Even a blank store shows that there was a log, which may have recorded votes.
         return match (&facts.store, database) {
             (Some(_), _) => Err(Refusal::StoreWithoutLog),
             (None, Some(_)) => Err(Refusal::DatabaseWithoutLog),
@@ -107,7 +111,8 @@ pub fn judge(facts: &Facts) -> Result<Plan, Refusal> {
         };
     };
     let store = facts.store.as_ref().filter(|state| !state.is_blank);
-    // A database before the start of the log is only usable through the state from the leader.
+    // A database that ends before the log begins is not imported. The state that has arrived from the leader
+    // is installed instead.
     let plan_for = |database: &State| {
         if database.index >= log.start {
             Plan::ImportDatabase

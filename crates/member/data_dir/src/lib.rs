@@ -1,4 +1,4 @@
-//! A member's data directory, without a running server.
+//! Opens, checks and changes a member's data directory, without a running server.
 //!
 //! ```text
 //!   member/snap/*.snap   raft snapshots: the index at which the log may start
@@ -6,15 +6,16 @@
 //!   member/kv/           the store: what the member has applied, always at or before the end of the log
 //! ```
 //!
-//! * [`Storage::open`] opens the directory when a member starts, or creates it for a new member. It reads all of it
-//!   (`survey`) and decides what to do (`judge`) before it changes anything. It also converts the directory of a Go
-//!   member (`go_data`), and installs a snapshot that the leader had sent before a crash.
+//! * [`Storage::open`] opens the directory when a member starts, or creates it for a new member. It reads the
+//!   whole directory (`survey`) and decides what to do (`judge`) before it changes anything. It also converts
+//!   the directory of an etcd member (`go_data`), and installs a snapshot that the leader had sent before a
+//!   crash.
 //! * [`Refetch`] replaces a damaged store by the state of another member. [`LoggedCluster`] reads the members
 //!   of a directory without opening it.
 //! * [`removal`] does every removal of a member's data, and moves aside what may be the only copy.
 //! * [`load_state`] restores the state that a member keeps in memory from the store. [`Installer`] replaces
 //!   the content of the store by a snapshot from the leader.
-//! * [`convert`] converts a directory to Go's layout and back, [`restore`] creates one from a backup,
+//! * [`convert`] converts a directory to etcd's layout and back, [`restore`] creates one from a backup,
 //!   [`source`] makes a backup of one, [`recover`] compares what is left of a cluster without quorum, and
 //!   [`maintain`] changes a directory that no server has open. `etcdutl` uses these modules.
 
@@ -51,17 +52,18 @@ pub use refetch::{FetchError, Fetched, Fetching, Refetch};
 pub use state::{LoadStateError, LoadedState, StateOptions, count_keys, load_state};
 
 /// The term of the first entries of a new cluster. No leader is elected in this term, so a log without a
-/// later term only contains the entries that add the founders.
+/// later term contains only the entries that add the bootstrap members.
 pub const BOOTSTRAP_TERM: u64 = 1;
 
-/// The vote in the log of a member that was restored from a backup and has not voted since. No member has this ID.
+/// A restore writes this vote into the log, where it stays until the member first votes. No member has this
+/// ID.
 const RESTORED_VOTE: u64 = u64::MAX;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DataDir {
-    /// `--data-dir`.
+    /// The value of `--data-dir`.
     pub path: PathBuf,
-    /// `--wal-dir`, if the log is not in the data directory.
+    /// The value of `--wal-dir`, if the log is not in the data directory.
     pub wal_dir: Option<PathBuf>,
 }
 
@@ -92,7 +94,7 @@ impl DataDir {
         self.member().join("kv.fetched")
     }
 
-    /// The database of Go etcd.
+    /// The path of etcd's bbolt database.
     pub fn database(&self) -> PathBuf {
         self.snapshots().join("db")
     }

@@ -1,4 +1,5 @@
-//! The files with the identity of a member's lineage: one beside the store, and one beside the log.
+//! Reads and writes the two files with the identity of a member's lineage: one is in the store's directory,
+//! and one in the log's.
 
 use std::collections::BTreeSet;
 use std::io::{self, IoSlice};
@@ -26,7 +27,7 @@ impl LineageFiles {
         LineageFiles::with_store(disk, dir, &dir.store())
     }
 
-    /// For a store that is not in its place yet.
+    /// Like `new`, but for a store that is being built at another path.
     pub(crate) fn with_store(disk: Arc<dyn Disk>, dir: &DataDir, store: &Path) -> Self {
         LineageFiles {
             disk,
@@ -39,12 +40,13 @@ impl LineageFiles {
         read(&*self.disk, &self.of_store)
     }
 
-    /// The store's file has this until the lineage gets its identity.
+    /// Reads the record of a bootstrap, which the store's file holds until the lineage gets its identity.
     pub fn founding(&self) -> Option<Founding> {
         read(&*self.disk, &self.of_store)
     }
 
-    /// Records that this member founds a lineage, or with `None` that it does not. It must have no identity.
+    /// Records that this member is bootstrapping a lineage or, with `None`, that it is not. The member must
+    /// have no identity yet, because this overwrites the store's file.
     pub fn save_founding(&self, founding: Option<Founding>) -> io::Result<()> {
         if self.founding() == founding {
             return Ok(());
@@ -53,12 +55,13 @@ impl LineageFiles {
         disk::replace_file(&*self.disk, &self.of_store, &[IoSlice::new(&json)])
     }
 
-    /// It may be left from an earlier log, if Go's files were copied over the directory.
+    /// Reads the log's identity. The file may be left over from an earlier log, if etcd's files were copied
+    /// over the directory.
     pub fn of_log(&self) -> Option<Lineage> {
         read(&*self.disk, &self.of_log)
     }
 
-    /// The identity that either file has, unless the other has a different one.
+    /// Returns the identity that is in either file, or `None` if the two files disagree.
     pub(crate) fn of_both(&self) -> Option<Lineage> {
         match (self.of_log(), self.of_store()) {
             (Some(log), Some(store)) => (log.id == store.id).then_some(store),
@@ -79,7 +82,8 @@ impl LineageFiles {
         disk::replace_file(&*self.disk, &path, &[IoSlice::new(&json)])
     }
 
-    /// The log's file comes first: after a crash in between, the store has none, so the two never differ.
+    /// Writes the identity to both files. The log's is written first: after a crash in between, the store has
+    /// no identity, so the two never differ.
     pub fn save(&self, lineage: &Lineage) -> io::Result<()> {
         let json = serde_json::to_vec(lineage)?;
         for path in [&self.of_log, &self.of_store] {
@@ -89,7 +93,8 @@ impl LineageFiles {
     }
 }
 
-/// A member whose file is missing or damaged learns the identity from the others again.
+/// Returns `None` if the file is missing or damaged. That is not an error, because the member learns the
+/// identity from the others again.
 fn read<T: DeserializeOwned>(disk: &dyn Disk, path: &Path) -> Option<T> {
     let json: Vec<u8> = disk::read_file(&*disk.open(path).ok()?).ok()?;
     serde_json::from_slice(&json).ok()

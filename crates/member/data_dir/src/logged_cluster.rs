@@ -1,4 +1,5 @@
-//! The cluster of a data directory as its log names it, for the checks that precede any change of the directory.
+//! Reads the cluster and its members from the log, for the checks that must run before the data directory is
+//! changed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use crate::{BOOTSTRAP_TERM, DataDir, StorageError, raft_group};
 pub struct LoggedCluster {
     pub id: MemberId,
     pub cluster_id: ClusterId,
-    /// The members at the end of the log. Without a `.snap` file, those of the snapshot are missing.
+    /// The members at the end of the log. If there is no `.snap` file, the members that were added before the
+    /// snapshot are missing.
     pub members: Vec<Member>,
     /// Whether this is a restored backup that has not taken part in an election.
     pub is_restored: bool,
@@ -51,7 +53,8 @@ impl LoggedCluster {
     }
 }
 
-/// Applies the changes of the membership in these entries, including any that members have refused.
+/// Applies the membership changes in these entries to `earlier`. That includes changes which the cluster
+/// refused when it applied them.
 pub fn members_after(earlier: Vec<Member>, entries: &[Entry]) -> Vec<Member> {
     let mut members: BTreeMap<MemberId, Member> = earlier.into_iter().map(|it| (it.id, it)).collect();
     for change in raft_group::changes(entries) {

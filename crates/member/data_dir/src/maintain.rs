@@ -1,5 +1,5 @@
-//! Maintenance of a data directory that no server has open: frees unused space, and changes the storage
-//! version of a directory in Go's layout.
+//! Maintains a data directory that no server has open: frees unused space, and changes the storage version of
+//! a directory in etcd's layout.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -60,7 +60,7 @@ pub enum MaintainError {
 pub enum Outcome {
     /// Nothing had to be changed.
     Unchanged,
-    /// Size of the database in bytes, before and after.
+    /// The size of the database in bytes, before and after.
     Rewritten(u64, u64),
 }
 
@@ -69,7 +69,8 @@ pub fn defrag(data_dir: &Path, mut report: impl FnMut(u64, u64)) -> Result<Outco
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let database = go_database(&*disk, data_dir)?;
     let dir = DataDir::new(data_dir, None);
-    // The log may be elsewhere (`--wal-dir`). A running member has also locked its database or store.
+    // The log may be elsewhere (`--wal-dir`), and can't be locked then. A running member is still detected,
+    // because it has also locked its database or store.
     let has_log = exists(&*disk, &dir.wal())?;
     let _locked = has_log.then(|| lock_log(&disk, &dir)).transpose()?;
     match database {
@@ -125,7 +126,7 @@ pub fn migrate(data_dir: &Path, target: Version, force: bool) -> Result<Outcome,
     rewrite(&*disk, &db, &Change::StorageVersion(version), &mut |_, _| {})
 }
 
-/// Returns the path of Go's database. `None`: the directory has Keelson's own layout.
+/// Returns the path of etcd's database, or `None` if the directory has Keelson's layout.
 fn go_database(disk: &dyn Disk, data_dir: &Path) -> Result<Option<PathBuf>, MaintainError> {
     let member = data_dir.join("member");
     let db = member.join("snap/db");
@@ -136,7 +137,7 @@ fn go_database(disk: &dyn Disk, data_dir: &Path) -> Result<Option<PathBuf>, Main
     }
 }
 
-/// Takes the `flock` that Go etcd holds while it runs.
+/// Takes the `flock` that etcd holds while it runs.
 fn lock_database(db: &Path) -> Result<fs::File, MaintainError> {
     let lock = || {
         let file = fs::OpenOptions::new().read(true).write(true).open(db)?;

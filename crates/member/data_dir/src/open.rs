@@ -1,10 +1,12 @@
 //! Opens the data directory when a member starts, or creates a new one.
 //!
-//! The directory is first read as a whole (`survey`) and judged (`judge`). A start that is refused there has changed
-//! nothing. After that, each step is atomic, and leaves a directory that is judged to continue where it stopped.
+//! The directory is first read as a whole (`survey`) and judged (`judge`). A start that is refused there has
+//! changed nothing. After that, each step is atomic, so after a crash the next start continues where this one
+//! stopped.
 //!
-//! A snapshot that the leader has sent (`member/snap/<index>.snap.db`, or changes in `member/kv/received/`) is
-//! valid once the log has a record of it. If the member stopped before it was installed, it is installed now.
+//! A snapshot that the leader has sent (`member/snap/<index>.snap.db`, or changes in `member/kv/received/`)
+//! is valid once the log has a record of it. If the member stopped before it was installed, it is installed
+//! now.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -31,11 +33,11 @@ use crate::{
     BOOTSTRAP_TERM, DataDir, LineageFiles, RESTORED_VOTE, StorageError, exists, go_data, raft_group,
 };
 
-/// Size of a log segment, as in etcd. It is small in tests, because the simulated disk is in memory.
+/// The size of a log segment, as in etcd. It is small in tests, because the simulated disk is in memory.
 const LOG_SEGMENT_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 64_000_000 };
 
-/// Returns the number of founders if the log contains only the entries that add them. Then this member has
-/// not taken part in an election yet.
+/// Returns the number of bootstrap members, if the log contains only the entries that add them. In that case,
+/// this member has not taken part in an election yet.
 pub fn founder_count(restored: &Restored) -> Option<u64> {
     let last = restored
         .entries
@@ -47,12 +49,13 @@ pub fn founder_count(restored: &Restored) -> Option<u64> {
 
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Number of log files that are kept. `None`: all.
+    /// The number of log files that are kept. With `None`, all are kept.
     pub wal_files_max: Option<usize>,
     /// `--force-new-cluster`: removes all other members from the cluster.
     pub force_new_cluster: bool,
-    /// Whether a member starts, or a tool only reads the keys. For a tool, a [`GroupMismatch`](crate::GroupMismatch) does not
-    /// matter, but a log that is older than the store does: it has to say that writes may be missing.
+    /// It is true when a member starts, and false when a tool only reads the keys. A tool ignores a
+    /// [`GroupMismatch`](crate::GroupMismatch). But it never accepts a log that is older than the store,
+    /// because it has to warn that writes may be missing.
     pub is_for_member: bool,
     pub log_segment_bytes: u64,
     pub store: store::Options,
@@ -81,7 +84,8 @@ impl Options {
 
 /// The open data directory of a member.
 pub struct Storage {
-    /// For all further access to the directory. It changes nothing if another directory has taken its place.
+    /// All further access to the directory must use this disk, which refuses changes once another directory
+    /// has been moved or mounted over it.
     pub disk: Arc<dyn Disk>,
     pub id: MemberId,
     pub cluster_id: ClusterId,
@@ -96,18 +100,20 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// Whether this member has started before. Then it has a log.
+    /// Whether this member has started before, which is so if it has a log.
     pub fn is_initialized(disk: &dyn Disk, dir: &DataDir) -> Result<bool, StorageError> {
         Ok(Wal::exists(disk, &dir.wal())?)
     }
 
-    /// Returns an error if the directory has data. A member that has started without a log calls this before each step
-    /// that can't be undone: its log may be in another directory than `--wal-dir`, or a volume may be mounted late.
+    /// Returns an error if the directory has data. A member that has started without a log calls this before
+    /// each step that can't be undone, because its log may be in another directory than `--wal-dir`, or a
+    /// volume may be mounted after the start.
     pub fn check_no_data(disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<(), StorageError> {
         let has_log = || Self::is_initialized(&**disk, dir).map_err(StorageError::unchecked(dir));
         if !has_log()? {
             let plan = Survey::of(disk, dir, &Options::default()).and_then(|survey| survey.plan(dir));
-            // If the data has appeared during the survey, that has seen a store without its log.
+            // The log is checked again first. If data appeared during the survey, the survey has seen a store
+            // without its log, and its error would be misleading.
             if !has_log()? && plan? == Plan::Create {
                 return Ok(());
             }
@@ -115,8 +121,8 @@ impl Storage {
         Err(StorageError::DataAppeared(dir.path.clone()))
     }
 
-    /// Opens the data directory. With a `bootstrap`, it must have no data, and gets the log of that new member. `now` is
-    /// for the names of what is moved aside.
+    /// Opens the data directory. With a `bootstrap`, the directory must have no data, and gets the log of
+    /// that new member. `now` becomes part of the names of files that are moved aside.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &DataDir,
@@ -146,7 +152,8 @@ impl Storage {
         let disk: Arc<dyn Disk> = pinned.clone();
         Self::check_no_data(&disk, dir)?;
         create_pinned(pinned, &dir.member())?;
-        // `cp` copies in the order of creation, and the copy of a running member needs a log that is not older than its store.
+        // The store's directory is created before the log's. `cp` copies them in the order of creation, and
+        // in a copy of a running member the log must not be older than the store.
         create_pinned(pinned, &dir.store())?;
         create_pinned(pinned, &dir.wal())?;
         // A volume with data may have been mounted between the first check and the pins.
@@ -155,7 +162,8 @@ impl Storage {
         create_log(&disk, &dir.wal(), bootstrap, options.of_log())
     }
 
-    /// Opens a directory with a log. Also returns the new path of Go's database, if there was one.
+    /// Opens a directory that has a log. If it had a database of etcd, this also returns the path to which
+    /// that was moved.
     pub(crate) fn open_existing(
         disk: Arc<dyn Disk>,
         dir: &DataDir,
@@ -171,7 +179,8 @@ impl Storage {
         options: &Options,
         now: SystemTime,
     ) -> Result<(Storage, Option<PathBuf>), StorageError> {
-        // Before they are read, so that the plan is carried out on the files that it was made for.
+        // The directories are pinned before they are read, so that the plan is carried out on the same files
+        // that it was made for.
         for path in [dir.member(), dir.wal(), dir.store()] {
             pinned.pin(&path).map_err(StorageError::at(&path))?;
         }
@@ -210,7 +219,8 @@ impl Storage {
             }
             go_data::import(&disk, dir, &log.snapshot, &log.wal.replay.entries)?;
         }
-        // A store that ends before the log begins has the leftovers of the install that is repeated below.
+        // Segments that the manifest does not list are moved aside. But if the store ends before the log
+        // begins, they are only the leftovers of an interrupted installation, which is repeated below.
         let start = log.snapshot.metadata.as_ref().map_or(0, |start| start.index);
         if let Some(store) = store.as_ref().filter(|it| it.commit().applied_index >= start) {
             removal::set_segments_aside(&*disk, dir, &store.unlisted_segments()?, now)?;
@@ -233,7 +243,7 @@ impl Storage {
         let (store, recovered) = open_store(&disk, dir, options, store, &log.snapshot, &received)?;
         let conf_state = recovered.commit.conf_state.clone().unwrap_or_default();
         if options.is_for_member {
-            // Before the database is moved, so that etcd can still start after a refusal.
+            // This check comes before the database is moved, so that etcd can still start if it fails.
             raft_group::check(&conf_state, &recovered.tables, &named)?;
         }
         if facts
@@ -242,7 +252,7 @@ impl Storage {
             .chain(&facts.database)
             .all(|state| state.is_blank)
         {
-            // The store will be the result of this log.
+            // The store will be built from this log alone, so it gets the log's identity.
             let files = LineageFiles::new(disk.clone(), dir);
             let saved = files.of_log().map(|lineage| files.save(&lineage));
             saved.transpose().map_err(StorageError::Lineage)?;
@@ -283,7 +293,8 @@ impl Storage {
         let snapshot = snapshot.map_err(|error| StorageError::Snapshots(error.into()))?;
         self.snaps.save(&snapshot).map_err(StorageError::Snapshots)?;
         let start = snapshot.metadata.unwrap_or_default();
-        // Applied entries are committed, even if the log has no record of that. A snapshot above the commit index is ignored.
+        // Applied entries are committed, even if the log has no record of that. A snapshot above the commit
+        // index is ignored.
         let state = &mut self.restored.hard_state;
         state.commit = state.commit.max(start.index);
         if state.term < start.term {
@@ -316,8 +327,9 @@ impl Storage {
     }
 }
 
-/// Runs `work`, which pins directories. If it fails after one was exchanged, the exchange is the error: `work` has read
-/// files of two directories, and may have taken them for damaged.
+/// Runs `work` with a disk on which it can pin directories. If `work` fails after a pinned directory was
+/// exchanged, the exchange is reported instead of its error. It has then read files of two directories, and
+/// may have mistaken that for damage.
 fn with_pins<T>(
     disk: Arc<dyn Disk>,
     work: impl FnOnce(&Arc<Pinned>) -> Result<T, StorageError>,
@@ -329,7 +341,8 @@ fn with_pins<T>(
 /// Creates a directory if it is missing, makes its name durable, and pins it.
 fn create_pinned(disk: &Pinned, dir: &Path) -> Result<(), StorageError> {
     let create = || {
-        // An existing directory is pinned first, so that no step fails without the reason if it is moved.
+        // An existing directory is pinned first, so that if it is moved during the next step, the error names
+        // that as the reason.
         disk.pin(dir)?;
         disk::create_dir(disk, dir)?;
         disk.pin(dir)
@@ -349,8 +362,8 @@ fn open_snapshots(disk: &Arc<dyn Disk>, dir: &DataDir, log: &ReadLog) -> Result<
     Ok(snaps)
 }
 
-/// Opens the store, which may be `read` already. If it is older than the snapshot with which the log begins, installs
-/// that snapshot.
+/// Opens the store, reusing `read` if the survey has already read it. If the store is older than the snapshot
+/// with which the log begins, this installs that snapshot.
 fn open_store(
     disk: &Arc<dyn Disk>,
     dir: &DataDir,
@@ -388,7 +401,8 @@ fn open_store(
         let adopted = loaded.adopt(&recovered.mvcc);
         recovered.tables = adopted.map_err(|error| InstallError::Import(error.into()))?;
     }
-    // The snapshot is installed by now. If the log has no record of it, the leader will send it again.
+    // The received files are no longer needed. Either their snapshot is installed by now, or the log has no
+    // record of it and the leader will send it again.
     snapshot_db::remove_received(&**disk, &snap_dir, Index::MAX).map_err(StorageError::Snapshots)?;
     received
         .remove_installed(&store)
@@ -396,8 +410,8 @@ fn open_store(
     Ok((store, recovered))
 }
 
-/// Moves Go's database away, if there is one, so that Go etcd can't go on from an outdated state. The store must be
-/// durable. Returns the new path.
+/// Moves etcd's database away, if there is one, so that etcd can't start from an outdated state. The store
+/// must be durable by then. Returns the new path.
 fn move_database(
     disk: &dyn Disk,
     dir: &DataDir,
@@ -409,7 +423,8 @@ fn move_database(
         return Ok(None);
     };
     let path = dir.database();
-    // A store at the same entry was imported before a crash.
+    // Only a database that is older than the store is outdated. One at the same entry was imported just
+    // before a crash, and is kept as the original.
     let is_older = |store: &State| database.index < store.index;
     let moved = if database.is_blank {
         removal::set_aside(disk, &path, "it is empty: etcd has failed to start here", now)
@@ -421,7 +436,8 @@ fn move_database(
     moved.map(Some)
 }
 
-/// Creates the log of a new member. A founder's log begins with the entries that add all founders.
+/// Creates the log of a new member. In a new cluster, it begins with the entries that add all bootstrap
+/// members.
 fn create_log(
     disk: &Arc<dyn Disk>,
     dir: &Path,

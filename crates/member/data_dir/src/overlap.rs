@@ -1,7 +1,7 @@
 //! Compares the keys of two copies, to find out whether they can be states of one lineage.
 //!
-//! In one lineage, a revision is the same change in every copy that has it, and a copy lacks a change below its own
-//! revision only after a compaction. A later entry never has a lower revision.
+//! In one lineage, a revision is the same change in every copy that has it, and a copy lacks a change below
+//! its own revision only after a compaction. A later entry never has a lower revision.
 
 use std::cmp::Ordering;
 
@@ -10,16 +10,17 @@ use proto::storepb::Commit;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Overlap {
-    /// There is no change that both have, and nothing speaks against one lineage.
+    /// The copies have no change in common, but nothing contradicts a common lineage.
     #[default]
     Nothing,
-    /// Some changes are in both, and nothing speaks against one lineage.
+    /// The copies have some changes in common, and nothing contradicts a common lineage.
     Shared,
     /// They are of different lineages.
     Contradiction,
 }
 
-/// Compares two copies up to the older of their commits. Changes come in revision order.
+/// Compares two copies up to the lower of their revisions. Each iterator must yield its changes in revision
+/// order.
 pub fn compare(
     (left, left_changes): (&Commit, impl Iterator<Item = Result<Change, ReadError>>),
     (right, right_changes): (&Commit, impl Iterator<Item = Result<Change, ReadError>>),
@@ -65,8 +66,8 @@ mod tests {
 
     use super::*;
 
-    /// The applied index, the compact revision, and one letter for each revision from 2 on. A space is a change that
-    /// the copy does not have.
+    /// The applied index, the compact revision, and one letter for each revision from 2 on. A space is a
+    /// change that the copy does not have.
     type Copy = (u64, i64, &'static str);
 
     fn overlap(left: Copy, right: Copy) -> Overlap {

@@ -1,8 +1,9 @@
 //! The raft group of a data directory: its voters and learners.
 //!
-//! The log is the only source of the group. The copy in a database of etcd is never used, because `etcdutl snapshot
-//! restore` leaves that of the former cluster there. A member that counts too few voters elects itself beside the real
-//! leader, so each start and each installation also compares the group with the table of members.
+//! The log is the only source of the group. The copy in etcd's database is never used, because
+//! `etcdutl snapshot restore` leaves the former cluster's group there. A member that counts too few voters
+//! could elect itself while the real leader still leads. So each start and each installation of a snapshot
+//! also compares the group with the table of members.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,8 +37,11 @@ pub fn changes(entries: &[Entry]) -> impl Iterator<Item = MemberChange> {
     })
 }
 
-/// The group after these changes. The log also has additions that were refused, and `tables` has no row for those.
-/// A refused addition can have the ID of an accepted one, so the row also gives the role with which a member is added.
+/// Returns the group that results from applying `changes` to `before`.
+///
+/// The log also has additions that were refused. They are skipped, because `tables` has no row for them. A
+/// refused addition can have the same ID as an accepted one, so the role of an added member is taken from its
+/// row too.
 pub fn replay(before: &ConfState, changes: impl Iterator<Item = MemberChange>, tables: &Tables) -> ConfState {
     let listed: BTreeMap<MemberId, bool> = listed(tables).collect();
     let mut group: BTreeMap<MemberId, bool> = roles(before).collect();
@@ -68,7 +72,8 @@ pub fn replay(before: &ConfState, changes: impl Iterator<Item = MemberChange>, t
     }
 }
 
-/// Checks that the table of members has exactly the group, and knows what became of each member that the log has `named`.
+/// Checks that the table of members equals the group, and that each member in `named` is recorded either as a
+/// member or as removed.
 pub fn check(group: &ConfState, tables: &Tables, named: &BTreeSet<MemberId>) -> Result<(), GroupMismatch> {
     let listed: BTreeSet<(MemberId, bool)> = listed(tables).collect();
     if listed.is_empty() {

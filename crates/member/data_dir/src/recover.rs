@@ -1,14 +1,15 @@
-//! Compares what is left of a cluster that has lost its quorum: data directories of members, also of etcd, and
-//! backups. The most complete copy is the one from which [`restore`](crate::restore) makes a new cluster.
+//! Compares what is left of a cluster that has lost its quorum: data directories of members, also of etcd,
+//! and backups. The most complete copy is the one from which [`restore`](crate::restore) makes a new cluster.
 //!
 //! Raft's rule applies: of two logs, the one with the higher last term is more up to date, and with equal
 //! terms the longer one. The most up-to-date log of a majority of the voters has every acknowledged write,
 //! since each write was acknowledged by a majority, and two majorities share a member. With fewer members,
 //! writes may be missing that only the others had.
 //!
-//! This holds within one lineage only, and equal IDs do not show that: they are computed from flags. So copies are
-//! ranked together only if they share an identity, a log entry with a random request ID, or changes of keys, and contradict each
-//! other nowhere. A member counts towards a majority only if its log is shown to be that of the most complete copy.
+//! This holds only within one lineage, and equal IDs do not prove a common lineage, because they are computed
+//! from flags. So copies are ranked together only if they share an identity, a log entry with a random
+//! request ID, or changes of keys, and do not contradict each other anywhere. A member counts toward a
+//! majority only if its log is shown to be the same as that of the most complete copy.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,9 +30,9 @@ use crate::source::{Backup, SourceError};
 /// The state of a data directory or backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Copy {
-    /// The cluster and the member. `None` for a backup.
+    /// The cluster ID and the member ID, or `None` for a backup.
     pub owner: Option<(u64, u64)>,
-    /// The identity of its lineage. Data of Go etcd and of older releases has none.
+    /// The identity of the copy's lineage. The data of etcd and of older releases has none.
     pub lineage: Option<u64>,
     /// Term and index of the last log entry.
     pub last: (Term, Index),
@@ -39,7 +40,7 @@ pub struct Copy {
     pub committed: Index,
     /// The revision after that entry.
     pub committed_revision: i64,
-    /// The entries from the last snapshot on. A backup knows only its last one.
+    /// The entries from the last snapshot on. For a backup, only the last applied entry is known.
     pub entries: BTreeMap<Index, KnownEntry>,
     pub revision: i64,
     /// The number of keys at that revision.
@@ -51,11 +52,11 @@ pub struct Copy {
 /// The known properties of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KnownEntry {
-    /// 0 if it is unknown.
+    /// The entry's term, or 0 if it is unknown.
     term: Term,
     /// The hash of its data.
     digest: Option<[u8; 32]>,
-    /// Whether it has a request ID, so that no other lineage has the same data.
+    /// Whether the entry has a random request ID, so that no other lineage can have the same data.
     is_unique: bool,
 }
 
@@ -74,7 +75,8 @@ impl KnownEntry {
         let has_id = |ids: RequestIds| ids.id != 0 || ids.header.is_some_and(|header| header.id != 0);
         KnownEntry {
             term: entry.term,
-            // Each founder writes the first entries itself, and their bytes may differ.
+            // Each bootstrap member writes the first entries itself, so their bytes may differ even within
+            // one lineage.
             digest: (entry.term > BOOTSTRAP_TERM).then(|| Sha256::digest(data).into()),
             is_unique: entry.r#type() == EntryType::EntryNormal && RequestIds::decode(data).is_ok_and(has_id),
         }
@@ -92,18 +94,19 @@ impl KnownEntry {
 /// Copies that are shown to be of one lineage.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RelatedCopies {
-    /// Their positions in the list of all copies. The first is the most complete one.
+    /// The positions of these copies in the list of all copies. The first is the most complete one.
     pub copies: Vec<usize>,
     pub completeness: Completeness,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Completeness {
-    /// It has every acknowledged write, unless a member has gone on since its directory was copied.
+    /// The most complete copy has every acknowledged write, unless a member kept running after its directory
+    /// was copied.
     Whole,
-    /// It has everything that the given copies have, but other members may have had more.
+    /// The most complete copy has everything that the given copies have, but other members may have had more.
     MembersMissing { found: usize, voters: usize },
-    /// It is a backup, and nothing is known of later writes.
+    /// The most complete copy is a backup, so nothing is known about later writes.
     Backup,
 }
 
@@ -112,18 +115,21 @@ pub enum Completeness {
 enum Relation {
     Different,
     Unknown,
-    /// The older one has no keys that the history of the newer one lacks.
+    /// The older copy has no keys that are missing from the newer one's revisions, but nothing shows that
+    /// they had the same log.
     SameKeys,
     SameLog,
 }
 
-/// Sorts backups into lineages. Only if there is one lineage can its most complete copy be chosen without the operator.
+/// Groups backups by lineage. The most complete copy can be chosen without the operator only if there is just
+/// one group.
 pub fn lineages(backups: &[&Backup]) -> Result<Vec<RelatedCopies>, SourceError> {
     let copies: Vec<&Copy> = backups.iter().map(|backup| &backup.copy).collect();
     assess(&copies, |left, right| compare_keys(backups[left], backups[right]))
 }
 
-/// Compares what both know to be committed. Later entries may differ in one lineage too.
+/// Compares the keys up to what both copies know to be committed. Later entries may differ even within one
+/// lineage.
 fn compare_keys(left: &Backup, right: &Backup) -> Result<Overlap, SourceError> {
     let open = |backup: &Backup| {
         let database = Database::open(&RealDisk, &backup.file)?;
@@ -143,11 +149,11 @@ fn assess<E>(
     copies: &[&Copy],
     mut compare_keys: impl FnMut(usize, usize) -> Result<Overlap, E>,
 ) -> Result<Vec<RelatedCopies>, E> {
-    // Of equal copies, the first one that is a member's is used: a backup has no log.
+    // Among equally complete copies, a member's is preferred to a backup, because a backup has no log.
     let rank = |copy: &Copy| Reverse((copy.last, copy.revision, copy.owner.is_some()));
     let mut ranked: Vec<usize> = (0..copies.len()).collect();
     ranked.sort_by_key(|position| rank(copies[*position]));
-    // Each copy with its relation to the first of its group.
+    // Each group lists the positions of its copies, each with its relation to the group's first copy.
     let mut groups: Vec<Vec<(usize, Relation)>> = Vec::new();
     'copies: for position in ranked {
         for group in &mut groups {
@@ -172,7 +178,8 @@ fn assess<E>(
     Ok(groups.iter().map(lineage).collect())
 }
 
-/// Reads the keys only if the logs do not decide.
+/// Determines how two copies are related. It compares their keys, which is slow, only if their logs do not
+/// decide.
 fn relation<E>(
     newer: &Copy,
     older: &Copy,
@@ -215,7 +222,8 @@ fn relation<E>(
     })
 }
 
-/// Whether `to` has committed at least as far as `from`, but in a lower term.
+/// Whether `to` has committed at least as far as `from`, but in a lower term. That is impossible within one
+/// lineage.
 fn term_goes_back(from: &Copy, to: &Copy) -> bool {
     let term = |copy: &Copy| copy.entries.get(&copy.committed).map_or(0, |mark| mark.term);
     from.committed <= to.committed && term(to) != 0 && term(from) > term(to)
@@ -233,7 +241,7 @@ fn completeness(copies: &[&Copy], group: &[(usize, Relation)]) -> Completeness {
         .count();
     let voters = best.voters.len();
     match () {
-        // If a backup is newer than all logs, the members have gone on after them.
+        // If a backup is newer than all logs, the cluster kept running after those logs were copied.
         () if best.owner.is_none() => Completeness::Backup,
         () if found * 2 > voters => Completeness::Whole,
         () => Completeness::MembersMissing { found, voters },

@@ -1,12 +1,14 @@
-//! Replaces a store that cannot be used by the state of another member. The member keeps its log, and so its ID.
+//! Replaces a store that cannot be used by the state of another member. The member keeps its log, and so its
+//! ID.
 //!
-//! A store is the result of committed entries, so that of any member of the same lineage will do. The new one is built in
-//! `member/kv.fetched`. Then the log records its position if it does not have that entry, as for a snapshot from the
-//! leader. Only then is the old store moved aside, and the new one renamed. After a crash at any step, the next start finds
-//! a store that the log continues, or one that is damaged, behind or missing, and begins again.
+//! A store is the result of committed entries, so the store of any member of the same lineage will do. The
+//! new store is built in `member/kv.fetched`. If the log lacks the new store's last entry, it then records
+//! that position as it would a snapshot from the leader. Only then is the old store moved aside, and the new
+//! one renamed. After a crash at any step, the next start either finds a store that the log continues, or
+//! finds it damaged, outdated or missing, and fetches again.
 //!
-//! If no other member can help, the store is [rebuilt](Refetch::rebuild) from the log, provided that it
-//! reaches back.
+//! If no other member can help, the store is [rebuilt](Refetch::rebuild) from the log, provided that the log
+//! goes back far enough.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -58,7 +60,7 @@ pub enum Fetched {
     All(Snapshot),
 }
 
-/// Why a response was of no use. That of another member, or a later one, may be.
+/// The reason why a response could not be used. A later response, or one from another member, may still work.
 #[derive(Debug, Error)]
 pub enum FetchError {
     #[error(transparent)]
@@ -72,8 +74,9 @@ pub enum FetchError {
 }
 
 impl Refetch {
-    /// Reads the log. Returns `None` if nothing would show that another member has the same lineage, or if the directory
-    /// may be an operator's unfinished work: it has a database of Go etcd, or no store at all.
+    /// Reads the log. Returns `None` if the member has no identity, because nothing could show that a donor
+    /// has the same lineage. It also returns `None` if the directory has a database of etcd or no store at
+    /// all, because that may be an operator's unfinished work.
     pub fn of(disk: Arc<dyn Disk>, dir: &DataDir) -> Result<Option<Refetch>, StorageError> {
         let pinned = Arc::new(Pinned::new(disk));
         let disk: Arc<dyn Disk> = pinned.clone();
@@ -96,8 +99,8 @@ impl Refetch {
             }))
     }
 
-    /// The peer URLs of the other members at the end of the log. Removed ones must not be asked: after
-    /// `--force-new-cluster`, they may continue another lineage with the same identity.
+    /// Returns the peer URLs of the other members at the end of the log. Removed members must not become
+    /// donors: after `--force-new-cluster`, they may continue another lineage under the same identity.
     pub fn peer_urls(&self) -> Vec<String> {
         LoggedCluster::of(&self.log).other_peer_urls()
     }
@@ -115,9 +118,12 @@ impl Refetch {
         })
     }
 
-    /// Brings the store to the start of the log, with entries that older files of the log still have. A store
-    /// that ends too early is continued. For any other, all entries are applied to a new one, and the old one
-    /// is moved aside for this `reason`. Returns false, and changes nothing, if the log does not explain it.
+    /// Brings the store up to the snapshot with which the log begins, using the entries that older log files
+    /// still have.
+    ///
+    /// A store that merely ends too early is continued. Otherwise all entries are applied to a new store, and
+    /// the old one is moved aside for this `reason`. Returns false, and changes nothing, if the log can't
+    /// reproduce what the old store had.
     pub fn rebuild(self, options: StateOptions, reason: &str, now: SystemTime) -> Result<bool, StorageError> {
         let end = self.start().index;
         let Refetch {
@@ -130,7 +136,8 @@ impl Refetch {
         drop(log.wal);
         let store = Store::read(disk.clone(), &dir.store(), store::Options::default());
         if matches!(store, Ok(None)) {
-            // A crash has come between the two renames at the end of this function.
+            // The store is missing if the member crashed between the two renames at the end of this function.
+            // If the new store is complete, only the second rename is left to do.
             let commit = Store::last_commit(&*disk, &dir.fetched_store()).ok().flatten();
             if commit.is_none_or(|it| it.applied_index < end) {
                 return Ok(false);
@@ -153,12 +160,14 @@ impl Refetch {
                 .last()
                 .map_or((start.index, start.term), |it| (it.index, it.term))
         };
-        // A leader's snapshot may have replaced entries, and the keys of a restored backup are in none.
+        // Each later snapshot must be the result of entries in the log. That is not so if a snapshot from the
+        // leader has replaced entries, or if the keys came from a restored backup.
         let is_in_log = |it: &&walpb::Snapshot| last(it.index) == (it.index, it.term) && !is_of_restore(it);
         let old = Store::read_intact_part(&*disk, &dir.store()).ok().flatten();
         let reached = short.as_ref().map(|it| it.commit());
         let reached = reached.or(old.as_ref().map(|it| &it.commit)).cloned();
-        // The disk that has damaged the store may also have lost the end of the log.
+        // The log must have the last entry that the old store applied, because the disk that damaged the
+        // store may also have lost the end of the log.
         let reached = reached.filter(|it| last(it.applied_index) == (it.applied_index, it.term));
         let Some(reached) = reached.filter(|_| later.iter().all(is_in_log)) else {
             return Ok(false);
@@ -196,7 +205,7 @@ impl Refetch {
         self.log.snapshot.metadata.clone().unwrap_or_default()
     }
 
-    /// The term of an entry, if the log has it or begins after it.
+    /// Returns the term of an entry, if the log has that entry or begins directly after it.
     fn term_at(&self, index: Index) -> Option<u64> {
         let (start, entries) = (self.start(), &self.log.wal.replay.entries);
         match index.checked_sub(start.index)?.checked_sub(1) {
@@ -205,8 +214,9 @@ impl Refetch {
         }
     }
 
-    /// Whether the log has the last entry of a state, or can begin anew after it. Then it loses only entries that can never
-    /// be committed. A replay recognizes those by their lower term.
+    /// Whether the log has the last entry of `state`, or can begin again after it. Beginning again may lose
+    /// only entries that can never be committed. A later replay of the log recognizes those by their lower
+    /// term.
     fn can_continue(&self, state: &SnapshotMetadata) -> bool {
         let committed = self.log.wal.replay.hard_state.commit.max(self.start().index);
         let next = self.term_at(state.index.saturating_add(1));
@@ -215,8 +225,9 @@ impl Refetch {
     }
 }
 
-/// Whether a store that is being rebuilt has what the `old` one had at this commit. A database may have been
-/// copied beside the log, and then no entry has its keys, users or leases.
+/// Whether the store that is being rebuilt has the same state at this commit as the `old` one had. It does
+/// not if the old store came from a database that was copied into the directory, because no log entry has
+/// that database's keys, users or leases.
 fn agrees(old: &IntactPart, new: &Store, commit: &Commit) -> bool {
     let revisions = |it: &Commit| (it.revision, it.compact_revision);
     let rows = |tables: &Tables| {
@@ -232,7 +243,7 @@ fn agrees(old: &IntactPart, new: &Store, commit: &Commit) -> bool {
 }
 
 impl Fetching {
-    /// The next request, for any member of the same lineage.
+    /// Returns the request for the next part, which can be sent to any member of the same lineage.
     pub fn request(&self) -> Result<Bytes, FetchError> {
         let position = self.received.handle(&self.store, Bytes::new())?.position;
         Ok(encode_position(position))
@@ -246,7 +257,8 @@ impl Fetching {
                 .received
                 .handle(&self.store, message)
                 .inspect_err(|refusal| {
-                    // The parts came from members with different compactions. If they stay, the next attempt fails too.
+                    // The parts received so far came from members with different compactions. They are
+                    // dropped, or the next attempt would fail too.
                     if !matches!(refusal, Refusal::Failed(_)) {
                         let _ = self.received.remove_all();
                     }
@@ -265,7 +277,8 @@ impl Fetching {
         fetched
     }
 
-    /// Puts the state at `snapshot` in the place of the old store, which is moved aside for this `reason`.
+    /// Replaces the old store by the fetched state at `snapshot`. The old store is moved aside for this
+    /// `reason`.
     pub fn finish(self, snapshot: &Snapshot, reason: &str, now: SystemTime) -> Result<(), StorageError> {
         let state = snapshot.metadata.clone().unwrap_or_default();
         let loaded = self.received.load(state.index, &self.store, &self.mvcc);
@@ -303,7 +316,8 @@ impl Fetching {
         removal::move_to_free_name(&*disk, &dir.fetched_store(), &dir.store())
     }
 
-    /// Removes what has arrived, unless it shows that a crash is the reason for a missing store.
+    /// Removes what was fetched. If the old store is missing, the fetched one stays: it shows the next start
+    /// that a crash, and not an operator, has removed the store.
     pub fn abandon(self) -> Result<(), StorageError> {
         drop((self.store, self.mvcc));
         if exists(&*self.of.disk, &self.of.dir.store())? {

@@ -1,13 +1,15 @@
-//! Every removal of a member's data, and every move.
+//! All code that removes or moves a member's data is in this module.
 //!
-//! Data that may be the only copy is never removed or overwritten. It is moved aside: renamed to a name with
-//! the time, which nothing reads. The new name is in the same directory, so the move is atomic, needs no space, and
-//! works if that directory is a mount point or the only one that the process may change.
+//! Data that may be the only copy is never removed or overwritten. It is moved aside: it gets a new name that
+//! contains the time, under which no member reads it. The new name is in the same directory, so the move is
+//! atomic, needs no space, and works even if that directory is a mount point or the only one that the process
+//! may change.
 //!
-//! Only three kinds of data are removed: the log and store of a founder that has never taken part ([`discard_unused`]), an
-//! unfinished copy of another member's state, and the temporary directories of `etcdutl` ([`NewDir`]). Log, store and
-//! state transfer replace their own files by newer ones of the same lineage. They do so through [`disk::Pinned`]. The store
-//! moves a segment aside instead if it is damaged.
+//! Only three kinds of data are removed: the log and store of a bootstrap member that has never taken part in
+//! raft ([`discard_unused`]), an unfinished copy of another member's state, and the temporary directories of
+//! `etcdutl` ([`NewDir`]). Apart from that, the log, the store and the state transfer replace their own files
+//! by newer ones of the same lineage, through [`disk::Pinned`]. If a segment is damaged, the store moves it
+//! aside instead.
 
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -24,13 +26,14 @@ use wal::{UnopenedWal, Wal};
 
 use crate::{BOOTSTRAP_TERM, DataDir, LineageFiles, StorageError, exists, lineage_files};
 
-/// Precedes the time in the name of what was moved aside.
+/// The name of data that was moved aside has this mark, followed by the time.
 const MARK: &str = ".set-aside.";
 
-/// The most stores that a member moves aside by itself. Beyond it, the start is refused before the disk is full.
+/// A member moves at most this many stores aside on its own. After that it refuses to start, so that the
+/// copies do not fill the disk.
 const STORES_ASIDE_MAX: usize = 4;
 
-/// The names of the originals that the first conversion in each direction keeps.
+/// The first conversion in each direction keeps the original under one of these names.
 pub(crate) const IMPORTED: &str = "db.imported";
 pub(crate) const CONVERTED: &str = "kv.converted";
 
@@ -55,7 +58,8 @@ pub fn list_set_aside(disk: &dyn Disk, dir: &DataDir) -> Vec<SetAside> {
     found
 }
 
-/// Returns an error if a member must not move another store aside by itself.
+/// Returns an error if so many stores were moved aside already that a member must not move another on its
+/// own.
 pub fn check_room_aside(disk: &dyn Disk, dir: &DataDir) -> Result<(), StorageError> {
     let names = disk.list(&dir.member()).unwrap_or_default();
     let is_store = |name: &&String| {
@@ -100,7 +104,7 @@ pub fn set_data_dir_aside(dir: &DataDir, now: SystemTime) -> Result<PathBuf, Sto
     }
 }
 
-/// Moves files of the store into a new directory beside it.
+/// Moves segments of the store into a new directory next to the store.
 pub(crate) fn set_segments_aside(
     disk: &dyn Disk,
     dir: &DataDir,
@@ -142,8 +146,8 @@ fn log_move(disk: &dyn Disk, path: &Path, aside: &Path, reason: &str) {
     );
 }
 
-/// Renames the original of a conversion to `name`. If an earlier one has that name, moves it aside instead. Returns its
-/// new path.
+/// Renames the original of a conversion to `name`. If an earlier original has that name, this one is moved
+/// aside instead. Returns its new path.
 pub(crate) fn keep_original(
     disk: &dyn Disk,
     path: &Path,
@@ -159,17 +163,19 @@ pub(crate) fn keep_original(
     Ok(kept)
 }
 
-/// Removes the log and the store of a founder that has stopped without taking part in raft, so that it can join as a
-/// new member. The directories of log and data stay, as they may be mount points.
+/// Removes the log and the store of a bootstrap member that has stopped without taking part in raft, so that
+/// it can join as a new member. The log directory and the data directory stay, because they may be mount
+/// points.
 ///
 /// # Errors
-/// [`StorageError::DataAppeared`] if the directory has anything but the entries that add the founders. An operator may
-/// have moved or mounted the real data there since the member started.
+/// [`StorageError::DataAppeared`] if the directory has anything but the entries that add the bootstrap
+/// members. An operator may have moved or mounted the real data there since the member started.
 pub fn discard_unused(disk: &Arc<dyn Disk>, dir: &DataDir, now: SystemTime) -> Result<(), StorageError> {
     let locked = lock_unused(disk, dir, &dir.wal(), &dir.store())?;
     let [moved_store, moved_log] = move_store_and_log(&**disk, dir, now)?;
     drop(locked);
-    // The directories may have been exchanged since the first check. Under the new names, no other data can appear.
+    // The directories may have been exchanged since the first check, so the check is repeated before the
+    // removal. Under the new names, no other data can appear.
     drop(lock_unused(disk, dir, &moved_log, &moved_store)?);
     for moved in [moved_store, moved_log] {
         disk::remove_dir_if_exists(&**disk, &moved).map_err(StorageError::at(&moved))?;
@@ -179,7 +185,7 @@ pub fn discard_unused(disk: &Arc<dyn Disk>, dir: &DataDir, now: SystemTime) -> R
     Ok(())
 }
 
-/// Returns the error that [`discard_unused`] would.
+/// Returns the error that [`discard_unused`] would return, without changing anything.
 pub fn check_unused(disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<(), StorageError> {
     lock_unused(disk, dir, &dir.wal(), &dir.store()).map(drop)
 }
@@ -201,7 +207,8 @@ pub fn check_unwritten(
     Ok(())
 }
 
-/// Moves the data of a stopped member aside whose lineage was never written to, so that it can join another one.
+/// Moves aside the data of a stopped member whose lineage was never written to, so that the member can join
+/// another lineage.
 ///
 /// # Errors
 /// [`StorageError::DataAppeared`] if the directory has keys, or is not of this `lineage`.
@@ -223,7 +230,8 @@ pub fn move_member_aside(
     reason: &str,
     now: SystemTime,
 ) -> Result<(), StorageError> {
-    // Without its snapshots, the log is replayed from its beginning after a crash.
+    // The snapshots are moved first. Without them, the log is replayed from its beginning if the member
+    // crashes halfway.
     if disk.list(&dir.snapshots()).is_ok_and(|names| !names.is_empty()) {
         set_aside(disk, &dir.snapshots(), reason, now)?;
     }
@@ -240,8 +248,9 @@ pub(crate) fn discard_fetched(disk: &dyn Disk, dir: &DataDir) -> Result<(), Stor
     disk::remove_dir_if_exists(disk, &path).map_err(StorageError::at(&path))
 }
 
-/// Moves the store aside, and the files of the log into a directory within their own. Returns the two new paths. The
-/// store comes first, because a log needs no store.
+/// Moves the store aside, and moves the log's files into a subdirectory of the log directory. Returns the two
+/// new paths. The store is moved first, because after a crash a member can start from a log without a store,
+/// but not the reverse.
 fn move_store_and_log(disk: &dyn Disk, dir: &DataDir, now: SystemTime) -> Result<[PathBuf; 2], StorageError> {
     let (store, log) = (dir.store(), dir.wal());
     let (moved_store, moved_log) = (
@@ -253,7 +262,7 @@ fn move_store_and_log(disk: &dyn Disk, dir: &DataDir, now: SystemTime) -> Result
     }
     disk::create_dir(disk, &moved_log).map_err(StorageError::at(&moved_log))?;
     let mut names = disk.list(&log).map_err(StorageError::at(&log))?;
-    // After a crash, the first segments are a log too.
+    // The newest segments are moved first, so that those that remain after a crash are still a valid log.
     names.reverse();
     let segments = names.iter().filter(|name| name.ends_with(".wal"));
     for name in segments.chain(names.iter().filter(|name| *name == lineage_files::NAME)) {
@@ -262,8 +271,9 @@ fn move_store_and_log(disk: &dyn Disk, dir: &DataDir, now: SystemTime) -> Result
     Ok([moved_store, moved_log])
 }
 
-/// Prepares a directory without a log for a new one. That would take the identity of an earlier log for its own, and
-/// remove the databases that an earlier member has received as its own leftovers.
+/// Prepares a directory without a log for a new one. The new member would otherwise take an earlier log's
+/// identity for its own, and would delete the databases that an earlier member has received as if they were
+/// its own leftovers.
 pub(crate) fn clear_for_new_log(disk: &dyn Disk, dir: &DataDir, now: SystemTime) -> Result<(), StorageError> {
     let identity = dir.wal().join(lineage_files::NAME);
     if exists(disk, &identity)? {
@@ -281,7 +291,8 @@ pub(crate) fn clear_for_new_log(disk: &dyn Disk, dir: &DataDir, now: SystemTime)
     Ok(())
 }
 
-/// Locks a log. It and the store must have nothing but what the flags of a founder determine.
+/// Locks the log. Fails if the log or the store has anything beyond the entries that add the bootstrap
+/// members.
 fn lock_unused(
     disk: &Arc<dyn Disk>,
     dir: &DataDir,
@@ -303,12 +314,14 @@ fn lock_unused(
     locked.ok_or_else(|| StorageError::DataAppeared(dir.path.clone()))
 }
 
-/// A directory that this process has created. Unless it is kept, it is removed with its content when this is dropped.
+/// A directory that this process has created. Unless it is kept, it is removed with its content when this is
+/// dropped.
 pub struct NewDir {
     path: PathBuf,
-    /// `None` if the directory is to stay.
+    /// The directory's inode, by which it is recognized before it is removed. It is `None` if the directory
+    /// is to be kept.
     inode: Option<Inode>,
-    /// While the directory is open, no other one gets its inode.
+    /// The directory is kept open, so that no other one can get its inode.
     _open: Arc<dyn File>,
     /// The parents that were created with it, the innermost first.
     parents: Vec<PathBuf>,
@@ -328,7 +341,8 @@ impl NewDir {
         })
     }
 
-    /// Takes the directory of a restore that was killed, and removes all in it but the file `kept`.
+    /// Takes over the directory of a restore that was killed, and removes everything in it except the file
+    /// `kept`.
     pub(crate) fn take_over(path: &Path, kept: &str) -> io::Result<NewDir> {
         for name in RealDisk.list(path)?.iter().filter(|name| *name != kept) {
             RealDisk.remove_dir_all(&path.join(name))?;
@@ -364,20 +378,21 @@ impl Drop for NewDir {
         if let Err(error) = RealDisk.remove_dir_all(&self.path) {
             tracing::warn!(path = %self.path.display(), %error, "cannot remove temporary files");
         }
-        // This removes only empty directories. Another process may use the same parent.
+        // `remove_dir` removes only empty directories, so it spares a parent that another process uses too.
         for parent in &self.parents {
             let _ = std::fs::remove_dir(parent);
         }
     }
 }
 
-/// Whether this is a directory with nothing but such directories.
+/// Whether this is a directory that contains no files, at any depth.
 pub(crate) fn has_no_files(path: &Path) -> bool {
     let names = RealDisk.list(path).ok().filter(|_| !path.is_symlink());
     names.is_some_and(|names| names.iter().all(|name| has_no_files(&path.join(name))))
 }
 
-/// Removes a directory if it [has no files](has_no_files). It can't remove one that gets a file meanwhile.
+/// Removes a directory tree if it [has no files](has_no_files). A directory that gets a file in the meantime
+/// is not removed.
 pub(crate) fn remove_empty_dirs(path: &Path) {
     if has_no_files(path) {
         for name in RealDisk.list(path).unwrap_or_default() {

@@ -1,15 +1,16 @@
 //! Creates the data directory for a member of a new cluster from a backup.
 //!
-//! The directory has Go's layout, so that both servers can start from it. Keelson converts it at the first
-//! start, like every directory of Go etcd. The log contains only the entries that add the founders of the new
-//! cluster. Their IDs are computed from their URLs and the token, as for any new cluster. So each member has
-//! to be restored from the same backup, with the same cluster and token in the flags.
+//! The directory has etcd's layout, so that both etcd and Keelson can start from it. Keelson converts it at
+//! the first start, like any directory of etcd. The log contains only the entries that add the bootstrap
+//! members of the new cluster. Their IDs are computed from their URLs and the token, as for any new cluster.
+//! So each member has to be restored from the same backup, with the same cluster and token in the flags.
 //!
 //! With the same token as before, the IDs are those of the former cluster. A member with data from before the
-//! restore could then lead the new cluster, and replace its entries, if it had the longer log or the higher term.
-//! So each member starts in a term above all former ones.
+//! restore could then become the leader of the new cluster and replace its entries, if it had the longer log
+//! or the higher term. So each restored member starts in a term above all former ones.
 //!
-//! The member is built in a [`Workspace`] within the data directory, and gets its place by one rename.
+//! The member's directory is built in a [`Workspace`] within the data directory, and then moved to its final
+//! path by one rename.
 
 use std::fmt;
 use std::io;
@@ -35,25 +36,25 @@ use logging::fields::json;
 use crate::removal::{self, NewDir};
 use crate::{BOOTSTRAP_TERM, DataDir, RESTORED_VOTE, StorageError};
 
-/// Size of the SHA-256 hash at the end of a backup. Without it, the file's size is a multiple of
+/// The size of the SHA-256 hash at the end of a backup. Without the hash, the file's size is a multiple of
 /// `SECTOR_BYTES`.
 const HASH_BYTES: u64 = 32;
 /// The size of a page is a multiple of this.
 const SECTOR_BYTES: u64 = 512;
-/// Number of bytes that are read at a time.
 const READ_BYTES: usize = 1 << 20;
 
-/// The name of the [`Workspace`] in a data directory, and the name of the file in it that a running restore has locked.
+/// The name of the [`Workspace`] in a data directory, and the name of the file in it that a running restore
+/// has locked.
 const WORKSPACE: &str = "unfinished-restore";
 const LOCK: &str = "lock";
 
-/// What [`restore`] has to create.
+/// The settings of a [`restore`].
 #[derive(Clone, Debug)]
 pub struct Restore {
     /// A backup, or the database of a member that is stopped.
     pub backup: PathBuf,
     pub data_dir: PathBuf,
-    /// The directory of the log. `None`: it is in `data_dir`.
+    /// The directory of the log, or `None` if the log is in `data_dir`.
     pub wal_dir: Option<PathBuf>,
     /// The name of this member in `initial_cluster`.
     pub name: String,
@@ -65,13 +66,13 @@ pub struct Restore {
     pub advertise_peer: Vec<Url>,
     /// Whether to accept a file without a valid hash.
     pub skip_hash_check: bool,
-    /// Number of revisions to skip. All revisions before are marked as compacted.
+    /// The number of revisions to skip. All earlier revisions are marked as compacted.
     pub bump_revision: Option<u64>,
     /// The current time, which determines the first raft term.
     pub now: SystemTime,
 }
 
-/// Called with the name of the current step, the number of bytes done, and the total.
+/// A progress callback. It gets the name of the current step, the number of bytes done, and the total.
 pub type Report<'a> = &'a mut dyn FnMut(&'static str, u64, u64);
 
 /// Why the directory was not created.
@@ -138,7 +139,8 @@ pub fn restore(restore: &Restore, report: Report<'_>) -> Result<(), RestoreError
     })
 }
 
-/// Whether a restore into this directory is running, or was killed before the member had its place.
+/// Whether a restore into this directory is running, or was killed before it moved the member's directory to
+/// its final path.
 pub fn is_unfinished(disk: &dyn Disk, dir: &DataDir) -> bool {
     let workspace = dir.path.join(WORKSPACE);
     let exists = |path: &Path| disk.exists(path).unwrap_or(false);
@@ -146,10 +148,11 @@ pub fn is_unfinished(disk: &dyn Disk, dir: &DataDir) -> bool {
         && (exists(&workspace.join("member")) || !Wal::exists(disk, &dir.wal()).unwrap_or(false))
 }
 
-/// The directory in which a restore works. It is within the data directory, so it is on the same volume, and a member
-/// that is started there sees that the restore has not ended. It is removed when this is dropped.
+/// The directory in which a restore works. It is within the data directory, so it is on the same volume, and
+/// a member that is started there sees that the restore has not ended. It is removed when this is dropped.
 pub struct Workspace {
-    /// Closed first, because NFS cannot remove a directory with an open file.
+    /// This field comes first so that the file is closed first, because NFS cannot remove a directory with an
+    /// open file.
     _lock: Arc<dyn File>,
     dir: NewDir,
 }
@@ -190,7 +193,8 @@ impl Workspace {
         NewDir::create(&path).map_err(error_at(&path))
     }
 
-    /// Creates the member. `write_db` creates its database at the path that it gets, atomically and durably.
+    /// Creates the member's directory. `write_db` must create the database at the path that it is given,
+    /// atomically and durably.
     pub fn finish<E: From<RestoreError>>(
         self,
         restore: &Restore,
@@ -215,7 +219,7 @@ impl Workspace {
     }
 }
 
-/// Creates the two directories, and then moves the first one to its place.
+/// Creates the member's directory and its log, and then moves the member's directory to its final path.
 fn create<E: From<RestoreError>>(
     disk: &Arc<dyn Disk>,
     restore: &Restore,
@@ -234,7 +238,7 @@ fn create<E: From<RestoreError>>(
             .map(|bump| i64::try_from(bump).unwrap_or(i64::MAX)),
     };
     write_db(&snap_dir.join("db"), new_cluster.clone())?;
-    // The log may be in a directory that exists by now.
+    // The log's directory may exist by now. It is removed after a failure only if it was created here.
     let new_log = (!wal_dir.exists()).then(|| NewDir::create(wal_dir));
     let new_log = new_log.transpose().map_err(error_at(wal_dir))?;
     let metadata = Metadata {
@@ -268,10 +272,11 @@ fn create<E: From<RestoreError>>(
 fn check_no_data(disk: &dyn Disk, restore: &Restore) -> Result<(), RestoreError> {
     let exists = |path: &Path| disk.exists(path).map_err(error_at(path));
     let data_dir = &restore.data_dir;
-    // A member that an unfinished restore has refused leaves empty directories.
+    // A member that was refused because of an unfinished restore leaves empty directories, which do not count
+    // as data.
     let is_unfinished = exists(&data_dir.join(WORKSPACE))?;
     let counts = |path: &Path| !(is_unfinished && removal::has_no_files(path));
-    // A new volume has this directory.
+    // A new volume has the directory `lost+found`, which does not count as data either.
     if exists(data_dir)?
         && disk
             .list(data_dir)
@@ -289,7 +294,8 @@ fn check_no_data(disk: &dyn Disk, restore: &Restore) -> Result<(), RestoreError>
     }
 }
 
-/// Whether a killed restore had come as far as to create the log outside of its workspace.
+/// Whether a killed restore may have created a log outside its workspace. It does that only after it has
+/// written the database.
 fn has_left_log(disk: &dyn Disk, restore: &Restore) -> bool {
     let database = DataDir::new(&restore.data_dir.join(WORKSPACE), None).database();
     let is_outside = |wal_dir: &PathBuf| !restore.data_dir.starts_with(wal_dir);
@@ -337,8 +343,8 @@ fn hash(file: &dyn File, bytes: u64, progress: &mut dyn FnMut(u64)) -> io::Resul
     Ok(hash.finalize().to_vec())
 }
 
-/// Creates a log with the entries that add the founders, and a snapshot after them. Members start from the
-/// snapshot, so no earlier entries are needed.
+/// Creates a log with the entries that add the bootstrap members, and a snapshot after them. Members start
+/// from the snapshot, so no earlier entries are needed.
 fn write_log(
     disk: &Arc<dyn Disk>,
     snap_dir: &Path,
@@ -387,8 +393,9 @@ fn write_log(
     Ok(())
 }
 
-/// The time in seconds. No cluster has had more elections, and a later restore gets a higher term. Members may
-/// start in different terms, because raft continues in the highest.
+/// Uses the time in seconds as the first term. No cluster has had that many elections, and a later restore
+/// gets a higher term. The members need not start in the same term, because raft continues in the highest
+/// one.
 fn restored_term(now: SystemTime) -> u64 {
     let since_1970 = now.duration_since(UNIX_EPOCH).unwrap_or_default();
     since_1970.as_secs().max(BOOTSTRAP_TERM)

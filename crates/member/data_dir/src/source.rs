@@ -1,12 +1,12 @@
 //! Reads a copy of a member's data as a backup: a database file, a data directory, or a store without a log.
 //!
-//! The originals are never changed. Opening a data directory repairs and converts it, so this is done with a
-//! temporary copy, in which all entries of the log are then applied. That includes entries at the end which
-//! are not known to be committed: the cluster may have acknowledged them. A client whose write was not
-//! acknowledged can't know whether it was executed, so this breaks no promise.
+//! The originals are never changed. Opening a data directory repairs and converts it, so a temporary copy is
+//! opened instead, and all entries of the log are applied to that copy. This includes entries at the end that
+//! are not known to be committed, because the cluster may have acknowledged them. Applying the others breaks
+//! no promise: a client whose write was not acknowledged can't know whether it was executed.
 //!
-//! If the log is damaged or does not continue the store, as in a copy of a running member's files, the store is read alone.
-//! It is consistent by itself, but may lack the last writes.
+//! If the log is damaged or does not continue the store, as in a copy of a running member's files, the store
+//! is read alone. It is consistent by itself, but may lack the last writes.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -31,10 +31,9 @@ use crate::{
     DataDir, LineageFiles, LoadStateError, Options, Refetch, StateOptions, Storage, StorageError, count_keys,
 };
 
-/// Bytes that are copied at a time.
 const COPY_BYTES: usize = 1 << 20;
 
-/// The state machine's settings. No leases expire and no members join here.
+/// The settings for applying entries to a copy, where no leases expire and no members join.
 const STATE_OPTIONS: StateOptions = StateOptions {
     election_timeout_ms: 1000,
     request_timeout_ms: 7000,
@@ -61,7 +60,8 @@ pub enum SourceError {
          link it there; if it is lost, name member/kv or member/snap/db to read that alone", .0.display()
     )]
     NoLog(PathBuf),
-    /// The data directory can't be opened. The text has the paths of the original, not those of the temporary copy.
+    /// The data directory can't be opened. The text has the paths of the original, not those of the temporary
+    /// copy.
     #[error("{0}")]
     Storage(String),
     #[error(transparent)]
@@ -77,25 +77,26 @@ pub enum SourceError {
     Import(#[from] ImportError),
 }
 
-/// A copy that was read, as a backup whose hash is checked if it has one.
+/// A copy that has been read and is available as a backup file. If the file has a hash, that was checked.
 #[derive(Debug)]
 pub struct Backup {
     pub copy: Copy,
-    /// When the files of the log or the backup were last changed. A start changes them too, so this says nothing about
-    /// the last write of a client.
+    /// The time at which the files of the log or the backup were last changed. A start changes them too, so
+    /// this is not the time of the last client write.
     pub written: Option<SystemTime>,
     /// The file to restore from.
     pub file: PathBuf,
     /// Whether the file ends with a hash. Without one, a changed byte goes unnoticed.
     pub has_hash: bool,
-    /// Why the log of a data directory was not used. The copy then counts as a backup, not as a member's.
+    /// The reason why the log of a data directory was not used. The copy then counts as a backup, not as a
+    /// member's data.
     pub log_error: Option<String>,
 }
 
 /// The kind of data at a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// A backup, or the database of Go etcd. It may be missing.
+    /// A backup, or etcd's database. The file need not exist.
     File(PathBuf),
     /// The directory `member` of a data directory, under any name.
     Member(PathBuf),
@@ -104,12 +105,13 @@ pub enum Source {
 }
 
 impl Source {
-    /// Scripts name the data of a member as `member/snap/db`. If a store has taken the place of this file, the path
-    /// stands for the member.
+    /// Determines what kind of data is at `path`. Scripts for etcd name a member's data as `member/snap/db`.
+    /// If a store has replaced that file, the path stands for the whole member.
     pub fn at(path: &Path) -> Source {
         let parent = disk::parent(path);
         if path.is_dir() {
-            // If the member has a database too, the user wants to see each of them.
+            // `member/kv` stands for the whole member, unless that has a database too. In that case the user
+            // wants to inspect each of the two separately.
             let is_only_state = path.ends_with("kv") && !parent.join("snap/db").exists();
             return match () {
                 () if path.join("member").is_dir() => Source::Member(path.join("member")),
@@ -127,8 +129,8 @@ impl Source {
         }
     }
 
-    /// If this is a member whose log is elsewhere (`--wal-dir`), returns its store or database, which may lack the last
-    /// writes.
+    /// If this is a member whose log is elsewhere (`--wal-dir`), returns its store or database, which may
+    /// lack the last writes.
     pub fn without_log(&self) -> Option<Source> {
         let Source::Member(member) = self else {
             return None;
@@ -136,7 +138,8 @@ impl Source {
         state_of(member).filter(|_| !member.join("wal").is_dir())
     }
 
-    /// Reads the data. Unless it is a file, its backup is written in `scratch`, a directory that must not exist.
+    /// Reads the data. Unless the source is already a file, a backup of it is written into `scratch`, a
+    /// directory that must not exist yet.
     pub fn read(&self, scratch: &Path, now: SystemTime) -> Result<Backup, SourceError> {
         match self {
             Source::File(file) => read_file(file),
@@ -146,7 +149,7 @@ impl Source {
     }
 }
 
-/// The store of a member, or else its database.
+/// Returns the store of a member or, if there is none, its database.
 fn state_of(member: &Path) -> Option<Source> {
     let (store, database) = (member.join("kv"), member.join("snap/db"));
     if store.is_dir() {
@@ -194,7 +197,8 @@ fn read_store(store: &Path, scratch: &Path) -> Result<Backup, SourceError> {
     })
 }
 
-/// Like [`Source::read`], for a directory `member` whose log is in `wal`. It must not contain another log.
+/// Like [`Source::read`], for a directory `member` whose log is in `wal`. `member` must not contain another
+/// log.
 pub fn read_member(
     member: &Path,
     wal: &Path,
@@ -213,13 +217,14 @@ pub fn read_member(
         copy_directory(wal, &dir.wal())?;
     }
     let disk: Arc<dyn Disk> = Arc::new(disk::Unsynced(RealDisk));
-    // What is repaired and moved in the copy would read like changes of the original.
+    // Logging is off while the copy is opened, because messages about repairs and moves in the copy would
+    // read as if the original had been changed.
     let options = Options {
         is_for_member: false,
         ..Options::default()
     };
     let open = || -> Result<_, StorageError> {
-        // Read first, because the open directory locks the log.
+        // The entries are read first, because opening the directory locks the log.
         let marks = dropped_marks(&disk, &dir);
         Ok((
             Storage::open(disk.clone(), &dir, options.clone(), None, now)?,
@@ -257,7 +262,8 @@ pub fn read_member(
     })
 }
 
-/// Whether the content of the log is the cause. After other errors, such as a full disk, another attempt may read it.
+/// Whether the error is caused by the content of the log, so that the state should be read without it. After
+/// other errors, such as a full disk, another attempt may still read the log.
 fn is_log_unusable(error: &StorageError) -> bool {
     use wal::OpenError::{Damaged, Missing, NoSnapshot};
     matches!(
@@ -271,8 +277,8 @@ fn is_log_unusable(error: &StorageError) -> bool {
     )
 }
 
-/// Returns a directory for the temporary copy, and the path for the backup. The former is removed first, as its space
-/// may be needed for the next copy.
+/// Returns a directory for the temporary copy, and the path for the backup. The directory is removed as soon
+/// as it is dropped, because the next copy may need its space.
 fn prepare(scratch: &Path) -> Result<(NewDir, PathBuf), SourceError> {
     let copied = NewDir::create(&scratch.join("data")).map_err(|error| SourceError::Write {
         path: scratch.to_owned(),
@@ -286,7 +292,7 @@ fn storage_error(error: &StorageError, copy: &Path, original: &Path) -> SourceEr
     SourceError::Storage(text.replace(&*copy.to_string_lossy(), &original.to_string_lossy()))
 }
 
-/// The newest time of the files with this ending.
+/// Returns the latest modification time among the files whose names have this ending.
 fn last_written(dir: &Path, ending: &str) -> Result<Option<SystemTime>, SourceError> {
     let names = RealDisk.list(dir).map_err(read_error(dir))?;
     let names = names.iter().filter(|name| name.ends_with(ending));
@@ -299,7 +305,8 @@ fn written(file: &Path) -> Option<SystemTime> {
         .ok()
 }
 
-/// The marks of the entries whose data may be dropped when the directory is opened.
+/// Returns the terms and hashes of the entries whose data may be dropped from memory when the directory is
+/// opened.
 pub(crate) fn dropped_marks(
     disk: &Arc<dyn Disk>,
     dir: &DataDir,
@@ -384,8 +391,8 @@ fn write_backup(snapshot: store::Snapshot, path: &Path) -> Result<(), SourceErro
     written.and_then(|()| file.sync_data()).map_err(failed)
 }
 
-/// Checks that no server has locked the files with this ending. Files that can't be opened for writing can't be in use
-/// by a member that runs as this user.
+/// Checks that no server has locked the files with this ending. Files that can't be opened for writing can't
+/// be in use by a member that runs as this user.
 fn check_not_in_use(dir: &Path, ending: &str) -> Result<(), SourceError> {
     let names = RealDisk.list(dir).map_err(read_error(dir))?;
     for name in names.iter().filter(|name| name.ends_with(ending)) {

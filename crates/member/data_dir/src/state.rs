@@ -1,5 +1,5 @@
-//! Restores the state that a member keeps in memory from its store: members, alarms, versions, users and
-//! leases. Also applies entries to a store that no member runs on.
+//! Restores from the store the state that a member keeps in memory: members, alarms, versions, users and
+//! leases. Also applies entries to a store that no member is running on.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use store::{Recovered, Store, Tables};
 use thiserror::Error;
 use types::{KeyRange, LeaseId, Revision};
 
-/// Entries that [`apply_entries`] applies before it syncs the store.
+/// [`apply_entries`] syncs the store after this many entries.
 const ENTRIES_PER_SYNC: usize = 1000;
 
 /// The settings that the state machine depends on.
@@ -40,7 +40,7 @@ pub enum LoadStateError {
 }
 
 impl LoadStateError {
-    /// Whether a record that was needed is damaged.
+    /// Whether fetching or rebuilding the store would help, because a record that was needed is damaged.
     pub fn needs_another_store(&self) -> bool {
         matches!(
             self,

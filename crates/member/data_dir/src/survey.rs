@@ -20,11 +20,11 @@ use crate::judge::{Facts, Log, Misfit, Plan, Refusal, State, judge};
 use crate::overlap::{self, Overlap};
 use crate::{BOOTSTRAP_TERM, DataDir, LineageFiles, Options, exists, raft_group};
 
-/// Bytes of applied entries that are kept in memory for lagging followers when the log is read. The log can be much
-/// larger: Go etcd saves a snapshot after a number of entries, whatever their size.
+/// When the log is read, at most this many bytes of applied entries are kept in memory for lagging followers.
+/// The log can be much larger, because etcd saves a snapshot after a number of entries, whatever their size.
 const APPLIED_BYTES_MAX: usize = 16 << 20;
 
-/// A data directory that is read. Its log and its store are locked.
+/// A data directory that has been read but not changed. Its log and its store are locked.
 pub struct Survey {
     pub facts: Facts,
     pub log: Option<ReadLog>,
@@ -104,7 +104,7 @@ impl Survey {
                 wal,
             },
             (Refusal::DatabaseWithoutLog, _) => StorageError::GoLogMissing(dir.path.clone()),
-            // Damage makes a store end early, and the error says where.
+            // Damage makes a store end early. This error also names the point at which it ends.
             (Refusal::Store(Misfit::Behind) | Refusal::LogWithoutState, Some(read)) if start > 0 => {
                 let error = read.gap(start.saturating_add(1));
                 StorageError::SnapshotMissing { error, file }
@@ -134,7 +134,8 @@ impl Survey {
 }
 
 impl ReadLog {
-    /// Reads the log. Only the last requests have their data, until [`load_data`](Self::load_data) is called.
+    /// Reads the log. To limit memory, the data of all but the last client requests is dropped, until
+    /// [`load_data`](Self::load_data) is called.
     pub fn of(disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<ReadLog, StorageError> {
         let recorded = Wal::snapshots(&**disk, &dir.wal())?;
         let newest = SnapDir::find_newest(&**disk, &dir.snapshots(), &recorded);
@@ -163,8 +164,8 @@ impl ReadLog {
         })
     }
 
-    /// Reads the log again, so that the entries that are `needed` have their data. Asks about each request before
-    /// its data is dropped.
+    /// Reads the log again, and keeps the data of the entries that are `needed`. That function is called for
+    /// each request before its data is dropped.
     pub fn load_data(&mut self, needed: impl Fn(&raftpb::Entry) -> bool) -> Result<(), StorageError> {
         Ok(self.wal.reread(DataLimit {
             bytes: APPLIED_BYTES_MAX,
@@ -172,7 +173,7 @@ impl ReadLog {
         })?)
     }
 
-    /// The members of the newest snapshot and of a restore, unless an entry removes them.
+    /// Returns the members that the newest snapshot or a restore names, except those that an entry removes.
     pub fn named_members(&self) -> BTreeSet<MemberId> {
         let start = self.snapshot.metadata.iter().map(|start| &start.conf_state);
         let restores = self.recorded.iter().filter(|record| is_of_restore(record));
@@ -217,14 +218,16 @@ impl ReadLog {
     }
 }
 
-/// Whether an entry changes neither the members nor the lineage. A start examines those that do, even if they are applied.
+/// Whether an entry changes neither the members nor the lineage. Only the data of such entries may be
+/// dropped, because a start examines the others even if they are applied.
 fn is_request(entry: &raftpb::Entry) -> bool {
     entry.r#type() == raftpb::EntryType::EntryNormal
         && entry.data.clone().and_then(lineage::of_entry).is_none()
 }
 
-/// The snapshot of the log's last record. Its `file` is not needed: etcd 3.8 writes none, and it only adds the URLs of the
-/// members. Records of etcd 3.4 lack the raft group, so there the newest file counts.
+/// Returns the newest snapshot that the log has a record of. The `.snap` `file` is not required: etcd 3.8
+/// writes none, and it adds only the URLs of the members. But the records of etcd 3.4 lack the raft group, so
+/// for those the newest file is used.
 fn newest_snapshot(file: Option<raftpb::Snapshot>, recorded: &[walpb::Snapshot]) -> raftpb::Snapshot {
     let file = file.unwrap_or_default();
     let index = file.metadata.as_ref().map_or(0, |metadata| metadata.index);
@@ -241,8 +244,8 @@ fn newest_snapshot(file: Option<raftpb::Snapshot>, recorded: &[walpb::Snapshot])
     }
 }
 
-/// Whether `--wal-dir` hides a log that a restore has written for the database at this index. A log that was
-/// left behind when it was copied to `--wal-dir` is older than the database.
+/// Whether `--wal-dir` hides a log that a restore has written for the database at this index. A log that
+/// merely remained when it was copied to `--wal-dir` does not count, because it is older than the database.
 fn has_other_log(disk: &Arc<dyn Disk>, dir: &DataDir, index: u64) -> bool {
     let hidden = DataDir::new(&dir.path, None);
     let is_restored = |log: ReadLog| {
@@ -255,7 +258,7 @@ fn has_other_log(disk: &Arc<dyn Disk>, dir: &DataDir, index: u64) -> bool {
     dir.wal_dir.is_some() && ReadLog::of(disk, &hidden).is_ok_and(is_restored)
 }
 
-/// Only a restore saves a snapshot before the first election.
+/// Whether a restore has written this record. Nothing else saves a snapshot before the first election.
 pub(crate) fn is_of_restore(record: &walpb::Snapshot) -> bool {
     record.index > 0 && record.term == BOOTSTRAP_TERM
 }
@@ -285,7 +288,8 @@ fn store_state(store: &UnopenedStore, files: &LineageFiles) -> State {
     }
 }
 
-/// The members are left out: a database that etcdutl 3.5 has restored still has those of the former cluster.
+/// Reads the state of etcd's database. Its members are left out, because a database that etcdutl 3.5 has
+/// restored still has those of the former cluster.
 fn database_state(disk: &dyn Disk, path: &Path) -> Result<Option<State>, StorageError> {
     if !exists(disk, path)? {
         return Ok(None);

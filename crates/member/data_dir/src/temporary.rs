@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-/// In a container with a read-only root, usually only the last one can be written.
+/// The directories to try, in this order. In a container with a read-only root, usually only the last one is
+/// writable.
 const USUAL: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
 
 static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
 
-/// Has an effect only before the first use of the directory.
+/// Sets the directory. This has no effect once the directory has been used.
 pub fn set_directory(path: PathBuf) {
     DIRECTORY.get_or_init(|| path);
 }
