@@ -20,15 +20,16 @@ use crate::request_ids::random_seed;
 
 pub use self::leases::{checkpoint_all, lease_checkpoints};
 
-/// Pause between two attempts to publish this member. An attempt may fail immediately.
+/// The pause between two attempts to publish this member. Without it, attempts that fail immediately would
+/// spin.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(500);
-/// Time that a member keeps running after it has applied its removal.
+/// A member keeps running for this long after it has applied its own removal.
 const REMOVAL_GRACE: Duration = Duration::from_secs(1);
-/// Time without a leader after which the log names the way out. Elections take less.
+/// After this time without a leader, the log explains how to recover. An election takes less time.
 const LEADERLESS_WARNING_DELAY: Duration = Duration::from_secs(5);
 
-/// Spawns the tasks that run for as long as the member, on the current runtime. `on_expiry` gets each lease that this
-/// member has revoked as the leader, with the result.
+/// Spawns on the current runtime the tasks that run for as long as the member. `on_expiry` is called with
+/// each lease that this member has revoked as the leader, and with the result.
 pub fn spawn_periodic_tasks(replica: &Arc<Replica>, on_expiry: OnExpiry) {
     tasks::spawn(census::count_prefixes(replica.clone()));
     tasks::spawn(leases::expire_leases(replica.clone(), on_expiry));
@@ -41,8 +42,8 @@ pub fn spawn_periodic_tasks(replica: &Arc<Replica>, on_expiry: OnExpiry) {
 
 pub type OnExpiry = Box<dyn Fn(LeaseId, &ProposalResult) + Send + Sync>;
 
-/// Publishes the name and the client URLs of this member, unless the cluster knows them. Returns when this member
-/// has applied everything that was committed before.
+/// Publishes the name and the client URLs of this member, unless the cluster already knows them. Returns once
+/// this member has applied everything that was committed before.
 pub async fn publish(replica: Arc<Replica>) {
     failpoint::hit_async("beforePublishing").await;
     replica.status.wait_leader().await;
@@ -57,7 +58,8 @@ pub async fn publish(replica: Arc<Replica>) {
     loop {
         let published = match replica.lineages.identity() {
             LineageIdentity::Founding(origin) => {
-                // A leader that is founding too drops the proposals of members that have not confirmed it yet.
+                // A leader that is still bootstrapping drops the proposals of members that have not confirmed
+                // its ID yet. So the proposal is repeated after an election timeout.
                 let proposed = propose_publication(&replica, Some(origin));
                 let timed = tokio::time::timeout(replica.config.election_timeout, proposed).await;
                 timed.map_or(Ok(false), |result| result.map(|_| true))
@@ -69,7 +71,7 @@ pub async fn publish(replica: Arc<Replica>) {
             Ok(true) => break,
             Ok(false) | Err(ErrorKind::LeaderChanged) => {}
             Err(ErrorKind::Stopped) => return std::future::pending().await,
-            // These are logged elsewhere.
+            // These errors are logged elsewhere.
             Err(ErrorKind::TwoLineages | ErrorKind::LogsContradict) => {
                 tokio::time::sleep(PUBLISH_PAUSE).await
             }
@@ -88,8 +90,8 @@ pub async fn publish(replica: Arc<Replica>) {
     );
 }
 
-/// Proposes the name and the client URLs of this member. With an origin, it also proposes a new identity for the
-/// lineage.
+/// Proposes the name and the client URLs of this member. With an origin, it also proposes a new identity for
+/// the lineage.
 pub async fn propose_publication(replica: &Replica, origin: Option<Origin>) -> ProposalResult {
     let set = ClusterMemberAttrSetRequest {
         member_id: replica.id.0,
@@ -119,7 +121,7 @@ fn attributes(replica: &Replica) -> Attributes {
     }
 }
 
-/// Logs the way out of a lost quorum, once for each time without a leader.
+/// Logs how to recover from a lost quorum, once for each period without a leader.
 async fn warn_without_leader(replica: Arc<Replica>) {
     loop {
         replica.status.wait_leaderless(LEADERLESS_WARNING_DELAY).await;
@@ -148,8 +150,9 @@ pub async fn wait_for_removal(replica: Arc<Replica>) {
                 current data. Keep both until the cluster is healthy",
         "data-dir used by this member must be removed"
     );
-    // The others may still need the commit index from it. A member that only hears of its removal has
-    // outdated members, and could form a quorum with other removed ones.
+    // A member that has applied its own removal stays briefly, because the others may still need the commit
+    // index from it. One that was only notified of its removal stops right away: its membership is outdated,
+    // so it could form a quorum with other removed members.
     if replica.status.replicated().membership.is_removed(replica.id) {
         tokio::time::sleep(REMOVAL_GRACE).await;
     }

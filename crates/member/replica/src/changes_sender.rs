@@ -19,8 +19,8 @@ use crate::compactions::Compactions;
 use crate::lineages::Lineages;
 use crate::outgoing_transfers::{Content, OutgoingTransfers};
 
-/// A snapshot of the store is used for this long. Segments that are rewritten meanwhile occupy the disk until
-/// then.
+/// One snapshot of the store is used for at most this long, because segments that are rewritten in the
+/// meantime stay on the disk until it is dropped.
 const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// The parts of a member from which its state is sent.
@@ -61,7 +61,8 @@ pub async fn send(sources: &Sources, transport: &Transport, message: &Message) -
         while let Some(read) = reading.take().filter(|_| Instant::now() < expires) {
             let PartRead { source, from, part } = read.await.map_err(failed)?.map_err(failed)?;
             if from != position {
-                // The member has got some changes from elsewhere.
+                // The member expects another position than was read ahead, because it has received some
+                // changes from elsewhere.
                 reading = Some(start_reading(source, position));
                 continue;
             }
@@ -71,7 +72,8 @@ pub async fn send(sources: &Sources, transport: &Transport, message: &Message) -
                 let compacted = source.snapshot().commit().compact_revision;
                 if finished < compacted {
                     drop(source);
-                    // The list of live changes would have some that the member may have dropped.
+                    // The transfer must not end during a compaction, because the final list of live changes
+                    // would include some that the member may have dropped already.
                     compactions.wait(compacted).await;
                     break;
                 }
@@ -90,7 +92,7 @@ pub async fn send(sources: &Sources, transport: &Transport, message: &Message) -
                 exchange(&sender, end.await?).await?;
                 sender.finish();
                 tracing::info!("remote-peer-id" = %to, bytes, "sent changes instead of a database");
-                // Tools wait for etcd's line.
+                // Tools wait for this line of etcd's log, so it is written too.
                 tracing::info!("remote-peer-id" = %to, bytes, "sent database snapshot");
                 return Ok(());
             };
@@ -120,7 +122,7 @@ pub async fn send(sources: &Sources, transport: &Transport, message: &Message) -
 struct PartRead {
     source: Source,
     from: Revision,
-    /// `None` if the snapshot has no changes from there on.
+    /// It is `None` if the snapshot has no changes from there on.
     part: Option<Bytes>,
 }
 
@@ -134,7 +136,7 @@ fn start_reading(mut source: Source, from: Revision) -> JoinHandle<Result<PartRe
 
 async fn exchange(sender: &ChangesSender, request: Bytes) -> Result<Recipient, ChangesError> {
     let response = sender.send(request).await?;
-    // A newer version of the format, perhaps.
+    // A response that can't be decoded may have a newer format, so the sender falls back to a whole database.
     decode_position(response).map_err(|error| ChangesError::NeedsDatabase(error.to_string()))
 }
 

@@ -12,7 +12,7 @@ pub struct Compactions {
 }
 
 impl Compactions {
-    /// `revision` is the compact revision when the process starts.
+    /// `revision` is the compact revision at the start of the process.
     pub fn new(revision: i64) -> Self {
         Compactions {
             finished: watch::Sender::new(revision),
@@ -26,7 +26,7 @@ impl Compactions {
             .send_modify(|finished| *finished = revision.max(*finished));
     }
 
-    /// The revision below which the history is removed. -1 if nothing was ever compacted.
+    /// Returns the revision below which the history is removed, or -1 if nothing was ever compacted.
     pub fn finished(&self) -> i64 {
         *self.finished.borrow()
     }

@@ -1,5 +1,5 @@
-//! This member's part in [comparisons of contents](cluster_policy::comparison): the state that the apply loop has kept for the
-//! next one, and the digests of the last ones.
+//! This member's part in [comparisons of contents](cluster_policy::comparison): the state that the apply loop
+//! has kept for the next one, and the digests of the last ones.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,8 @@ use store::Snapshot;
 use tokio::sync::Notify;
 use types::Index;
 
-/// Number of comparisons that are remembered. Other members ask for one while they read their stores.
+/// The digests of this many comparisons are kept, because other members may take a long time to read their
+/// stores before they request them.
 const REMEMBERED_MAX: usize = 16;
 
 #[derive(Default)]
@@ -29,7 +30,7 @@ struct State {
 /// A comparison whose entry this member has applied.
 pub struct Requested {
     pub index: Index,
-    /// The store as of that entry. `None` if a compaction was in progress.
+    /// The store as of that entry, or `None` if a compaction was in progress.
     pub snapshot: Option<Snapshot>,
 }
 
@@ -37,12 +38,13 @@ pub struct Requested {
 pub enum Digest {
     Pending,
     Done(Contents),
-    /// This member will have none.
+    /// This member will never have a digest for this entry.
     Unavailable,
 }
 
 impl Comparisons {
-    /// Takes the place of a comparison that has not begun. So at most two snapshots are kept, and all members do the last one.
+    /// Queues a comparison, replacing one that has not begun yet. So at most two snapshots are kept, and all
+    /// members do the latest comparison.
     pub fn request(&self, requested: Requested) {
         let mut state = self.state.lock();
         if let Some(skipped) = state.next.replace(requested) {
@@ -88,7 +90,8 @@ impl Comparisons {
         self.state.lock().difference = difference;
     }
 
-    /// Has a comparison requested soon: the rolling hash has differed, or does not cover an installed snapshot.
+    /// Makes this member request a comparison soon. That is needed when the rolling hashes have differed, or
+    /// after installing a snapshot, which they do not cover.
     pub fn make_due(&self) {
         self.due.notify_one();
     }

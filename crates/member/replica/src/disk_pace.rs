@@ -1,15 +1,15 @@
 //! Decides how fast background work uses the disk.
 //!
-//! A sync of the raft log waits for the background step in progress, so small steps lower its latency. Under a heavy load,
-//! background work needs large steps to keep up. On an idle member, large steps delay no request. When space is short,
-//! freeing it is more important than latency.
+//! A sync of the raft log waits for the background step in progress, so small steps lower its latency. Under
+//! a heavy load, background work needs large steps to keep up. On an idle member, large steps delay no
+//! request. When space is short, freeing it is more important than latency.
 
 use std::time::{Duration, Instant};
 
-/// Below this many bytes a second in the raft log, the load is light. Rewriting and index checkpoints each write at most
-/// as much as clients do, so they keep up with it in small steps.
+/// The load is light if the raft log gets fewer bytes per second than this. Rewriting and index checkpoints
+/// each write at most as much as clients do, so small steps keep up with such a load.
 const LIGHT_BYTES_PER_SECOND: f64 = 2e6;
-/// Shortest time over which the load is measured.
+/// The load is measured over at least this time.
 const WINDOW: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,8 +22,8 @@ pub enum DiskPace {
 }
 
 impl DiskPace {
-    /// Number of bytes that one step writes and syncs, or reads. The raft log waits that long for the disk: 2 ms for
-    /// 256 KiB at 125 MB/s.
+    /// Returns the number of bytes that one step writes and syncs, or reads. The raft log may have to wait
+    /// for a whole step, which takes 2 ms for 256 KiB at 125 MB/s.
     pub fn step_bytes(self) -> u64 {
         match self {
             DiskPace::Slow => 64 << 10,
@@ -31,7 +31,8 @@ impl DiskPace {
         }
     }
 
-    /// Pause between two steps of rewriting. It limits background writes to some 5 or 20 MB/s, unless they are urgent.
+    /// Returns the pause between two steps of rewriting. It limits background writes to about 5 or 20 MB/s,
+    /// unless they are urgent.
     fn step_pause(self) -> Duration {
         match self {
             DiskPace::Slow | DiskPace::Normal => Duration::from_micros(12_500),
@@ -78,7 +79,7 @@ impl DiskMonitor {
         }
     }
 
-    /// Calls `measure` if the window has ended.
+    /// Takes a new measurement with `measure`, if the current window has ended.
     pub fn update(&mut self, now: Instant, measure: impl FnOnce() -> DiskUsage) {
         let window = now - self.window_start;
         if window >= WINDOW {

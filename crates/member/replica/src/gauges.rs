@@ -1,4 +1,4 @@
-//! Gauges for values that the member has anyway.
+//! Exposes as gauges the values that the member keeps anyway.
 
 use std::sync::Arc;
 

@@ -10,10 +10,10 @@ use proto::keelson::v1::ProgressResponse;
 use tokio::sync::watch;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
-/// Minimum time between two messages to a client. A person would not notice more of them.
+/// The minimum time between two messages to a client. A person would not notice more frequent updates.
 const MESSAGE_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// A kind of job that runs only once at a time.
+/// The progress of one kind of job, of which only one runs at a time.
 #[derive(Default)]
 pub struct JobProgress(watch::Sender<State>);
 

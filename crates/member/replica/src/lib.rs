@@ -6,12 +6,12 @@
 //! results of proposals come back through [`pending`].
 //!
 //! * [`peers`] sends raft messages to other members, and [`peer_receiver`] receives theirs.
-//!   [`snapshot_sender`] sends a member that lags too far behind what it lacks, or the whole store; [`outgoing_transfers`] tells how far
-//!   that is.
+//!   [`snapshot_sender`] sends the missing changes, or the whole store, to a member that lags too far.
+//!   [`outgoing_transfers`] reports the progress of that.
 //! * [`background`] has the tasks that propose requests: they publish the client URLs, revoke expired
 //!   leases, compact, and warn before the store is full.
-//! * [`pacer`] makes backups and other long jobs pause while clients write. `disk_pace` tells how fast they may
-//!   use the disk.
+//! * [`pacer`] makes backups and other long jobs pause while clients write. `disk_pace` decides how fast they
+//!   may use the disk.
 //! * [`prefix_counts`] counts keys, reads and writes by prefix, for operators.
 //! * [`lineages`] keeps members with another lineage out.
 

@@ -22,7 +22,7 @@ use cluster_policy::id_check::Confirmers;
 /// A meeting lasts this long after the last request or response. A running member sends several in a second.
 const MEETING_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The limit for remembered contacts. Beyond it, the one that was silent longest is forgotten.
+/// At most this many contacts are remembered. Beyond that, the one that has been silent longest is forgotten.
 const CONTACTS_MAX: usize = 64;
 
 pub struct Lineages {
@@ -39,26 +39,27 @@ pub struct Sources {
     pub mvcc: Arc<Mvcc>,
     pub lessor: Arc<Mutex<Lessor>>,
     pub metrics: Arc<Metrics>,
-    /// Whether this process began with a log that has it as the only founder.
+    /// Whether this process began with a log in which this member is the only bootstrap member.
     pub founds_alone: bool,
-    /// Whether this process began with a log that has at most the founders.
+    /// Whether this process began with a log that has at most the entries that add the bootstrap members.
     pub began_empty: bool,
 }
 
 struct State {
     identity: LineageIdentity,
-    /// The number of applied entries with a lineage, and of snapshots, which may stand for such entries.
+    /// The number of applied entries with a lineage, plus the number of installed snapshots, which may stand
+    /// for such entries.
     entries: u64,
     /// See [`LineageIdentity::after_entry`].
     has_asked: bool,
-    /// Those with this cluster ID, and those with another. A member ID can be in both.
+    /// The contacts with this cluster ID, and those with another. The same member ID can be in both.
     contacts: Contacts,
     of_other_clusters: Contacts,
-    /// The members whose data has turned out to differ, although no identity shows it.
+    /// The members whose data has turned out to be of another lineage, although no identity shows that.
     refused: BTreeSet<MemberId>,
     /// The members that have confirmed the ID of this one.
     confirmers: Confirmers,
-    /// See [`Contact::lineage_key`].
+    /// The lineages that an operator has declared obsolete, by [`Contact::lineage_key`].
     dismissed: BTreeSet<u64>,
     meetings: Vec<Meeting>,
 }
@@ -70,7 +71,7 @@ type Contacts = BTreeMap<MemberId, Contact>;
 pub struct Contact {
     pub id: MemberId,
     pub urls: Vec<String>,
-    /// `None` for a member in Go or of an older release.
+    /// etcd members and older releases send no summary.
     pub summary: Option<Summary>,
     pub is_of_other_cluster: bool,
     at: Instant,
@@ -88,7 +89,8 @@ impl Contact {
         }
     }
 
-    /// The ID of its lineage. Those without an identity can't be told apart, and all have 0.
+    /// Returns the ID of the contact's lineage. Lineages without an identity can't be distinguished, so all
+    /// of them have 0.
     fn lineage_key(&self) -> u64 {
         let lineage = self.summary.and_then(|summary| summary.identity.lineage());
         lineage.map_or(0, |lineage| lineage.id)
@@ -100,7 +102,7 @@ impl Contact {
 pub struct Meeting {
     pub other: Contact,
     pub reaction: Reaction,
-    /// The ID under which the other cluster lists the peer URL of this member, if this is a sole voter.
+    /// If this member is a sole voter, the ID under which the other cluster lists its peer URL.
     pub listed_id: Option<MemberId>,
 }
 
@@ -129,34 +131,38 @@ impl Lineages {
         self.state.lock().identity
     }
 
-    /// Whether this member is founding a cluster of one, and has not served clients yet.
+    /// Whether this member is bootstrapping a cluster of one, and has not served clients yet.
     pub fn is_founding_alone(&self) -> bool {
         self.sources.founds_alone && self.identity().is_founding()
     }
 
-    /// Whether this member is the only voter. Then it has applied every change of the membership, which no other member
-    /// can be sure of.
+    /// Whether this member is the only voter. Only such a member can be sure that it has applied every
+    /// membership change.
     pub fn is_alone(&self) -> bool {
         self.is_founding_alone() || self.sources.status.raft().lone_leader
     }
 
-    /// The members that have confirmed the ID of this one. No other method may be called while the guard exists.
+    /// Returns the members that have confirmed the ID of this one. The guard holds the lock, so calling
+    /// another method while it exists would deadlock.
     pub fn confirmers(&self) -> MappedMutexGuard<'_, Confirmers> {
         MutexGuard::map(self.state.lock(), |state| &mut state.confirmers)
     }
 
-    /// Records a raft message, and returns whether it is accepted. Until identities can be compared, these are only those
-    /// of members that have confirmed its ID: a founder may have lost its data, and other such founders would confirm it.
+    /// Records a raft message, and returns whether it is accepted. Until identities can be compared, a
+    /// bootstrapping member accepts messages only from members that have confirmed its ID. It may have lost
+    /// its data, and have been confirmed only by others that have lost theirs too.
     pub fn accepts_message(&self, from: MemberId) -> bool {
         let mut state = self.state.lock();
-        // A refused leader would otherwise keep its followers from electing another.
+        // Messages from a refused leader are dropped too, or its heartbeats would keep the followers from
+        // electing another.
         !state.refused.contains(&from)
             && (!state.identity.is_founding() || state.confirmers.receive_message(from))
     }
 
     pub fn summary(&self) -> Summary {
         let (identity, sources) = (self.identity(), &self.sources);
-        // Before the state is read, so that a write that is applied meanwhile is seen in one of the two.
+        // This is read before the state, so that a write that is applied in between shows in at least one of
+        // the two.
         let has_unapplied_write = sources.status.has_unapplied_write();
         let revision = sources.mvcc.current();
         Summary {
@@ -187,7 +193,8 @@ impl Lineages {
         own.zip(other).is_some_and(|(own, other)| own.id == other.id)
     }
 
-    /// Handles a log entry with a lineage. Like [`adopt`](Self::adopt), if the entry counts.
+    /// Handles a log entry that proposes a lineage. If the entry counts, this acts and returns like
+    /// [`adopt`](Self::adopt).
     pub fn apply_entry(&self, lineage: Lineage) -> Vec<MemberId> {
         let others = self.update(|state| {
             state.entries += 1;
@@ -197,7 +204,8 @@ impl Lineages {
         others
     }
 
-    /// Handles a snapshot from the leader, before it is installed. The result is that of [`adopt`](Self::adopt).
+    /// Handles a snapshot from the leader, before it is installed. It returns the same as
+    /// [`adopt`](Self::adopt).
     pub fn skip_entries(&self) -> Vec<MemberId> {
         self.update(|state| {
             (state.entries, state.has_asked) = (state.entries + 1, false);
@@ -205,8 +213,9 @@ impl Lineages {
         })
     }
 
-    /// Replaces an unknown identity by the leader's, if this member began without data. Otherwise it would have the
-    /// leader's data without an identity until it can ask the others, and could pass them to another lineage.
+    /// Replaces an unknown identity by the leader's, if this member began without data. Otherwise it would
+    /// hold the leader's data without an identity until it can query the others, and could pass that data to
+    /// another lineage.
     fn complete_from_leader(&self, identity: LineageIdentity, state: &State) -> LineageIdentity {
         let leader = self.sources.status.raft().leader;
         match leader.and_then(|id| state.contacts.get(&id)?.summary?.identity.lineage()) {
@@ -217,19 +226,21 @@ impl Lineages {
         }
     }
 
-    /// Takes the identity that the other members have, and waits until it is stored. Returns the members whose lineage
-    /// turns out to be another one. Their connections have to be closed.
+    /// Takes the identity that the other members have, and waits until it is stored. Returns the members that
+    /// now turn out to be of another lineage. The caller has to close their connections.
     pub fn adopt(&self, lineage: Lineage) -> Vec<MemberId> {
         self.update(|state| LineageIdentity::Known(state.identity.lineage().unwrap_or(lineage)))
     }
 
-    /// Begins to ask the other members for their identities. The result is for [`found_none`](Self::found_none).
+    /// Marks the start of a query for the other members' identities. Pass the result to
+    /// [`found_none`](Self::found_none).
     pub fn begin_asking(&self) -> u64 {
         self.state.lock().entries
     }
 
-    /// Records that no member has an identity. Returns whether this one may propose one: not if an entry with one was
-    /// applied meanwhile, which another member may have taken.
+    /// Records that the query has found no member with an identity. Returns whether this member may propose
+    /// one. It may not if an entry with an identity was applied during the query, because another member may
+    /// have taken that one.
     pub fn found_none(&self, began: u64) -> bool {
         let mut state = self.state.lock();
         let is_current = state.entries == began;
@@ -276,7 +287,7 @@ impl Lineages {
 
     /// Records a request or a response of another member. Returns whether it may have the same lineage.
     pub fn admit(&self, id: MemberId, urls: Vec<String>, header: Option<&HeaderValue>) -> bool {
-        // A server that proposes its replacement has no URLs and no lineage.
+        // A server without data that proposes its own replacement sends neither URLs nor a lineage.
         if urls.is_empty() && header.is_none() {
             return true;
         }
@@ -289,8 +300,8 @@ impl Lineages {
         !has_other_lineage
     }
 
-    /// Records a request of a member with another cluster ID. That ID follows from the founders, so it also differs between
-    /// a cluster that has grown and its restored backup.
+    /// Records a request of a member with another cluster ID. That ID is computed from the bootstrap members,
+    /// so it also differs between a cluster that has grown and its restored backup.
     pub fn record_other_cluster(&self, mut contact: Contact) {
         contact.is_of_other_cluster = true;
         remember(&mut self.state.lock().of_other_clusters, contact);
@@ -305,14 +316,15 @@ impl Lineages {
         }
     }
 
-    /// Whether a member can compare its data with this one's, and needs to, because one of the two has no identity.
+    /// Whether the data of member `id` must be compared with this one's, because their identities do not
+    /// prove a common lineage. It is false for members that can't compare, such as etcd's.
     pub fn needs_comparison(&self, id: MemberId) -> bool {
         let state = self.state.lock();
         let summary = state.contacts.get(&id).and_then(|contact| contact.summary);
         summary.is_some_and(|other| state.identity.lineage().is_none() || other.identity != state.identity)
     }
 
-    /// Whether this member is the only voter, and has never heard of that one.
+    /// Whether this member is the only voter, and `id` has never been a member of its cluster.
     pub fn is_stranger(&self, id: MemberId) -> bool {
         self.is_alone() && {
             let membership = &self.sources.status.replicated().membership;

@@ -29,7 +29,8 @@ pub struct Failure(Arc<SetOnce<FailureReason>>);
 #[derive(Clone, Debug)]
 pub struct FailureReason {
     pub text: String,
-    /// Whether a log entry could not be applied. Another store may permit that.
+    /// Whether the cause is a log entry that could not be applied. With a store fetched from another member,
+    /// that may succeed.
     pub is_of_entry: bool,
 }
 

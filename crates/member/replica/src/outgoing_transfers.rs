@@ -1,5 +1,5 @@
-//! The progress of transfers to lagging and new members. A new member serves no clients until it has everything, so
-//! the sender reports its progress.
+//! Tracks the progress of transfers to lagging and new members. The sender reports it, because a new member
+//! serves no clients until it has everything.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,8 +1,9 @@
-//! Makes long background work leave its core to writes.
+//! Makes long background work pause, so that it leaves its CPU core to client writes.
 //!
-//! The kernel often lets a busy thread finish its time slice of several milliseconds before it runs one that was just
-//! woken, and a write wakes several threads in turn. Yielding does not change that reliably. A low priority would starve
-//! the work on a busy machine, perhaps while it holds a lock. So the work sleeps often and briefly while clients write.
+//! The kernel often lets a busy thread finish its time slice of several milliseconds before it runs one that
+//! was just woken, and a write wakes several threads in turn. Yielding does not change that reliably. A low
+//! priority would starve the work on a busy machine, perhaps while it holds a lock. So the work sleeps often
+//! and briefly while clients write.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,9 +13,9 @@ use types::Index;
 
 use crate::shared_status::SharedStatus;
 
-/// Time of work between two pauses. A thread that needs the core waits about this long.
+/// The work runs for this long between two pauses. A thread that needs the core waits about that long.
 const WORK: Duration = Duration::from_micros(150);
-/// About the latency of a put on a fast disk, so that a put overlaps only one period of work.
+/// A pause is about as long as a put on a fast disk, so that a put overlaps only one period of work.
 const PAUSE: Duration = Duration::from_micros(450);
 /// The work runs at full speed when there has been no write for this long.
 const QUIET_AFTER: Duration = Duration::from_millis(50);
@@ -33,7 +34,8 @@ impl Pacer {
         }
     }
 
-    /// Sleeps if that is due. The job calls this after each short step, while it holds no lock that requests need.
+    /// Sleeps if that is due. The job calls this after each short step, while it holds no lock that requests
+    /// need.
     pub fn pause(&self) {
         let mut pace = self.pace.lock();
         match pace.is_pause_due(Instant::now(), self.status.applied()) {
@@ -50,7 +52,7 @@ impl Pacer {
 struct Pace {
     working_since: Instant,
     applied: Index,
-    /// When `applied` was seen to change. `None` while the member is quiet.
+    /// The time at which `applied` was last seen to change. It is `None` while no client writes.
     last_write: Option<Instant>,
 }
 

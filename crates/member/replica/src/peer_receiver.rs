@@ -20,7 +20,8 @@ use crate::lineages::{Contact, Lineages};
 use crate::loops::raft::Input;
 use crate::shared_status::SharedStatus;
 
-/// Passes an input to the raft loop. That loop sends through the same transport, so this must not own it.
+/// A function that passes an input to the raft loop. It must not own that loop, which holds the same
+/// transport, or neither would ever be dropped.
 pub type SubmitToRaft = Box<dyn Fn(Input) -> Result<(), Refused> + Send + Sync>;
 
 /// Receives messages from other members.
@@ -78,7 +79,8 @@ impl PeerReceiver {
 
     fn submit_message(&self, message: Message) -> Result<(), Refused> {
         if self.lineages.accepts_message(MemberId(message.from)) {
-            // The leader has committed entries that it has not sent yet.
+            // If the leader has committed entries that it has not even sent yet, this member lags, and those
+            // entries are a backlog.
             if message.r#type() == MessageType::MsgApp
                 && message.commit.saturating_sub(message.index) > message.entries.len() as u64
             {

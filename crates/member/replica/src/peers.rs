@@ -25,8 +25,8 @@ pub struct Peers {
     known: Mutex<KnownMembers>,
 }
 
-/// The other members. The transport gets them only when this member takes part in raft: if another process
-/// had the same member ID, it would lose its connections.
+/// The other members. They are passed to the transport only once this member takes part in raft, because
+/// connecting would break the connections of another process that may have the same member ID.
 #[derive(Default)]
 struct KnownMembers {
     urls: BTreeMap<MemberId, Vec<String>>,
@@ -34,7 +34,7 @@ struct KnownMembers {
 }
 
 impl Peers {
-    /// Does not connect yet.
+    /// Creates the handle, without connecting to any member yet.
     pub fn new(
         id: MemberId,
         transport: Arc<Transport>,
@@ -59,7 +59,7 @@ impl Peers {
         &self.transport
     }
 
-    /// For small requests to other members.
+    /// Returns the client for small requests to other members.
     pub fn client(&self) -> &peer::Client {
         &self.client
     }
@@ -110,9 +110,9 @@ impl Peers {
         self.connect(&mut self.known.lock(), members);
     }
 
-    /// Connects to new members, and disconnects removed ones. Other members stay, even if `membership` does
-    /// not have them: when a member reads the log from its beginning, it gets messages from members that are
-    /// added only later in the log.
+    /// Connects to new members, and disconnects removed ones. All others stay connected even if `membership`
+    /// lacks them, because a member that replays the log from its beginning gets messages from members that
+    /// are added only later in the log.
     pub fn update_members(&self, membership: &Membership) {
         let mut known = self.known.lock();
         known.urls.retain(|id, _| {

@@ -37,7 +37,7 @@ pub struct PendingRequests {
     runtimes: Vec<RuntimeResults>,
 }
 
-/// This member counts its IDs up, so clients can't make them collide.
+/// A fast hasher is enough, because this member assigns the IDs itself, so clients can't make them collide.
 #[derive(Default)]
 struct IdHasher(u64);
 
@@ -68,7 +68,7 @@ struct Pending {
 struct RuntimeResults {
     /// Number of pending proposals that were registered on this runtime.
     pending: AtomicUsize,
-    /// The same just before the last results were returned.
+    /// The value that `pending` had just before the last results were returned.
     recently_pending: AtomicUsize,
     results: Mutex<Vec<(oneshot::Sender<ProposalResult>, ProposalResult)>>,
     /// Wakes the task that passes results on.
@@ -150,8 +150,8 @@ impl PendingRequests {
         }
     }
 
-    /// The numbers of pending proposals whose result is awaited on the caller's runtime: now, and just before the last
-    /// results were returned.
+    /// The numbers of pending proposals whose result is awaited on the caller's runtime: now, and just before
+    /// the last results were returned.
     pub fn counts_of_this_runtime(&self) -> (usize, usize) {
         let runtime = &self.runtimes[runtime_index()];
         (
@@ -174,11 +174,12 @@ impl PendingRequests {
             .min()
     }
 
-    /// Calls `error(id, began_ms)` for each proposal, and fails those for which it returns `Some`. Returns how many.
+    /// Calls `error(id, began_ms)` for each proposal, and fails those for which it returns `Some`. Returns
+    /// how many.
     ///
     /// Raft may have taken them, so the error must be one of [`ErrorKind::UNKNOWN_OUTCOME`].
     pub fn fail(&self, error: impl Fn(RequestId, u64) -> Option<ErrorKind>) -> u64 {
-        // A copy, because `error` may take other locks.
+        // The list is copied, because `error` may take other locks.
         let all: Vec<_> = self
             .requests
             .lock()
@@ -196,7 +197,8 @@ impl PendingRequests {
         count
     }
 
-    /// Returns the results of a batch. Those of other members' proposals are ignored.
+    /// Delivers the results of a batch to the callers that wait for them. The results of other members'
+    /// proposals are ignored.
     pub fn complete(&self, results: impl IntoIterator<Item = (RequestId, ProposalResult)>) {
         let mut runtimes_to_wake = 0u64;
         {
@@ -219,7 +221,7 @@ impl PendingRequests {
     }
 }
 
-/// Logged when raft has more proposals than it can take.
+/// This limit is logged when raft has more proposals than it can take.
 pub(crate) static BACKLOG: logging::Limit = logging::Limit::new(
     "proposals not yet applied",
     "check the disk with `etcdctl doctor`, and find the busiest clients with `etcdctl top`",

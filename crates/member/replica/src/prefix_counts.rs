@@ -1,7 +1,7 @@
 //! Counts reads and writes by prefix, and takes the census of the keys: see crate [`prefix_usage`].
 //!
-//! Each thread counts in a place of its own, which [`PrefixCounts::collect`] empties. The census runs in the background
-//! and costs a fixed part of one core, however many keys there are.
+//! Each thread has counters of its own, which [`PrefixCounts::collect`] empties. The census runs in the
+//! background and costs a fixed share of one core, however many keys there are.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub struct PrefixCounts {
 #[derive(Default)]
 pub struct ThreadCounts {
     prefixes: Arc<Prefixes>,
-    /// Empty if nothing was counted.
+    /// The activity by prefix number. It is empty if nothing was counted.
     activity: Vec<Activity>,
     /// Writes to prefixes that are not listed yet.
     unlisted: BTreeMap<Vec<u8>, Activity>,
@@ -119,7 +119,7 @@ impl PrefixCounts {
     }
 }
 
-/// The number of the longest prefix that all keys of a range begin with. The range is that of a request.
+/// Returns the number of the longest prefix with which all keys of a request's range begin.
 pub fn prefix_of(prefixes: &Prefixes, key: &[u8], range_end: &[u8]) -> usize {
     match range_end {
         [] => prefixes.find(key),

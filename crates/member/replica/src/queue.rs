@@ -21,7 +21,7 @@ struct State<T> {
     closed: bool,
 }
 
-/// Why an item was not added.
+/// The reason why an item was not added.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Refused {
     Full,
@@ -87,19 +87,19 @@ impl<T> Queue<T> {
         true
     }
 
-    /// Wakes the loop.
     pub fn wake(&self) {
         self.item_added.notify_one();
     }
 
-    /// Adds an item regardless of the capacity, and does not wake the loop. For reports that can wait until
-    /// the loop is awake anyway, and of which there is at most one for each item that the loop has passed on.
+    /// Adds an item regardless of the capacity, and does not wake the loop. It is meant for reports that can
+    /// wait until the loop is awake anyway. Their number stays bounded, because there is at most one for each
+    /// item that the loop has passed on.
     pub fn push_unbounded_no_wake(&self, item: T) {
         self.state.lock().items.push_back(item);
     }
 
-    /// Adds an item regardless of the capacity, and wakes the loop. For reports on what the loop has passed
-    /// on.
+    /// Adds an item regardless of the capacity, and wakes the loop. It is meant for reports about items that
+    /// the loop has passed on.
     pub fn push_unbounded(&self, item: T) {
         self.push_unbounded_no_wake(item);
         self.wake();
@@ -165,7 +165,6 @@ impl<T> Queue<T> {
         self.state.lock().closed
     }
 
-    /// The number of queued items.
     pub fn len(&self) -> usize {
         self.state.lock().items.len()
     }

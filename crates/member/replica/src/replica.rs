@@ -44,11 +44,11 @@ pub struct Replica {
     pub id: MemberId,
     pub cluster_id: ClusterId,
     pub status: Arc<SharedStatus>,
-    /// For reading keys. The apply loop writes them.
+    /// Handlers only read keys through this. The apply loop writes them.
     pub mvcc: Arc<Mvcc>,
     /// The files with the keys.
     pub store: Arc<store::Store>,
-    /// For the space that the raft log has left.
+    /// It prepares the raft log's next segment, and knows how much space the log has left.
     pub log_preparer: wal::Preparer,
     /// Changes that another member is sending because this one lags.
     pub received: Arc<state_transfer::Received>,
@@ -75,9 +75,10 @@ pub struct Replica {
     pub state_hashes: Arc<Mutex<StateHashes>>,
     pub comparisons: Arc<Comparisons>,
     pub ids: RequestIds,
-    /// A random number that identifies this process. It shows that a response comes from the process itself.
+    /// A random number that identifies this process, so that it can recognize a response that comes from
+    /// itself.
     pub process: u64,
-    /// Set before this process first proposes its name and client URLs.
+    /// This is set just before this process first proposes its name and client URLs.
     pub may_have_published: AtomicBool,
     /// The commit index that the log had when the process started.
     pub commit_at_start: Index,
@@ -98,7 +99,8 @@ impl Replica {
         self.raft.send(Command::TakePart);
     }
 
-    /// Records that the revisions so far have come faster than this member can compress them.
+    /// Marks the current revision as the end of a backlog. The revisions up to it arrived faster than this
+    /// member could compress them, which the quota check allows for.
     pub(crate) fn end_backlog(&self) {
         self.backlog_end.store(self.mvcc.current(), Ordering::Relaxed);
     }
@@ -108,7 +110,8 @@ impl Replica {
         self.config.request_timeout()
     }
 
-    /// The present limit, which decides what is refused. Buffers are sized by the limit at the start.
+    /// Returns the current memory limit, which decides what is refused. Buffers are sized by the limit that
+    /// was in effect at the start.
     pub fn memory_limit(&self) -> MemoryLimit {
         MemoryLimit(Some(self.metrics.memory_limit.get() as u64).filter(|bytes| *bytes > 0))
     }
@@ -168,7 +171,7 @@ impl Replica {
         }
     }
 
-    /// May block on a file system that hangs.
+    /// Measures the member's disks. This may block if a file system hangs.
     pub fn disk_space(&self) -> DiskSpace {
         DiskSpace {
             store_bytes: self.store.size(),
@@ -178,7 +181,8 @@ impl Replica {
         }
     }
 
-    /// The members of the cluster. A member that has joined knows them before its log does.
+    /// Returns the members of the cluster. A member that has just joined uses the list that the cluster
+    /// reported, until its own log has caught up.
     pub fn members(&self) -> Vec<Member> {
         let membership = &self.status.replicated().membership;
         let is_in_log = membership.get(self.id).is_some() || membership.is_removed(self.id);

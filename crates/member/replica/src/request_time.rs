@@ -26,13 +26,13 @@ pub struct RequestStart {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TimeSpent {
     pub total: Duration,
-    /// While the raft log was written and synced.
+    /// The time in which the raft log was being written and synced.
     pub fsync: Duration,
-    /// While entries were applied.
+    /// The time in which entries were being applied.
     pub apply: Duration,
-    /// From the apply loop to the request handler.
+    /// The time that the result took from the apply loop to the request handler.
     pub send: Duration,
-    /// The rest: in queues, and waiting for other members.
+    /// The remaining time, which was spent in queues or waiting for other members.
     pub queue: Duration,
 }
 

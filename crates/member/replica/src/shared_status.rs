@@ -32,7 +32,7 @@ pub struct SharedStatus {
     lone_leader: AtomicBool,
     learner: AtomicBool,
     contradicted: AtomicBool,
-    /// Milliseconds plus one. 0 until there is a leader.
+    /// The value of `RaftStatus::leader_since_ms` plus one, so that 0 can stand for `None`.
     leader_since: AtomicU64,
     stall: RwLock<Option<Stall>>,
     replicated: RwLock<Arc<Replicated>>,
@@ -73,7 +73,8 @@ pub struct RaftStatus {
     /// The index of the last committed entry.
     pub committed: Index,
     pub leads: bool,
-    /// This member leads, is the only voter, and has applied an entry of its term. So `committed` is a read index.
+    /// This member leads, is the only voter, and has applied an entry of its term. So `committed` is a read
+    /// index.
     pub lone_leader: bool,
     pub learner: bool,
     /// The logs of this member and of the leader contradict each other, so one of them has lost data.
@@ -119,12 +120,12 @@ impl SharedStatus {
         *self.stall.write() = stall;
     }
 
-    /// Set while writes do not complete because a disk hangs.
+    /// Returns the cause if writes do not complete because a disk hangs.
     pub fn stall(&self) -> Option<Stall> {
         *self.stall.read()
     }
 
-    /// Only for the thread that applies entries. The index must never go back.
+    /// Only the thread that applies entries may call this. The index must never decrease.
     pub fn set_applied(&self, index: Index) {
         debug_assert!(index >= self.applied(), "the applied index goes back");
         self.applied.store(index, Ordering::Release);
@@ -141,13 +142,15 @@ impl SharedStatus {
         self.applied.load(Ordering::Acquire)
     }
 
-    /// Whether a linearizable read needs no read index. A lone leader may apply an entry later than a member that it has
-    /// just promoted or removed, and that one may have acknowledged it.
+    /// Whether a linearizable read needs no read index. Even a lone leader must have applied all committed
+    /// entries, because a member that it has just promoted or removed may have applied and acknowledged one
+    /// of them first.
     pub fn has_every_acknowledged_write(&self) -> bool {
         self.lone_leader.load(Ordering::SeqCst) && self.committed.load(Ordering::Acquire) <= self.applied()
     }
 
-    /// Only for the raft loop. The entries replace those from their first index on.
+    /// Notes the last entry that may create data. Only the raft loop may call this. The entries replace all
+    /// earlier ones from their first index on.
     pub fn record_entries(&self, entries: &[Entry]) {
         if let Some(write) = entries.iter().rfind(|entry| may_create_data(entry)) {
             self.last_write.store(write.index, Ordering::Release);
@@ -157,8 +160,8 @@ impl SharedStatus {
         }
     }
 
-    /// Whether the log may have a write that is not applied. A member learns late that an entry is committed, and a crash
-    /// can make it forget that, so such a write may have been acknowledged.
+    /// Whether the log may have a write that is not applied. Such a write may have been acknowledged, because
+    /// a member learns only later that an entry is committed, and can forget that in a crash.
     pub fn has_unapplied_write(&self) -> bool {
         self.last_write.load(Ordering::Acquire) > self.applied()
     }
@@ -290,12 +293,13 @@ impl SharedStatus {
         self.auth.read().clone()
     }
 
-    /// Whether authentication is on. Cheaper than [`auth`](Self::auth), because every request needs it.
+    /// Whether authentication is on. Every request needs this, so it is cheaper than [`auth`](Self::auth).
     pub fn auth_enabled(&self) -> bool {
         self.auth_enabled.load(Ordering::Acquire)
     }
 
-    /// Cheaper than [`replicated`](Self::replicated), because every write needs it.
+    /// Whether any alarm is active. Every write needs this, so it is cheaper than
+    /// [`replicated`](Self::replicated).
     pub fn has_alarms(&self) -> bool {
         self.has_alarms.load(Ordering::Acquire)
     }

@@ -1,10 +1,10 @@
 //! Sends snapshots to other members.
 //!
 //! A follower that needs entries which the log no longer has gets the changes that it lacks (module
-//! `changes_sender`). If it does not support that, it gets the whole state: raft's message with the membership in it,
-//! and then the store as a bbolt file. The store is frozen when the transfer begins. This is later than the index that
-//! raft requested, so the message gets the index of the frozen store. The file is generated while it is sent, so its
-//! size does not matter for memory.
+//! `changes_sender`). If it does not support that, it gets the whole state: raft's message with the
+//! membership in it, and then the store as a bbolt file. The store is frozen when the transfer begins. That
+//! is later than the index that raft requested, so the message gets the index of the frozen store. The file
+//! is generated while it is sent, so its size does not matter for memory.
 
 use std::sync::Arc;
 
@@ -21,9 +21,9 @@ use crate::changes_sender::{self, Sources};
 use crate::outgoing_transfers::Content;
 use crate::snapshot_stream::{Aborted, send_piece};
 
-/// Maximum number of snapshots that are sent at the same time. Each one reads the whole store.
+/// At most this many snapshots are sent at the same time, because each one reads the whole store.
 pub const SENDING_MAX: usize = 2;
-/// Maximum number of chunks that wait for the network.
+/// At most this many chunks wait for the network.
 const CHUNKS_MAX: usize = 8;
 
 #[derive(Debug, Error)]
@@ -63,8 +63,9 @@ impl SnapshotSender {
         }
     }
 
-    /// Sends a snapshot for `message`, a `MsgSnap`, to a member that supports changes. Otherwise returns the
-    /// database to send. Waits while [`SENDING_MAX`] others are being sent.
+    /// Sends the missing changes for `message`, a `MsgSnap`, and returns `None`. If the member does not
+    /// support that, it returns the database for the caller to send. Waits while [`SENDING_MAX`] other
+    /// snapshots are being sent.
     pub async fn send(
         &self,
         message: Message,

@@ -1,7 +1,7 @@
 //! Passes the pieces of a database to a receiver that may be slow, but must not fill the disk.
 //!
-//! The database is read from a snapshot of the store, which keeps the segments that are rewritten meanwhile. A slow
-//! receiver keeps them for a long time.
+//! The database is read from a snapshot of the store, which keeps the segments that are rewritten meanwhile.
+//! A slow receiver keeps them for a long time.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc::Sender;
 use tokio::time::timeout;
 
-/// Interval at which the disk is checked while the receiver does not read.
+/// The disk is checked at this interval while the receiver does not read.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Why the rest of a database is not sent.

@@ -6,13 +6,14 @@ use std::time::{Duration, Instant};
 use crate::pacer::Pacer;
 use crate::replica::Replica;
 
-/// Shortest time between two censuses.
+/// The shortest time between two censuses.
 const CENSUS_PAUSE_MIN: Duration = Duration::from_secs(5);
 
-/// A census takes at most this part of a core: one in 200.
+/// The pause after a census is this many times as long as the census took, so that it uses at most 1/200 of a
+/// core.
 const CENSUS_PAUSE_FACTOR: u32 = 200;
 
-/// A store without changes is counted this often, because growth is that of the last hour.
+/// Even a store without changes is counted this often, because the reported growth is that of the last hour.
 const CENSUS_PAUSE_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// Counts the keys and watchers of each prefix from time to time. Never returns.
@@ -31,7 +32,8 @@ pub async fn count_prefixes(replica: Arc<Replica>) {
             };
             match tasks::run_blocking(census).await {
                 Ok(Ok(())) => counted = Some(revision),
-                // It can be repeated, unless the files are damaged. Then the next reader of the value reports it.
+                // The next census tries again. If the files are damaged, the next read of the value reports
+                // that.
                 Ok(Err(error)) => tracing::debug!(error = %error, "could not count the keys by prefix"),
                 Err(_) => return,
             }

@@ -10,11 +10,11 @@ use types::ErrorKind;
 
 use crate::replica::Replica;
 
-/// Interval at which the history is compacted to a number of revisions.
+/// In revision mode, the leader compacts at this interval.
 const REVISION_COMPACTION_INTERVAL: Duration = Duration::from_secs(5 * 60);
-/// Maximum time between two periodic compactions, after the first one.
+/// The maximum time between two periodic compactions, after the first one.
 const PERIODIC_COMPACTION_MAX: Duration = Duration::from_secs(60 * 60);
-/// Number of revision samples between two compactions.
+/// The revision is sampled this many times between two compactions.
 const SAMPLES_PER_COMPACTION: u32 = 10;
 
 /// As the leader, compacts as configured.
@@ -48,8 +48,8 @@ async fn compact_by_period(replica: Arc<Replica>, period: Duration) {
     }
 }
 
-/// The revisions during the last period. The time between them is a tenth of the period, but at most six
-/// minutes.
+/// The revisions that were sampled during the last period. Samples are a tenth of the period apart, but at
+/// most six minutes.
 struct Samples {
     revisions: VecDeque<i64>,
     samples_per_period: usize,

@@ -11,16 +11,16 @@ use crate::Proposer;
 use crate::pending::ProposalResult;
 use crate::replica::Replica;
 
-/// Interval at which the leader looks for expired leases.
+/// The leader looks for expired leases at this interval.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum number of leases revoked in one interval, so that expired leases never flood the log.
+/// At most this many leases are revoked in one interval, so that expired leases never flood the log.
 const EXPIRED_PER_INTERVAL: usize = 500;
-/// Maximum number of revocations at the same time.
+/// At most this many revocations are in progress at the same time.
 const REVOKES_IN_FLIGHT: usize = 16;
-/// Under a memory limit, leases that together have more keys are revoked one at a time.
+/// Under a memory limit, leases that together have more keys than this are revoked one at a time.
 const KEYS_IN_FLIGHT: usize = 3000;
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5 * 60);
-/// Number of leases that are examined for one log entry with checkpoints.
+/// One log entry with checkpoints covers at most this many leases.
 const CHECKPOINTS_PER_ENTRY: usize = 1000;
 
 /// As the leader, revokes expired leases. `report` gets each revocation that has taken effect, or may have.
@@ -63,8 +63,8 @@ async fn revoke(replica: &Replica, term: Term, lease: LeaseId, report: &impl Fn(
     let result = replica.propose_as(Proposer::Leader(term), request).await;
     match &result {
         Ok(_) => replica.metrics.debugging_server_lease_expired_total.inc(),
-        // The client has revoked the lease, another member leads, or this one stops. After any other error,
-        // the lessor returns the lease again.
+        // The client has revoked the lease, another member leads, or this one is stopping. After any other
+        // error, the lessor reports the lease as expired again, so the revocation is retried.
         Err(ErrorKind::LeaseNotFound | ErrorKind::NotPrimary | ErrorKind::Stopped) => return,
         Err(error) => tracing::warn!("lease-id" = %lease, error = %error, "failed to revoke lease"),
     }
@@ -106,7 +106,8 @@ pub async fn checkpoint_all(replica: &Replica, interval: Duration) -> Result<(),
     }
 }
 
-/// A request that records how many seconds leases have left. 0 removes the record of a lease.
+/// Returns a request that records how many seconds each lease has left. The value 0 removes the record of a
+/// lease.
 pub fn lease_checkpoints(left: impl IntoIterator<Item = (LeaseId, i64)>) -> InternalRaftRequest {
     let checkpoint = |(id, remaining_ttl): (LeaseId, i64)| LeaseCheckpoint {
         id: id.0,

@@ -1,4 +1,4 @@
-//! Warnings before the store is full, and the backlog that does not count against the quota.
+//! Warns before the store is full, and tracks the backlog of entries that does not count against the quota.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -48,15 +48,16 @@ pub async fn warn_before_full(replica: Arc<Replica>) {
     }
 }
 
-/// Treats all entries as a backlog from the loss of a leader until this member has caught up with the next one.
-/// Messages that a stalled network has held back show no lag, because their commit index is as old as their entries.
+/// Treats all entries as a backlog from the moment a leader is lost until this member has caught up with the
+/// next one. This is needed because messages that a stalled network has delayed show no lag: their commit
+/// index is as old as their entries.
 pub async fn mark_backlogs(replica: Arc<Replica>) {
     let status = &replica.status;
     loop {
         status.leader_change(status.raft().leader).await;
         status.backlog_index.store(u64::MAX, Ordering::Relaxed);
         status.wait_leader().await;
-        // If the backlog outlasts the barrier, the leader's later messages show the lag.
+        // If the backlog lasts longer than this barrier, the leader's later messages show the lag.
         let _ = replica.read_barrier().await;
         status.backlog_index.store(0, Ordering::Relaxed);
     }

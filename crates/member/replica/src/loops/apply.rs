@@ -25,29 +25,31 @@ use crate::queue::Queue;
 
 pub use self::applier::Applier;
 
-/// Maximum number of queued entries. It is larger than the backlog at which requests are refused. So clients
-/// get an error before the raft loop has to wait. After a snapshot there may be more, see `raft::apply_queue`.
+/// The maximum number of queued entries. It is larger than the backlog at which requests are refused, so
+/// clients get an error before the raft loop has to wait. After a snapshot there may be more: see
+/// `raft::apply_queue`.
 pub const COMMITTED_MAX: usize = 2 * raft_node::BACKLOG_MAX as usize;
 
-/// Maximum number of entries that the log thread applies itself, and of their bytes. That takes a fraction of a
-/// millisecond, in which the next group commit is still gathering its proposals.
+/// The log thread applies a batch itself only up to this many entries and bytes. That takes a fraction of a
+/// millisecond, during which the next group commit is still gathering its proposals.
 const LOG_THREAD_ENTRIES_MAX: usize = 128;
 const LOG_THREAD_BYTES_MAX: usize = 96 << 10;
 
-/// An entry that needs a damaged value tries again after each pause, for ten seconds in all. Then the loop fails.
+/// An entry that needs a damaged value waits for the repair, and tries again after each pause. After ten
+/// seconds in all, the loop fails.
 const REPAIR_PAUSE: Duration = Duration::from_millis(20);
 const REPAIR_PAUSES_MAX: u32 = 500;
 
 /// The queue of committed entries, and the applier behind a lock, so that two threads can apply them.
 pub struct ApplyLoop {
     queue: Arc<Queue<Committed>>,
-    /// `None` after a failure. The entries in the queue would be applied to a state that lacks the failed
+    /// It is `None` after a failure, so that later entries are not applied to a state that lacks the failed
     /// one.
     applier: Mutex<Option<Applier>>,
 }
 
 impl ApplyLoop {
-    /// Applies the entries in `queue`.
+    /// Creates a loop that applies the entries in `queue`, and publishes the initial state.
     pub fn new(queue: Arc<Queue<Committed>>, applier: Applier) -> Self {
         applier.head.mvcc().set_wait_for_repair(|pauses| {
             std::thread::sleep(REPAIR_PAUSE);
@@ -61,7 +63,7 @@ impl ApplyLoop {
         }
     }
 
-    /// The apply thread: runs until the queue is closed.
+    /// Runs the apply thread until the queue is closed.
     pub fn run(&self) {
         let mut committed = Vec::new();
         while self.queue.wait_for_items() {

@@ -20,14 +20,15 @@ use crate::loops::work::{LogWrite, MaintenanceTask};
 use crate::queue::Queue;
 use crate::replica::Replica;
 
-/// Number of queued writes at which the maintenance loop has to wait. Appends are added regardless of it,
-/// because their entries are in memory anyway.
+/// The maintenance loop has to wait once this many writes are queued. Appends are always added, because their
+/// entries are in memory anyway.
 pub const WRITES_MAX: usize = 4096;
 
-/// A slower sync is logged. The same limit as in etcd.
+/// A sync that takes longer is logged. The limit is the same as in etcd.
 const SLOW_FSYNC: Duration = Duration::from_secs(1);
 
-/// Old snapshot files are removed this long after a new one, as in etcd, whose tools read them meanwhile.
+/// Old snapshot files are removed only this long after a new one is saved, as in etcd, whose tools may still
+/// be reading them.
 const PURGE_DELAY: Duration = Duration::from_secs(30);
 
 pub struct LogLoop {
@@ -36,7 +37,7 @@ pub struct LogLoop {
     pub wal: Wal,
     /// The directory of raft snapshots.
     pub snaps: SnapDir,
-    /// Whether the leader's snapshot was written since files were last removed.
+    /// Whether a snapshot from the leader was written since old log files were last removed.
     pub has_received_snapshot: bool,
     /// Applies short batches on the log thread.
     pub apply: Arc<ApplyLoop>,
@@ -59,7 +60,7 @@ impl LogLoop {
     pub fn run(mut self) {
         let mut writes = Vec::new();
         let mut is_segment_requested = true;
-        // When to remove old snapshot files, and the last snapshot.
+        // `purge` has the time at which old snapshot files are due for removal, and the last snapshot.
         let mut purge: Option<(Instant, raftpb::SnapshotMetadata)> = None;
         loop {
             let purge_at = purge.as_ref().map(|(at, _)| *at);

@@ -1,7 +1,7 @@
 //! The maintenance loop: work on the files of a member that no request waits for.
 //!
-//! It removes compacted history from the key index, runs the store's [`Maintenance`], saves raft snapshots so that the raft
-//! log can be shortened, and creates segments of the raft log ahead of time.
+//! It removes compacted history from the key index, runs the store's [`Maintenance`], saves raft snapshots so
+//! that the raft log can be shortened, and creates segments of the raft log ahead of time.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -25,18 +25,20 @@ use crate::queue::Queue;
 use crate::replica::Replica;
 use crate::shared_status::Replicated;
 
-/// Capacity of the queue. It is not enforced, because there is at most one task for each compaction, raft
-/// snapshot and log segment.
+/// The nominal capacity of the queue. It need not be enforced, because there is at most one task for each
+/// compaction, raft snapshot and log segment.
 pub const MAINTENANCE_TASKS_MAX: usize = 1024;
-/// Number of keys that one step of a compaction visits. The index is locked meanwhile, for some 50 µs.
+/// One step of a compaction visits this many keys. It locks the index for about 50 µs.
 const COMPACT_KEYS: usize = 100;
-/// Number of bytes of a removed file that are freed at once. The raft log waits for that, up to a millisecond.
+/// A removed file is freed in slices of this size. The raft log has to wait for each slice, for up to a
+/// millisecond.
 const SLICE_BYTES: u64 = 2 << 20;
-/// Up to this size of the store, every compaction is hashed, even if the gate `CompactHashCheck` is off. It
-/// takes a fraction of a second. `HashKV` at the compacted revision then responds as Go members do, which
-/// read everything for a compaction anyway.
+/// Up to this size of the store, every compaction is hashed even if the gate `CompactHashCheck` is off, which
+/// takes a fraction of a second. `HashKV` at the compacted revision then responds as etcd does, which reads
+/// everything for a compaction anyway.
 const ALWAYS_HASHED_BYTES_MAX: u64 = 64 << 20;
-/// Pause between two writes to the next segment of the raft log, and between two parts of a file that are freed.
+/// The pause between two writes to the next segment of the raft log, and between freeing two slices of a
+/// file.
 const DISK_PAUSE: Duration = Duration::from_millis(2);
 
 pub struct MaintenanceLoop {
@@ -153,8 +155,9 @@ impl MaintenanceLoop {
         is_open
     }
 
-    /// Waits for room instead of failing, because a failed attempt takes the last bytes of the disk for a
-    /// moment. On a slow disk the file takes minutes, so tasks run between its writes.
+    /// Creates the next segment of the raft log. If the disk has no room, it does not even try, because a
+    /// failed attempt would briefly take the last free bytes. On a slow disk the file takes minutes, so other
+    /// tasks run between its writes.
     fn prepare_log(&mut self, maintenance: &mut Maintenance) {
         if !self.replica.log_preparer.is_ready() && !self.replica.log_preparer.has_room() {
             return;
@@ -173,12 +176,14 @@ impl MaintenanceLoop {
         }
     }
 
-    /// Frees the space of removed files in one short burst. A virtual disk that is mounted with `discard` now and then
-    /// blocks for 100 ms on a discard of any size. The shorter the burst, the less likely such a stall is.
+    /// Frees the space of removed files in one short burst. A virtual disk that is mounted with `discard` now
+    /// and then blocks for 100 ms on a discard of any size. The shorter the burst, the less likely such a
+    /// stall is.
     fn free_removed_files(&self) {
         let (log, store) = (&self.removed_log_files, self.replica.store.removed_files());
         while log.free_slice(SLICE_BYTES) || store.free_slice(SLICE_BYTES) {
-            // Waiting tasks indicate a heavy load. With pauses, files would be removed faster than they are freed.
+            // Waiting tasks indicate a heavy load. There is no pause then, or files would be removed faster
+            // than their space is freed.
             if self.queue.is_empty() && !self.queue.is_closed() && self.disk.pace() != DiskPace::Urgent {
                 std::thread::sleep(DISK_PAUSE);
             }
@@ -201,7 +206,7 @@ impl MaintenanceLoop {
         let started = Instant::now();
         let mut cursor = Cursor::default();
         let (mut dropped, mut passed) = (0, 0);
-        // Keys that are added meanwhile are visited too.
+        // This total is only an estimate, because keys that are added during the compaction are visited too.
         let keys = self.replica.mvcc.keys();
         let replica = self.replica.clone();
         let (progress, metrics) = (&replica.compactions.progress, &replica.metrics);
@@ -227,7 +232,8 @@ impl MaintenanceLoop {
             failpoint::hit("compactBeforeCommitBatch");
             failpoint::hit("compactAfterCommitBatch");
             self.measure_disk();
-            // Rewriting can free nothing before the compaction is finished.
+            // On a nearly full disk there is no pause, because rewriting can free no space before the
+            // compaction is finished.
             if !self.disk.is_disk_nearly_full() {
                 self.pacer.pause();
             }
@@ -285,7 +291,7 @@ impl MaintenanceLoop {
         }
     }
 
-    /// Syncs the store, saves a raft snapshot, and has the raft log remove what is older.
+    /// Syncs the store, saves a raft snapshot, and lets the log loop remove the segments before it.
     fn save_raft_snapshot(
         &self,
         metadata: raftpb::SnapshotMetadata,
@@ -303,7 +309,8 @@ impl MaintenanceLoop {
             }
             Err(error) => return self.failure.report("cannot write the store to disk", error),
         }
-        // This member may have got the same changes from the log.
+        // Changes received from the leader may be obsolete, because this member has since got the same ones
+        // from the log.
         if let Err(error) = self.replica.received.remove_installed(&self.replica.store) {
             tracing::warn!(error = %error, "failed to remove received changes that are no longer needed");
         }

@@ -9,9 +9,10 @@
 //! moment, that thread adds another round. For a single put, the connection's thread proposes it, and the log
 //! thread runs the round that commits it after the sync.
 //!
-//! While an append is being synced, proposals stay in the queue. The round after the sync takes all of them as one
-//! append, which is a group commit. Under load, they wait a little longer: see module `group_commit`. The
-//! clock thread runs a round at each tick, and when another thread requests one ([`RaftLoop::send_via_clock`]).
+//! While an append is being synced, proposals stay in the queue. The round after the sync takes all of them
+//! as one append, which is a group commit. Under load, they wait a little longer: see module `group_commit`.
+//! The clock thread runs a round at each tick, and when another thread requests one
+//! ([`RaftLoop::send_via_clock`]).
 
 mod apply_queue;
 mod clock;
@@ -36,8 +37,7 @@ pub use raft_node::Input;
 pub use self::command::Command;
 pub use self::driver::{Driver, Outputs};
 
-/// Maximum number of queued commands from handlers and other members. If there are more, new ones are
-/// refused.
+/// At most this many commands from handlers and other members are queued. Further ones are refused.
 const COMMANDS_MAX: usize = 16_384;
 
 /// The queue of commands, and the raft node behind a lock, so that any thread can run a round.
@@ -75,7 +75,8 @@ impl RaftLoop {
         let waits_for_others = match command.proposals() {
             0 => self.queue.try_push(command).map(|()| false)?,
             proposals => {
-                // Under one lock, so that the round that takes the last command of a group also ends the gathering.
+                // Both steps happen under one lock, so that the round that takes the last command of a group
+                // also sees that the gathering has ended.
                 let mut group_commit = self.group_commit.lock();
                 self.queue.try_push(command)?;
                 group_commit.add(proposals)
@@ -103,7 +104,7 @@ impl RaftLoop {
     /// loop forever.
     pub fn send_via_clock(&self, command: Command) {
         self.queue.push_unbounded_no_wake(command);
-        // If it is full, a round is requested already.
+        // If that queue is full, a round has been requested already.
         let _ = self.clock.try_push(());
     }
 
@@ -118,8 +119,8 @@ impl RaftLoop {
         self.run_rounds();
     }
 
-    /// Runs a round if proposals have waited long enough for others. Returns when to call this again. The log loop
-    /// calls it whenever it is about to wait.
+    /// Runs a round if proposals have waited long enough for others. Returns when to call this again. The log
+    /// loop calls it whenever it is about to wait.
     pub fn release_gathered(&self) -> Option<Instant> {
         let deadline = self.group_commit.lock().deadline()?;
         if Instant::now() < deadline {
@@ -129,7 +130,7 @@ impl RaftLoop {
         None
     }
 
-    /// The clock thread: runs a round at each tick until the loop is closed.
+    /// Runs the clock thread, which does a round at each tick until the loop is closed.
     pub fn run_clock(&self) {
         let mut next = Instant::now() + self.tick;
         while self.clock.drain(&mut Vec::new(), Some(next)) {

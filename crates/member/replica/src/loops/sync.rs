@@ -12,13 +12,13 @@ use store::{Store, SyncError};
 use super::Failure;
 use metrics::Metrics;
 
-/// Maximum delay between applying a batch and syncing the store. After a crash, unsynced batches are replayed from the
-/// raft log.
+/// The maximum delay between applying a batch and syncing the store. After a crash, unsynced batches are
+/// replayed from the raft log.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// With this many unsynced bytes, the sync starts without waiting for more.
 const SYNC_BYTES: u64 = 4 << 20;
 
-/// Delay before the next attempt after the disk was full.
+/// The delay before the next attempt, after a sync has failed on a full disk.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -47,7 +47,7 @@ impl SyncSignals {
         }
     }
 
-    /// Waits while too much is unsynced for another batch.
+    /// Blocks while the store has too much unsynced data to take another batch.
     pub fn wait_for_room(&self, store: &Store) {
         if store.backlog().is_full() {
             let mut state = self.state.lock();
@@ -57,7 +57,8 @@ impl SyncSignals {
         }
     }
 
-    /// From now on, a full disk is a failure. Otherwise the apply loop could wait for room forever, and never stop.
+    /// From now on, a full disk is a failure. Otherwise the apply loop could wait for room forever, and never
+    /// stop.
     pub fn begin_stop(&self) {
         self.state.lock().stopping = true;
     }
@@ -99,13 +100,14 @@ impl SyncSignals {
     }
 
     fn finish_step(&self) {
-        // With the lock held, a thread can't miss this between its check of the backlog and its wait.
+        // The lock is taken so that a thread can't miss the notification between checking the backlog and
+        // waiting.
         let _state = self.state.lock();
         self.done.notify_all();
     }
 }
 
-/// Runs until it is closed. In the end, the store is synced and has a checkpoint.
+/// Runs the sync loop until it is closed. At the end, the store is synced and has a checkpoint.
 pub fn run(store: Arc<Store>, signals: Arc<SyncSignals>, metrics: Arc<Metrics>, failure: Failure) {
     loop {
         let open = signals.wait();
@@ -131,7 +133,8 @@ pub fn run(store: Arc<Store>, signals: Arc<SyncSignals>, metrics: Arc<Metrics>, 
             .observe_duration(took);
         match synced {
             Ok(()) => signals.finish_step(),
-            // Nothing is lost, because the raft log has it. The apply loop waits when the backlog is full.
+            // Nothing is lost, because the raft log has the unsynced entries. The apply loop waits once the
+            // backlog is full.
             Err(SyncError::NoSpace(error)) if !signals.is_stopping() => {
                 tracing::error!(
                     error = %error,

@@ -25,14 +25,16 @@ use crate::prefix_counts::prefix_of;
 use crate::queue::Queue;
 use metrics::Metrics;
 
-/// Number of queued requests from which on changes are left out. The changes are slices of what the store
-/// keeps in memory anyway. With more of them, it is faster to read history in large pieces.
+/// Once this many requests are queued, further changes are left out. Queued changes are only slices of what
+/// the store keeps in memory anyway, but beyond this number it is faster to read them from the store in large
+/// pieces.
 const QUEUE_MAX: usize = 1024;
 
 /// The loop pauses after a round with at least this many revisions and responses.
 const BUSY_REVISIONS: i64 = 8;
 const BUSY_RESPONSES: usize = 32;
-/// After a round with more bytes of changes, it does not pause: the outboxes could not take much more at once.
+/// The loop does not pause after a round with more bytes of changes than this, because the outboxes could not
+/// take much more at once.
 const PAUSE_BYTES_MAX: usize = 64 << 10;
 const PAUSE_PER_RESPONSE: Duration = Duration::from_micros(100);
 const PAUSE_MAX: Duration = Duration::from_millis(10);
@@ -66,7 +68,7 @@ pub enum Request {
     Count(WatcherCount),
 }
 
-/// The watchers of each prefix, as far as they are counted.
+/// A count of the watchers of each prefix, while it is in progress.
 pub struct WatcherCount {
     prefixes: Arc<Prefixes>,
     by_prefix: Vec<u64>,
@@ -75,7 +77,8 @@ pub struct WatcherCount {
     reply: oneshot::Sender<Vec<u64>>,
 }
 
-/// Watchers that are counted in one step, while the others wait for their events. That takes less than a millisecond.
+/// One step counts this many watchers. No events are sent in the meantime, but a step takes less than a
+/// millisecond.
 const COUNTED_IN_ONE_STEP: usize = 4096;
 
 /// Sends requests and changes to the watch loop.
@@ -83,7 +86,7 @@ const COUNTED_IN_ONE_STEP: usize = 4096;
 pub struct WatchHandle {
     shared: Arc<Shared>,
     opener: Opener,
-    /// One for each connection runtime.
+    /// There is one waker for each connection runtime.
     stream_wakers: Arc<[RuntimeWaker]>,
 }
 
@@ -91,7 +94,7 @@ struct Shared {
     queue: Queue<Request>,
     /// The number of streams that are open or being opened. If it is 0, no changes are queued.
     streams: AtomicUsize,
-    /// Changes up to this revision were left out. 0 if there are none.
+    /// The highest revision whose changes were left out of the queue, or 0 if none were.
     skipped: AtomicI64,
     counts: parking_lot::Mutex<watch::Metrics>,
 }
@@ -105,7 +108,7 @@ impl Wake for Shared {
 /// The request side of an open stream.
 pub struct OpenStream {
     pub id: StreamId,
-    /// To wait for room before each request.
+    /// The stream waits for room in its outbox before it sends each request.
     pub outbox: Outbox,
     shared: Arc<Shared>,
 }
@@ -130,7 +133,7 @@ impl Drop for StreamGuard {
 impl WatchHandle {
     /// Opens a stream. Returns its request side, its responses, and the guard that counts it as open.
     pub fn open(&self) -> (OpenStream, watch::Frames, StreamGuard) {
-        // Before the hub reads the current revision: see `publish`.
+        // The stream must be counted before the hub reads the current revision: see `publish`.
         self.shared.streams.fetch_add(1, Ordering::SeqCst);
         let guard = StreamGuard(self.shared.clone());
         let (outbox, frames) = self
@@ -155,8 +158,8 @@ impl WatchHandle {
         self.stream_wakers[runtime].clone().run().await;
     }
 
-    /// Sends changes to the hub, unless there are no streams. The changes have to be published before. So if
-    /// a new stream is not counted here yet, the hub finds them in the store when it opens the stream.
+    /// Sends changes to the hub, unless there are no streams. The changes must already be visible in the
+    /// store. So if a new stream is not counted here yet, the hub finds them there when it opens the stream.
     pub fn publish(&self, revision: i64, changes: Vec<mvcc::Change>) {
         if self.shared.streams.load(Ordering::SeqCst) == 0 {
             return;
@@ -181,7 +184,7 @@ impl WatchHandle {
         self.shared.queue.push_unbounded(request);
     }
 
-    /// The number of watchers by prefix. `None` if the loop has ended.
+    /// Returns the number of watchers of each prefix, or `None` if the loop has ended.
     pub async fn count_by_prefix(&self, prefixes: Arc<Prefixes>) -> Option<Vec<u64>> {
         let (reply, count) = oneshot::channel();
         self.send(Request::Count(WatcherCount {
@@ -290,7 +293,8 @@ impl WatchLoop {
                 .send_deferred(&mut |key, revision| previous(mvcc, key, revision));
             *self.shared.counts.lock() = self.hub.metrics();
             let pause = std::mem::take(&mut self.pause);
-            // Watchers that are catching up get one piece of history in each round.
+            // There is no pause while watchers are catching up, because they get only one piece of history
+            // per round.
             if !pause.is_zero() && self.hub.next_job().is_none() {
                 std::thread::sleep(pause);
             }
@@ -402,8 +406,9 @@ fn join_published(requests: &mut Vec<Request>) {
     });
 }
 
-/// The time to collect further changes after this many revisions have led to this many responses. A response costs the
-/// server and its client far more than one more event in it. Single writes and few watchers never cause a pause.
+/// Returns how long to collect further changes, after a round in which this many revisions have led to this
+/// many responses. A response costs the server and its client far more than one more event within it. Single
+/// writes and few watchers never cause a pause.
 fn pause_after(revisions: i64, bytes: usize, responses: usize) -> Duration {
     if revisions >= BUSY_REVISIONS && responses >= BUSY_RESPONSES && bytes <= PAUSE_BYTES_MAX {
         PAUSE_PER_RESPONSE.saturating_mul(responses as u32).min(PAUSE_MAX)

@@ -7,7 +7,7 @@ use proto::raftpb::{self, Entry, Snapshot};
 
 use crate::shared_status::Replicated;
 
-/// For the log loop.
+/// An item in the log loop's queue.
 pub enum LogWrite {
     /// Write this, and report it to the raft loop.
     Append(Append),
@@ -15,7 +15,7 @@ pub enum LogWrite {
     Snapshot(raftpb::SnapshotMetadata),
 }
 
-/// For the apply loop.
+/// An item in the apply loop's queue.
 pub enum Committed {
     Entry(Entry),
     /// Replaces everything applied so far. The entries up to its index will not follow.

@@ -1,6 +1,7 @@
 //! Proposals: the checks before them, and waiting for their results.
 //!
-//! A future is as large as the largest one that it awaits, and is copied for each request. So rare steps are in a box.
+//! A future is as large as the largest one that it awaits, and is copied for each request. So the futures of
+//! rare steps are boxed.
 
 use std::cell::RefCell;
 use std::pin::Pin;
@@ -25,19 +26,21 @@ use crate::loops::raft::Command;
 use crate::pending::{PendingRequests, ProposalResult, RequestId};
 use crate::request_time::TimeSpent;
 
-/// A proposal may time out this much too late, so that one pass over the pending ones finds many.
+/// A proposal may time out this much after its deadline, so that one pass over the pending proposals expires
+/// many of them.
 const EXPIRY_DELAY: Duration = Duration::from_millis(10);
 
-/// Without a leader, proposals time out this many ticks later. By then the raft node has refused those that it
-/// never passed to raft, with an error after which clients may repeat them.
+/// Without a leader, proposals time out this many ticks later. By then the raft node has refused those that
+/// it never passed to raft, with an error that lets clients retry.
 const LEADERLESS_DELAY_TICKS: u32 = 3;
 
 thread_local! {
-    /// For the data of entries. The log drops them in the order in which they were proposed.
+    /// The data of entries is allocated here. An arena suits it, because the log drops entries in the order
+    /// in which they were proposed.
     static ARENA: RefCell<Arena> = RefCell::default();
 }
 
-/// Gets the first key of a request that was slow, and the time that it took.
+/// A callback that gets the first key of a slow request, and the time that the request took.
 pub type OnSlow<'a> = &'a (dyn Fn(&[u8], Duration) + Sync);
 
 const IGNORE_SLOW: OnSlow<'static> = &|_, _| {};
@@ -54,7 +57,7 @@ pub trait Witness: Sync {
 pub enum Proposer<'a> {
     /// This member itself.
     Member,
-    /// This member as the leader of a term. The proposal is valid only while it is that.
+    /// This member as the leader of a term. The proposal is valid only while the member leads in that term.
     Leader(Term),
     User {
         identity: Principal,
@@ -106,7 +109,8 @@ impl Replica {
         proposer: Proposer<'a>,
         request: R,
     ) -> impl Future<Output = ProposalResult> + Send + use<'a, R> {
-        // `--max-request-bytes` is for clients. A member that cannot publish itself would never get ready.
+        // `--max-request-bytes` applies only to clients. A member that could not publish itself would never
+        // become ready.
         let (identity, bytes_max, only_in, witness, on_slow) = match proposer {
             Proposer::Member => (Principal::default(), usize::MAX, None, None, IGNORE_SLOW),
             Proposer::Leader(term) => (self.root(), usize::MAX, Some(term), None, IGNORE_SLOW),
@@ -142,7 +146,8 @@ impl Replica {
         if cost == 0 || self.store.size() + cost < quota {
             return Ok(());
         }
-        // The other members have compressed the backlog that this one has applied, and found room.
+        // Data that this member has applied as a backlog but not compressed yet does not count. The other
+        // members have compressed it already, and it fitted their quota.
         let backlog = self
             .store
             .uncompressed_bytes(self.backlog_end.load(Ordering::Relaxed));
@@ -218,7 +223,8 @@ impl Replica {
         let mut submitted_at = start.at;
         if !is_leaders_own && self.status.has_alarms() {
             Box::pin(self.check_alarms(&proposal.data)).await?;
-            // The check may have waited for a new leader. With the earlier time, the proposal could count as lost.
+            // The check may have waited for a new leader. With the earlier time, the proposal could count as
+            // lost.
             submitted_at = Instant::now();
         }
         let backlog_max = if !proposal.urgent {
@@ -266,7 +272,7 @@ impl Replica {
         began: Instant,
     ) -> Result<PendingProposal<'_>, ErrorKind> {
         match self.status.out_of_service() {
-            // The operator has to log in to end a halt.
+            // Logins are allowed during a halt, because the operator has to log in to end it.
             Some(ErrorKind::TwoLineages) if is_login(&payload) => {}
             Some(reason) => return Err(reason),
             None => {}
@@ -289,7 +295,8 @@ impl Replica {
         Ok(proposal)
     }
 
-    /// Fails the proposals that get no result in time, and never returns. One timer for all costs less than one for each.
+    /// Fails the proposals that get no result in time, and never returns. One timer for all costs less than
+    /// one for each.
     pub async fn expire_proposals(self: Arc<Self>) {
         loop {
             let timeout = match self.leader() {
@@ -306,7 +313,8 @@ impl Replica {
         }
     }
 
-    /// The error for a request that got no result in time. It may be in a log, even if there is no leader now.
+    /// The error for a request that got no result in time. It may be in a log, even if there is no leader
+    /// now.
     fn timeout_error(&self, started_ms: u64) -> ErrorKind {
         let raft = self.status.raft();
         let status = raft_node::Status {

@@ -19,7 +19,8 @@ impl Replica {
         self.barrier(true)
     }
 
-    /// Waits until a quorum has confirmed the leader. Unlike a read, it does not wait for entries to be applied.
+    /// Waits until a quorum has confirmed the leader. Unlike a read, it does not wait for entries to be
+    /// applied.
     pub fn confirm_leader(&self) -> impl Future<Output = Result<(), ErrorKind>> + Send {
         self.barrier(false)
     }
@@ -73,8 +74,9 @@ impl Replica {
         index.map_err(|_| ErrorKind::Stopped)?
     }
 
-    /// The read that health checks do. It succeeds if a range request would. A linearizable one also waits for the
-    /// writes in progress, because a read index needs no disk. The caller sets a timeout.
+    /// Does the read of a health check, which succeeds if a range request would. A linearizable check also
+    /// waits for the writes in progress, because a read index alone would not notice a hanging disk. The
+    /// caller sets a timeout.
     pub async fn probe(&self, linearizable: bool) -> Result<(), ErrorKind> {
         if linearizable {
             if let Some(stall) = self.status.stall() {

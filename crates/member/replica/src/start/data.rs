@@ -40,7 +40,8 @@ pub struct SharedData {
     /// The contents of the raft log.
     pub restored: Restored,
     pub keys: i64,
-    /// Distinguishes restored members that have as many keys but other contents. Such members must form no cluster.
+    /// This digest distinguishes restored members that have the same number of keys but other contents. Such
+    /// members must not form a cluster.
     pub restored_digest: i64,
 }
 
@@ -79,7 +80,7 @@ pub fn open(config: &Config, bootstrap: Option<&Bootstrap>) -> Result<(SharedDat
         restored,
     } = Storage::open(disk, &dir, storage_options, bootstrap, SystemTime::now())?;
     if config.archive.is_some() {
-        // The end of the archive is not known yet.
+        // All compacted changes are held, because it is not known yet where the archive ends.
         store.hold(0, 0);
     }
     let restored_digest = state_transfer::restored_digest(&recovered.tables);

@@ -1,5 +1,5 @@
-//! The third phase of a start: creates raft, the connections to other members and the watch hub, and puts them into
-//! the [`Replica`]. No thread runs yet.
+//! The third phase of a start: creates raft, the connections to other members and the watch hub, and puts
+//! them into the [`Replica`]. No thread runs yet.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,5 +1,5 @@
-//! The second phase of a start: derives from a member's data the identity of its lineage, and whether others have to
-//! confirm its ID.
+//! The second phase of a start: derives from a member's data the identity of its lineage, and whether others
+//! have to confirm its ID.
 
 use std::sync::Arc;
 
@@ -69,7 +69,8 @@ pub fn determine(
     Ok((Arc::new(Lineages::new(lineage, sources)), unconfirmed))
 }
 
-/// The member in this configuration, before its log has taken part in raft.
+/// Describes the member in this configuration for the ID check, assuming that its log has not taken part in
+/// raft yet.
 pub fn unconfirmed_member(
     config: &Config,
     id: MemberId,
@@ -94,7 +95,7 @@ pub struct Facts<'a> {
     pub keys: i64,
     /// The identity in the store's file.
     pub stored: Option<Lineage>,
-    /// The record of an earlier process that was founding.
+    /// The record that an earlier process has left while it was bootstrapping.
     pub recorded: Option<Founding>,
     /// The identity of the members that this one has joined, if it had no data.
     pub joined: Option<LineageIdentity>,
@@ -109,7 +110,8 @@ impl Facts<'_> {
         }
     }
 
-    /// `None` if the lineage has an identity, or may have one that this member has missed.
+    /// Returns the bootstrap that this member is taking part in. It is `None` if the lineage has an identity,
+    /// or may have one that this member has missed.
     pub fn founding(&self) -> Option<Founding> {
         let (origin, founders) = match (self.stored, founder_count(self.restored), self.joined) {
             (Some(_), ..) => return None,
@@ -121,7 +123,8 @@ impl Facts<'_> {
         Some(Founding { origin, founders })
     }
 
-    /// The origin of a log with only the founders. `etcdutl snapshot restore` adds a snapshot after them.
+    /// Returns the origin of a log that has only the bootstrap members. A snapshot after them shows that
+    /// `etcdutl snapshot restore` has written it.
     fn origin(&self) -> Origin {
         if self.restored.snapshot.index == 0 && self.revision <= Revision::FIRST {
             Origin::Nothing
@@ -133,8 +136,9 @@ impl Facts<'_> {
         }
     }
 
-    /// Whether the record still holds. A later snapshot may stand for the entry with the identity. Writes or the member's
-    /// own publication show that Go members or an older release have served this lineage.
+    /// Whether the recorded bootstrap is still in progress. It is not after a later snapshot, which may stand
+    /// for the entry with the identity. Nor is it after writes or the member's own publication, which show
+    /// that etcd members or an older release have served this lineage.
     fn is_unfinished(&self, founding: &Founding) -> bool {
         let (snapshot_index, revision) = match founding.origin {
             Origin::Backup { revision, .. } => (founding.founders, revision),
@@ -165,7 +169,7 @@ impl Facts<'_> {
         }
         let mut members: Vec<_> = self.membership.members().cloned().collect();
         if self.membership.get(self.id).is_none() {
-            // After a crash, only the log may have the addition of this member.
+            // After a crash, the addition of this member may be in the log but not yet in the store.
             members = members_after(members, &self.restored.entries);
         }
         let recorded = members.iter().find(|member| member.id == self.id)?;

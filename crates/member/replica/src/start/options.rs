@@ -15,11 +15,11 @@ pub struct StartOptions {
     pub runtimes: usize,
     /// The runtime for connections to other members.
     pub peer_runtime: Handle,
-    /// For small requests to other members.
+    /// The client for small requests to other members.
     pub client: peer::Client,
-    /// For connections to other members.
+    /// The TLS settings for connections to other members.
     pub tls: Option<tls::Client>,
-    /// The tokens of signed-in users. `None` with JWT, which members do not have to store.
+    /// The tokens of signed-in users. It is `None` with JWT, whose tokens members need not store.
     pub tokens: Option<Arc<Mutex<Tokens>>>,
     /// The initial cluster, if there is no data yet.
     pub bootstrap: Option<Bootstrap>,

@@ -126,8 +126,8 @@ pub struct Running {
     pub replica: Arc<Replica>,
     /// Reports when a loop has failed.
     pub failure: Failure,
-    /// Set if another member has to confirm the ID of this one first. Until [`Replica::take_part`] is called,
-    /// this member ignores all messages.
+    /// This is set if another member has to confirm the ID of this one first. Until [`Replica::take_part`] is
+    /// called, this member ignores all messages.
     pub unconfirmed: Option<UnconfirmedMember>,
     channels: Channels,
     clock_thread: JoinHandle<()>,

@@ -24,12 +24,13 @@ use crate::pending::Done;
 use crate::queue::Queue;
 use crate::replica::Replica;
 
-/// Maximum number of entries in a batch. Their results are returned together, so a batch should be short.
+/// The maximum number of entries in a batch. Their results are returned together, so a batch should be short.
 const BATCH_ENTRIES_MAX: usize = 1024;
 /// No more entries are added to a batch of this size.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
-/// Bytes of applied entries after which a raft snapshot is due even if they are few. A start reads them into memory.
+/// A raft snapshot is due after this many bytes of applied entries, even if the entries are few, because a
+/// start reads them all into memory.
 const SNAPSHOT_BYTES: u64 = 256 << 20;
 
 pub(super) enum ApplyError {
@@ -43,7 +44,7 @@ pub struct Applier {
     pub machine: Machine,
     /// Creates new revisions.
     pub head: Head,
-    /// The tokens of signed-in users. `None` with JWT, which members do not have to store.
+    /// The tokens of signed-in users. It is `None` with JWT, whose tokens members need not store.
     pub tokens: Option<Arc<Mutex<Tokens>>>,
     /// The members of the raft group as of the last applied entry.
     pub conf_state: ConfState,
@@ -94,7 +95,7 @@ impl Applier {
     fn install(&mut self, snapshot: &Snapshot) -> Result<(), String> {
         let began = Instant::now();
         let index = snapshot.metadata.as_ref().map_or(0, |metadata| metadata.index);
-        // Not reset if the installation fails, because then the member stops.
+        // If the installation fails, this gauge need not be reset, because the member stops.
         self.replica
             .metrics
             .server_snapshot_apply_in_progress_total
@@ -158,7 +159,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Applies the first entries as one batch. Returns how many.
+    /// Applies as many of the entries as fit into one batch, and returns their number.
     fn apply_batch(&mut self, entries: &[Entry]) -> Result<usize, String> {
         let entries = &entries[..entries.len().min(BATCH_ENTRIES_MAX)];
         let (mut results, mut digests) = (
@@ -205,16 +206,18 @@ impl Applier {
                 _ => None,
             })
             .collect();
-        // Lease requests and membership changes wait until the raft loop knows of these.
+        // Lease requests and membership changes wait until the raft loop has learned of these effects, so
+        // they must reach it promptly.
         let is_awaited = |effect: &Effect| matches!(effect, Effect::FirstOfTerm | Effect::ConfChange(_));
         let is_urgent = effects.iter().any(|(_, effect)| is_awaited(effect));
         effects
             .into_iter()
             .for_each(|(_, effect)| self.notify_loops(effect));
-        // After the effects: a reader that sees this index also sees the members and alarms as of it.
+        // The index is published after the effects, so that a reader that sees it also sees the members and
+        // alarms as of that entry.
         self.replica.status.set_applied(last.index);
-        // Before raft learns of the entries. If one is the first of a new leader, raft reports earlier proposals
-        // without a result as lost.
+        // The results are returned before raft learns that the entries are applied. If one of them is the
+        // first entry of a new leader, raft reports all earlier proposals that still have no result as lost.
         let returned_at = Instant::now();
         let done = |outcome, revision| Done {
             outcome,
@@ -225,8 +228,8 @@ impl Applier {
             .into_iter()
             .map(|(id, outcome, revision)| (id, outcome.map(|outcome| done(outcome, revision))));
         self.replica.pending.complete(results);
-        // In one command: raft must never count an entry as applied while it still has the configuration
-        // before it.
+        // The index and the membership changes go in one command, because raft must never count an entry as
+        // applied while it still has the earlier configuration.
         let applied = Input::Applied {
             index: last.index,
             conf_changes,
@@ -239,7 +242,8 @@ impl Applier {
         if is_compared {
             self.request_comparison(last.index);
         }
-        // After a downgrade of the cluster, members of the older version refuse entries of the newer one.
+        // After a downgrade, members of the older version would refuse entries of the newer one. So a
+        // snapshot replaces all earlier entries.
         let is_downgraded = self.machine.cluster().version() < version;
         // As in etcd, the entry after `--snapshot-count` triggers the snapshot.
         if is_downgraded
@@ -300,9 +304,11 @@ impl Applier {
         Ok(applied)
     }
 
-    /// Keeps the state after the entry at `index`, which was the last one of its batch.
+    /// Takes a snapshot of the store for a comparison as of the entry at `index`, which must be the last one
+    /// of its batch.
     fn request_comparison(&self, index: Index) {
-        // Until then, the snapshot would have changes that other members have dropped.
+        // While a compaction is unfinished, the snapshot would have changes that other members have already
+        // dropped.
         let is_compacted = self.replica.compactions.finished() >= self.head.compacted();
         let snapshot = is_compacted.then(|| self.replica.store.snapshot().ok()).flatten();
         self.replica.comparisons.request(Requested { index, snapshot });

@@ -44,8 +44,8 @@ impl Applier {
         }
     }
 
-    /// Counts the operations of an entry that made this many changes. Puts are counted when they are
-    /// published.
+    /// Counts the operations of an entry that has made `changes` changes. Puts are counted later, when they
+    /// are published.
     pub(super) fn count_operations(&self, applied: &Applied, changes: usize) {
         let metrics = &self.replica.metrics;
         match &applied.outcome {

@@ -29,8 +29,8 @@ impl Applier {
         self.sync.appended(backlog);
     }
 
-    /// Publishes a change of users, roles or tokens. This happens before later changes are published:
-    /// otherwise a user could read data that is newer than the loss of the permission for it. Tokens come
+    /// Publishes a change of users, roles or tokens. This must happen before later changes are published, or
+    /// a user could read data that was written after the permission for it was revoked. Tokens are updated
     /// first, so that no token is valid at a later auth revision than the one that ended it.
     pub(super) fn publish_auth_change(&self, tokens: TokenEffect) {
         let now_ms = self.replica.started.elapsed().as_millis() as u64;
@@ -103,7 +103,8 @@ impl Applier {
             }
             Effect::Published(_) => {
                 self.publish_replicated();
-                // After a crash, this member must still know that the other one has run: see module `id_check`.
+                // The commit index is written now, so that this member still knows after a crash that the
+                // other one has run: see module `id_check`.
                 self.replica.raft.send_via_clock(Input::WriteCommit.into());
             }
             Effect::Alarms | Effect::ClusterVersion | Effect::Downgrade => {

@@ -1,7 +1,8 @@
 //! Passes committed entries and snapshots to the apply loop.
 //!
-//! The raft loop waits when that queue is full. After a snapshot it must not: the installation takes a while, and a
-//! follower that is silent for so long falls behind the leader's log and needs the next snapshot.
+//! The raft loop normally waits when that queue is full. After a snapshot it must not wait: the installation
+//! takes a while, and a follower that is silent for that long lags beyond the leader's log and needs another
+//! snapshot.
 
 use std::sync::Arc;
 
@@ -10,15 +11,15 @@ use proto::raftpb::{Entry, Snapshot};
 use crate::loops::work::Committed;
 use crate::queue::Queue;
 
-/// Memory of the first entries after a snapshot, which are queued without waiting. A leader keeps as much for a
-/// follower that catches up.
+/// After a snapshot, this many bytes of entries are queued without waiting. A leader keeps the same amount
+/// for a follower that is catching up.
 const AFTER_SNAPSHOT_BYTES: u64 = 512 << 20;
 
 pub struct ApplyQueue {
     queue: Arc<Queue<Committed>>,
-    /// [`AFTER_SNAPSHOT_BYTES`] or less.
+    /// This is [`AFTER_SNAPSHOT_BYTES`], or less under a memory limit.
     allowance_max: usize,
-    /// The rest of `allowance_max`.
+    /// The number of bytes that may still be queued without waiting.
     allowance: usize,
 }
 
@@ -31,13 +32,13 @@ impl ApplyQueue {
         }
     }
 
-    /// Does not wake the apply loop.
+    /// Queues a snapshot, without waking the apply loop.
     pub fn push_snapshot(&mut self, snapshot: Snapshot) {
         self.allowance = self.allowance_max;
         self.queue.push_unbounded_no_wake(Committed::Snapshot(snapshot));
     }
 
-    /// Wakes the apply loop only if it has to wait for room.
+    /// Queues entries. It wakes the apply loop only if it has to wait for room in the queue.
     pub fn push_entries(&mut self, entries: Vec<Entry>) {
         let entries = entries.into_iter();
         if self.allowance == 0 {

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-/// When the clock thread wakes up next: at `planned` until that has passed, whatever else has woken it. After
-/// that one tick later, or one tick after `now` if it is late.
+/// Returns when the clock thread has to wake up next. If something else has woken it early, that is still
+/// `planned`. Otherwise it is one tick after `planned`, or one tick after `now` if even that has passed.
 pub fn next_wake_up(planned: Instant, now: Instant, tick: Duration) -> Instant {
     match planned + tick {
         _ if now < planned => planned,

@@ -26,7 +26,7 @@ pub enum Command {
     },
     /// Return the read index for a linearizable read.
     ReadIndex {
-        /// Otherwise it is returned as soon as a quorum has confirmed the leader.
+        /// If false, the index is returned as soon as a quorum has confirmed the leader.
         waits_for_apply: bool,
         reply: oneshot::Sender<Result<Index, ErrorKind>>,
     },
@@ -42,7 +42,7 @@ impl From<Input> for Command {
 }
 
 impl Command {
-    /// The number of proposals in it, of this member or of a follower.
+    /// Returns the number of proposals in this command, whether from this member or forwarded by a follower.
     pub(super) fn proposals(&self) -> usize {
         match self {
             Command::Propose(_) => 1,

@@ -1,4 +1,5 @@
-//! Members whose log contradicts this one's, so that one of the two has lost acknowledged entries.
+//! Tracks the members whose log contradicts this one's, which means that one of the two has lost acknowledged
+//! entries.
 
 use std::collections::HashMap;
 
@@ -12,13 +13,13 @@ pub struct Contradictions(HashMap<MemberId, Contradiction>);
 #[derive(Clone, Copy)]
 struct Contradiction {
     term: Term,
-    /// The entry that this log lacks. `None` if the logs have different entries.
+    /// The index of the entry that this log lacks, or `None` if the logs have different entries.
     missing: Option<Index>,
 }
 
 impl Contradictions {
-    /// Records a refused message. Returns whether it is the first from this member in this term, because every
-    /// heartbeat reveals a contradiction again.
+    /// Records a refused message. Returns whether it is the first from this member in this term, because
+    /// every heartbeat reveals a contradiction again.
     pub fn record(&mut self, from: MemberId, term: Term, error: &StepError) -> bool {
         let missing = match error {
             StepError::BeyondLog { index, .. } => Some(*index),
@@ -28,8 +29,9 @@ impl Contradictions {
         before.is_none_or(|before| before.term != term)
     }
 
-    /// Whether the log of this leader contradicts this one, which is committed up to `committed`. A member with an
-    /// older copy of its data works again when the leader has sent it all entries that it lacked.
+    /// Whether the log of this leader still contradicts this member's, which is committed up to `committed`.
+    /// A member that started from an older copy of its data serves again once the leader has sent it all
+    /// entries that it lacked.
     pub fn includes(&self, leader: MemberId, term: Term, committed: Index) -> bool {
         let last = self.0.get(&leader).filter(|last| last.term == term);
         last.is_some_and(|last| last.missing.is_none_or(|missing| committed < missing))

@@ -44,7 +44,7 @@ pub struct Outputs {
     pub metrics: Arc<Metrics>,
 }
 
-/// The raft node, and what a round needs besides.
+/// The raft node, together with everything else that a round needs.
 pub struct Driver {
     node: RaftNode,
     outputs: Outputs,
@@ -70,12 +70,12 @@ pub struct Driver {
     /// When each member was last sent a heartbeat, while this one leads.
     heartbeats_sent_at: HashMap<u64, Instant>,
     contradictions: Contradictions,
-    /// As last published.
+    /// The status that was last published.
     status: Status,
 }
 
 impl Driver {
-    /// Continues from `restored`.
+    /// Creates a raft node that continues from the log in `restored`.
     pub fn new(
         config: &Config,
         id: MemberId,
@@ -239,19 +239,20 @@ impl Driver {
         }
         self.publish_status(effects.status);
         self.record_heartbeats(&effects.send);
-        // Also without messages, as in Go: a lone leader has none.
+        // As in etcd, the failpoint is hit even without messages, because a lone leader never has any.
         failpoint::hit(match self.status.role {
             Role::Leader => "raftBeforeLeaderSend",
             _ => "raftBeforeFollowerSend",
         });
-        // Before the append is written, so that the other members write theirs at the same time.
+        // Messages are sent before the append is written, so that the other members write theirs at the same
+        // time.
         self.outputs.peers.send(effects.send);
         self.outputs.peers.send_snapshots(effects.send_snapshots);
         if let Some(append) = effects.append {
             self.last_append = append.number;
             self.outputs.status.record_entries(&append.entries);
-            // Regardless of the capacity: the log thread may be running this round, and would wait for
-            // itself. The number of appends is limited by the number of pending requests.
+            // This ignores the queue's capacity, because the log thread may be running this round, and would
+            // wait for itself. The number of appends is limited by the number of pending requests.
             self.outputs.log.push_unbounded(LogWrite::Append(append));
         }
         if let Some(snapshot) = effects.restore {
@@ -309,8 +310,8 @@ impl Driver {
         }
     }
 
-    /// Returns an error for requests that were lost together with an earlier leader. Clients understand it as an
-    /// unknown outcome.
+    /// Fails the requests that were lost with an earlier leader. Clients understand the error as an unknown
+    /// outcome.
     fn fail_lost(&self, lost: &LostProposals) {
         let count = self.outputs.pending.fail(|id, began_ms| {
             lost.contains(id, began_ms)

@@ -1,25 +1,26 @@
 //! Decides how long proposals wait for others to share an append with.
 //!
-//! A sync, and the messages and wake-ups around it, cost as much CPU time as a dozen puts or more. Proposals that arrive
-//! during a sync share the next one anyway. But with a fast disk these are few, and a busy member would spend most of
-//! its time on syncs.
+//! A sync, and the messages and wake-ups around it, cost as much CPU time as a dozen puts or more. Proposals
+//! that arrive during a sync share the next one anyway. But with a fast disk these are few, and a busy member
+//! would spend most of its time on syncs.
 //!
-//! Clients that get a response tend to send their next request at once. So after a sync that many proposals shared, the
-//! member *gathers*: it waits until as many new ones have arrived, or until a deadline. Responses never wait for that. A
-//! follower does the same with the proposals that it forwards.
+//! Clients that get a response tend to send their next request at once. So after a sync that many proposals
+//! shared, the member *gathers*: it waits until as many new ones have arrived, or until a deadline. Responses
+//! never wait for that. A follower does the same with the proposals that it forwards.
 
 use std::time::{Duration, Instant};
 
-/// After a sync that fewer proposals shared, the next ones do not wait.
+/// After a sync that was shared by fewer proposals than this, the next ones do not wait.
 const GROUP_MIN: usize = 8;
-/// This many proposals wait for no more. The share of each in the cost of a sync is small by then.
+/// A group of this many proposals waits for no more, because each one's share of the cost of a sync is small
+/// by then.
 const GROUP_MAX: usize = 128;
-/// The time to wait for each proposal that is expected. If they arrive more slowly, the groups shrink, and the wait
-/// with them.
+/// The time to wait for each proposal that is expected. If they arrive more slowly, the groups shrink, and
+/// the wait with them.
 const WAIT_PER_PROPOSAL: Duration = Duration::from_micros(100);
 const WAIT_MAX: Duration = Duration::from_millis(3);
-/// With other members, a group also costs messages, and a sync on each of them. So a large one waits this long for each
-/// proposal even beyond [`WAIT_MAX`], which takes some 20,000 writes a second.
+/// With other members, a group also costs messages and a sync on each of them. So a large group waits this
+/// long per proposal, even beyond [`WAIT_MAX`]. Groups of that size need about 20,000 writes per second.
 const REPLICATED_WAIT_PER_PROPOSAL: Duration = Duration::from_micros(50);
 
 #[derive(Default)]
@@ -51,13 +52,14 @@ impl GroupCommit {
         self.gathering.is_some()
     }
 
-    /// Entries were passed to the log.
+    /// Records that entries were passed to the log.
     pub fn appended(&mut self, is_replicated: bool) {
         self.is_replicated = is_replicated;
         self.last_group += std::mem::take(&mut self.arrived);
     }
 
-    /// Entries have become durable. A deadline that is already set is never postponed.
+    /// Records that entries have become durable, and begins to gather if their group was large. A deadline
+    /// that is already set is never postponed.
     pub fn synced(&mut self, now: Instant) {
         let group = std::mem::take(&mut self.last_group);
         let missing = group.min(GROUP_MAX.saturating_sub(self.arrived));
