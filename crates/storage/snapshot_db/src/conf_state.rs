@@ -1,9 +1,9 @@
-//! The conf state as JSON, as Go etcd stores it in bucket `meta`.
+//! Encodes and decodes the conf state as the JSON that etcd stores in bucket `meta`.
 
 use proto::raftpb::ConfState;
 use serde::{Deserialize, Serialize};
 
-/// A conf state as Go writes it. Lists may be missing or `null`.
+/// A conf state as etcd writes it. Lists may be missing or `null`.
 #[derive(Serialize, Deserialize)]
 struct Json {
     #[serde(default, skip_serializing_if = "is_empty")]

@@ -11,16 +11,16 @@ use types::Revision;
 use crate::import::{ImportError, LogPosition, Source};
 use crate::{AUTH_REVISION, CONSISTENT_INDEX, KEY_BUCKET};
 
-/// A bbolt file whose rows are checked.
+/// A bbolt file whose rows have been checked.
 pub struct Database {
     source: Source,
-    /// Its position in the log and its revisions. The term is 0 if the file does not have it.
+    /// The file's position in the log, and its revisions. The term is 0 if the file does not have it.
     pub commit: Commit,
     pub tables: Tables,
 }
 
 impl Database {
-    /// Reads the whole file.
+    /// Opens the file, and checks all of its rows.
     pub fn open(disk: &dyn Disk, path: &Path) -> Result<Database, ImportError> {
         let source = Source::open(disk, path)?;
         let mut tables = source.tables()?;
@@ -53,8 +53,8 @@ impl Database {
     }
 }
 
-/// Whether a file has no keys and no applied entry. Go etcd creates such a file before it looks at its log, and
-/// leaves it if it then fails to start.
+/// Whether a file has no keys and no applied entry. etcd creates such a file before it reads its log, and
+/// leaves it there if it then fails to start.
 pub fn is_blank(disk: &dyn Disk, path: &Path) -> Result<bool, ImportError> {
     if disk.open(path).and_then(|file| file.is_empty()).unwrap_or(false) {
         return Ok(true);
@@ -77,7 +77,7 @@ pub fn is_blank(disk: &dyn Disk, path: &Path) -> Result<bool, ImportError> {
     Ok(true)
 }
 
-/// The number that counts changes of users and roles. It begins at 1.
+/// Returns the auth revision, which counts the changes of users and roles from 1 on.
 pub fn auth_revision(tables: &Tables) -> u64 {
     let rows = tables.get(&Table::Auth);
     let row = rows.and_then(|rows| rows.get(AUTH_REVISION.as_bytes()));

@@ -18,7 +18,7 @@ use crate::{
     AUTH_REVISION, CONF_STATE, CONSISTENT_INDEX, FINISHED_COMPACT, KEY_BUCKET, SCHEDULED_COMPACT, TERM,
 };
 
-/// Size of a chunk, as in etcd.
+/// The size of a chunk is the same as in etcd.
 const PIECE_BYTES: usize = 32 << 10;
 
 /// The stored auth revision of a cluster whose users and roles were never changed.
@@ -27,19 +27,19 @@ const FIRST_AUTH_REVISION: [u8; 8] = 1u64.to_be_bytes();
 /// The buckets of a snapshot, in the order of the file.
 struct Buckets {
     tables: BTreeMap<&'static str, BTreeMap<Bytes, Bytes>>,
-    /// A last row of bucket `key`, which skips revisions.
+    /// If set, bucket `key` ends with an empty row at this revision, which skips the revisions before it.
     bump: Option<Revision>,
 }
 
 impl Buckets {
-    /// `finished`: the compact revision up to which obsolete changes are removed.
+    /// `finished` is the revision of the last compaction that has finished removing obsolete changes.
     fn new(snapshot: &Snapshot, finished: i64, change: &rewrite::Change<'_>) -> Self {
         let mut tables = Tables::clone(snapshot.tables());
         let rows = tables.entry(Table::Meta).or_default();
         rows.remove(BUMP_ROW);
         rows.extend(meta(snapshot, finished));
-        // A Go member that receives this file while it is running reads a missing row as 0, and would count
-        // from there.
+        // The row must exist. An etcd member that receives this file while it is running would read a missing
+        // row as 0, and count from there.
         let auth = tables.entry(Table::Auth).or_default();
         auth.entry(AUTH_REVISION.into())
             .or_insert(Bytes::from_static(&FIRST_AUTH_REVISION));
@@ -65,7 +65,7 @@ impl Buckets {
     }
 }
 
-/// Rows that a Go member has in bucket `meta`. The store has them in its commit records.
+/// Returns the rows that etcd keeps in bucket `meta`, and that the store keeps in its commit records instead.
 fn meta(snapshot: &Snapshot, finished: i64) -> BTreeMap<Bytes, Bytes> {
     let commit = snapshot.commit();
     let mut rows: BTreeMap<Bytes, Bytes> = BTreeMap::new();
@@ -126,12 +126,12 @@ fn insert<T, K: Ord>(
     })
 }
 
-/// Size of a revision as a bbolt key. The key of a tombstone has a mark at its end.
+/// Returns the size of a revision as a bbolt key. The key of a tombstone ends with an extra byte.
 fn key_len(tombstone: bool) -> usize {
     17 + usize::from(tombstone)
 }
 
-/// Replaces the content of `key`.
+/// Writes the bbolt key of a change into `key`, replacing what was there.
 fn write_bolt_key(change: &Change, key: &mut Vec<u8>) {
     key.clear();
     key.extend_from_slice(&change.rev.to_bolt_key());
@@ -140,7 +140,7 @@ fn write_bolt_key(change: &Change, key: &mut Vec<u8>) {
     }
 }
 
-/// A bbolt file that can be written. Its length is already known.
+/// A bbolt file that is planned but not written yet, so its length is already known.
 pub struct Export {
     snapshot: Snapshot,
     buckets: Buckets,
@@ -149,7 +149,8 @@ pub struct Export {
 }
 
 impl Export {
-    /// Plans the file. `finished`: the compact revision up to which obsolete changes are removed.
+    /// Plans the file. `finished` is the revision of the last compaction that has finished removing obsolete
+    /// changes.
     pub fn new(snapshot: Snapshot, finished: i64) -> Self {
         Self::changed(snapshot, finished, &rewrite::Change::Nothing)
     }
@@ -175,7 +176,6 @@ impl Export {
         &self.snapshot
     }
 
-    /// Length of the file in bytes.
     #[allow(clippy::len_without_is_empty)]
     pub fn len(&self) -> u64 {
         self.len
@@ -232,8 +232,9 @@ fn flush(pending: &mut Vec<u8>, least: usize, send: &mut impl FnMut(Bytes) -> bo
     true
 }
 
-/// Streams a backup. `send` gets each chunk with the number of bytes that follow it, and at the end the
-/// SHA-256 of all chunks. It returns `false` if the receiver is gone. `lineage` is the ID of the store's lineage.
+/// Streams a backup. `send` gets each chunk together with the number of bytes that follow it, and at the end
+/// the SHA-256 of all chunks. It returns `false` if the receiver is gone. `lineage` is the ID of the store's
+/// lineage.
 pub fn backup(
     snapshot: Snapshot,
     finished: i64,
@@ -255,8 +256,8 @@ pub fn backup(
     Ok(())
 }
 
-/// CRC-32C of all buckets: names, keys and values, except for rows that differ between members with equal
-/// content. This is the response to `Maintenance.Hash`.
+/// Computes the response to `Maintenance.Hash`: the CRC-32C of the names, keys and values of all buckets. It
+/// leaves out the rows that differ between members with equal content.
 pub fn hash(snapshot: &Snapshot, finished: i64) -> Result<u32, ReadError> {
     const OF_ONE_MEMBER: [&[u8]; 3] = [CONSISTENT_INDEX.as_bytes(), TERM.as_bytes(), b"storageVersion"];
     let buckets = Buckets::new(snapshot, finished, &rewrite::Change::Nothing);

@@ -25,8 +25,8 @@ pub enum HashError {
     Range(RangeError),
 }
 
-/// Hashes the keys in a file up to a revision; 0 is the newest. `report` gets the progress of building the
-/// index.
+/// Hashes the keys in a file up to `revision`, where 0 stands for the newest. `report` gets the progress of
+/// building the index.
 pub fn hash_kv(disk: &dyn Disk, path: &Path, revision: i64, report: Report<'_>) -> Result<HashKv, HashError> {
     let mvcc = open_keys(disk, path, report)?;
     mvcc.hash_kv(revision).map_err(HashError::Range)
@@ -67,7 +67,7 @@ pub fn open_keys(disk: &dyn Disk, path: &Path, report: Report<'_>) -> Result<Arc
 }
 
 impl Source {
-    /// Returns the changes from revision `from` on. The rows must be checked already.
+    /// Returns the changes from revision `from` on. The rows must have been checked already.
     pub(crate) fn changes_from(
         &self,
         from: Revision,

@@ -2,8 +2,9 @@
 //!
 //! Every change in bucket `key` becomes a record with the same bytes, including tombstones and obsolete
 //! changes. When the store is read back, its usual rules decide what a compaction has dropped. The small
-//! buckets become tables, except for the rows of `meta` that are part of the commit record here. The row
-//! without a value that `--bump-revision` leaves in bucket `key` is no change, so it becomes the row [`BUMP_ROW`] of `meta`.
+//! buckets become tables, except for the rows of `meta` that the store keeps in its commit record. The row
+//! without a value that `--bump-revision` leaves in bucket `key` is not a change, so it becomes the row
+//! [`BUMP_ROW`] of `meta`.
 //!
 //! The pages of a bbolt file have no checksum, so the content is checked: keys must be revisions that ascend,
 //! values must belong to their revision, and buckets and versions must be known.
@@ -26,10 +27,11 @@ use crate::{CONF_STATE, CONSISTENT_INDEX, FINISHED_COMPACT, KEY_BUCKET, SCHEDULE
 /// The row of bucket `meta` with the version of the storage format. It exists from 3.6 on.
 pub(crate) const STORAGE_VERSION: &str = "storageVersion";
 
-/// The newest storage version that can be read. 3.8 has the buckets of 3.7, and an unknown bucket is refused.
+/// The newest storage version that can be read. Version 3.8 is accepted because it has the same buckets as
+/// 3.7, and an unknown bucket would be refused anyway.
 const NEWEST: (u64, u64) = (3, 8);
 
-/// Why a file was not imported. Nothing has changed, unless the store itself failed.
+/// The reason why a file was not imported. Nothing has changed, unless the store itself failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
     #[error("cannot open {}: {error}", file.display())]
@@ -52,7 +54,7 @@ pub enum ImportError {
         key: Vec<u8>,
         what: &'static str,
     },
-    /// The file is a bbolt database of another program.
+    /// The file is a bbolt database of another application.
     #[error(
         "cannot import {}: it is a bbolt database, but not etcd's: it has no bucket {KEY_BUCKET:?}", .0.display()
     )]
@@ -79,7 +81,7 @@ pub enum ImportError {
         /// The applied index that the caller expects.
         given: Index,
     },
-    /// Neither the file nor the caller says which entries of the log are included.
+    /// Neither the file nor the caller specifies which log entries the file includes.
     #[error(
         "cannot import {}: its applied index is missing, so it is unknown which entries of the raft log it \
          includes", .0.display()
@@ -98,11 +100,11 @@ impl From<OpenError> for ImportError {
     }
 }
 
-/// Called with the number of bytes done, and the total.
+/// A progress callback. It gets the number of bytes done, and the total.
 pub type Report<'a> = &'a mut dyn FnMut(u64, u64);
 
-/// The position of a file in the raft log, as far as the caller knows it better than the file does. For a
-/// raft snapshot, it is in the message that came with the file.
+/// The position of a file in the raft log. A field that the caller sets overrides what the file has. For a
+/// raft snapshot, the position is in the message that came with the file.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LogPosition {
     /// The last entry whose effects are in the file.
@@ -111,8 +113,9 @@ pub struct LogPosition {
     pub term: Option<Term>,
     /// The membership as of that entry.
     pub conf_state: Option<ConfState>,
-    /// The members in the `.snap` file. They are needed if the file was written by 3.5 or older: its bucket
-    /// of members is only a copy, which may still have removed members and lack new ones.
+    /// The members in the `.snap` file. They are needed if etcd 3.5 or older has written the database,
+    /// because its bucket of members is then only a copy, which may still have removed members and lack new
+    /// ones.
     pub v2_members: Vec<Member>,
 }
 
@@ -189,7 +192,7 @@ pub fn load<'a>(
     Ok(load.finish()?)
 }
 
-/// Approximate size of a row in the file: bbolt stores 16 bytes before each.
+/// Returns the approximate size of a row in the file. bbolt stores a header of 16 bytes for each.
 pub(crate) fn row_bytes(key: &[u8], value: &[u8]) -> u64 {
     (16 + key.len() + value.len()) as u64
 }
@@ -304,8 +307,8 @@ impl Source {
         }
     }
 
-    /// Removes the rows from the tables that are in the commit record here, and returns this record. Its
-    /// revision is not known yet.
+    /// Moves the index, term, conf state and compaction rows from bbolt's `meta` into a `Commit`. The caller
+    /// has to set its revision, which is not known yet.
     pub(crate) fn take_commit(
         &self,
         tables: &mut Tables,
@@ -316,7 +319,8 @@ impl Source {
         if let Some(version) = meta.get(STORAGE_VERSION.as_bytes()) {
             self.check_version(&String::from_utf8_lossy(version))?;
         }
-        // Older releases copy this row into their files. Only the one in bucket `key` counts for etcd.
+        // Older releases of Keelson copied this row into their files. It is dropped, because for etcd only
+        // the row in bucket `key` counts.
         meta.remove(BUMP_ROW);
         let mut number = |key: &'static str| {
             let value = meta.remove(key.as_bytes());
@@ -368,7 +372,8 @@ impl Source {
         })
     }
 
-    /// Corrects the bucket of members in files of 3.5 and older: it must have the members of the raft group.
+    /// Corrects the bucket of members in a file of etcd 3.5 or older, so that it has exactly the members of
+    /// the raft group.
     fn correct_members(
         &self,
         tables: &mut Tables,
@@ -398,7 +403,7 @@ impl Source {
                     _ => row.clone(),
                 },
                 (None, Some(member)) => encode(member.clone())?,
-                // There is no `.snap` file yet, so the log adds all members.
+                // There is no `.snap` file yet, so replaying the log will add all members.
                 (None, None) if position.v2_members.is_empty() => continue,
                 (None, None) => return Err(damaged("no data about this member of the raft group")),
             };
@@ -419,8 +424,9 @@ impl Source {
         }
     }
 
-    /// Copies all changes and sets the revision: that of the last change, unless a compaction has removed all
-    /// newer ones. Returns the last row of `--bump-revision`; etcd's compaction removes earlier ones.
+    /// Copies all changes, and sets the commit's revision. That is the revision of the last change, or the
+    /// compact revision if that is later. Returns the last row of `--bump-revision`. Earlier ones need not be
+    /// kept, because etcd's compaction removes them.
     fn copy_changes(
         &self,
         commit: &mut Commit,

@@ -1,8 +1,8 @@
-//! The whole state of a member as one bbolt file.
+//! Converts between the store and a bbolt file that holds the whole state of a member.
 //!
-//! No other program reads the store's own files. When its content leaves or enters a member, it is a bbolt
-//! file like Go etcd's `member/snap/db`: a backup, the snapshot for a lagging follower, or the data directory
-//! of a Go member.
+//! No other software reads the store's own files. So its content leaves or enters a member as a bbolt file
+//! like etcd's `member/snap/db`: as a backup, as the snapshot for a lagging follower, or in the data
+//! directory of an etcd member.
 //!
 //! ```text
 //!   store ── Snapshot ──► Export ──► backup (+ SHA-256), raft snapshot, member/snap/db
@@ -37,7 +37,7 @@ pub use status::{Status, status, storage_version};
 /// The bucket of the keys. All others are small tables.
 const KEY_BUCKET: &str = "key";
 
-/// Rows of table `meta` that the store has in its commit records.
+/// These rows of etcd's bucket `meta` are kept in the store's commit records instead of a table.
 const CONSISTENT_INDEX: &str = "consistent_index";
 const TERM: &str = "term";
 const CONF_STATE: &str = "confState";
@@ -45,13 +45,12 @@ const CONF_STATE: &str = "confState";
 /// The row of table `auth` that counts changes of users and roles.
 const AUTH_REVISION: &str = "authRevision";
 
-/// Rows of table `meta` with the compact revision: of the last requested compaction, and of the last finished
-/// one.
+/// The rows of table `meta` with the revisions of the last requested compaction and of the last finished one.
 const SCHEDULED_COMPACT: &str = "scheduledCompactRev";
 const FINISHED_COMPACT: &str = "finishedCompactRev";
 
-/// The revision in a row of table `meta`, if the row is about a compaction. A member is at least at that revision, even
-/// if no change has it.
+/// Returns the revision in a row of table `meta`, if the row is about a compaction. A member is at least at
+/// that revision, even if no remaining change has it.
 fn compact_revision(key: &[u8], value: &[u8]) -> Option<i64> {
     let is_compaction = key == SCHEDULED_COMPACT.as_bytes() || key == FINISHED_COMPACT.as_bytes();
     Some(

@@ -5,7 +5,7 @@
 //! snapshot, the member needs the file to start, until its store reaches the snapshot's index. During the
 //! transfer the file has a temporary name. A crash may leave such a file, which is of no use.
 //!
-//! Both the message and the database say which entry is the last one included. The two may differ, so
+//! Both the message and the database name the last entry that is included. The two may differ, so
 //! [`received_position`] decides how the snapshot can be used before raft gets it.
 
 use std::cmp::Ordering;
@@ -55,9 +55,9 @@ pub enum UnfitError {
 
 /// Returns the position in the log of the database `db`, which came with a snapshot for the position `named`.
 ///
-/// A Go leader that has just started names the last entry that it has replayed so far. Its database is newer,
-/// and everything in it is committed, so the snapshot is used with the position of the database. It must not
-/// be refused: the leader may need this follower to commit anything, and cannot make progress without it.
+/// An etcd leader that has just started names the last entry that it has replayed so far. Its database is
+/// newer, and everything in it is committed, so the snapshot is used with the position of the database. It
+/// must not be refused, because the leader may need this follower to commit anything at all.
 pub fn received_position(
     disk: &dyn Disk,
     db: &Path,
@@ -89,9 +89,9 @@ pub fn received_position(
     }
 }
 
-/// Returns the membership as of the last entry in a database, if it is certain. From 3.6 on, it is in the
-/// bucket of members. In older databases this bucket may have removed members, and the saved conf state may
-/// be outdated while the log is being replayed, so the two must agree.
+/// Returns the membership as of the last entry in a database, if that is certain. From etcd 3.6 on, it is in
+/// the bucket of members. In older databases, this bucket may have removed members, and the saved conf state
+/// may be outdated while the log is being replayed. So there the two must agree.
 fn group(disk: &dyn Disk, db: &Path, saved: Option<ConfState>) -> Result<Option<ConfState>, ImportError> {
     let tables = Source::open(disk, db)?.tables()?;
     let rows = |table| tables.get(&table).into_iter().flatten();

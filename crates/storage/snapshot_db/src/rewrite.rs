@@ -21,7 +21,6 @@ use crate::{
     CONF_STATE, CONSISTENT_INDEX, KEY_BUCKET, SCHEDULED_COMPACT, TERM, compact_revision, conf_state,
 };
 
-/// Bytes written at a time.
 const WRITE_BYTES: usize = 1 << 20;
 
 /// The members of a new cluster that starts with this file.
@@ -33,8 +32,8 @@ pub struct NewCluster<'a> {
     pub index: Index,
     /// That entry's term.
     pub term: Term,
-    /// Number of revisions to skip. All revisions before are compacted. Clients that have seen newer
-    /// revisions than those in the file then learn that they are gone.
+    /// The number of revisions to skip. All earlier revisions are compacted, so that clients that have seen
+    /// newer revisions than the file has learn that those are gone.
     pub bump: Option<i64>,
 }
 
@@ -44,11 +43,13 @@ pub enum Change<'a> {
     Nothing,
     /// Makes the file the initial state of a new cluster.
     NewCluster(NewCluster<'a>),
-    /// Sets the release that the file is for, such as 3.6.0. `None`: a release that stores no version.
+    /// Sets the release that the file is for, such as 3.6.0. `None` stands for a release that stores no
+    /// version.
     StorageVersion(Option<String>),
 }
 
-/// Writes the copy `to` atomically and durably. Calls `at` with the number of bytes written, and the total.
+/// Writes the copy `to` atomically and durably. Calls `at` with the number of bytes written so far, and the
+/// total.
 pub fn rewrite(
     disk: &dyn Disk,
     from: &Path,
@@ -154,7 +155,7 @@ fn plan(source: &Source, tables: &Tables, bump: Option<Revision>) -> Result<bbol
     Ok(plan)
 }
 
-/// Changes the small buckets. Returns the last revision that is skipped, if any is.
+/// Applies `change` to the small buckets. If it skips revisions, this returns the last skipped one.
 pub(crate) fn apply(change: &Change<'_>, tables: &mut Tables, last: i64) -> Option<Revision> {
     let meta = tables.entry(Table::Meta).or_default();
     let row = |text: &'static str| Bytes::from_static(text.as_bytes());
@@ -198,8 +199,8 @@ pub(crate) fn apply(change: &Change<'_>, tables: &mut Tables, last: i64) -> Opti
     }
 }
 
-/// Lowers the version in a backup of a newer release to this release's. A cluster never lowers its version by itself, and no
-/// member of this release would join it.
+/// Lowers the versions in a backup of the next newer release to that of this release. A cluster never lowers
+/// its version on its own, and no member of this release would join it otherwise.
 fn lower_versions(tables: &mut Tables) {
     for (table, key) in [(Table::Meta, STORAGE_VERSION), (Table::Cluster, "clusterVersion")] {
         let Some(row) = tables

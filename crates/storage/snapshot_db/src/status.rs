@@ -25,7 +25,7 @@ pub struct Status {
     pub version: String,
 }
 
-/// Returns the release that wrote a file. Older releases than 3.6 do not store it.
+/// Returns the release that wrote a file. Releases before 3.6 do not store it.
 pub fn storage_version(disk: &dyn Disk, path: &Path) -> Result<Option<String>, ImportError> {
     let tables = Source::open(disk, path)?.tables()?;
     let meta = tables.get(&Table::Meta);
@@ -64,7 +64,7 @@ pub fn status(disk: &dyn Disk, path: &Path, report: Report<'_>) -> Result<Status
                 continue;
             }
             status.revision = Revision::from_bolt_key(&key).map_or(status.revision, |revision| revision.main);
-            // A row that skips revisions has no key.
+            // The empty row of `--bump-revision` has no key to count.
             let Ok(fields) = KvFields::parse(&value) else {
                 continue;
             };

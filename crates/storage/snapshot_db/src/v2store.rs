@@ -1,7 +1,7 @@
 //! The membership as etcd stores it in `.snap` files: a tree of the former v2 store, as JSON.
 //!
-//! Go members up to 3.5 read the members of the cluster from it. Newer ones, and Keelson, read the store's
-//! tables. Only what the old ones need is written: the tree without its history.
+//! etcd up to 3.5 reads the members of the cluster from it. Newer releases and Keelson read the tables
+//! instead. So only what the old releases need is written: the tree without its event history.
 
 use mvcc::Table;
 use proto::etcdserverpb::Member;
@@ -9,7 +9,8 @@ use proto::raftpb::{Snapshot, SnapshotMetadata};
 use serde_json::{Map, Value, json};
 use store::Tables;
 
-/// The raft snapshot that stands for a state: its position, and its members as a v2 store.
+/// Returns the raft snapshot for a state of the store: its position in the log, and its members as a v2
+/// store.
 pub fn raft_snapshot(state: &store::Snapshot) -> serde_json::Result<Snapshot> {
     let commit = state.commit();
     Ok(Snapshot {
@@ -86,7 +87,7 @@ pub fn encode(
         .into_bytes()
 }
 
-/// Reads the members from a v2 store. Returns none if the data is not valid.
+/// Reads the members from a v2 store. The list is empty if the data is not valid.
 pub fn members(data: &[u8]) -> Vec<state_machine::Member> {
     let tree: Value = serde_json::from_slice(data).unwrap_or_default();
     let listed = tree["Root"]["Children"]["0"]["Children"]["members"]["Children"].as_object();
