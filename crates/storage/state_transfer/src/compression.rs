@@ -1,4 +1,5 @@
-//! Compresses the records of a part, so that they take about as much of the network and the disk as in a store.
+//! Compresses the records of a part, so that they take about as much of the network and the disk as in a
+//! store.
 
 use bytes::Bytes;
 use lz4_flex::block;
@@ -6,7 +7,7 @@ use lz4_flex::block;
 /// Larger parts are not compressed. This limits the memory that decompressing a request can take.
 const PLAIN_BYTES_MAX: usize = 64 << 20;
 
-/// Bytes that are compressed to find out whether compression is worthwhile.
+/// This many bytes are compressed first, to find out whether compressing the rest is worthwhile.
 const TRIAL_BYTES: usize = 256 << 10;
 
 /// Returns an LZ4 block, unless that would save less than a quarter.
@@ -22,7 +23,7 @@ pub(crate) fn compress(records: &[u8]) -> Option<Bytes> {
     smaller(records).map(Bytes::from)
 }
 
-/// Returns `None` if this is not a block of `plain_len` bytes.
+/// Returns `None` unless this is a valid block that decompresses to `plain_len` bytes.
 pub(crate) fn decompress(block: &[u8], plain_len: u64) -> Option<Bytes> {
     let len = usize::try_from(plain_len)
         .ok()

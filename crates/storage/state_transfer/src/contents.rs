@@ -1,7 +1,7 @@
 //! Digests of everything that a store holds as of one entry. `docs/formats/comparison.md` describes them.
 //!
-//! They are equal on members with the same state, however each got it and whatever its files look like. So they
-//! leave out what members may have got in different forms, such as the tables of members and versions.
+//! They are equal on members with the same state, however each got it and whatever its files look like. So
+//! they leave out what members may have got in different forms, such as the tables of members and versions.
 
 use std::sync::Arc;
 
@@ -10,25 +10,26 @@ use prost::Message;
 use proto::authpb::User;
 use store::{Snapshot, Tables};
 
-/// Number of keys that are visited while the index is locked once: some 50 µs.
+/// One step visits this many keys. It locks the index for about 50 µs.
 const KEYS_PER_STEP: usize = 250;
 
-/// Bytes of changes that are read in one step.
+/// One step reads this many bytes of changes.
 const BYTES_PER_STEP: usize = 64 << 10;
 
-/// The values of `authEnabled` and `authRevision` in a new store. Members in Go write them, and ours leave them out.
+/// The values of `authEnabled` and `authRevision` in a new store. etcd writes these rows and Keelson does
+/// not, so the digest skips them.
 const DEFAULT_AUTH_SETTINGS: [&[u8]; 2] = [&[0], &1u64.to_be_bytes()];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Contents {
-    /// Of the records of all live changes.
+    /// The digest of the records of all live changes.
     pub changes: u64,
-    /// Of the keys, revisions and versions in the key index.
+    /// The digest of the keys, revisions and versions in the key index.
     pub index: u64,
-    /// Of leases, alarms, users and roles.
+    /// The digest of the leases, alarms, users and roles.
     pub tables: u64,
     pub tables_without_passwords: u64,
-    /// Whether the index has the keys, revisions and versions of the records.
+    /// Whether the key index agrees with the records in their keys, revisions and versions.
     pub is_index_consistent: bool,
 }
 
@@ -43,8 +44,9 @@ pub enum ContentsError {
 }
 
 impl Contents {
-    /// Reads the whole snapshot, whose compaction must have been finished when it was taken. `mvcc` must belong to the same
-    /// store. Calls `proceed` after each short step, while no lock is held, and ends if that returns false.
+    /// Computes the digests by reading the whole snapshot. No compaction may have been in progress when the
+    /// snapshot was taken, and `mvcc` must belong to the same store. `proceed` is called after each short
+    /// step, while no lock is held, and cancels the work by returning false.
     pub fn of(
         snapshot: &Snapshot,
         mvcc: &Mvcc,
@@ -52,10 +54,10 @@ impl Contents {
     ) -> Result<Contents, ContentsError> {
         let commit = snapshot.commit();
         let step = || proceed().then_some(()).ok_or(ContentsError::Interrupted);
-        // Not all releases of etcd keep a tombstone at the compact revision.
+        // A tombstone at the compact revision does not count, because only some releases of etcd keep it.
         let counts = |change: &Restored| !change.tombstone || change.rev.main > commit.compact_revision;
 
-        // The index comes first, because the next compaction changes it.
+        // The index is read first, because unlike the snapshot it changes with the next compaction.
         let (mut index, mut cursor, mut key) = (0u64, Cursor::default(), vec![]);
         while !cursor.is_done() {
             mvcc.export_keys(commit.revision, &mut cursor, KEYS_PER_STEP, |parts, changes| {
@@ -117,11 +119,11 @@ pub fn digest_tables(tables: &Tables) -> u64 {
     for (table, rows) in tables {
         for (key, value) in rows {
             let value: &[u8] = match table {
-                // A member may have got these in another form.
+                // These tables can differ in form between members with the same state.
                 Table::Members | Table::MembersRemoved | Table::Cluster | Table::Meta => break,
                 Table::Auth if DEFAULT_AUTH_SETTINGS.contains(&&value[..]) => continue,
                 Table::Auth | Table::AuthUsers | Table::AuthRoles => value,
-                // The times of a lease depend on a member's settings.
+                // Only the keys count here, because the times of a lease depend on a member's settings.
                 Table::Lease | Table::Alarm => &[],
             };
             sum = sum.wrapping_add(mix([*table as u64, word(key), word(value)]));
@@ -149,7 +151,8 @@ pub fn digest_current(snapshot: &Snapshot, mvcc: &Arc<Mvcc>) -> Result<u64, Rang
     Ok(sum)
 }
 
-/// The digest that a restore from an archive has left, as a number that is not negative. 0 if there is none.
+/// Returns the digest that a restore from an archive has left, as a non-negative number, or 0 if there is
+/// none.
 pub fn restored_digest(tables: &Tables) -> i64 {
     let row = tables
         .get(&Table::Meta)
@@ -175,7 +178,7 @@ fn word(bytes: &[u8]) -> u64 {
     bytes.len() as u64 ^ u64::from(crc32c::crc32c(bytes)) << 32
 }
 
-/// The result can be added to others: each of its bits depends on all words.
+/// Hashes the words. Each bit of the result depends on all of them, so results can be summed into a digest.
 fn mix<const N: usize>(words: [u64; N]) -> u64 {
     let add = |hash: u64, word: u64| (hash.rotate_left(23) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let hash: u64 = words.into_iter().fold(0, add);

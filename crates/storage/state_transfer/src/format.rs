@@ -1,4 +1,4 @@
-//! The messages, which are also the content of the files.
+//! Defines the messages of a transfer. The receiver stores the same bytes in its files.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use mvcc::record::Content;
@@ -61,18 +61,18 @@ pub(crate) struct Part {
     pub from: Position,
     #[prost(message, required, tag = "2")]
     pub next: Position,
-    /// Puts and tombstones as in a segment.
+    /// The puts and tombstones, encoded as in a segment.
     #[prost(bytes = "bytes", tag = "3")]
     pub records: Bytes,
-    /// Estimated bytes of the later parts.
+    /// The estimated size of all later parts, in bytes.
     #[prost(uint64, tag = "4")]
     pub bytes_left: u64,
-    /// Size of the records before compression. 0: they are not compressed.
+    /// The size of the records before compression, or 0 if they are not compressed.
     #[prost(uint64, tag = "5")]
     pub plain_len: u64,
 }
 
-/// The rest of the state.
+/// The last request of a transfer, with everything that the state has besides its changes.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct End {
     /// The `MsgSnap` for raft.
@@ -87,7 +87,8 @@ pub(crate) struct End {
     pub live: Bytes,
     #[prost(fixed64, tag = "5")]
     pub checksum: u64,
-    /// CRC-32C of the `KeyValue`s of all live changes. Set if nothing else shows that the members have one history.
+    /// The CRC-32C of the `KeyValue`s of all live changes. It is set only if nothing else shows that the two
+    /// members have the same lineage.
     #[prost(fixed32, optional, tag = "6")]
     pub contents: Option<u32>,
 }
@@ -178,7 +179,7 @@ impl End {
     }
 }
 
-/// The body of a response.
+/// Encodes the body of a response, which reports the first revision that the member lacks.
 pub fn encode_position(rev: Revision) -> Bytes {
     encode(&Position::from(rev))
 }

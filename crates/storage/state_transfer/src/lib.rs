@@ -16,15 +16,16 @@
 //! Members do not compare files, because each seals, rewrites and compresses its own segments.
 //!
 //! Invariants:
-//! * raft gets the message only after all live changes were found, and the received ones are read and durable;
+//! * raft gets the message only after all live changes were found, and the received ones are read and
+//!   durable;
 //! * a file is removed only after the store has its changes durably;
 //! * the source keeps no state about a transfer, except for a snapshot of its store while it reads.
 //!
-//! A member with a damaged store asks instead of waiting for the leader: for single changes ([`record_requests`]), or for the
-//! same parts and end ([`Source::respond`]). `docs/formats/repair.md` describes that. [`Contents`] shows whether two
-//! members have the same state.
+//! A member with a damaged store does not wait for the leader. It requests single changes
+//! ([`record_requests`]), or the same parts and end that a leader would send ([`Source::respond`]).
+//! `docs/formats/repair.md` describes that. [`Contents`] shows whether two members have the same state.
 //!
-//! Members in Go and older releases do not have the path. They get the whole state from crate `snapshot_db`.
+//! etcd members and older releases do not serve this path. They get the whole state from crate `snapshot_db`.
 
 mod amount;
 mod compression;

@@ -1,7 +1,7 @@
 //! The revisions of all changes that belong to a state.
 //!
-//! Compactions may have dropped changes that a lagging member still has, and the tombstones that would say so.
-//! So it gets this list. Most changes take one byte.
+//! Compactions may have dropped changes that a lagging member still has, and also the tombstones that would
+//! show that. So the member gets this list, and drops whatever is not in it. Most changes take one byte.
 
 use bytes::Bytes;
 use prost::encoding::{decode_varint, encode_varint};
@@ -35,7 +35,8 @@ impl LiveList {
     }
 }
 
-/// A checksum of revisions, kinds and lengths. It detects that two members have different lineages.
+/// A checksum of the changes' revisions, kinds and lengths. If it differs, the two members have different
+/// lineages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Checksum(pub u64);
 
@@ -79,7 +80,8 @@ impl LiveChanges {
     }
 }
 
-/// Reads the revision after one with this main revision. Returns `None` at the end, or if the bytes are invalid.
+/// Reads the next revision, which is encoded relative to the main revision `last`. Returns `None` at the end,
+/// or if the bytes are invalid.
 fn read(rest: &mut &[u8], last: i64) -> Option<Revision> {
     if rest.is_empty() {
         return None;

@@ -1,4 +1,4 @@
-//! The received changes, in files next to the store's.
+//! Keeps the received changes in files within the store's directory, until the store adopts them.
 
 use std::fmt;
 use std::io::{self, IoSlice};
@@ -17,7 +17,7 @@ use crate::amount::Amount;
 use crate::format::{End, FormatError, Part, Request, RequestKind, decode};
 use crate::live::{Checksum, LiveChanges};
 
-/// The directory in that of the store.
+/// The name of the subdirectory in the store's directory.
 const DIR: &str = "received";
 const PART: &str = ".part";
 const END: &str = ".end";
@@ -28,7 +28,8 @@ pub enum Refusal {
     /// The state can't be completed from changes, so the member needs a whole database.
     #[error("{0}")]
     NeedsDatabase(String),
-    /// This member's changes differ from those of the sender, which may have another lineage. They must be kept.
+    /// This member's changes differ from those of the sender, which may be of another lineage. The member
+    /// must keep its own data.
     #[error("this member's data differs from that of member {0}")]
     OtherLineage(MemberId),
     /// The sender may try again.
@@ -92,7 +93,7 @@ pub enum LoadError {
 pub struct Received {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// Locked while a request is handled, so that requests of two leaders do not mix.
+    /// This is locked while a request is handled, so that the requests of two leaders do not interleave.
     turn: Mutex<()>,
     progress: Mutex<Option<Progress>>,
 }
@@ -119,7 +120,7 @@ fn index_of(name: &str) -> Option<Index> {
 }
 
 impl Received {
-    /// The files that belong to the store in `store_dir`.
+    /// Returns a handle for the received files of the store in `store_dir`.
     pub fn new(disk: Arc<dyn Disk>, store_dir: &Path) -> Received {
         Received {
             disk,
@@ -132,7 +133,7 @@ impl Received {
     /// Handles the request of a leader.
     pub fn handle(&self, store: &Store, request: Bytes) -> Result<Handled, Refusal> {
         let _turn = self.turn.lock();
-        // Listing the files for each part would take a time that grows with the square of their number.
+        // The position is cached, because listing the files for each part would take quadratic time.
         let known = self
             .progress(store.synced().revision)
             .filter(|_| !request.is_empty());
@@ -153,7 +154,7 @@ impl Received {
         })?;
         match decoded.kind {
             None => Err(Refusal::NeedsDatabase(FormatError::Unknown.to_string())),
-            // It was sent twice, or another leader was faster.
+            // The part was sent twice, or another leader has already sent these changes.
             Some(RequestKind::Part(part)) if part.from.revision() != position => handled(position, None),
             Some(RequestKind::Part(part)) => {
                 let next = check_part(&part)?;
@@ -162,7 +163,8 @@ impl Received {
                     None => self.bytes().map_err(failed)?,
                 };
                 if let Err(error) = self.save(&part_name(next), &request) {
-                    // The file may exist nevertheless, so only the directory tells the position.
+                    // The file may exist despite the error, so the position has to be read from the directory
+                    // again.
                     *self.progress.lock() = None;
                     return Err(failed(error));
                 }
@@ -183,7 +185,7 @@ impl Received {
                         error => Refusal::NeedsDatabase(error.to_string()),
                     });
                 }
-                // The state also consists of what the store has, so that must be durable too.
+                // The new state includes what the store already has, so that must be durable too.
                 store.sync_step().map_err(failed)?;
                 self.save(&end_name(index), &request).map_err(failed)?;
                 handled(position, Some(end.message))
@@ -191,7 +193,8 @@ impl Received {
         }
     }
 
-    /// The progress of a transfer, unless a store at `revision` has everything that has arrived.
+    /// Returns the progress of a transfer, or `None` if a store at `revision` already has everything that has
+    /// arrived.
     pub fn progress(&self, revision: i64) -> Option<Progress> {
         let progress = *self.progress.lock();
         progress.filter(|progress| progress.position.main > revision)
@@ -215,7 +218,8 @@ impl Received {
         let after = extension.revision();
         let mut missing = live.iter().skip_while(|rev| rev.main <= after).peekable();
         self.for_each_change(after, |change| {
-            // A compaction may have dropped it since it arrived.
+            // A received change that is not in the list is skipped, because a compaction has dropped it since
+            // it arrived.
             if let Some(rev) = missing.next_if_eq(&change.rev) {
                 extension.push(rev, change.tombstone, &change.kv)?;
             }
@@ -228,7 +232,8 @@ impl Received {
         Ok(extension.finish(mvcc, live.iter(), &tables, end.commit)?)
     }
 
-    /// Removes what the store has. Does nothing while a request is handled, which does the same.
+    /// Removes the files whose content the store has by now. It does nothing while a request is being
+    /// handled, because that removes them too.
     pub fn remove_installed(&self, store: &Store) -> io::Result<()> {
         match self.turn.try_lock() {
             Some(_turn) => self.clean(store).map(drop),
@@ -261,7 +266,8 @@ impl Received {
     }
 
     /// Removes the parts after a state could not be completed from them. They stay if raft may have accepted
-    /// another state that needs them. Then the next transfers need databases until the store has that state.
+    /// another state that needs them. In that case, further transfers need whole databases until the store
+    /// has that state.
     fn discard(&self) -> io::Result<()> {
         *self.progress.lock() = None;
         if self.names()?.iter().any(|name| index_of(name).is_some()) {
@@ -271,8 +277,9 @@ impl Received {
         }
     }
 
-    /// Compares the live changes with those of the leader. The store's own are read only if their contents have to be
-    /// compared, or to find out whether a database has to replace a damaged one.
+    /// Compares this member's live changes, stored and received, with the leader's list. The stored ones are
+    /// read from disk only if their contents have to be compared, or if the store is damaged and a database
+    /// may have to replace it.
     fn check_state(&self, store: &Store, end: &End) -> Result<(), CheckError> {
         let live = LiveChanges::parse(end.live.clone())?;
         end.tables()?;
@@ -331,7 +338,7 @@ impl Received {
         mut take: impl FnMut(Change) -> Result<(), LoadError>,
     ) -> Result<(), LoadError> {
         let mut names = self.names().map_err(|error| self.unreadable("", error))?;
-        // The others may be removed meanwhile.
+        // Only the needed parts are read, because the others may be removed at any time.
         let is_needed = |next: Revision| next > Revision::new(after + 1, 0);
         names.retain(|name| position_of(name).is_some_and(is_needed));
         names.sort_unstable();

@@ -1,4 +1,4 @@
-//! Requests for single changes, whose records are damaged on the member that sends them.
+//! Encodes and serves the requests with which a member fetches single changes whose records are damaged.
 
 use std::collections::BTreeMap;
 
@@ -10,13 +10,14 @@ use types::Revision;
 
 use crate::format::{FormatError, Position, decode, encode};
 
-/// Most changes in one request. It stays below the limit for small requests on the peer port.
+/// One request names at most this many changes, so that it stays below the limit for small requests on the
+/// peer port.
 const CHANGES_MAX: usize = 1024;
 
-/// A response ends with the change that takes it to this size.
+/// A response ends with the change that makes it reach this size.
 const RESPONSE_BYTES: usize = 4 << 20;
 
-/// A request, or with the `KeyValue`s a response.
+/// This message is both the request and, with the `KeyValue`s filled in, the response.
 #[derive(Clone, PartialEq, Message)]
 struct Records {
     #[prost(message, repeated, tag = "1")]
@@ -31,7 +32,7 @@ struct Record {
     kv: Bytes,
 }
 
-/// The requests for these changes. Each can be answered completely.
+/// Returns the requests for these changes. Each is small enough for one response to hold all of its changes.
 pub fn record_requests(mut changes: &[ChangeSize]) -> Vec<Bytes> {
     let mut requests = vec![];
     while !changes.is_empty() {
@@ -51,7 +52,8 @@ pub fn record_requests(mut changes: &[ChangeSize]) -> Vec<Bytes> {
     requests
 }
 
-/// Responds to a request. Leaves out the changes that the store does not have yet, has dropped, or cannot read.
+/// Responds to a request. Leaves out the changes that the store does not have yet, has dropped, or cannot
+/// read.
 pub fn read_records(store: &Store, request: Bytes) -> Result<Bytes, FormatError> {
     let Records { records: wanted } = decode(request)?;
     let (mut records, mut bytes) = (vec![], 0);

@@ -11,7 +11,8 @@ use crate::compression::compress;
 use crate::format::{End, Part, Request, RequestKind, State, encode};
 use crate::live::LiveList;
 
-/// Size at which a part ends, before compression. The connection is used well, and little is lost when it breaks.
+/// A part ends at this size, before compression. That is large enough to use the connection well, and small
+/// enough that little is lost when it breaks.
 const PART_BYTES: usize = 8 << 20;
 
 /// The state of this member as of a snapshot.
@@ -21,13 +22,13 @@ pub struct Source {
     rest: Option<(Revision, u64)>,
     part_bytes: usize,
     compresses: bool,
-    /// Bytes of the changes in the parts so far, and bytes of their records as they were sent.
+    /// The bytes of the changes in the parts so far, and the bytes that were sent for them after compression.
     read_bytes: u64,
     sent_bytes: u64,
 }
 
 impl Source {
-    /// `compresses`: whether the member accepts compressed parts.
+    /// `compresses` is whether the receiving member accepts compressed parts.
     pub fn new(snapshot: Snapshot, compresses: bool) -> Source {
         Source {
             snapshot,
@@ -53,7 +54,7 @@ impl Source {
         &self.snapshot
     }
 
-    /// Returns the request with the next changes for a member at this position; `None` if there are none.
+    /// Returns the request with the next changes for a member at this position, or `None` if there are none.
     pub fn part(&mut self, position: Revision) -> Result<Option<Bytes>, ReadError> {
         let mut records = BytesMut::new();
         let (mut next, mut bytes) = (position, 0);
@@ -90,12 +91,15 @@ impl Source {
         Ok(Some(request(RequestKind::Part(part))))
     }
 
-    /// The response to a member that fetches the state, and is at this position: the next part, and the end if nothing
-    /// follows. `message` is that of [`end`](Self::end), or `None` if the snapshot's compaction is not finished.
+    /// Returns the response to a member that fetches the state and is at this position. It has the next part
+    /// and, if no changes follow, the end. `message` is the argument for [`end`](Self::end), or `None` if the
+    /// snapshot's compaction is not finished.
     ///
-    /// Both come from one snapshot. Otherwise a member would never get the end while clients write.
+    /// The last part and the end must come from one snapshot. Otherwise a member would never get the end
+    /// while clients write.
     pub fn respond(mut self, position: Revision, message: Option<Message>) -> Result<Bytes, ReadError> {
-        // Each request has its own snapshot, so an estimate of the rest would visit all changes again and again.
+        // The remaining bytes are not estimated. Each request has its own snapshot, so that would visit all
+        // changes again for every part.
         self.rest = Some((position, 0));
         let part = self.part(position)?;
         let is_last = self.snapshot.changes_from(self.position()).next().is_none();
@@ -104,12 +108,12 @@ impl Source {
         Ok(encode(&State { messages }))
     }
 
-    /// The position of a member that has the last part.
+    /// Returns the position that a member has once it has received the last part that was read.
     pub fn position(&self) -> Revision {
         self.rest.map_or_else(Revision::default, |(next, _)| next)
     }
 
-    /// The bytes of the later parts, if they compress like those so far.
+    /// Estimates the bytes of the later parts, assuming that they compress like those so far.
     pub fn bytes_left(&self) -> u64 {
         let rest = self.rest.map_or(0, |(_, bytes)| bytes);
         (rest as f64 * self.sent_bytes as f64 / self.read_bytes.max(1) as f64) as u64
@@ -120,13 +124,14 @@ impl Source {
         sizes.map(|size: ChangeSize| size.kv_len as u64).sum()
     }
 
-    /// Returns the request that completes the state. `message` is a `MsgSnap` for this snapshot. Its compaction
-    /// must be finished.
+    /// Returns the request that completes the state. `message` is a `MsgSnap` for this snapshot. The
+    /// snapshot's compaction must be finished.
     pub fn end(&self, message: Message) -> Bytes {
         self.end_with(message, None)
     }
 
-    /// Like [`end`](Self::end), for a member that may have another history. Reads all changes.
+    /// Like [`end`](Self::end), for a member that may be of another lineage. It reads all changes to compute
+    /// their checksum.
     pub fn end_with_contents(&self, message: Message) -> Result<Bytes, ReadError> {
         let mut contents = 0;
         for change in self.snapshot.changes() {
