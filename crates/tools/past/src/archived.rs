@@ -8,15 +8,16 @@ use crate::cluster::ArchiveStream;
 use crate::state::SourceIds;
 use crate::{ArchiveLocation, Error, Moment, Selection};
 
-/// Messages that are read ahead of their consumer.
+/// At most this many messages are read ahead of their consumer.
 pub const QUEUED_MAX: usize = 2;
 
 pub struct Archived {
     messages: Messages,
     is_complete: bool,
-    /// Empty unless the archive is read directly.
+    /// The IDs are known only if the archive is read directly.
     pub source: SourceIds,
-    /// The revision of the moment, unless that is a time.
+    /// The revision of the requested moment. It is `None` for a time, whose revision is known only at the
+    /// end.
     pub revision: Option<i64>,
 }
 
@@ -25,8 +26,8 @@ enum Messages {
     Bucket(mpsc::Receiver<Result<ArchiveReadResponse, Error>>),
 }
 
-/// The request for the changes up to a moment. With `since_revision` 0, only the state at the moment is
-/// complete.
+/// Returns the request for the changes up to a moment. With `since_revision` 0, the response is only sure to
+/// contain the state at that moment, not all earlier changes.
 pub fn request(selection: &Selection, until: Moment, since_revision: i64) -> ArchiveReadRequest {
     let (revision, secs) = match until {
         Moment::Latest => (0, 0),
@@ -71,7 +72,7 @@ impl Archived {
             children,
             ..SourceIds::default()
         };
-        // The archive may grow meanwhile.
+        // The revision is fixed now, because the archive may grow while it is read.
         let revision = history.revision_of(target)?;
         request.revision = revision.unwrap_or(0);
         let (sender, receiver) = mpsc::channel(QUEUED_MAX);
@@ -89,8 +90,9 @@ impl Archived {
         })
     }
 
-    /// Returns `None` only after the message that has the revision of the moment. A part of the changes would
-    /// look like a state in which the other keys don't exist.
+    /// Returns the next message. The stream ends with `None` only after the final message, which has the
+    /// revision of the moment. An earlier end is an error, because it would look like a state in which the
+    /// other keys don't exist.
     pub async fn next(&mut self) -> Result<Option<ArchiveReadResponse>, Error> {
         let message = match &mut self.messages {
             Messages::Member(stream) => stream.next().await?,

@@ -1,4 +1,4 @@
-//! Changes that can't be passed on yet, because their times or older changes are still to come.
+//! Buffers changes that can't be passed on yet, because their times or older changes are still to come.
 
 use std::io::{self, Seek, SeekFrom, Write};
 
@@ -7,7 +7,7 @@ use tempfile::SpooledTempFile;
 
 use crate::{spool, temporary};
 
-/// Beyond this size, the changes are in a temporary file.
+/// Beyond this size, the changes are kept in a temporary file.
 const MEMORY_BYTES_MAX: usize = 8 << 20;
 
 pub struct Backlog {
@@ -35,7 +35,8 @@ impl Backlog {
         self.file.write_all(&record)
     }
 
-    /// Yields the changes in the order of their revisions, and within one in that of their arrival.
+    /// Yields the changes in the order of their revisions. Those of one revision stay in the order in which
+    /// they arrived.
     pub fn into_changes(mut self) -> impl Iterator<Item = io::Result<(KeyValue, bool)>> {
         self.entries.sort_unstable();
         self.entries.into_iter().map(move |(_, offset, is_deletion)| {

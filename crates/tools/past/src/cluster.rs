@@ -15,8 +15,8 @@ use types::ErrorKind;
 use crate::error::is_kind;
 use crate::{Error, Moment, Selection, Source, State};
 
-/// Reads nothing, to check that a revision can be read; 0 is the current one. Returns the header of the
-/// response.
+/// Checks that a revision can be read, without fetching any keys. Revision 0 is the current one. Returns the
+/// header of the response.
 pub async fn probe(client: &Client, selection: &Selection, revision: i64) -> Result<ResponseHeader, Error> {
     let request = RangeRequest {
         key: selection.key.clone(),
@@ -58,7 +58,7 @@ pub fn mark(mark: &v1::Mark) -> Mark {
     }
 }
 
-/// The times that one member knows; `None` if it records none.
+/// Returns the times of revisions that one member knows, or `None` if it records none.
 pub async fn times(member: &Client) -> Result<Option<Timeline>, Error> {
     match member.times(TimesRequest::default()).await {
         Err(error) if has_code(&error, Code::Unimplemented) => Ok(None),
@@ -123,12 +123,12 @@ fn has_code(error: &client::Error, wanted: Code) -> bool {
     matches!(error, client::Error::Server { code, .. } if *code == wanted)
 }
 
-/// Clients for single members: the configured endpoints, then the client URLs of the remaining members. The
-/// first item is the client itself, which costs no further call.
+/// Yields a client for each member in turn: first for the configured endpoints, then for the client URLs of
+/// the remaining members. The very first item is the original client, which costs no further call.
 struct Members<'a> {
     client: &'a Client,
     has_begun: bool,
-    /// `None` until the members are listed.
+    /// The configured endpoints that were not tried yet. It is `None` until the members are listed.
     endpoints: Option<VecDeque<String>>,
     cluster_id: u64,
     /// The members that were not tried yet, with their client URLs.
@@ -168,8 +168,8 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// Returns a client if the endpoint leads to a member that was not tried yet. On this machine, a URL that
-    /// a member advertises may belong to another cluster.
+    /// Returns a client if the endpoint leads to a member of this cluster that was not tried yet. That must
+    /// be checked, because from this machine an advertised URL may lead to another cluster.
     async fn connect(&mut self, endpoint: &str) -> Option<Client> {
         let member = self.client.at(endpoint).ok()?;
         member.reached().await.ok()?;
@@ -177,7 +177,7 @@ impl<'a> Members<'a> {
         let header = list.ok()?.header.filter(|it| it.cluster_id == self.cluster_id)?;
         let position = self.untried.iter().position(|(id, _)| *id == header.member_id)?;
         self.untried.remove(position);
-        // A single endpoint was the first item.
+        // If this is the only configured endpoint, the original client has already tried it.
         (self.client.endpoints() != [endpoint]).then_some(member)
     }
 }

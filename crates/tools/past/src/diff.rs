@@ -1,4 +1,4 @@
-//! The keys that differ between two states: a merge of their sorted pages.
+//! Finds the keys that differ between two states, by merging their sorted pages.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -65,7 +65,8 @@ impl Diff {
         }
     }
 
-    /// The number of differences so far that were skipped, because controllers of Kubernetes create these objects.
+    /// Returns the number of differences that were skipped so far, because Kubernetes controllers create
+    /// those objects again on their own.
     pub fn recreated(&self) -> u64 {
         self.recreated
     }
@@ -88,7 +89,7 @@ impl Side {
         }
     }
 
-    /// The next key.
+    /// Returns the next key without consuming it.
     async fn peek(&mut self) -> Result<Option<&Bytes>, Error> {
         while self.page.is_empty()
             && let Some(page) = self.pages.next().await?

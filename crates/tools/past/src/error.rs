@@ -56,7 +56,7 @@ pub enum Error {
     OpaqueNamespace(String),
     #[error("the cluster has not reported within {} that it has sent all changes", go::duration(*.0))]
     SilentWatch(Duration),
-    /// The receiver of the changes wants no more.
+    /// The receiver of the changes has stopped the reading.
     #[error("the changes were not read to their end")]
     Stopped,
     /// A source or a plan may be of another cluster. The text names it, and gives the evidence.
@@ -64,10 +64,11 @@ pub enum Error {
     OtherCluster(String),
     #[error("{0} has none of the selected keys, so the undo would only delete")]
     OnlyDeletes(String),
-    /// The moment was not given, and more than one may be meant.
+    /// No moment was given, and the user may have meant more than one.
     #[error("the moment is not clear: {why}")]
     Rivals { why: String, readings: Vec<Alternative> },
-    /// The plan for two arguments writes this key, although they may not be meant as a range.
+    /// The command has two arguments, which the user may not have meant as a range, and the plan for that
+    /// range would write this key.
     #[error("two arguments select a range, so the undo would also write {}", quoted(key))]
     UnclearRange { key: Bytes, readings: Vec<Alternative> },
     #[error("{}: the user may not write {}", ErrorKind::PermissionDenied.text(), quoted(.0))]

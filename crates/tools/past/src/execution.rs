@@ -23,14 +23,14 @@ use crate::error::is_kind;
 use crate::plan_file::{REFUSED, SENT};
 use crate::{Allow, Content, Error, Plan, PlanFile, Reason, Step, cluster};
 
-/// The most that the encoding adds to a step in a transaction.
+/// The encoding adds at most this many bytes to a step in a transaction.
 const STEP_OVERHEAD_BYTES: usize = 80;
 
-/// The garbage collector of Kubernetes must have seen the objects of a round before the next is written.
-/// It usually needs milliseconds. The store does not show when it has, so the pause is generous.
+/// The garbage collector of Kubernetes must have seen the objects of one round before the next is written. It
+/// usually needs milliseconds, but the store does not show when it is done, so the pause is generous.
 const ROUND_PAUSE: Duration = Duration::from_secs(2);
 
-/// The size of a transaction. It is halved when the cluster refuses one.
+/// The maximum size of a transaction. It is halved when the cluster refuses one as too large.
 #[derive(Clone, Copy)]
 pub struct Limits {
     steps: usize,
@@ -38,13 +38,13 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Within the defaults of `--max-txn-ops` and `--max-request-bytes`.
+    /// These limits are within the defaults of `--max-txn-ops` and `--max-request-bytes`.
     pub const DEFAULT: Limits = Limits {
         steps: 128,
         bytes: 1 << 20,
     };
 
-    /// A single step is always tried.
+    /// Whether a transaction of this size may be sent. A single step is always tried, however large it is.
     pub fn admit(self, steps: usize, bytes: usize) -> bool {
         steps <= 1 || (steps <= self.steps && bytes <= self.bytes)
     }
@@ -56,7 +56,7 @@ pub struct Progress {
     pub written: u64,
     /// Writes of the plan that were left out during the execution.
     pub left_out: u64,
-    /// Transactions that have written.
+    /// The number of transactions that have succeeded.
     pub transactions: u64,
     /// Whether a transaction was sent whose outcome is not known.
     pub is_in_doubt: bool,
@@ -78,7 +78,8 @@ pub struct Execution {
 }
 
 impl Plan {
-    /// `file` is that of [`save`](Self::save). Nothing is written before [`Execution::next`] is called.
+    /// Prepares the execution. `file` is the result of [`save`](Self::save). Nothing is written before
+    /// [`Execution::next`] is called.
     pub fn execute(&self, client: &Client, file: PlanFile) -> Execution {
         let is_left_out = |step: &Step| step.reason.is_some();
         Execution {
@@ -197,7 +198,8 @@ impl Execution {
         }
     }
 
-    /// Removes those of the first pending steps that have a reason.
+    /// Removes and returns the pending steps that must be left out. `reasons` has one item for each of the
+    /// first pending steps.
     fn leave_out(&mut self, reasons: Vec<Option<Reason>>) -> Vec<Step> {
         let (mut reasons, mut left_out) = (reasons.into_iter(), Vec::new());
         self.pending.retain(|step| {
@@ -214,7 +216,8 @@ impl Execution {
 }
 
 impl Step {
-    /// A transaction has the key three times.
+    /// Estimates the step's size in a transaction, which contains its key three times: in the comparison, the
+    /// write and the read.
     pub(crate) fn request_bytes(&self) -> usize {
         match self.reason {
             Some(_) => 0,
@@ -234,7 +237,8 @@ impl Step {
     }
 }
 
-/// A single step needs no read to show which key has changed, so its value may be larger.
+/// Builds the guarded transaction for these steps. If it fails, it reads the keys to show which have changed.
+/// A single step needs no such read, which leaves more room for its value.
 fn transaction(steps: &[Step]) -> TxnRequest {
     let guard = |step: &Step| Compare {
         key: step.key.clone(),
@@ -272,7 +276,8 @@ fn transaction(steps: &[Step]) -> TxnRequest {
     }
 }
 
-/// Does what the transaction of one step does, but in two calls.
+/// Checks the guard and writes the value in two separate calls, for a value that is too large for a
+/// transaction.
 async fn put_unguarded(client: &Client, step: &Step) -> Result<TxnResponse, client::Error> {
     let mut response = TxnResponse::default();
     if let Some(put) = step.put()
@@ -300,8 +305,9 @@ async fn has_no_effect(client: &Client, error: &client::Error, steps: &[Step]) -
         || (is_kind(error, ErrorKind::NoSpace) && !may_have_filled_store(client, steps).await)
 }
 
-/// etcd applies the transaction whose puts fill its store, and then returns the error of a full one. A
-/// transaction is atomic, so one key without its write shows that it was refused.
+/// Whether a transaction that has failed with NOSPACE may have been applied anyway. etcd applies the
+/// transaction whose puts fill its store, and then returns that error. A transaction is atomic, so one key
+/// without its write shows that it was refused.
 async fn may_have_filled_store(client: &Client, steps: &[Step]) -> bool {
     for step in steps {
         let now = cluster::current(client, step.key.clone()).await;
@@ -312,7 +318,8 @@ async fn may_have_filled_store(client: &Client, steps: &[Step]) -> bool {
     steps.iter().any(|step| step.wanted.is_some())
 }
 
-/// The usual advice for a full store is a compaction, which an undo must not give.
+/// Replaces the error of a full store. Its usual advice is to compact, which would destroy the history that
+/// an undo needs.
 fn explained(error: client::Error) -> Error {
     if is_kind(&error, ErrorKind::NoSpace) {
         Error::NoSpace
@@ -321,8 +328,9 @@ fn explained(error: client::Error) -> Error {
     }
 }
 
-/// Finds the steps that are denied only for their leases, and fails for any other that is denied. Permissions
-/// are checked for both branches of a transaction, so one whose comparison can't hold shows that.
+/// Finds the steps that are denied only because of their leases, and fails if a step is denied for its key.
+/// Each step is tested with a transaction whose comparison can't hold. That writes nothing, but its
+/// permissions are still checked for both branches.
 async fn shared_leases(client: &Client, steps: &[Step]) -> Result<Vec<Option<Reason>>, Error> {
     let is_denied = async |step: &Step, lease| {
         let value = "".into();

@@ -1,4 +1,5 @@
-//! The reasons for which a step is left out, and the words with which the caller asks for it anyway.
+//! The reasons for which a step is left out, and the `--allow` values with which the user can request it
+//! anyway.
 
 use crate::{Content, Step};
 
@@ -20,7 +21,8 @@ macro_rules! named_enum {
                 Self::all().find(|it| it.name() == name)
             }
 
-            /// The word for command lines, for scripts, and for the file of a plan.
+            /// Returns the name that is used on the command line, in output for scripts, and in the file of a
+            /// plan.
             pub fn name(self) -> &'static str {
                 [$($name),*][self as usize]
             }
@@ -36,10 +38,10 @@ named_enum! {
     /// Why a key is not put back.
     Reason;
     LeaseEnded: "lease_ended", "its lease has ended";
-    /// The key is a place in the queue of a lock or an election. Putting it back would block the others, and
+    /// The key is an entry in the queue of a lock or an election. Putting it back would block the others, and
     /// deleting it would give the lock a second holder.
     Lock: "lock", "it belongs to a lock or an election";
-    /// The program that renews the key's lease believes that the key is its own, as a leader does.
+    /// The process that renews the key's lease relies on owning the key, as an elected leader does.
     Held: "held", "a live lease holds it";
     KubernetesLease: "kubernetes_lease", "it says who leads or is alive";
     Volume: "volume", "its disk could be destroyed";
@@ -56,7 +58,7 @@ named_enum! {
     /// The step's transaction has no known outcome.
     InDoubt: "in_doubt", "it is not known whether the undo has written it";
     TooLarge: "too_large", "it is too large for a request";
-    /// A put with a lease needs the permission for all its keys.
+    /// A put with a lease needs the permission to write all keys of that lease.
     SharedLease: "shared_lease", "its lease also holds a key that the user may not write";
 }
 
@@ -105,7 +107,7 @@ impl Reason {
     }
 }
 
-/// The reasons that come from leases.
+/// Returns the reasons for leaving out a step that have to do with its lease.
 pub(crate) fn of_leases(step: &Step, has_lease_ended: bool) -> impl Iterator<Item = Reason> + use<> {
     // etcd's locks and elections name their keys after the lease.
     let is_lock = |it: &Content| it.lease != 0 && step.key.ends_with(format!("/{:x}", it.lease).as_bytes());

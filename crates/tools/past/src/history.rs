@@ -20,22 +20,24 @@ use crate::{Error, Moment, Selection, Source, State, cluster, kubernetes, local}
 
 /// Interval of progress requests to a silent watch. The server ignores them while the watch is catching up.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
-/// After this silence, the server is taken for one that never responds to them, such as etcd's grpc-proxy.
+/// If a watch is silent for this long, the server is assumed to ignore progress requests, like etcd's
+/// grpc-proxy.
 const PROGRESS_WAIT_MAX: Duration = Duration::from_secs(1);
-/// A longer silence of a watch is an error, if the client has no timeout of its own.
+/// If the client has no timeout of its own, a watch that is silent for this long is an error.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// Together somewhat more than a second.
+/// The polls for the time of a change last somewhat more than a second in all.
 const TIME_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const TIME_POLLS_MAX: u32 = 6;
 
 /// Bytes of changes that are read from a backup at a time.
 const PART_BYTES: usize = 1 << 20;
 
-/// Objects whose names are remembered for their deletion. Further ones are then named by their keys.
+/// The names of at most this many objects are remembered, so that their deletions can show them. Further
+/// deletions are named by their keys.
 const NAMES_MAX: usize = 1 << 16;
 
-/// The changes after `since`, up to `until`. By default these are all.
+/// The period after `since`, up to `until`. The default includes all changes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Period {
     pub since: Option<Moment>,
@@ -48,12 +50,12 @@ pub struct Change {
     /// the key.
     pub kv: KeyValue,
     pub is_deletion: bool,
-    /// The seconds since 1970 in which the change was made, if they are known.
+    /// The range of seconds since 1970 within which the change was made, if it is known.
     pub time: Option<RangeInclusive<i64>>,
-    /// Kind and name, if the key has an object of Kubernetes.
+    /// The object's kind and name, if the key holds a Kubernetes object.
     pub object: Option<String>,
-    /// The same as [`Coverage::header`], or empty while that is not known: an archive finds the revision of a
-    /// time only at its end.
+    /// The same as [`Coverage::header`]. It is empty while that is not known, because an archive finds the
+    /// revision of a time only at the end of the reading.
     pub header: ResponseHeader,
 }
 
@@ -67,7 +69,7 @@ pub struct Coverage {
     pub compacted: Option<i64>,
     /// A warning about the source, or about an archive that could not be used.
     pub warning: Option<String>,
-    /// The compact revision, if nothing up to it was read.
+    /// If compacted changes were skipped entirely, this is the compact revision.
     pub(crate) skipped: Option<i64>,
 }
 
@@ -85,13 +87,14 @@ pub(crate) enum Compacted {
     Nothing,
     /// The last put of each key that existed at the compact revision.
     KeptPuts,
-    /// All from the archive, which takes long. Without one, the kept puts.
+    /// All changes, from the archive, which takes a long time. Without an archive, this is the same as
+    /// `KeptPuts`.
     Archived,
 }
 
 type Sink<'a> = &'a mut dyn FnMut(Change) -> ControlFlow<()>;
 
-/// Passes each change in a period to `sink`. If that breaks off, the error is [`Error::Stopped`].
+/// Passes each change in a period to `sink`. If that stops the reading, the error is [`Error::Stopped`].
 pub async fn each_change(
     source: &Source,
     selection: &Selection,
@@ -101,8 +104,8 @@ pub async fn each_change(
     read(source, selection, period, Compacted::Archived, sink).await
 }
 
-/// Returns the newest `limit` changes of those for which `keep` returns something. An archive is read only if
-/// it has to be.
+/// Returns the newest `limit` changes among those for which `keep` returns a value. An archive is read only
+/// if the cluster does not have enough of them.
 pub async fn newest_changes<T>(
     source: &Source,
     selection: &Selection,
@@ -192,7 +195,7 @@ struct Reader<'a> {
     since: Option<Moment>,
     compacted: Compacted,
     sink: Sink<'a>,
-    /// No change up to this revision is still to be passed on.
+    /// All changes up to this revision have been passed on or skipped.
     reached: i64,
     /// The times that the member or the data directory has recorded.
     times: Timeline,
@@ -203,8 +206,8 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// The revision after which changes are still wanted. If the start of the period is a time that is not
-    /// known, this is an earlier one.
+    /// Returns the revision after which changes are still wanted. If the period starts at a time whose
+    /// revision is not known, this errs toward an earlier revision.
     fn start(&self) -> i64 {
         let since = match self.since {
             Some(Moment::Revision(revision)) => Some(revision),
@@ -243,7 +246,8 @@ impl Reader<'_> {
                 .into_iter()
                 .flatten()
                 .min_by_key(|time| time.end().abs_diff(*time.start())),
-            // A copy, so that a few changes do not keep the memory of many large responses.
+            // The key and the value are copied, so that a few changes do not keep many large responses in
+            // memory.
             kv: KeyValue {
                 key: kv.key.to_vec().into(),
                 value: kv.value.to_vec().into(),
@@ -259,7 +263,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Notes that the changes up to a revision are not all there.
+    /// Notes that some changes up to `revision` are missing, if they lie within the period.
     fn note_compacted(&mut self, revision: i64) {
         if revision > self.start() {
             self.coverage.compacted = Some(revision);
@@ -290,8 +294,8 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// A member knows the time of a change only after the end of its second. One wait is enough for all up to
-    /// `until`.
+    /// Waits for the time of a recent change, which a member knows only once that second has ended. One wait
+    /// is enough for all changes up to `until`.
     async fn wait_for_times(&mut self, client: &Client, kv: &KeyValue, until: i64) {
         let lacks = |times: &Timeline, revision| {
             times
@@ -316,12 +320,12 @@ impl Reader<'_> {
     }
 
     /// Passes on the events up to `until`. A progress notification or a later event shows that there are no
-    /// more. If neither arrives, all keys are watched, because then each revision has an event.
+    /// more. If neither arrives, it watches all keys instead, because then every revision has an event.
     async fn watch(&mut self, client: &Client, until: i64) -> Result<(), Error> {
         let timeout = client.timeout().unwrap_or(SILENCE_MAX);
         self.reached = self.start();
         let mut watcher = open_watch(client, self.selection, self.reached, timeout).await?;
-        // This fails if the watch has ended, and then its next item says why.
+        // This fails if the watch has ended, and then the watch's next item has the reason.
         let _ = watcher.request_progress().await;
         let (mut silence, mut has_tried_all) = (Duration::ZERO, false);
         while self.reached < until {
@@ -332,7 +336,7 @@ impl Reader<'_> {
                 }
                 if !has_tried_all && silence >= PROGRESS_WAIT_MAX.min(timeout / 2) {
                     has_tried_all = true;
-                    // The user may lack the permission.
+                    // The user may lack the permission for all keys. The first watch stays in use then.
                     if let Ok(all) =
                         open_watch(client, &Selection::prefix(b""), self.reached, timeout - silence).await
                     {
@@ -393,7 +397,8 @@ impl Reader<'_> {
         self.pass_on_up_to(backlog, i64::MAX).map(drop)
     }
 
-    /// A change waits for the mark that follows it, which completes its time.
+    /// Passes on the changes from an archive. Each is held back until the next mark arrives, which gives the
+    /// upper bound of its time.
     async fn read_archive(&mut self, mut archived: Archived) -> Result<(), Error> {
         let (mut backlog, mut first) = (Backlog::default(), 0);
         while let Some(message) = archived.next().await? {
@@ -419,7 +424,7 @@ impl Reader<'_> {
         self.pass_on_up_to(backlog, i64::MAX).map(drop)
     }
 
-    /// Returns the later changes.
+    /// Passes on the changes up to `revision`, and returns the later ones.
     fn pass_on_up_to(&mut self, backlog: Backlog, revision: i64) -> Result<Backlog, Error> {
         let mut later = Backlog::default();
         for change in backlog.into_changes() {
@@ -468,7 +473,7 @@ async fn open_watch(
     Ok(created.map_err(|_| Error::SilentWatch(timeout))??)
 }
 
-/// A stored deletion has only its key.
+/// Decodes a stored change. A stored deletion has only its key, so the revision is filled in.
 fn stored(revision: i64, kv: Bytes) -> Result<KeyValue, Error> {
     Ok(KeyValue {
         mod_revision: revision,

@@ -41,7 +41,8 @@ const ROUTINE: [&str; 4] = ["events", "leases", "masterleases", "peerserverlease
 const SHORT_LIVED: &str =
     "pods endpointslices services/endpoints replicasets jobs controllerrevisions ipaddresses";
 
-/// Kinds that are recognized by their resource, for deletions and encrypted objects.
+/// For these kinds, the name follows from the resource in the key. That is needed for deletions and encrypted
+/// objects, whose value can't be read.
 const KINDS: &str = "ConfigMap ControllerRevision CronJob DaemonSet Deployment EndpointSlice Event \
                      HorizontalPodAutoscaler Job Lease LimitRange Namespace PersistentVolume PersistentVolumeClaim Pod \
                      PodDisruptionBudget ReplicaSet ResourceQuota Role RoleBinding ClusterRole ClusterRoleBinding Secret \
@@ -51,8 +52,8 @@ pub(crate) fn with_slashes(prefix: &str) -> String {
     format!("/{}/", prefix.trim_matches('/')).replace("//", "/")
 }
 
-/// Whether this is the key of an event, of a lease that is renewed every few seconds, or of the API servers'
-/// compactions.
+/// Whether this key changes all the time in routine operation: that of an event, of a lease that is renewed
+/// every few seconds, or of the API servers' compactions.
 pub fn is_routine(prefix: &str, key: &[u8]) -> bool {
     key == b"compact_rev_key"
         || Path::parse(&with_slashes(prefix), key).is_some_and(|path| ROUTINE.contains(&path.resource))
@@ -69,8 +70,8 @@ pub fn is_short_lived(prefix: &str, key: &[u8]) -> bool {
     Path::parse(&with_slashes(prefix), key).is_some_and(is_listed)
 }
 
-/// Whether an undo of a namespace leaves this object alone, because it only reflects what runs now: an event,
-/// or a pod or endpoints that a controller of Kubernetes itself has marked as its own.
+/// Whether an undo of a namespace leaves this object alone, because it only reflects what runs now. That
+/// holds for events, and for pods and endpoints that a built-in controller has marked as its own.
 pub(crate) fn is_recreated(prefix: &str, kv: &KeyValue) -> bool {
     match Path::parse(prefix, &kv.key).map(|it| it.resource) {
         Some("events") => true,
@@ -78,7 +79,8 @@ pub(crate) fn is_recreated(prefix: &str, kv: &KeyValue) -> bool {
             let mut owners = Object::stored(&kv.key, &kv.value)
                 .into_iter()
                 .flat_map(|it| it.owners);
-            // The API group of an operator has a dot. Nothing shows that it would create its pods again.
+            // An API group with a dot belongs to a third-party operator. Nothing shows that it would create
+            // its pods again.
             owners.any(|it| it.controller && !it.api_version.contains('.'))
         }
         // Endpoints have no owner. Their controller sets a label, or before Kubernetes 1.33 an annotation.
@@ -91,7 +93,7 @@ pub(crate) fn is_recreated(prefix: &str, kv: &KeyValue) -> bool {
     }
 }
 
-/// A note if the state is that of a namespace whose deletion has begun and not ended.
+/// Returns a note if the state is that of a namespace whose deletion has begun but not ended.
 pub(crate) async fn terminating(state: &State) -> Result<Option<Note>, Error> {
     let Some(namespace) = state.selection().namespace() else {
         return Ok(None);
@@ -107,7 +109,7 @@ pub fn is_being_deleted(key: &[u8], value: &[u8]) -> bool {
     Object::stored(key, value).is_some_and(|object| object.is_being_deleted)
 }
 
-/// A value that can't be read is recognized by its key.
+/// Whether the key holds a Secret. If the value can't be read, the key's path decides.
 pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
     let has_key = || !value.is_empty() && key.starts_with(b"/registry/secrets/");
     Object::stored(key, value).map_or_else(has_key, |object| object.kind == "Secret")
@@ -121,7 +123,7 @@ fn fields_of(content: &Option<Content>) -> Value {
         .unwrap_or_default()
 }
 
-/// Whether a controller has updated the status of an object, which is no conflict.
+/// Whether only the status of an object has changed. A controller's update of the status is not a conflict.
 pub(crate) fn has_only_new_status(key: &[u8], before: &Option<Content>, now: &Option<Content>) -> bool {
     let both = before.as_ref().zip(now.as_ref());
     both.is_some_and(|(before, now)| kube_object::differ_only_in_status(key, [&before.value, &now.value]))
@@ -150,7 +152,7 @@ pub fn object_name(key: &[u8], value: &[u8]) -> Option<String> {
 /// The parts of an object's key.
 struct Path<'a> {
     group: Option<&'a str>,
-    /// For a custom resource, this has the group too.
+    /// For a custom resource, this includes the group.
     resource: &'a str,
     namespace: Option<&'a str>,
     name: &'a str,

@@ -8,21 +8,24 @@
 //!   Plan ──► PlanFile ──► Plan                to continue it, or to take it back
 //! ```
 //!
-//! A [`Source`] is a cluster, a backup, a data directory or an archive. What a cluster has compacted is read from the
-//! archive of one of its members, with the caller's own permissions. Apart from times and the archive, only etcd's API is
-//! used, so members may run etcd.
+//! A [`Source`] is a cluster, a backup, a data directory or an archive. What a cluster has compacted is read
+//! from the archive of one of its members, with the caller's own permissions. Apart from times and the
+//! archive, only etcd's API is used, so members may run etcd.
 //!
-//! An undo is used in a hurry. So a plan says what it has understood ([`Statement`]), [`propose`] refuses what may be a slip,
-//! and a step that can do new harm is left out with its [`Reason`] unless the caller [allows](Allow) it.
+//! An undo is used in a hurry. So a plan states what it has understood ([`Statement`]), [`propose`] refuses
+//! what may be a mistake, and a step that can do new harm is left out with its [`Reason`] unless the caller
+//! [allows](Allow) it.
 //!
-//! States are read page by page, changes are streamed, and a plan is kept in a file, so values are never all in memory.
+//! States are read page by page, changes are streamed, and a plan is kept in a file, so values are never all
+//! in memory.
 //!
 //! ```no_run
 //! use past::{Moment, Options, Selection, Source};
 //!
 //! # async fn example(client: client::Client) -> Result<(), past::Error> {
 //! let (source, selection) = (Source::Cluster(client.clone()), Selection::matching(b"/app/*"));
-//! let plan = past::propose(&client, &source, &selection, Some(Moment::Revision(7)), &Options::default()).await?;
+//! let plan =
+//!     past::propose(&client, &source, &selection, Some(Moment::Revision(7)), &Options::default()).await?;
 //! let mut execution = plan.execute(&client, plan.save(None)?);
 //! while let Some(left_out) = execution.next().await? {
 //!     println!("{} written, {} more left out", execution.progress().written, left_out.len());
@@ -79,7 +82,7 @@ pub use statement::Statement;
 pub use step::{Action, Content, Step};
 pub use unified::unified_diff;
 
-/// The place to read from.
+/// The source from which the past is read.
 #[derive(Clone, Debug)]
 pub enum Source {
     /// A running cluster, and its archive for what it has compacted.

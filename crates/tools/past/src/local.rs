@@ -1,5 +1,5 @@
-//! Keys that are read on this machine, with the server's own rules for ranges: those of a backup, of a data
-//! directory, or of a temporary store with the changes from an archive.
+//! Reads keys on this machine, with the server's own rules for ranges. They come from a backup, a data
+//! directory, or a temporary store with the changes from an archive.
 //!
 //! Temporary directories are removed as soon as their files are open, so that no values stay behind if the
 //! process is killed.
@@ -35,7 +35,7 @@ pub struct Copy {
     pub mvcc: Arc<Mvcc>,
     pub revision: i64,
     pub ids: SourceIds,
-    /// Says which writes may be missing, or that damage would go unnoticed.
+    /// A warning that writes may be missing, or that damage would go unnoticed.
     pub warning: Option<String>,
 }
 
@@ -120,7 +120,7 @@ fn read_path(path: &Path, scratch: &Path) -> Result<Copy, Error> {
     })
 }
 
-/// The texts of [`ImportError`] have advice for a member that starts.
+/// Rewords an [`ImportError`], because its own text gives advice for a member that is starting.
 fn unreadable(path: &Path, error: ImportError) -> Error {
     let path = path.display();
     Error::Path(match error {
@@ -210,7 +210,7 @@ pub fn range(mvcc: &Arc<Mvcc>, request: RangeRequest) -> Result<RangeResponse, E
     })
 }
 
-/// The header of a response that no member has sent.
+/// Returns a header for a response that was computed locally, and so has only a revision.
 pub fn header(revision: i64) -> ResponseHeader {
     ResponseHeader {
         revision,

@@ -23,7 +23,7 @@ pub struct Alternative {
     pub meaning: String,
     pub selection: Selection,
     pub revision: i64,
-    /// About when that revision was the newest, in seconds since 1970.
+    /// Roughly when that revision was the newest, in seconds since 1970.
     pub time: Option<i64>,
     pub scope: Scope,
 }

@@ -15,7 +15,7 @@ use crate::{
     Action, Allow, Content, Error, Note, PlanFile, Reason, Scope, Selection, Statement, Step, cluster, harm,
 };
 
-/// Leases whose state is remembered. With more, some are looked up again.
+/// The states of at most this many leases are cached. With more, some are looked up again.
 const KNOWN_LEASES_MAX: usize = 1 << 16;
 
 #[derive(Clone, Debug, Default)]
@@ -24,7 +24,7 @@ pub struct Options {
     pub allowed: Vec<Allow>,
     /// The API server's `--etcd-prefix`, if it is not the default one.
     pub kubernetes_prefix: Option<String>,
-    /// Whether the selection is a range only because the command has two arguments, which may be a slip.
+    /// Whether the selection is a range only because the command has two arguments, which may be a mistake.
     pub is_range_implied: bool,
     /// Whether one of those two arguments may be a part of a flag, and not a key.
     pub has_stray_word: bool,
@@ -37,7 +37,8 @@ pub struct Summary {
     pub update: u64,
     pub delete: u64,
     pub reasons: BTreeMap<Reason, u64>,
-    /// Events, and objects that the controllers of Kubernetes create themselves. They have no steps.
+    /// The number of events, and of objects that Kubernetes controllers create again on their own. The plan
+    /// has no steps for them.
     pub recreated: u64,
 }
 
@@ -50,8 +51,8 @@ impl Summary {
         self.reasons.values().sum()
     }
 
-    /// The steps from the file of a plan that are left out because their keys have changed since, or may
-    /// have.
+    /// Returns the number of steps of a saved plan that are left out because their keys have changed since,
+    /// or may have.
     pub fn conflicts(&self) -> u64 {
         let reasons = [
             Reason::ChangedSincePlan,
@@ -121,13 +122,13 @@ pub struct Plan {
     /// Whether all writes fit into one transaction, if the cluster has the default limits.
     pub is_atomic: bool,
     pub is_from_archive: bool,
-    /// Set for a take-back with conflicts, which must not be executed: its writes may need the keys that are
-    /// left out.
+    /// Whether this plan takes back an undo and has conflicts. It must not be executed then, because its
+    /// writes may depend on the keys that are left out.
     pub is_refused: bool,
     pub(crate) header: Header,
     /// The steps, in the order of their execution.
     pub(crate) steps: Spool,
-    /// The numbers of the steps that belong into the transaction of the step before them.
+    /// The numbers of the steps that must be in the same transaction as the step before them.
     pub(crate) dependents: HashSet<u64>,
     /// The file of the saved plan that this one continues.
     pub(crate) continues: Option<SavedFile>,
@@ -148,8 +149,8 @@ impl Plan {
         self.steps.clone().into_steps().map(|step| Ok(step?))
     }
 
-    /// Writes the plan to a new file, by default in the user's directory for state. The rest of a plan keeps
-    /// its file.
+    /// Writes the plan to a new file, by default in the user's state directory. A plan that continues a saved
+    /// one reuses that file.
     pub fn save(&self, path: Option<&Path>) -> Result<PlanFile, Error> {
         match &self.continues {
             Some(file) => file.reopen(),
@@ -163,7 +164,8 @@ pub(crate) struct Builder<'a> {
     client: &'a Client,
     header: Header,
     steps: Writer,
-    /// The steps for objects of Kubernetes. They follow the others, in another order than that of their keys.
+    /// The steps for Kubernetes objects. They come after all other steps, and are not in the order of their
+    /// keys.
     objects: Writer,
     summary: Summary,
     request_bytes: usize,

@@ -2,8 +2,8 @@
 //! continued or taken back although the cluster has compacted those values. `docs/formats/undo-plan.md`
 //! describes it.
 //!
-//! A transaction is in the journal before it is sent. If its outcome is missing, it is taken back only on
-//! request: a key with the wanted value does not show who has written it.
+//! A transaction is written to the journal before it is sent. If its outcome is missing there, it is taken
+//! back only on request, because a key with the wanted value does not show who has written it.
 
 use std::collections::HashMap;
 use std::fs::{File, OpenOptions};
@@ -33,13 +33,13 @@ use crate::{
 /// The last byte is the version.
 const MAGIC: &[u8; 8] = b"KEELUND\x01";
 
-/// Keys that are read from the cluster at the same time.
+/// At most this many keys are read from the cluster at the same time.
 const READS_MAX: usize = 16;
 
-/// An entry has the numbers of at most 128 steps, which take less than this.
+/// A journal entry has the numbers of at most 128 steps, so it is always smaller than this.
 const ENTRY_BYTES_MAX: usize = 2048;
 
-/// Values of [`Entry::revision`] that are no revision.
+/// These values of [`Entry::revision`] stand for a state of the transaction instead of a revision.
 pub(crate) const SENT: i64 = 0;
 pub(crate) const REFUSED: i64 = -1;
 
@@ -59,9 +59,9 @@ struct Entry {
 /// The outcome of a step, according to the journal.
 #[derive(Clone, Copy, Default)]
 struct Outcome {
-    /// The revision that has written the step; 0 if none is known.
+    /// The revision at which the step was written, or 0 if none is known.
     revision: i64,
-    /// Transactions with the step that were sent and not refused.
+    /// The number of transactions with this step that were sent and not refused.
     attempts: i32,
 }
 
@@ -140,12 +140,12 @@ impl PlanFile {
             if (rest.guard, &rest.found) == (step.guard, &step.found)
                 || has_only_new_status(&rest.key, &step.found, &rest.found)
             {
-                // The other reasons are found again if they still hold.
+                // Only these reasons are carried over. The others are found again if they still hold.
                 rest.reason = step
                     .reason
                     .filter(|it| matches!(it, Reason::ChangedSinceUndo | Reason::InDoubt));
             } else if step.reason.is_some_and(|reason| !header.overrides(reason)) {
-                // A change is no conflict as long as the step is skipped anyway.
+                // A changed key is not a conflict as long as its step is left out for another reason anyway.
                 last_reason = Some(Reason::ChangedSincePlan);
             } else {
                 rest.reason = Some(conflict);
@@ -194,7 +194,8 @@ impl PlanFile {
         let mut steps = saved.with_present(client, |outcome| outcome.attempts > 0);
         let mut deletions = None;
         while let Some((step, outcome, now)) = steps.try_next().await? {
-            // After a restore, another write may have the revision of the undo.
+            // The value is compared as well as the revision, because after a restore another write may have
+            // the same revision as the undo had.
             let has_wanted_value = has_wanted_value(&step, now.as_ref());
             let mut back = Step::new(step.key, step.found, now);
             let has_new_status = has_only_new_status(&back.key, &step.wanted, &back.found);
@@ -234,11 +235,13 @@ pub(crate) struct SavedFile {
 }
 
 impl SavedFile {
-    /// Opens the journal for further entries. A torn one is removed, because none after it could be read.
+    /// Opens the journal for further entries. A torn last entry is removed, because no entry after it could
+    /// be read.
     pub fn reopen(&self) -> Result<PlanFile, Error> {
         let open = || -> io::Result<File> {
             let file = OpenOptions::new().append(true).open(&self.path)?;
-            // With another length, another process has continued the plan meanwhile.
+            // If the length has changed, another process has continued the plan since it was read, so nothing
+            // is cut off.
             if self.end < self.length && file.metadata()?.len() == self.length {
                 file.set_len(self.end)?;
             }
@@ -275,7 +278,7 @@ fn state_directory() -> Option<PathBuf> {
     Some(directory)
 }
 
-/// Only the owner may read the file, because it has values.
+/// Creates the file so that only its owner can read it, because it contains values.
 fn write_new(path: &Path, plan: &Plan) -> io::Result<File> {
     let mut file = OpenOptions::new()
         .append(true)
@@ -336,7 +339,7 @@ impl Saved {
         let mut rest = &journal[..];
         while !spool::is_torn(rest, ENTRY_BYTES_MAX) {
             let entry: Entry = spool::read_record(&mut rest).map_err(|_| spool::damaged())?;
-            // Zeros are read as an empty record.
+            // A run of zeros would decode as a valid empty record, but no real entry is empty.
             if entry.steps.is_empty() {
                 return Err(spool::damaged());
             }
@@ -364,12 +367,13 @@ impl Saved {
         })
     }
 
-    /// Returns the header of a response of the cluster.
+    /// Fails if the plan is not for this cluster. Otherwise returns a current response header of the cluster.
     async fn check_cluster(&self, client: &Client, allowed: &[Allow]) -> Result<ResponseHeader, Error> {
         let Header {
             cluster_id, revision, ..
         } = self.header;
-        // The user may have no permission for keys outside the plan. A plan without steps fits any cluster.
+        // The check reads a key of the plan, because the user may have no permission for others. A plan
+        // without steps fits any cluster.
         let Some(first) = self.steps.clone().into_steps().next().transpose()? else {
             return Ok(ResponseHeader {
                 cluster_id,
@@ -407,7 +411,8 @@ impl Saved {
         Ok((changed > 0).then(|| Note::new("changed_writes", text, &[&changed.to_string()])))
     }
 
-    /// Reads the history at the first call, and keeps the result in `cache`.
+    /// Returns the deletions since the plan was made. The first call reads them from the cluster, and keeps
+    /// them in `cache`.
     async fn deletions<'a>(
         &self,
         client: &Client,

@@ -1,4 +1,4 @@
-//! Makes the plan for what a person has asked for, unless that may be a slip.
+//! Makes the plan for the undo that a user has requested, unless the request may be a mistake.
 
 use client::Client;
 use types::Revision;

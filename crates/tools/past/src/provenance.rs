@@ -1,9 +1,9 @@
-//! Whether a backup, a data directory or an archive is of the cluster that an undo writes to.
+//! Determines whether a backup, a data directory or an archive belongs to the cluster that an undo writes to.
 //!
 //! Only the keys can confirm that, and only if the cluster or its archive still has the source's revision.
 //! IDs cannot: a copy of a data directory and a cluster with the same flags have the same IDs, and a restore
-//! may change them. After a compaction, a key that the cluster has not changed since can still contradict the
-//! source, but a copy has the same old keys.
+//! may change them. After a compaction, a key that has not changed since can still contradict the source. But
+//! it can't confirm it, because a copy of the cluster has the same old keys.
 
 use archive::RestoredHistory;
 use bytes::Bytes;
@@ -14,25 +14,25 @@ use types::print::quoted;
 use crate::state::SourceIds;
 use crate::{Diff, Error, Moment, Selection, Source, State, cluster};
 
-/// Pages of the cluster that are compared with the source: up to some 2,000 keys.
+/// At most this many pages of the cluster, about 2,000 keys, are compared with the source.
 const CLUSTER_PAGES_MAX: usize = 6;
 
 pub enum Provenance {
     /// The cluster had the same keys at the source's revision.
     ThisCluster,
-    /// The archive records that this cluster was restored from the source's history, which may have gone on
-    /// since.
+    /// The archive records that this cluster was restored from the source's history. That history may have
+    /// continued since.
     Parent,
     /// The keys prove nothing, and the IDs do not differ.
     Unconfirmed,
-    /// The keys prove nothing, and the IDs differ. The text says how.
+    /// The keys prove nothing, and the IDs differ. The text describes the difference.
     OtherIds(String),
-    /// The keys or the revision contradict the source. The text says how.
+    /// The keys or the revision contradict the source. The text describes the contradiction.
     OtherCluster(String),
 }
 
 impl Provenance {
-    /// `header` is that of a response of the cluster.
+    /// `header` must come from a current response of the cluster.
     pub async fn of(source: &State, client: &Client, header: &ResponseHeader) -> Result<Provenance, Error> {
         let is_this = |it: &RestoredHistory| {
             it.history.cluster_id == header.cluster_id && it.first_revision <= header.revision
@@ -65,7 +65,7 @@ impl Provenance {
         evidence.add(source, &cluster).await?;
         let all = || Selection::prefix(b"");
         if let Some((source, cluster)) = source.of_other(all()).zip(cluster.of_other(all())) {
-            // The user may lack the permission for all keys.
+            // An error is ignored, because the user may lack the permission for all keys.
             let _ = evidence.add(&source, &cluster).await;
         }
         if let Some(key) = evidence.contradiction {
@@ -101,7 +101,8 @@ impl Provenance {
     }
 }
 
-/// A backup has no cluster ID, so the IDs of its members are compared.
+/// Describes how the source's IDs differ from the cluster's, if they do. A backup has no cluster ID, so the
+/// IDs of its members are compared instead.
 async fn id_difference(source: &SourceIds, client: &Client, cluster_id: u64) -> Option<String> {
     if let Some(id) = source.cluster_id {
         return (id != cluster_id).then(|| format!("its cluster ID is {id:x}, not {cluster_id:x}"));
@@ -125,13 +126,14 @@ impl Evidence {
     async fn add(&mut self, source: &State, cluster: &State) -> Result<(), Error> {
         self.compare(cluster, source, CLUSTER_PAGES_MAX).await?;
         if cluster.revision == source.revision {
-            // Each of these keys costs a call.
+            // Only one page is compared in this direction, because each key costs a call to the cluster.
             self.compare(source, cluster, 1).await?;
         }
         Ok(())
     }
 
-    /// Looks for the first keys of a state in one that is not later.
+    /// Looks up the keys of the first pages of `later` in `earlier`, which may also be at the same revision,
+    /// and notes matches and contradictions.
     async fn compare(&mut self, later: &State, earlier: &State, mut pages_left: usize) -> Result<(), Error> {
         let mut pages = later.pages(false);
         while pages_left > 0

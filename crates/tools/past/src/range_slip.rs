@@ -1,7 +1,7 @@
 //! Checks two arguments that may select a range by mistake.
 //!
-//! If one of them may be a stray word, the keys decide: the plan may write only keys that an argument by itself names, as
-//! a key or as a folder of keys.
+//! If one of them may be a stray word, the keys decide: the plan may write only keys that one argument names
+//! on its own, either as a key or as a directory of keys.
 
 use bytes::Bytes;
 use types::ErrorKind;
@@ -9,8 +9,8 @@ use types::ErrorKind;
 use crate::error::is_kind;
 use crate::{Alternative, Error, Moment, Note, Plan, Selection, Source, State};
 
-/// Fails if a bound may be a stray word, and the plan writes a key that neither bound names. Returns a note if the end names
-/// keys, which the range excludes.
+/// Fails if a bound may be a stray word, and the plan writes a key that neither bound names. Returns a note
+/// if the end of the range names existing keys, because the range excludes them.
 pub async fn check(
     plan: &Plan,
     source: &Source,
@@ -39,7 +39,8 @@ pub async fn check(
     Ok(end.map(|end| Note::new("range_end", text, &[&end.to_string()]).or(Some(offer(&end)))))
 }
 
-/// The key with this name, or else the keys in the folder with this name, if any exist at the target or now.
+/// Returns the selection that `name` stands for on its own: the key with this name, or else the keys in the
+/// directory with this name. Returns `None` if no such key exists at the target or now.
 async fn named_by(
     name: &Bytes,
     source: &Source,

@@ -175,8 +175,8 @@ fn tokens(pattern: &[u8]) -> Vec<Token> {
     tokens
 }
 
-/// After a mismatch, only the last `*` takes more of the key, so the time is at most the product of both
-/// lengths.
+/// Whether the key matches the pattern. After a mismatch, only the last `*` takes more of the key, so the
+/// time is at most the product of both lengths.
 fn matches(mut tokens: &[Token], mut key: &[u8]) -> bool {
     let mut after_star: Option<(&[Token], &[u8])> = None;
     loop {

@@ -1,5 +1,4 @@
-//! A list of steps in a file, and the records of which that consists. `docs/formats/undo-plan.md` describes
-//! them.
+//! Keeps a list of steps in a file, as records with checksums. `docs/formats/undo-plan.md` describes them.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -101,7 +100,7 @@ pub fn read_step(reader: &mut impl Read) -> io::Result<Step> {
     })
 }
 
-/// The message, after its length and its checksum.
+/// Encodes a record: the length of the message, its checksum, and then the message.
 pub fn record(message: &impl Message) -> Vec<u8> {
     let body = message.encode_to_vec();
     [
@@ -128,8 +127,8 @@ pub fn read_record<M: Message + Default>(reader: &mut impl Read) -> io::Result<M
 }
 
 /// Whether a crash can have left these last bytes of a file: nothing, zeros, or the start of one record. A
-/// record with a damaged length also reaches beyond the end, but its checksum fits a shorter body, or whole
-/// records follow it.
+/// record with a damaged length also reaches beyond the end of the file. It is recognized because its
+/// checksum fits a shorter body, or because whole records follow it.
 pub fn is_torn(tail: &[u8], body_bytes_max: usize) -> bool {
     let Some((length, crc, rest)) = split_record(tail) else {
         return true;

@@ -13,17 +13,18 @@ use proto::mvccpb::KeyValue;
 use crate::archived::{self, Archived};
 use crate::{Error, Moment, Selection, Source, cluster, local};
 
-/// The size that pages should have. The number of keys follows from the page before.
+/// Pages should have about this size. The number of keys to request is estimated from the previous page.
 const PAGE_BYTES: usize = 2 << 20;
 const FIRST_PAGE_KEYS: usize = 32;
-/// A server counts the rest of the range for each page, so small pages make a large range slow.
+/// Pages may grow this large because a server counts the rest of the range for each page, so small pages make
+/// a large range slow.
 const PAGE_KEYS_MAX: usize = 4096;
 
-/// If the selected keys of a page are scattered over more runs than this, the values between them are read
-/// too.
+/// If the selected keys of a page are scattered over more runs than this, one request reads all values of the
+/// page instead.
 const RUNS_MAX: usize = 32;
 
-/// The place where a state was found.
+/// The kind of source in which a state was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     Cluster,
@@ -58,7 +59,7 @@ pub struct SourceIds {
     pub cluster_id: Option<u64>,
     /// The voters in a backup or a data directory.
     pub voters: Vec<u64>,
-    /// The histories that were restored from that of an archive.
+    /// If the source is an archive, the histories that were restored from the one that was read.
     pub children: Vec<RestoredHistory>,
 }
 
@@ -113,7 +114,8 @@ impl State {
         &self.selection
     }
 
-    /// Other keys at the same moment. `None` if only the selected ones were read.
+    /// Returns another selection at the same moment. It is `None` for an archive, from which only the
+    /// selected keys were read.
     pub(crate) fn of_other(&self, selection: Selection) -> Option<State> {
         (self.origin != Origin::Archive).then(|| State {
             selection,
@@ -208,7 +210,7 @@ impl Pages {
             return Ok(None);
         };
         let selection = &self.state.selection;
-        // Most values of a filtered range may not be needed.
+        // With a filter, most values of the range may not be needed. So the keys are read first.
         let reads_values_later = !self.keys_only && !selection.is_whole_range();
         let request = RangeRequest {
             key,
@@ -227,7 +229,8 @@ impl Pages {
         Ok(Some(page))
     }
 
-    /// Reads at least the selected ones of these adjacent keys.
+    /// Reads the values of the selected ones among these adjacent keys. The result may include other keys
+    /// too.
     async fn with_values(&self, keys: &[KeyValue]) -> Result<Vec<KeyValue>, Error> {
         let runs = keys.split(|kv| !self.state.selection.contains(&kv.key));
         let mut runs: Vec<_> = runs.filter(|run| !run.is_empty()).collect();

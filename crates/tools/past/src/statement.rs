@@ -1,4 +1,5 @@
-//! The statement of a plan: its selection, its target moment and its source. etcdctl and the console both show it.
+//! The statement of a plan: its selection, its target moment and its source. etcdctl and the console both
+//! show it.
 
 use std::time::SystemTime;
 
@@ -16,7 +17,8 @@ pub struct Statement {
     pub selection: String,
     #[prost(int64, tag = "2")]
     pub revision: i64,
-    /// The revision was the newest at a time between these seconds since 1970. A bound that is not known is missing.
+    /// The revision was the newest at some time between these two seconds since 1970. A bound that is not
+    /// known is `None`.
     #[prost(int64, optional, tag = "3")]
     pub earliest: Option<i64>,
     #[prost(int64, optional, tag = "4")]
@@ -27,7 +29,7 @@ pub struct Statement {
 }
 
 impl Statement {
-    /// `provenance` says whether a backup, a data directory or an archive belongs to the cluster.
+    /// `provenance` is the text on whether a backup, a data directory or an archive belongs to the cluster.
     pub(crate) async fn of(state: &State, source: &Source, moment: Moment, provenance: &str) -> Statement {
         let (earliest, latest) = match moment {
             Moment::Time(secs) => (Some(secs), Some(secs)),
@@ -45,7 +47,7 @@ impl Statement {
         }
     }
 
-    /// Labels with their texts.
+    /// Returns the lines to show, each as a label and its text.
     pub fn lines(&self, zone: &Zone, now: i64) -> [(&'static str, String); 3] {
         let (time, age) = (|secs| zone.format(secs), |secs| moment::age(secs, now));
         let when = match (self.earliest, self.latest) {
@@ -79,7 +81,7 @@ pub(crate) fn name_of(state: &State, source: &Source) -> String {
     }
 }
 
-/// The bounds of a time at which the state was the newest: the last such time, as far as that is known.
+/// Returns the bounds of the last known time at which the state was the newest.
 async fn time_of(state: &State, source: &Source) -> (Option<i64>, Option<i64>) {
     let (times, end) = match source {
         Source::Cluster(client) => (

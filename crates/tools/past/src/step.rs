@@ -35,14 +35,14 @@ impl From<KeyValue> for Content {
 pub struct Step {
     /// Identifies the step in its plan.
     pub number: u64,
-    /// There is a pause between two rounds.
+    /// Steps are executed round by round, with a pause between two rounds.
     pub(crate) round: u32,
     pub key: Bytes,
-    /// The content to write; `None` to delete the key.
+    /// The content to write, or `None` to delete the key.
     pub wanted: Option<Content>,
     /// The content of the key when the plan was made.
     pub found: Option<Content>,
-    /// The key's `mod_revision` when the plan was made; 0 if the key did not exist.
+    /// The key's `mod_revision` when the plan was made, or 0 if the key did not exist.
     pub guard: i64,
     /// Why the step is left out.
     pub reason: Option<Reason>,
@@ -70,8 +70,9 @@ impl Step {
         }
     }
 
-    /// The reason to leave out this step once its key has changed. During a pause, a controller creates the
-    /// short-lived objects that it lacks, such as a ReplicaSet, and they are as good as the earlier ones.
+    /// Returns the reason to leave out this step once its key has changed. During the pause between rounds, a
+    /// controller creates the short-lived objects that it lacks, such as a ReplicaSet. They are as good as
+    /// the earlier ones, so that is not a conflict.
     pub(crate) fn conflict(&self, kubernetes_prefix: &str) -> Reason {
         if self.round > 0 && self.found.is_none() && kubernetes::is_short_lived(kubernetes_prefix, &self.key)
         {
@@ -89,7 +90,7 @@ impl Step {
             .map_or(0, |it| it.lease)
     }
 
-    /// Kind and name, if the key has an object of Kubernetes.
+    /// Returns the object's kind and name, if the key holds a Kubernetes object.
     pub fn object(&self) -> Option<String> {
         kubernetes::object_name(&self.key, &self.found.as_ref().or(self.wanted.as_ref())?.value)
     }

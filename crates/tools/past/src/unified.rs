@@ -9,7 +9,7 @@ use types::print::size;
 use crate::kubernetes::is_secret;
 use crate::note::is_obeyed;
 
-/// After this time, a longer difference is good enough.
+/// The search for the shortest diff ends after this time, and a longer diff is used.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the hunks of a unified diff, or one line about values that have none. It is empty if the values
@@ -35,7 +35,7 @@ pub fn unified_diff(key: &[u8], before: &[u8], after: &[u8], secrets: Secrets) -
     if old == new {
         return "Only managed fields, masked data or the encoding differ\n".to_owned();
     }
-    // Most values have no line end, which is worth a remark only if it is part of the difference.
+    // Most values do not end with a newline. The diff remarks on that only if the two values differ in it.
     let has_remark = !old.is_empty() && !new.is_empty() && old.ends_with('\n') != new.ends_with('\n');
     let [old, new] = [old, new].map(|text| {
         if has_remark || text.is_empty() || text.ends_with('\n') {

@@ -1,4 +1,5 @@
-//! The objects with which the garbage collector would delete a claim: its owners, and theirs.
+//! Finds the objects whose deletion would make the garbage collector delete a claim: its owners, and theirs
+//! in turn.
 
 use std::collections::{HashMap, HashSet};
 
@@ -24,7 +25,8 @@ impl ClaimOwners {
     }
 }
 
-/// An object without a namespace can own objects in any.
+/// Reads the direct and indirect owners of the claims in a namespace. For the empty name it reads all
+/// namespaces, because an object without a namespace can own objects in any of them.
 async fn read(client: &Client, prefix: &str, name: &str) -> Result<HashSet<String>, Error> {
     let (folder, objects) = match Namespace::new(prefix, name) {
         Some(namespace) => (format!("{name}/"), Selection::kubernetes(namespace)),

@@ -11,21 +11,23 @@ use super::{Namespace, is_short_lived};
 use crate::history::{self, Compacted};
 use crate::{Alternative, Change, Error, Moment, Period, Scope, Selection, Source, cluster, harmless};
 
-/// Deletions that are at most this far apart may belong to one mistake. Revisions count where times are not known.
+/// Deletions that are at most this far apart may belong to one mistake. Where times are not known, the
+/// distance in revisions is used.
 const BURST_GAP_SECS: i64 = 60;
 const BURST_GAP_REVISIONS: i64 = 200;
-/// The changes before the deletion of a namespace are read for this many gaps.
+/// The search for earlier deletions goes back this many gaps from the deletion of the namespace.
 const BURST_GAPS_MAX: i64 = 5;
 
-/// A namespace that was this old when its deletion began is no empty stand-in for an earlier one.
+/// A namespace that was this old when its deletion began was really in use. A younger one may be an empty
+/// stand-in that was created after an earlier deletion.
 const ESTABLISHED_SECS: i64 = 24 * 3600;
-/// Earlier deletions that are offered.
+/// At most this many earlier deletions are offered as alternatives.
 const EARLIER_MAX: usize = 5;
 
 /// The deletions of a namespace.
 pub struct Deletions {
     namespace: Namespace,
-    /// Oldest first. Empty if the end of the source is the moment.
+    /// The deletions, the oldest first. The list is empty if the moment to restore is the end of the source.
     all: Vec<Deletion>,
 }
 
@@ -34,15 +36,16 @@ pub struct Deletions {
 struct Deletion {
     revision: i64,
     time: Option<RangeInclusive<i64>>,
-    /// Kind and name.
+    /// The kind and the name of the object.
     object: String,
     uid: String,
     is_established: bool,
 }
 
 impl Deletions {
-    /// The moment is the last one before the latest deletion began. It is the end of a backup that has the namespace, or of an
-    /// archive that has the namespace and no deletion.
+    /// Finds the deletions, and with them the moment to restore. That is the last revision before the latest
+    /// deletion began. But it is the end of the source if that is a backup that has the namespace, or an
+    /// archive that has the namespace and no deletion of it.
     pub async fn of(namespace: &Namespace, source: &Source) -> Result<Deletions, Error> {
         let is_enough = |last: &Deletion| last.is_established;
         let mut life = Life::read(source, namespace.key().into(), Moment::Latest, is_enough).await?;
@@ -75,7 +78,8 @@ impl Deletions {
         self.all.last()?.time.clone()
     }
 
-    /// Fails if another moment than [`moment`](Self::moment) may be meant.
+    /// Fails, and lists the alternatives, if the user may have meant another moment than
+    /// [`moment`](Self::moment).
     pub(crate) async fn refuse_rivals(&self, source: &Source, client: &Client) -> Result<(), Error> {
         let Some((last, earlier)) = self.all.split_last() else {
             return Ok(());
@@ -150,8 +154,8 @@ impl Deletions {
         })
     }
 
-    /// The first and the last of the newest run of deletions whose objects are still missing. A controller's ordinary work does
-    /// not count, nor does a deletion of the namespace.
+    /// Returns the first and the last deletion of the newest burst whose objects are still missing. A
+    /// controller's ordinary work does not count, nor does a deletion of the namespace.
     async fn last_burst(
         &self,
         source: &Source,
@@ -234,14 +238,15 @@ impl Deletion {
 #[derive(Default)]
 struct Life {
     deletions: Vec<Deletion>,
-    /// Set if the object exists after the last change, and is not being deleted.
+    /// The object's UID, if it exists after the last change and is not being deleted.
     uid: Option<String>,
     is_opaque: bool,
     warning: Option<String>,
 }
 
 impl Life {
-    /// The archive of a cluster takes long to read, so it is left out if the last deletion in the cluster is enough.
+    /// Reads the changes of one key. A cluster's archive takes long to read, so it is skipped if the last
+    /// deletion that the cluster still has `is_enough`.
     async fn read(
         source: &Source,
         key: Bytes,

@@ -1,15 +1,15 @@
 //! The order in which objects are put back.
 //!
-//! A controller creates what its object lacks, and the garbage collector deletes a dependent whose owner it
-//! takes for deleted. So an owner and its dependents, a *family*, are written in one transaction.
+//! A controller creates whatever its object lacks, and the garbage collector deletes a dependent whose owner
+//! it believes to be deleted. So an owner and its dependents, a *family*, are written in one transaction.
 //!
-//! A chain of three objects can't be. The collector watches each kind separately, and if it sees a dependent
-//! before its owner, it examines that owner (`addDependentToOwners`). It then deletes the owner if that has
-//! an owner itself which it remembers as deleted (`absentOwnerCache`), without reading the store again. So
-//! the dependents of a dependent follow in a later round, after a pause.
+//! That does not work for a chain of three objects. The collector watches each kind separately, and if it
+//! sees a dependent before its owner, it examines that owner (`addDependentToOwners`). If that owner has an
+//! owner in turn which the collector remembers as deleted (`absentOwnerCache`), it deletes the middle object
+//! without reading the store again. So the dependents of a dependent follow in a later round, after a pause.
 //!
-//! A claim can't wait, because a controller would create an empty one meanwhile. It is written first
-//! instead, without its owners.
+//! A claim can't wait for a later round, because a controller would create an empty one in the meantime. It
+//! is written first instead, without its owners.
 
 use std::collections::HashMap;
 
@@ -21,9 +21,10 @@ const OWNER_DEPTH_MAX: u32 = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
-    /// Other objects need their namespace and their definition.
+    /// Namespaces and definitions come first, because other objects need them.
     Container,
-    /// A controller would create the object if it were missing, also if it has no owner.
+    /// These objects come next, because a controller would create them if they were missing, even if they
+    /// have no owner.
     Default,
     Ordinary,
 }

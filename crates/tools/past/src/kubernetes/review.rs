@@ -1,5 +1,5 @@
-//! Finds what a plan leaves undone in Kubernetes. The checks read other keys than the selected ones, and one
-//! for which the user lacks the permission is left out.
+//! Finds what a plan leaves undone in Kubernetes. The checks read keys outside the selection, and a check is
+//! skipped if the user lacks the permission for it.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -14,7 +14,8 @@ use super::{
 };
 use crate::{Alternative, Error, Moment, Note, Reason, Selection, Source, State, Step, cluster};
 
-/// Objects for which the start of their deletion is looked up, which may have to read an archive.
+/// The start of the deletion is looked up for at most this many objects, because each lookup may have to read
+/// an archive.
 const DELETIONS_MAX: usize = 3;
 
 #[derive(Default)]

@@ -22,7 +22,8 @@ pub struct Versions {
     pub drops_claims: bool,
     /// Whether the step writes another status than the object had.
     pub has_other_status: bool,
-    /// This is false if the step stops a deletion, because the present status says that it is going on.
+    /// Whether the object keeps its present status. It does not if the step stops a deletion, because the
+    /// present status shows that deletion as in progress.
     keeps_status: bool,
     is_deleted: bool,
     /// Whether a version is encrypted, or has an encoding such as CBOR.
@@ -30,7 +31,7 @@ pub struct Versions {
 }
 
 impl Versions {
-    /// `None` if the step is not about an object of Kubernetes.
+    /// Returns `None` if the step is not about a Kubernetes object.
     pub fn of(prefix: &str, step: &Step) -> Option<Versions> {
         let read = |content: &Option<Content>| Object::stored(&step.key, &content.as_ref()?.value);
         let (wanted, found) = (read(&step.wanted), read(&step.found));
@@ -59,7 +60,7 @@ impl Versions {
     }
 
     /// Leaves the status of an object to its controller, which owns it. An object that still exists keeps its
-    /// present one. A CronJob that comes back skips the runs up to now, because they may have finished.
+    /// present status. A restored CronJob skips the runs up to now, because they may have finished already.
     pub fn leave_status(&mut self, step: &mut Step) {
         let Some(wanted) = &step.wanted else { return };
         self.keeps_status = self.is_same() == Some(true) && !self.stops_deletion();
@@ -81,12 +82,12 @@ impl Versions {
         }
     }
 
-    /// Whether the step creates the object, or puts it in the place of another with its name.
+    /// Whether the step creates the object, or replaces another object that has the same name.
     pub fn comes_back(&self, step: &Step) -> bool {
         step.wanted.is_some() && (step.found.is_none() || self.removed().is_some())
     }
 
-    /// Whether both versions are of the same object. `None` unless both can be read.
+    /// Whether both versions have the same UID. Returns `None` unless both can be read.
     fn is_same(&self) -> Option<bool> {
         Some(self.wanted.as_ref()?.uid == self.found.as_ref()?.uid)
     }
@@ -102,16 +103,16 @@ impl Versions {
             .filter(|_| self.is_deleted || self.is_same() == Some(false))
     }
 
-    /// The object that the step gives an earlier owner. If that is gone, the garbage collector deletes the
-    /// object.
+    /// Returns the object if the step gives it back an earlier owner. If that owner is gone, the garbage
+    /// collector deletes the object.
     pub fn adopted(&self) -> Option<&Object> {
         let (wanted, found) = self.wanted.as_ref().zip(self.found.as_ref())?;
         let is_new = |owner: &Owner| found.owners.iter().all(|it| it.uid != owner.uid);
         wanted.owners.iter().any(is_new).then_some(found)
     }
 
-    /// The key of the first pod that a StatefulSet would delete with its claims when it comes back, as after
-    /// `--cascade=orphan`.
+    /// Returns the key of the first pod that a restored StatefulSet would delete together with its claims.
+    /// Such pods remain after a deletion with `--cascade=orphan`.
     pub fn surplus_pod(&self, prefix: &str, step: &Step) -> Option<String> {
         let is_new_set = self.kind == "StatefulSet" && step.found.is_none();
         let set = self.wanted.as_ref().filter(|_| is_new_set)?;
@@ -119,7 +120,8 @@ impl Versions {
         Some(format!("{prefix}pods/{}/{}-{end}", set.namespace, set.name))
     }
 
-    /// `is_in_namespace` says that the object was selected only as a part of its namespace.
+    /// Returns the reasons why the step could do harm. `is_in_namespace` is whether the object was selected
+    /// only as a part of its namespace.
     pub fn harm(&self, step: &Step, is_in_namespace: bool) -> impl Iterator<Item = Reason> + use<> {
         let kind = self.kind.as_str();
         let skips_cleanup = self.removed().is_some_and(|it| it.has_finalizers)
@@ -129,7 +131,7 @@ impl Versions {
         let is_unreadable_pod = kind == "Pod" && self.is_unreadable && is_in_namespace;
         let reasons = [
             (kind == "Lease", Reason::KubernetesLease),
-            // An older version may be unbound, or have the policy Delete.
+            // An older version of a claim or volume may be unbound, or have the reclaim policy `Delete`.
             (
                 is_storage && step.found.is_some() && !stops_deletion,
                 Reason::Volume,
@@ -152,8 +154,8 @@ impl Versions {
     }
 }
 
-/// Whether the earlier status lets a controller start work. Nothing shows whether a Job that is gone has
-/// finished.
+/// Whether the earlier status would make a controller start work again. For a Job that is gone, nothing shows
+/// whether it has finished since.
 fn may_repeat_work(kind: &str, step: &Step) -> bool {
     let is_end = |it: &Value| it["status"] == "True" && (it["type"] == "Complete" || it["type"] == "Failed");
     let conditions = || {
@@ -173,7 +175,8 @@ fn drops_claims(step: &Step, is_unreadable: bool) -> bool {
     step.wanted.is_some() && step.found.is_some() && (is_unreadable || kept_ordinals(step).is_some_and(drops))
 }
 
-/// The ordinals of the wanted StatefulSet, if it deletes the claims of other pods.
+/// Returns the pod ordinals that the wanted StatefulSet keeps, if its policy is to delete the claims of all
+/// other pods.
 fn kept_ordinals(step: &Step) -> Option<Range<i64>> {
     let set = fields_of(&step.wanted);
     (set["spec"]["persistentVolumeClaimRetentionPolicy"]["whenScaled"] == "Delete").then(|| ordinals(&set))
