@@ -102,7 +102,8 @@ impl TokenProvider {
         Ok(match &config.auth_token {
             AuthToken::Simple => TokenProvider::simple(config),
             AuthToken::Jwt(options) => match Jwt::new(options) {
-                // etcd starts with a key of another curve, and fails only when it uses it.
+                // etcd starts with a key of the wrong curve, and fails only when it uses the key. So this
+                // member starts too.
                 Err(error @ JwtError::OtherCurve(_)) => {
                     tracing::warn!(%error, "nobody can log in, because the JWT key does not fit its method");
                     TokenProvider::None
@@ -118,7 +119,8 @@ impl TokenProvider {
         TokenProvider::Simple(Arc::new(Mutex::new(tokens)))
     }
 
-    /// The provider for a member that starts: it has the same keys, and no user is logged in.
+    /// Returns the provider for a member that restarts within the process. It has the same keys, and no user
+    /// is logged in.
     pub fn without_sessions(&self, config: &Config) -> Self {
         match self {
             TokenProvider::Simple(_) => TokenProvider::simple(config),
@@ -232,7 +234,8 @@ impl Access {
         }
         let identity = match token(head) {
             None => self.identify_certificate(head),
-            // In a box, because each handler's future would contain this one, which has a timer.
+            // The future is boxed, because it has a timer and would otherwise enlarge the future of every
+            // handler.
             token => Box::pin(self.identify_token(token)).await?,
         };
         if let Some(client) = head.extensions().get::<Arc<ClientLoad>>()
@@ -263,7 +266,7 @@ impl Access {
         self.resolve(token).await.ok_or(ErrorKind::InvalidAuthToken)
     }
 
-    /// The user of a token that this member knows already.
+    /// Returns the user of a token that this member already knows, without waiting.
     pub fn known_user(&self, token: &str) -> Option<Bytes> {
         let token = token.strip_prefix("Bearer ").unwrap_or(token);
         match &self.tokens {
@@ -274,8 +277,8 @@ impl Access {
     }
 
     /// Finds the user of a token. A simple token ends with the index of the log entry before the one that
-    /// created it, so a member that lags waits until it has applied that next entry. (Members in Go wait only
-    /// for the index in the token, and reject a token that they are about to apply.)
+    /// created it, so a lagging member waits until it has applied that next entry. (etcd waits only for the
+    /// index in the token, and rejects a token that it is about to apply.)
     async fn resolve(&self, token: &str) -> Option<Principal> {
         let tokens = match &self.tokens {
             TokenProvider::Jwt(jwt) => return jwt.verify(token, unix_time()),

@@ -1,15 +1,18 @@
-//! The audit log (`--audit-log`): one line for each write and each administrative call that this member receives.
+//! The audit log (`--audit-log`): one line for each write and each administrative call that this member
+//! receives.
 //!
-//! A [`Record`] begins where a request arrives, before anything can refuse it, so a call has a line even if no handler
-//! runs. Module `methods` says which calls get one. The record is an extension of the request, and collects:
+//! A [`Record`] begins as soon as a request arrives, before anything can refuse it, so a call has a line even
+//! if no handler runs. Module `methods` lists the calls that get one. The record is an extension of the
+//! request, and collects:
 //!
 //! * from the connection: address, certificate and token;
 //! * from the handler: the user, and what the request is about ([`Subject`]);
 //! * from the proposal: what was changed, and at which revision;
 //! * from the response: the status.
 //!
-//! The line is written when the last clone of the record is dropped. If the client leaves while raft has its proposal, a
-//! task keeps the record until the result is known. The steps of a lock or an election add to the record of their call.
+//! The line is written when the last clone of the record is dropped. If the client leaves while raft has its
+//! proposal, a task keeps the record until the result is known. The steps of a lock or an election add to the
+//! record of their call.
 //!
 //! Invariant: values, passwords and tokens never reach a line. [`Subject`] lists the fields that do.
 //!
@@ -55,7 +58,7 @@ pub struct Audit(Option<Arc<AuditLog>>);
 
 struct AuditLog {
     output: Arc<QueuedLog>,
-    /// Finds the users of calls that are refused early.
+    /// This finds the user of a call that is refused before its handler runs.
     access: Arc<Access>,
 }
 
@@ -69,7 +72,7 @@ impl Audit {
         self.0.is_some()
     }
 
-    /// `None` without an audit log.
+    /// Returns the number of lines that were dropped, or `None` without an audit log.
     pub fn dropped_lines(&self) -> Option<u64> {
         self.0.as_ref().map(|log| log.output.dropped())
     }
@@ -123,7 +126,8 @@ struct State {
 }
 
 impl Record {
-    /// Begins the record of a call with this gRPC path. `None` if the method only reads, or without an audit log.
+    /// Begins the record of a call with this gRPC path. `None` if the method only reads, or without an audit
+    /// log.
     pub fn begin(
         audit: &Audit,
         path: &str,
@@ -139,7 +143,7 @@ impl Record {
             && log.access.replica.config.client_tls.client_cert_auth
             && !headers.contains_key(access::GATEWAY_KEY);
         let credential = match access::token_in(headers) {
-            // The user of a login is the one whose password was right.
+            // A login ignores any token, because its user is the one whose password was right.
             _ if method == "Authenticate" => None,
             Some(token) => Some(Credential::Token(token.to_owned())),
             None => certificate
@@ -281,7 +285,8 @@ impl Shared {
             .filter(|_| is_abandoned && self.kind == Kind::Single);
         let result = proposal.unwrap_or(response);
         line.add("result", types::CODE_NAMES[result.code() as usize]);
-        // The text of an internal error may have parts of a message.
+        // The text of an internal error is left out, because it may quote parts of a message, such as a
+        // value.
         if !result.message().is_empty() && result.code() != Code::Internal {
             line.add_name("error", result.message().as_bytes());
         }

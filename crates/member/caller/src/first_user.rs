@@ -1,11 +1,11 @@
-//! Creates the user `root` with [`Config::root_password`](settings::Config::root_password) and enables authentication, as
-//! a part of founding a cluster. The member serves no client before that.
+//! Creates the user `root` with [`Config::root_password`](settings::Config::root_password) and enables
+//! authentication, as a part of bootstrapping a cluster. The member serves no client before that.
 //!
-//! The steps are the log entries that `etcdctl` would cause. All founders may take them at the same time, so a step that
-//! another one has taken is no error.
+//! The steps are the same log entries that `etcdctl` would cause. All bootstrap members may take them at the
+//! same time, so it is not an error if another member has already taken a step.
 //!
-//! Invariants: a cluster that has been used is never changed, and authentication is enabled only for a `root` with the
-//! given password.
+//! Invariants: a cluster that has been used is never changed, and authentication is enabled only for a `root`
+//! with the given password.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,10 +25,10 @@ use crate::access::Access;
 use crate::audit::{Audit, Record, Subject};
 use crate::status;
 
-/// Pause after a failed attempt, during which the cluster may elect a leader.
+/// The pause after a failed attempt, during which the cluster may elect a leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// The steps that increase the auth revision: adding the user, adding the role, and granting it.
+/// Three of the steps increase the auth revision: adding the user, adding the role, and granting it.
 const AUTH_CHANGES: u64 = 3;
 
 /// The parts of a member that create the first user.
@@ -36,12 +36,12 @@ pub struct FirstUser {
     pub replica: Arc<Replica>,
     pub access: Arc<Access>,
     pub audit: Audit,
-    /// Whether this member started before it had seen its cluster founded, and without a backup.
+    /// Whether this process started while its cluster was still being bootstrapped, and not from a backup.
     pub is_founder: bool,
 }
 
-/// A file that exists from the founding until `root` is created. A member that restarts after its publication has no other
-/// sign that it is a founder.
+/// Returns the path of a file that exists from the bootstrap until `root` is created. A member that restarts
+/// after its publication has no other sign that it still has to do that.
 fn marker(first: &FirstUser) -> PathBuf {
     first.replica.config.member_dir().join("first-user.pending")
 }
@@ -50,7 +50,8 @@ fn is_pending(first: &FirstUser) -> bool {
     RealDisk.exists(&marker(first)).unwrap_or(false)
 }
 
-/// Refuses the start of an interrupted founder that no longer has the password, because it would serve every client.
+/// Refuses to start if the bootstrap was interrupted and the password is no longer set, because the member
+/// would then serve every client without authentication.
 pub fn check(first: &FirstUser) -> Result<(), String> {
     let config = &first.replica.config;
     let is_due = is_pending(first) || first.is_founder && config.is_root_password_invalid;
@@ -74,7 +75,7 @@ pub fn begin(first: &FirstUser) {
     }
 }
 
-/// Returns when clients may be served. The member must have caught up.
+/// Creates `root` if that is due, and returns once clients may be served. The member must have caught up.
 pub fn create(first: &FirstUser) -> LocalBoxFuture<'_, ()> {
     Box::pin(async move {
         let Some(password) = &first.replica.config.root_password else {
@@ -85,7 +86,7 @@ pub fn create(first: &FirstUser) -> LocalBoxFuture<'_, ()> {
             while let Err(error) = attempt(first, password).await {
                 match error {
                     ErrorKind::Stopped => return,
-                    // Another founder has enabled authentication between two steps.
+                    // Another bootstrap member has enabled authentication between two steps.
                     ErrorKind::UserEmpty => {}
                     error => {
                         tracing::warn!(%error, "failed to create user root; retrying");

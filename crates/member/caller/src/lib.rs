@@ -4,7 +4,8 @@
 //! |---|---|
 //! | Who calls, and is the call permitted? | [`access`]; [`first_user`] creates `root` for a new cluster |
 //! | Does it run now, or wait for memory, a thread or its turn? | [`admission`] |
-//! | How is it recorded? | [`metered`] counts it, and begins its line in the [`audit`] log and its [`traces`]; [`slow_requests`] |
+//! | How is it recorded? | [`metered`] counts it, and begins its [`audit`] line and its [`traces`] |
+//! | Was it slow? | [`slow_requests`] |
 //! | How do other crates reach the handlers? | [`services`] |
 
 // This crate does I/O, so it needs threads, clocks and sockets.

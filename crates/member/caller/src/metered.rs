@@ -79,7 +79,8 @@ impl Metered {
         self.local_address = address;
     }
 
-    /// The handlers of the hot methods, if they may be called directly. Traced calls need all of their headers.
+    /// The handlers of the hot methods, if they may be called directly. Traced calls need all of their
+    /// headers.
     #[inline]
     pub fn direct_calls(&self) -> Option<&dyn DirectCalls> {
         self.is_direct.then_some(self)
@@ -108,7 +109,7 @@ impl Metered {
             call.trace(tracer, &mut request, self.local_address);
         }
         if self.audit().is_enabled() {
-            // The gateway has begun the record of its call.
+            // A call from the JSON gateway already has a record.
             let record = request.extensions().get().cloned().or_else(|| {
                 Record::begin(
                     self.audit(),

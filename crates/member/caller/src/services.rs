@@ -1,4 +1,5 @@
-//! The gRPC services as the other crates see them. Behind these traits, those compile beside the handlers.
+//! The gRPC services as other crates see them. Thanks to these traits, those crates can be compiled in
+//! parallel with the handlers.
 
 use std::sync::Arc;
 

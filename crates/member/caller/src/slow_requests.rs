@@ -21,7 +21,7 @@ fn rfc3339(time: SystemTime) -> String {
 #[derive(Default)]
 pub struct SlowRequests(Vec<(SystemTime, SlowRequest)>);
 
-/// Length of a key in the report. A key may have a megabyte.
+/// Keys are cut at this length in the report, because a key can be a megabyte long.
 const KEY_BYTES_MAX: usize = 512;
 
 impl SlowRequests {

@@ -41,7 +41,7 @@ pub use export::{Exporter, Flush};
 
 /// Size of the queue for the collector, which is that of etcd's exporter. Further spans are dropped.
 pub const SPANS_MAX: usize = 2048;
-/// Longer texts are truncated, because keys may be large and the queue holds many spans.
+/// Texts longer than this are truncated, because keys may be large and the queue holds many spans.
 const TEXT_BYTES_MAX: usize = 1024;
 
 /// An item in the exporter's queue.

@@ -89,8 +89,8 @@ struct Header {
     typ: String,
 }
 
-/// A token's claims. Numbers are written as integers, as by etcd. Those that are read may have a fraction, because JSON
-/// written by JavaScript may contain one.
+/// A token's claims. Numbers are written as integers, as by etcd. Those that are read may have a fraction,
+/// because JSON written by JavaScript may contain one.
 #[derive(Serialize, Deserialize)]
 struct Claims<N> {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -251,7 +251,7 @@ impl Key {
             .is_some_and(|signature| self.verify(message, &signature))
     }
 
-    /// `None` if there is only a public key.
+    /// Returns `None` if there is only a public key.
     fn sign(&self, message: &[u8]) -> Option<Vec<u8>> {
         match self {
             Key::Secret(secret) => Some(hmac::sign(secret, message).as_ref().to_vec()),

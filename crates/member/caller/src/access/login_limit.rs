@@ -12,8 +12,8 @@
 //! User names count only in combination with an address, so that a client elsewhere can't lock a user out.
 //! Names of users that don't exist count as well, so that the limit does not reveal which users exist.
 //!
-//! A wrong password that is repeated counts once, because it is no new guess. So a job that still has an old password
-//! does not keep out others at its address.
+//! A wrong password that is repeated counts once, because it is not a new guess. So a job that still has an
+//! old password does not lock out others at its address.
 //!
 //! The caller passes in the time, in milliseconds of any clock.
 
@@ -24,23 +24,26 @@ use std::net::IpAddr;
 
 use connections::network;
 
-/// Wrong passwords for one user from one address before the limit applies. This allows for typing errors.
+/// This many wrong passwords for one user from one address are allowed before the limit applies, which leaves
+/// room for typing errors.
 pub const USER_BURST: u64 = 5;
 
-/// Time after which one more wrong password is allowed for a user: some ten thousand attempts a day. Hashing alone
-/// would allow a million.
+/// After this time, one more wrong password is allowed for a user. That is about ten thousand attempts a day,
+/// where the cost of hashing alone would allow a million.
 pub const USER_INTERVAL_MS: u64 = 8_000;
 
-/// Wrong passwords from one address for all users together. Many users may share an address.
+/// This many wrong passwords from one address are allowed for all users together, because many users may
+/// share an address.
 pub const ADDRESS_BURST: u64 = 50;
 
 pub const ADDRESS_INTERVAL_MS: u64 = 500;
 
-/// Buckets kept in memory, some hundred bytes each. When there are more, the bucket that would be empty first
-/// is dropped. An attacker with enough addresses to fill the table could guess passwords without doing so.
+/// At most this many buckets, of about a hundred bytes each, are kept. Beyond that, the bucket that would be
+/// empty first is dropped. An attacker gains nothing from filling the table, because that takes enough
+/// addresses to guess passwords anyway.
 const BUCKETS_MAX: usize = 1 << 14;
 
-/// Minimum capacity of the cache of wrong passwords. An evicted password counts as a new failure.
+/// The cache of wrong passwords holds at least this many. An evicted password counts as a new failure.
 const WRONG_PASSWORDS_MIN: usize = 1 << 14;
 
 /// The user and the address for which a password is tried.
@@ -50,7 +53,7 @@ pub struct LoginAttempt {
     address: Bucket,
 }
 
-/// Stands for a password in one [`LoginAttempt`], and for the stored hash with which it is compared.
+/// A hash of a password together with its [`LoginAttempt`] and the stored hash with which it is compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Fingerprint(pub u64);
 
@@ -77,7 +80,7 @@ impl fmt::Display for OverLimit {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Bucket {
-    /// The hash of the name, because a client may send names of any length.
+    /// The bucket has only a hash of the name, because a client may send names of any length.
     User(u64, Option<IpAddr>),
     Address(Option<IpAddr>),
 }
@@ -124,7 +127,7 @@ pub struct LoginLimit {
     empty_at: BTreeMap<Bucket, u64>,
     /// The same buckets, ordered by that time.
     by_time: BTreeSet<(u64, Bucket)>,
-    /// The wrong passwords that were tried last, and those before them.
+    /// Two generations of recent wrong passwords, the newer one first.
     wrong: [BTreeSet<Fingerprint>; 2],
 }
 

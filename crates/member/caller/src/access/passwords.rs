@@ -20,23 +20,24 @@ use crate::access::login_limit::{Fingerprint, LoginAttempt, LoginLimit, OverLimi
 use crate::admission::fair_pool::{Caller, FairPool, Kind, Permit, Requester};
 use crate::status;
 
-/// Requests that may wait for a core, and for how long. All clients of a large cluster log in at once after an outage.
-/// Further requests get `TooManyRequests`.
+/// This many requests may wait for a core, each for this long, because all clients of a large cluster log in
+/// at once after an outage. Further requests get `TooManyRequests`.
 const WAITING_MAX: usize = 4096;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Delay of the response to a login that is refused without hashing. It slows down clients that send the next attempt
-/// after each response.
+/// The response to a login that is refused without hashing is delayed by this time. That slows down clients
+/// that send the next attempt after each response.
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
-/// Responses that may be delayed at the same time. Further ones are sent immediately.
+/// At most this many responses are delayed at the same time. Further ones are sent immediately.
 const DELAYED_REFUSALS_MAX: usize = 1024;
 
 /// Length of the random part of a simple token, and the letters it consists of.
 const TOKEN_LETTERS: usize = 16;
 const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 
-/// Salt and hash for users that don't exist, so that verifying takes as long as for others.
+/// The salt and hash that stand in for users that don't exist, so that verifying takes as long for them as
+/// for others.
 const DUMMY_HASH: &str = "CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";
 
 static HASHING: Limit = Limit::new(
@@ -75,7 +76,8 @@ pub struct Passwords {
     cost: u32,
     cores: FairPool,
     login_limit: Mutex<LoginLimit>,
-    /// The random key of fingerprints, so that a client can't compute them. Only those of wrong passwords are kept.
+    /// Fingerprints have a random key, so that a client can't compute them. Only those of wrong passwords are
+    /// kept.
     fingerprints: RandomState,
     delayed_refusals: Semaphore,
 }
@@ -92,13 +94,15 @@ impl Passwords {
         }
     }
 
+    /// Hashes a password with a random salt, once a core is free.
+    ///
     /// # Errors
     /// `PasswordTooLong`, `TooManyRequests`.
     pub async fn hash(&self, password: String) -> Result<String, ErrorKind> {
         let mut salt = [0; 16];
         getrandom::fill(&mut salt).map_err(|_| ErrorKind::Stopped)?;
         let cost = self.cost;
-        // Only administrators set passwords.
+        // Only administrators set passwords, so all these requests queue as `root`.
         let core = self.acquire(Caller::User(auth::ROOT.into())).await?;
         let hashed = run(core, move || {
             password::hash(password.as_bytes(), cost, Salt(salt))
@@ -124,7 +128,7 @@ impl Passwords {
         // The fingerprint includes the hash, because a wrong password may become the right one.
         let fingerprint = Fingerprint(self.fingerprints.hash_one((attempt, &password, &hash)));
         let core = self.acquire(Caller::Address(attempt.network())).await?;
-        // Check now, because attempts that were ahead in the queue may have failed.
+        // The limit is checked after the wait, because attempts that were ahead in the queue may have failed.
         self.check_limit(attempt, now_ms())?;
         if self.login_limit.lock().is_repeated(fingerprint) {
             drop(core);
@@ -139,7 +143,8 @@ impl Passwords {
         self.login_limit
             .lock()
             .record_failure(attempt, fingerprint, now_ms());
-        // Logged when the limit is reached and not for each refusal, so that the limit also holds for the log.
+        // This is logged once when the limit is reached, not for each refusal, so that a client can't flood
+        // the log.
         if let Err(LoginError::OverLimit(limit)) = self.check_limit(attempt, now_ms()) {
             let from = attempt
                 .network()
@@ -149,7 +154,7 @@ impl Passwords {
         Ok(false)
     }
 
-    /// Checks the login limit before a login takes part in anything expensive. The error is delayed.
+    /// Checks the login limit before a login causes any expensive work. A refusal is delayed.
     ///
     /// # Errors
     /// `OverLimit`.
@@ -178,8 +183,8 @@ impl Passwords {
     }
 }
 
-/// Computes a hash. The core stays in use until then, even if the client disconnects, so that disconnecting early
-/// gains nothing. [`Passwords::verify`] keeps it until the result has been counted.
+/// Computes a hash. The core stays in use until then, even if the client disconnects, so that disconnecting
+/// early gains nothing. [`Passwords::verify`] keeps it until the result has been counted.
 async fn run<T: Send + 'static>(
     core: Permit,
     work: impl FnOnce() -> T + Send + 'static,
@@ -194,7 +199,7 @@ pub fn token_prefix() -> Result<String, ErrorKind> {
     while token.len() < TOKEN_LETTERS {
         let mut bytes = [0; 2 * TOKEN_LETTERS];
         getrandom::fill(&mut bytes).map_err(|_| ErrorKind::Stopped)?;
-        // Larger bytes would make the first letters of the alphabet more likely.
+        // Larger bytes are discarded, because they would make the first letters of the alphabet more likely.
         let fair = bytes
             .iter()
             .map(|byte| usize::from(*byte))

@@ -1,6 +1,7 @@
 //! Resources that requests share in fair turns.
 //!
-//! `fair_queue` decides which request is next, by caller and by kind. This module lets requests wait for it.
+//! `fair_queue` decides which request is next, by caller and by kind. This module lets requests wait for
+//! their turn.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ pub enum Caller {
     User(Bytes),
     /// The common name of a client certificate.
     Certificate(Arc<str>),
-    /// `None` for Unix sockets and calls from this process.
+    /// The address is `None` for Unix sockets and for calls from this process.
     Address(Option<IpAddr>),
 }
 
@@ -86,7 +87,7 @@ impl Requester {
     }
 }
 
-/// Sent when a request has its units, and dropped if it is refused.
+/// A request is notified through this when it has its units. The sender is dropped if the request is refused.
 type Notification = oneshot::Sender<()>;
 
 type Queue = Mutex<FairQueue<Caller, Kind, Notification>>;
@@ -110,8 +111,9 @@ impl FairPool {
         }
     }
 
-    /// Lets a request wait beyond the timeout while earlier ones of its caller are in progress. For pools whose units
-    /// are held for as long as the caller's own link needs. No request may wait while it holds units.
+    /// Lets a request wait beyond the timeout while earlier ones of its caller are in progress. This suits
+    /// pools whose units are held for as long as the caller's own network link needs. No request may wait
+    /// while it holds units, or it could wait for itself.
     pub fn waiting_for_own_requests(self) -> Self {
         FairPool {
             waits_for_own_requests: true,
@@ -122,7 +124,7 @@ impl FairPool {
     /// Waits for units. See `FairQueue::request`.
     ///
     /// # Errors
-    /// `TooManyRequests` after the timeout, or if the caller has its share of the places.
+    /// `TooManyRequests` after the timeout, or if the caller has used up its share of the queue.
     pub async fn acquire(&self, requester: &Requester, units: u64, cost: u64) -> Result<Permit, ErrorKind> {
         let (notification, mut notified) = oneshot::channel();
         let (id, units) = {
@@ -177,8 +179,8 @@ impl FairPool {
     }
 }
 
-/// Notifies requests that have their units. Called with the queue locked, so that a request that stops waiting knows
-/// whether it has units.
+/// Notifies requests that have their units. Called with the queue locked, so that a request that stops
+/// waiting knows whether it has units.
 fn notify(granted: Vec<Notification>) {
     for notification in granted {
         // If the request has stopped waiting, it returns its units itself.
@@ -186,7 +188,7 @@ fn notify(granted: Vec<Notification>) {
     }
 }
 
-/// A request that waits. Dropping it gives up its place.
+/// A waiting request. Dropping it removes it from the queue.
 struct Waiting {
     /// `None` after the request has got its units.
     permit: Option<Permit>,
@@ -203,7 +205,8 @@ impl Drop for Waiting {
             let canceled = queue.cancel(caller, kind, self.id).map(notify);
             canceled.is_some()
         };
-        // If the request could not be canceled, its units were granted a moment ago, and the permit returns them.
+        // If the request could not be canceled, its units were granted a moment ago, and the permit returns
+        // them.
         if canceled {
             permit.forget();
         }
@@ -222,7 +225,7 @@ impl Permit {
         &self.requester
     }
 
-    /// Returns the units beyond this number.
+    /// Keeps this many units, and releases the rest.
     pub fn shrink(&mut self, units: u64) {
         let surplus = self.units.saturating_sub(units);
         self.units -= surplus;

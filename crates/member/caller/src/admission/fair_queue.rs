@@ -1,20 +1,23 @@
 //! Divides a resource among callers in fair turns, without I/O and without a clock.
 //!
-//! A resource has a number of units, such as bytes of memory, threads, or writes in progress. A request takes units and
-//! returns them when it is done. If there are not enough, it waits:
+//! A resource has a number of units, such as bytes of memory, threads, or writes in progress. A request takes
+//! units and returns them when it is done. If there are not enough, it waits:
 //!
-//! * **Callers take turns.** The next request is one of the caller whose requests have cost the least since it began to
-//!   wait. So a caller with a thousand large requests delays another caller by one of them, and not by a thousand.
-//! * **Kinds of requests take turns**, within the turns of their caller. A caller may be a program like Kubernetes' API
-//!   server, whose lists should not delay its writes.
-//! * **Room is left for others.** A caller that already has units gets more only up to [`SHARE`] times of what is then
-//!   still free. A single caller can have three quarters, so the next caller usually need not wait at all.
+//! * **Callers take turns.** The next request is one of the caller whose requests have cost the least since
+//!   it began to wait. So a caller with a thousand large requests delays another caller by one of them, and
+//!   not by a thousand.
+//! * **Kinds of requests take turns**, within the turns of their caller. A caller may be an application like
+//!   Kubernetes' API server, whose lists should not delay its writes.
+//! * **Room is left for others.** A caller that already has units gets more only up to [`SHARE`] times what
+//!   is then still free. A single caller can have three quarters, so the next caller usually need not wait at
+//!   all.
 //!
-//! A request that is too large for the free units waits until they suffice, and no later request overtakes it then. The
-//! places in the queue are limited, and shared by the same rule as the units.
+//! A request that is too large for the free units waits until they suffice, and no later request overtakes
+//! it. The length of the queue is limited, and is shared by the same rule as the units.
 //!
-//! This is start-time fair queuing (Goyal, Vin and Cheng, 1996), with the share limit of dynamic thresholds (Choudhury
-//! and Hahne, 1998). Deliberately missing: weights, and a memory of callers that have nothing in progress.
+//! This is start-time fair queuing (Goyal, Vin and Cheng, 1996), with the share limit of dynamic thresholds
+//! (Choudhury and Hahne, 1998). Deliberately missing: weights, and a memory of callers that have nothing in
+//! progress.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
@@ -23,11 +26,11 @@ use std::ops::Bound::{Excluded, Unbounded};
 /// A caller can have this many times the units that are left for others.
 pub const SHARE: u64 = 3;
 
-/// Number of a waiting request.
+/// Identifies a waiting request.
 pub type WaitId = u64;
 
-/// A resource, and the requests that wait for it. `C` is a caller, `K` a kind of requests, and `N` what notifies a
-/// waiting request.
+/// A resource, and the requests that wait for it. `C` is a caller, `K` a kind of requests, and `N` what
+/// notifies a waiting request.
 #[derive(Debug)]
 pub struct FairQueue<C, K, N> {
     units: u64,
@@ -38,8 +41,8 @@ pub struct FairQueue<C, K, N> {
     callers: HashMap<C, Caller<K, N>>,
     /// The callers that wait, in the order of their turns.
     turns: BTreeMap<Turn, C>,
-    /// The cost that the caller who was served last had before that turn. Callers that begin to wait start with the
-    /// same cost.
+    /// The cost that the caller who was served last had before its turn. A caller that begins to wait starts
+    /// at this cost, so that it gains no credit for the time in which it was idle.
     reached: u64,
     last_id: WaitId,
 }
@@ -55,7 +58,7 @@ struct Caller<K, N> {
     turn: Option<Turn>,
     waiting: usize,
     last_kind: Option<K>,
-    /// The waiting requests, without empty kinds.
+    /// The waiting requests by kind. A kind without requests has no entry.
     kinds: BTreeMap<K, BTreeMap<WaitId, Waiting<N>>>,
 }
 
@@ -81,13 +84,11 @@ impl<C: Clone + Eq + Hash, K: Clone + Ord, N> FairQueue<C, K, N> {
         }
     }
 
-    /// The number of units that are available.
     #[cfg(test)]
     pub fn free(&self) -> u64 {
         self.free
     }
 
-    /// Number of waiting requests.
     #[cfg(test)]
     pub fn waiting(&self) -> usize {
         self.waiting
@@ -103,10 +104,11 @@ impl<C: Clone + Eq + Hash, K: Clone + Ord, N> FairQueue<C, K, N> {
         units.min(self.units)
     }
 
-    /// Adds a request for units. `cost` is what it counts in the order of turns: its size, or the time that it takes.
+    /// Adds a request for units. `cost` is its weight in the order of turns: its size, or the time that it
+    /// takes.
     ///
-    /// Returns its number, and the notifications of the requests that got units by that: usually its own,
-    /// if there are enough. If there is no place in the queue, its notification is dropped.
+    /// Returns the request's ID, and the notifications of all requests that have now got their units. Usually
+    /// that is just this one. If the queue has no room for it, its notification is dropped.
     pub fn request(
         &mut self,
         caller: &C,
@@ -144,7 +146,7 @@ impl<C: Clone + Eq + Hash, K: Clone + Ord, N> FairQueue<C, K, N> {
         (id, granted)
     }
 
-    /// Returns units. Returns the notifications of the requests that got units by that.
+    /// Releases units, and returns the notifications of the requests that have now got theirs.
     pub fn release(&mut self, caller: &C, units: u64) -> Vec<N> {
         self.free += units;
         if let Some(state) = self.callers.get_mut(caller) {
@@ -154,8 +156,8 @@ impl<C: Clone + Eq + Hash, K: Clone + Ord, N> FairQueue<C, K, N> {
         self.take_turns()
     }
 
-    /// Removes a request that waits. Returns `None` if it has its units already, so that they have to be released, and
-    /// otherwise the notifications of requests that need not wait any more without it.
+    /// Removes a waiting request. Returns `None` if it already has its units, which the caller must then
+    /// release. Otherwise it returns the notifications of the requests that no longer need to wait.
     pub fn cancel(&mut self, caller: &C, kind: &K, id: WaitId) -> Option<Vec<N>> {
         self.callers.get_mut(caller)?.remove(kind, id)?;
         self.waiting -= 1;
@@ -222,7 +224,7 @@ impl<C: Clone + Eq + Hash, K: Clone + Ord, N> FairQueue<C, K, N> {
         }
     }
 
-    /// Gives a caller the place in the order of turns that it has from now on. `id` is that of its latest request.
+    /// Updates a caller's position in the order of turns. `id` is that of its latest request.
     fn schedule(&mut self, caller: &C, id: WaitId) {
         let Some(state) = self.callers.get_mut(caller) else {
             return;

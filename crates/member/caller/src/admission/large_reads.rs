@@ -1,6 +1,8 @@
-//! Threads that read and encode large responses, so that the threads of the connections can handle other requests.
+//! Threads that read and encode large responses, so that the threads of the connections can handle other
+//! requests.
 //!
-//! They have no lower priority, because they may hold a lock that others need when they have to wait for a core.
+//! These threads run at normal priority. With a lower one, they could wait for a core while holding a lock
+//! that other requests need.
 
 use std::io;
 use std::time::Duration;
@@ -13,19 +15,20 @@ use types::ErrorKind;
 use crate::admission::fair_pool::{BUSY_CLIENTS, FairPool, Requester};
 use crate::status;
 
-/// Large responses are read on one thread for this many cores, and sent on as many.
+/// There is one thread that reads large responses for this many cores, and as many threads that send them.
 const CORES_DIVISOR: usize = 2;
 
-/// Maximum number of waiting reads. It is not reached, because each read has reserved its memory first.
+/// The maximum number of waiting reads. It is never reached, because each read has to reserve its memory
+/// first.
 const PLACES: usize = 1 << 16;
 
-/// Timeout for the turn of a read. Reads that have reserved their memory always get their turn soon.
+/// The timeout for a read to get its turn. Reads that have reserved their memory always get it soon.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 static THREADS: Limit = Limit::new("threads for large responses", BUSY_CLIENTS);
 
 pub struct LargeReads {
-    /// `None` only while this is dropped.
+    /// This is `None` only while the value is being dropped.
     runtime: Option<Runtime>,
     threads: FairPool,
 }

@@ -2,11 +2,12 @@
 //!
 //! A client decides how much data it requests and how fast it reads the response, which stays in memory until
 //! then. Therefore each response above a few kilobytes reserves memory before it is read from the store, and
-//! releases it after its last byte is sent. A request for which there is no memory waits for its [turn](crate::admission::fair_pool).
-//! It fails with `TooManyRequests` if that takes too long, or if its caller has too many waiting requests.
+//! releases it after its last byte is sent. A request for which there is no memory waits for its
+//! [turn](crate::admission::fair_pool). It fails with `TooManyRequests` if that takes too long, or if its
+//! caller has too many waiting requests.
 //!
-//! There are three pools: single values and short lists don't wait for large responses, and deletions and other writes
-//! don't wait for reads.
+//! There are three pools: single values and short lists don't wait for large responses, and deletions and
+//! other writes don't wait for reads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,36 +25,37 @@ use crate::admission::fair_pool::{BUSY_CLIENTS, FairPool, Permit, Requester};
 /// all its streams and reads none of them.
 pub const UNCOUNTED_BYTES_MAX: u64 = 4 << 10;
 
-/// Reserved for a range before its size is known. Most ranges are smaller, so they are read only once.
+/// This much is reserved for a range before its size is known. Most ranges are smaller, so they are read only
+/// once.
 pub const LIST_BYTES_INITIAL: u64 = 64 << 10;
 
 /// Size of the pool for responses up to [`MEDIUM_BYTES_MAX`].
 const MEDIUM_POOL_BYTES: u64 = 128 << 20;
 
-/// Responses above this size use the pool of [`LARGE_POOL_BYTES`]. Any value that fits into a request with the
-/// default limit is smaller.
+/// Responses above this size use the pool of [`LARGE_POOL_BYTES`]. Any value that fits into a request with
+/// the default limit is smaller.
 const MEDIUM_BYTES_MAX: u64 = 2 << 20;
 
-/// Size of the pool for responses above [`MEDIUM_BYTES_MAX`]. A response that is larger than its pool takes all of
-/// it.
+/// Size of the pool for responses above [`MEDIUM_BYTES_MAX`]. A response that is larger than its pool takes
+/// all of it.
 const LARGE_POOL_BYTES: u64 = 320 << 20;
 
-/// Size of the pool for responses to writes, which contain what was there before.
+/// The size of the pool for responses to writes, which can contain the previous values.
 const WRITE_POOL_BYTES: u64 = 64 << 20;
 
-/// Responses that may wait for each pool.
+/// At most this many responses wait for each pool.
 const WAITING_MAX: usize = 4096;
 
-/// The longest time that a request waits for memory that other callers have. A response that its client does not read
-/// is dropped earlier.
+/// The longest time that a request waits for memory that other callers have. A response that its client does
+/// not read is dropped earlier.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A response is in memory twice: as it was read, and as it is sent.
 const COPIES: u64 = 2;
 
-/// Factor for responses that are sent as JSON. The names of the fields make a `KeyValue` of a few bytes seven
-/// times as long. Together with the message itself that is eight times its size, which is this factor times
-/// [`COPIES`].
+/// Responses that are sent as JSON count this many times their size. The field names make a `KeyValue` of a
+/// few bytes seven times as long. Together with the message itself that is eight times its size, which is
+/// this factor times [`COPIES`].
 const JSON_FACTOR: u64 = 4;
 
 /// The bytes that one unit of a pool stands for.

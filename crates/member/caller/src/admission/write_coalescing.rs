@@ -1,8 +1,9 @@
 //! Makes a connection thread that is busy with writes read its sockets less often.
 //!
-//! Waking up for a request costs more CPU time than handling it, and a write that arrives among many others waits for the
-//! next group commit anyway. So before such a thread waits for its sockets, it pauses, and then finds several requests at
-//! once. Network cards coalesce their interrupts for the same reason. The results of writes end a pause at once.
+//! Waking up for a request costs more CPU time than handling it, and a write that arrives among many others
+//! waits for the next group commit anyway. So before such a thread waits for its sockets, it pauses, and then
+//! finds several requests at once. Network cards coalesce their interrupts for the same reason. A pause ends
+//! as soon as results of writes arrive.
 //!
 //! Reads and lease renewals would gain nothing for the delay, so a thread that serves them does not pause.
 
@@ -12,19 +13,20 @@ use std::time::Duration;
 
 use replica::pending::PendingRequests;
 
-/// Minimum number of pending writes with which a thread pauses.
+/// A thread pauses only if at least this many writes are pending.
 const PENDING_MIN: usize = 8;
-/// If this many writes were pending before the last results, the finished ones still count as pending, because their callers are
-/// about to send the next ones. With fewer callers, that would cost throughput.
+/// If this many writes were pending before the last results, the finished ones still count as pending,
+/// because their callers are about to send the next ones. With fewer callers, that would cost throughput.
 const RECENTLY_PENDING_MIN: usize = 20;
-/// The pause grows with the number of pending writes, as the time that each of them takes does.
+/// The pause grows with the number of pending writes, because the latency of each write does too.
 const PAUSE_PER_PENDING: Duration = Duration::from_micros(30);
 const PAUSE_MAX: Duration = Duration::from_millis(1);
-/// Number of writes in a row before a thread pauses. So at most one in this many requests is a delayed read.
+/// A thread pauses only after this many writes in a row. So at most one in this many requests is a delayed
+/// read.
 const WRITES_IN_A_ROW_MIN: usize = 64;
 
 thread_local! {
-    /// Only set on the threads that serve clients.
+    /// This is set only on the threads that serve clients.
     static PENDING: OnceCell<Arc<PendingRequests>> = const { OnceCell::new() };
     static WRITES_IN_A_ROW: Cell<usize> = const { Cell::new(0) };
 }

@@ -1,8 +1,8 @@
 //! Limits the writes of clients that are in progress on this member.
 //!
-//! Raft refuses proposals when too many are not applied. So that one caller can't bring this about for all others, the
-//! writes beyond half of the limit are counted by caller, and wait for their [turn](crate::admission::fair_pool) beyond the limit.
-//! Requests that free space have a limit of their own.
+//! Raft refuses proposals when too many are not applied yet, and one caller must not be able to cause that
+//! for all others. So the writes beyond half of the limit are counted by caller, and those beyond the limit
+//! wait for their [turn](crate::admission::fair_pool). Requests that free space have a limit of their own.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -13,13 +13,15 @@ use types::ErrorKind;
 use crate::admission::fair_pool::{BUSY_CLIENTS, FairPool, Permit, Requester};
 use crate::admission::write_coalescing;
 
-/// Writes in progress that may add data. Raft refuses proposals when as many committed ones are not applied.
+/// The limit for writes in progress that may add data. Raft refuses proposals when the same number of
+/// committed ones is not applied.
 const WRITES_MAX: u64 = 5000;
 
-/// Writes in progress that only free space. Raft accepts a longer backlog for these writes, which all members share.
+/// The limit for writes in progress that only free space. Raft accepts a longer backlog for such writes,
+/// which all members share.
 const URGENT_WRITES_MAX: u64 = 1000;
 
-/// Writes that may wait. Each is in memory, as it would be while it is proposed.
+/// At most this many writes may wait. Each takes the same memory as it would while it is proposed.
 const PLACES: usize = 16_384;
 
 static WRITES: logging::Limit = logging::Limit::new("writes in progress on a member", BUSY_CLIENTS);
@@ -32,8 +34,8 @@ pub struct WriteLimit {
 }
 
 struct Limit {
-    /// Number of writes that are not counted by caller: half of the limit. Counting costs a fraction of each write,
-    /// and matters only under load.
+    /// This many writes, half of the limit, are not counted by caller. Counting adds to the cost of each
+    /// write, and matters only under load.
     uncounted_max: u64,
     uncounted: AtomicU64,
     counted: FairPool,
@@ -64,7 +66,7 @@ impl WriteLimit {
         }
         limit.uncounted.fetch_sub(1, Relaxed);
         let requester = requester();
-        // In a box, because the future is larger than that of the write, and rarely needed.
+        // The future is boxed, because it is larger than that of the write, and rarely needed.
         let permit = Box::pin(limit.counted.acquire(&requester, 1, 1)).await?;
         Ok(Write::Counted {
             _permit: Box::new(permit),

@@ -7,14 +7,14 @@ use serde::Serialize;
 
 use crate::printable;
 
-/// Names and error texts are cut at this length. A byte takes up to six in JSON.
+/// Names and error texts are cut at this length. In JSON, one byte can take up to six.
 const NAME_BYTES_MAX: usize = 512;
 /// Keys are cut at this length.
 const KEY_BYTES_MAX: usize = 1024;
-/// Size of the keys of one line, as JSON. Further ones are only counted.
+/// The keys of one line take at most this many bytes of JSON. Further keys are only counted.
 const KEYS_BYTES_MAX: usize = 32 << 10;
 
-/// Follows a text that is cut.
+/// This mark ends a text that was cut.
 const CUT: &str = "…";
 
 /// A key or a range, and what the call does with it.
@@ -37,7 +37,7 @@ impl Line {
         self.add_json(field, &logging::harmless_json(&value));
     }
 
-    /// Adds a text of a client.
+    /// Adds a text that comes from a client, and cuts it if it is too long.
     pub fn add_name(&mut self, field: &str, name: &[u8]) {
         self.add(field, shortened(name, NAME_BYTES_MAX));
     }

@@ -71,7 +71,7 @@ pub fn audited(path: &str) -> Option<(&'static str, Kind)> {
     let (service, method) = path.trim_start_matches('/').rsplit_once('/')?;
     let (_, kind, methods) = AUDITED.iter().find(|(name, ..)| *name == service)?;
     let name = match *methods.iter().find(|name| **name == method)? {
-        // The name `Check` alone would not say what is checked.
+        // The name `Check` alone would not show what is checked.
         "Check" => "ArchiveCheck",
         name => name,
     };

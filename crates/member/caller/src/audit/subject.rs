@@ -1,4 +1,5 @@
-//! The parts of requests and results that the audit log shows. A field that is not named here never reaches it.
+//! The parts of requests and results that the audit log shows. A field that is not named here never reaches
+//! it.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,7 @@ use types::print::without_user;
 use super::line::{Key, Line};
 use super::methods::Kind;
 
-/// Keys of a lease that are copied. A line has no room for more.
+/// At most this many keys of a lease are copied, because a line has no room for more.
 const LEASED_KEYS_MAX: usize = 1024;
 
 /// A request that the audit log can describe.
@@ -43,7 +44,8 @@ pub struct Details {
     /// A transaction without a result yet.
     txn: Option<TxnRequest>,
     succeeded: Option<bool>,
-    /// The name in a login, which may be a password that was typed in the wrong place.
+    /// The name in a login. It is shown only if such a user exists, because it may be a password that was
+    /// typed into the wrong field.
     login: Option<String>,
     /// The revision that the call has created.
     revision: Option<i64>,
@@ -202,7 +204,7 @@ impl Key {
     }
 }
 
-/// Adds the writes of all branches. Decoding limits the depth.
+/// Adds the writes of all branches. The recursion is bounded, because decoding limits the depth.
 fn add_writes_of(txn: &TxnRequest, keys: &mut Vec<Key>) {
     add_writes(&txn.success, keys);
     add_writes(&txn.failure, keys);

@@ -83,7 +83,8 @@ impl Future for MeteredFuture {
         if response.headers().contains_key(tonic::Status::GRPC_STATUS) {
             call.end_with_status(response.headers());
         }
-        // The extension stays for the JSON gateway, which sends a copy of the body.
+        // The extension is copied, not removed, because the JSON gateway needs it for its own copy of the
+        // body.
         let reservation = response.extensions().get::<Reservation>().cloned();
         Poll::Ready(Ok(response.map(|body| MeteredBody {
             body,

@@ -1,8 +1,8 @@
-//! W3C Trace Context: the trace to which the client says that its call belongs.
+//! Parses W3C Trace Context, with which a client names the trace that its call belongs to.
 
 use http::HeaderMap;
 
-/// Longer values of `tracestate` are dropped. The specification requires at least this length.
+/// Longer values of `tracestate` are dropped. The specification requires support for at least this length.
 const STATE_BYTES_MAX: usize = 512;
 
 /// The client's span, which is the parent of the server's.

@@ -27,7 +27,8 @@ use super::{Item, Variables, attribute};
 /// exporter.
 const BATCH_MAX: usize = 512;
 const BATCH_DELAY: Duration = Duration::from_secs(5);
-/// Timeout for a batch, with all attempts. In the meantime, spans wait in the queue, and are dropped if it is full.
+/// Timeout for a batch, with all attempts. In the meantime, spans wait in the queue, and are dropped if it is
+/// full.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after the first failed attempt. Each further one is twice as long.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -69,7 +70,7 @@ impl Exporter {
             ("service.instance.id", &settings.instance_id),
         ];
         let flags = flags.into_iter().filter(|(_, value)| !value.is_empty());
-        // Flags have precedence.
+        // The flags take precedence over the variables.
         others.retain(|name, _| flags.clone().all(|(of_flag, _)| of_flag != name));
         let attributes = flags.chain(others.iter().map(|(name, value)| (name.as_str(), value)));
         let attributes = attributes.map(|(name, value)| attribute(name, Value::StringValue(value.clone())));
@@ -94,7 +95,7 @@ impl Exporter {
     pub fn run(mut self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let (mut spans, mut items) = (Vec::new(), Vec::new());
-            // When the collected spans are sent, even if they are few.
+            // `due` is the time at which the collected spans are sent, even if they are few.
             let mut due = None;
             loop {
                 let next = self.items.recv_many(&mut items, BATCH_MAX);

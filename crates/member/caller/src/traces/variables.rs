@@ -1,6 +1,7 @@
 //! The environment variables of OpenTelemetry that etcd's exporter reads.
 //!
-//! Each is a list like `name=value,other=with%20space`. Headers often contain a secret, so no entry is ever logged.
+//! Each is a list like `name=value,other=with%20space`. Headers often contain a secret, so no entry is ever
+//! logged.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +37,8 @@ impl Variables {
     }
 }
 
-/// Converts the entries of a variable, which is given with its name. Invalid ones are left out with a warning.
+/// Converts the entries of a variable, which is given with its name. Invalid ones are left out with a
+/// warning.
 fn entries<T, C>(variable: Option<(&str, String)>, convert: impl Fn(&str, &str) -> Option<T>) -> C
 where
     C: FromIterator<T>,
