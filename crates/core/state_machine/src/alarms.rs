@@ -14,7 +14,7 @@ use crate::RestoreError;
 /// In the table each alarm is a key, the encoded `AlarmMember` message, with an empty value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Alarms {
-    /// Type and member id.
+    /// The type and the member ID of each alarm.
     active: BTreeSet<(i32, u64)>,
 }
 

@@ -1,4 +1,4 @@
-//! Checks whether the user in a request's header may do what the request asks for.
+//! Checks whether the user in a request's header is permitted to make the request.
 //!
 //! Entries of the log are checked when they are applied, where all members come to the same result. Reads
 //! that do not go through the log are checked before they run. In a transaction both branches and all
@@ -24,7 +24,7 @@ type Check = Result<(), ErrorKind>;
 pub struct Caller<'a> {
     pub auth: &'a Auth,
     pub identity: &'a Principal,
-    /// Locked for single operations only.
+    /// It is locked only for single operations.
     pub lessor: &'a Mutex<Lessor>,
 }
 
@@ -53,8 +53,8 @@ impl Caller<'_> {
         ops.try_for_each(|op| self.may_do(op))
     }
 
-    /// Whether members of different versions may disagree on whether the user may run a transaction. Go
-    /// members accept such a transaction into the log. Our members refuse it before it is proposed.
+    /// Whether members of different versions may disagree on whether the user may run a transaction. etcd
+    /// members accept such a transaction into the log. Keelson members refuse it before it is proposed.
     pub fn is_disputed(&self, request: &TxnRequest) -> bool {
         let is_disputed = |key: &Bytes, range_end: &Bytes| {
             let range = KeyRange::from_wire(key.clone(), range_end.clone());

@@ -4,7 +4,7 @@
 //! which knows the state. One that fails never enters the log. The order of the checks is etcd's, because
 //! clients see the first failure.
 //!
-//! A few checks are not in etcd. They refuse requests that Go members accept into the log, and which then
+//! A few checks are not in etcd. They refuse requests that etcd members accept into the log, and which then
 //! crash them or are applied differently by different members: [`name`], [`alarm`], and in [`txn`] some
 //! deletions and puts of the same key.
 
@@ -26,7 +26,7 @@ pub const TXN_OPS_MAX: usize = 128;
 /// that passes here.
 pub const TXN_DEPTH_MAX: usize = 48;
 
-/// Maximum length of the name of a user or role. It is that of a key in bbolt, the database of Go members.
+/// The maximum length of the name of a user or role. It is the limit for a key in bbolt, etcd's database.
 pub const NAME_BYTES_MAX: usize = 32_768;
 
 /// Bytes that a put counts against the quota, in addition to its key and value.
@@ -35,7 +35,8 @@ pub const PUT_OVERHEAD_BYTES: u64 = 256;
 /// Bytes that a lease counts against the quota.
 pub const LEASE_COST_BYTES: u64 = 64;
 
-/// Up to this many operations are compared pair by pair.
+/// A branch with up to this many operations is checked for duplicate keys pair by pair, without building
+/// sets.
 const FEW_OPS_MAX: usize = 8;
 
 type Check = Result<(), ErrorKind>;
@@ -49,7 +50,8 @@ pub fn range(request: &RangeRequest) -> Check {
 }
 
 /// Checks a range whose response is sent in pieces. Its keys come in key order and unfiltered, so the request
-/// must not ask for anything else. A sort target without a sort order has no effect, and is allowed.
+/// must not specify another order or a filter. A sort target without a sort order has no effect, and is
+/// allowed.
 pub fn range_stream(request: &RangeRequest) -> Check {
     range(request)?;
     let key_order = request.sort_order == SortOrder::None as i32
@@ -82,13 +84,13 @@ pub fn delete_range(request: &DeleteRangeRequest) -> Check {
     refuse_if(request.key.is_empty(), ErrorKind::EmptyKey)
 }
 
-/// Checks the name of a new user or role. Go members use it as a key of their database, and crash if it is
+/// Checks the name of a new user or role. etcd members use it as a key of their database, and crash if it is
 /// too long for one.
 pub fn name(name: &str) -> Check {
     refuse_if(name.len() > NAME_BYTES_MAX, ErrorKind::NameTooLong)
 }
 
-/// Checks an alarm request: an alarm that is raised has a known type. Members of 3.5 crash at any other.
+/// Checks an alarm request: an alarm that is raised has a known type. etcd 3.5 crashes at any other.
 pub fn alarm(request: &AlarmRequest) -> Check {
     let is_raised = request.action == AlarmAction::Activate as i32;
     refuse_if(
@@ -100,9 +102,9 @@ pub fn alarm(request: &AlarmRequest) -> Check {
 /// Checks a transaction: it has no more than `ops_max` operations, each of them is valid, and no branch puts
 /// a key twice, or puts a key that it also deletes, before or after the put.
 ///
-/// Go members accept two of these cases: a put of a key that a deletion without upper end (`\0`) covers, and
-/// a nested transaction that deletes what another one has put. A later compaction to that revision then loses
-/// the key, or watchers miss the put.
+/// etcd members accept two of these cases: a put of a key that a deletion without upper end (`\0`) covers,
+/// and a nested transaction that deletes what another one has put. A later compaction to that revision then
+/// loses the key, or watchers miss the put.
 pub fn txn(request: &TxnRequest, ops_max: usize) -> Check {
     refuse_if(
         depth(request, TXN_DEPTH_MAX) > TXN_DEPTH_MAX,
@@ -117,7 +119,8 @@ pub fn txn(request: &TxnRequest, ops_max: usize) -> Check {
     Ok(())
 }
 
-/// Whether a branch is short, and writes only by puts of different keys. Most do, so their keys need no sets.
+/// Whether a branch is short, and its only writes are puts of different keys. That holds for most branches,
+/// which then need no further check.
 fn has_only_few_distinct_puts(branch: &[RequestOp]) -> bool {
     let is_put_of =
         |op: &RequestOp, key: &[u8]| matches!(&op.request, Some(Op::RequestPut(put)) if put.key == key);
@@ -135,8 +138,8 @@ pub fn is_read_only(request: &TxnRequest) -> bool {
     ops(request).all(|op| matches!(op.request, Some(Op::RequestRange(_))))
 }
 
-/// Whether a read-only transaction may be answered from this member's state: it has operations, and all of
-/// them allow it. Compares alone do not, because a client may use them to find out who holds a lock.
+/// Whether a read-only transaction may be served from this member's state: it has operations, and all of them
+/// allow that. Compares alone do not, because a client may use them to find out who holds a lock.
 pub fn is_serializable(request: &TxnRequest) -> bool {
     let allows = |op: &RequestOp| matches!(&op.request, Some(Op::RequestRange(range)) if range.serializable);
     ops(request).next().is_some() && ops(request).all(allows)
@@ -147,7 +150,8 @@ pub fn put_cost(request: &PutRequest) -> u64 {
     PUT_OVERHEAD_BYTES + request.key.len() as u64 + request.value.len() as u64
 }
 
-/// Counts the operations of a large transaction before it is decoded, because an empty one grows a hundredfold.
+/// Counts the operations of a large transaction before it is decoded, because decoding makes an empty
+/// operation a hundred times larger.
 pub fn encoded_txn(message: &[u8], ops_max: usize) -> Check {
     const UNCOUNTED_BYTES_MAX: usize = 16 << 10;
     // The decoder refuses deeper messages.

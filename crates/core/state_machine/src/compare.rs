@@ -14,7 +14,7 @@ use types::KeyRange;
 
 use crate::state::State;
 
-/// Values that a compare of a range has in memory at once.
+/// A compare of a range reads this many values into memory at once.
 const VALUES_AT_ONCE: usize = 8;
 
 /// Whether all compares hold in `state`.

@@ -1,4 +1,4 @@
-//! JSON as Go's `encoding/json` writes it, for records that Go members read and compare.
+//! JSON as Go's `encoding/json` writes it, for records that etcd members read and compare.
 
 use serde::Serialize;
 

@@ -1,4 +1,4 @@
-//! The key that stands for a request in the list of slow ones.
+//! Finds the key under which a request appears in the list of slow requests.
 
 use bytes::Bytes;
 use proto::etcdserverpb::TxnRequest;

@@ -199,8 +199,8 @@ impl Machine {
         self.apply_for(head, lessor, entry, now_ms, &|_| true)
     }
 
-    /// Like [`apply`](Self::apply), with the same changes and errors. The response to a transaction or deletion has
-    /// keys and values only if `is_awaited` holds for its request ID.
+    /// Like [`apply`](Self::apply), with the same changes and errors. The response to a transaction or
+    /// deletion has keys and values only if `is_awaited` holds for its request ID.
     pub fn apply_for(
         &mut self,
         head: &mut Head,
@@ -213,11 +213,12 @@ impl Machine {
         if depth <= TXN_DEPTH_MAX + 1 {
             return self.apply_here(head, lessor, entry, now_ms, is_awaited);
         }
-        // Go members accept deeper nesting than ours, and each level needs stack space.
+        // etcd members accept deeper nesting than Keelson does, and each level needs stack space.
         let applied = with_stack(depth * STACK_BYTES_PER_LEVEL, || {
             let mut applied = self.apply_here(head, lessor, entry, now_ms, is_awaited)?;
-            // The response is nested just as deeply. It can be dropped: our members refuse such a request, so
-            // it was proposed by another member, and no caller waits for the response here.
+            // The response is nested just as deeply, so it is dropped here. Keelson members refuse such a
+            // request, so an etcd member has proposed it, and no caller waits for the response on this
+            // member.
             applied.outcome = applied.outcome.map(|_| Outcome::Done);
             Ok(applied)
         });
@@ -262,7 +263,8 @@ impl Machine {
                     },
                     &request,
                 );
-                // After the admission, because previous values need a permission.
+                // Results that no caller awaits are dropped only after the admission, because requesting
+                // previous values needs a permission.
                 match &mut request {
                     Request::DeleteRange(delete) if delete.prev_kv => delete.prev_kv = is_awaited(id),
                     Request::Txn(request) if !is_awaited(id) => txn::omit_results(request),
@@ -461,7 +463,7 @@ pub fn admits(
             };
             admit(&alarms.iter().collect(), &caller, &request)
         }
-        // Applying the entry returns this error.
+        // A request that can't be decoded passes here. The error is reported when the entry is applied.
         Err(_) => Ok(()),
     }
 }

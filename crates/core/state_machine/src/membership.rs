@@ -34,14 +34,14 @@ const REMOVED: &[u8] = b"removed";
 /// A member. The tables, the log and `/members` on the peer port use its JSON form.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// A number in JSON.
+    /// In JSON, the ID is a number.
     #[serde(with = "id_as_number")]
     pub id: MemberId,
     #[serde(rename = "peerURLs", default, deserialize_with = "null_as_empty")]
     pub peer_urls: Vec<String>,
     #[serde(rename = "isLearner", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_learner: bool,
-    /// Whether this learner becomes a voter as soon as it has caught up. Members in Go do not store this.
+    /// Whether this learner becomes a voter as soon as it has caught up. etcd members do not store this.
     #[serde(
         rename = "promoteWhenReady",
         default,
@@ -156,7 +156,7 @@ impl MemberChange {
         }
     }
 
-    /// Decodes a change from the log. The error says what is wrong with it.
+    /// Decodes a change from the log. The error describes what is wrong with it.
     pub fn parse(change: &raftpb::ConfChangeSingle, context: &[u8]) -> Result<Self, String> {
         use raftpb::ConfChangeType::*;
         let id = MemberId(change.node_id);
@@ -166,7 +166,7 @@ impl MemberChange {
         }
         let Context { member, is_promote } =
             serde_json::from_slice(context).map_err(|error| format!("member of a change: {error}"))?;
-        // Go members accept an update of member 0 into the log. There is no such member, and raft ignores
+        // etcd members accept an update of member 0 into the log. There is no such member, and raft ignores
         // changes of node 0.
         let is_new = kind != ConfChangeUpdateNode && !is_promote;
         if member.id != id || is_new && id == MemberId(0) {

@@ -16,8 +16,8 @@ const HEADER: u32 = 100;
 
 /// A request that becomes the data of a log entry.
 ///
-/// An entry always holds an `InternalRaftRequest`. That type has a field for each of thirty kinds of requests, so the
-/// most frequent ones are encoded without building it.
+/// An entry always holds an `InternalRaftRequest`. That type has a field for each of thirty kinds of
+/// requests, so the most frequent ones are encoded without building it.
 pub trait Proposable {
     /// One of [`KINDS`](crate::KINDS).
     fn kind(&self) -> &'static str;

@@ -15,10 +15,11 @@ use types::KeyRange;
 use crate::state::Published;
 use crate::txn;
 
-/// Memory that a change takes beside its bytes, in the batch, the index and the events for watchers.
+/// The memory that a change takes in addition to its bytes: in the batch, the index and the events for
+/// watchers.
 const CHANGE_BYTES: u64 = 300;
 
-/// Bytes that are read at once to measure changes.
+/// Changes are measured by reading this many bytes at a time.
 const MEASURED_PIECE_BYTES: u64 = 1 << 20;
 
 /// Reads a range that has passed [`crate::check::range`].
@@ -38,8 +39,8 @@ pub fn txn_bytes(mvcc: &Arc<Mvcc>, request: &TxnRequest) -> u64 {
     branch(&request.success).max(branch(&request.failure))
 }
 
-/// The least memory that the response to a transaction would take if it ran now, in bytes. Unlike [`txn_bytes`], it
-/// evaluates the compares and visits every key, so it may take long and wait for the disk.
+/// The least memory that the response to a transaction would take if it ran now, in bytes. Unlike
+/// [`txn_bytes`], it evaluates the compares and visits every key, so it may take long and wait for the disk.
 pub fn txn_bytes_min(mvcc: &Arc<Mvcc>, request: &TxnRequest) -> u64 {
     let measure = |state: &Published| {
         txn::Plan::resolve(state, request).map(|plan| plan.bytes_min(state, &mut Vec::new()))
@@ -61,8 +62,8 @@ pub fn may_change_much(request: &TxnRequest) -> bool {
         })
 }
 
-/// Whether the changes of a transaction would take more than `bytes_max` of memory if it ran now. Their bytes count
-/// twice, because a growing batch is copied. It may wait for the disk.
+/// Whether the changes of a transaction would take more than `bytes_max` of memory if it ran now. Their bytes
+/// count twice, because a growing batch is copied. It may wait for the disk.
 pub fn changes_exceed(mvcc: &Arc<Mvcc>, request: &TxnRequest, bytes_max: u64) -> bool {
     let measure = |state: &Published| {
         let mut bytes = 0;

@@ -1,7 +1,7 @@
 //! Requests in log entries.
 //!
-//! A normal entry carries an `InternalRaftRequest` in etcd's encoding, so that Go members and ours apply the
-//! same log. It is decoded once, here, into a [`Request`], by the rules of Go members (see
+//! A normal entry carries an `InternalRaftRequest` in etcd's encoding, so that etcd members and Keelson
+//! members apply the same log. It is decoded once, here, into a [`Request`], by etcd's rules (see
 //! [`wire`](crate::wire)). Its byte fields remain slices of the entry.
 //!
 //! Members up to 3.5 also log bare `etcdserverpb.Request` messages of the v2 API, which are recognized by
@@ -110,7 +110,7 @@ pub(crate) struct DecodedRequest {
 }
 
 impl Request {
-    /// Decodes the data of a normal entry. The error says what is wrong with it.
+    /// Decodes the data of a normal entry. The error describes what is wrong with it.
     pub(crate) fn decode(data: &Bytes) -> Result<DecodedRequest, String> {
         let message: entry::Request = read(data)?;
         if !message.v2_method.is_empty() {
@@ -250,8 +250,8 @@ impl Request {
     }
 }
 
-/// Whether applying this entry may create a key, a lease, a user or a role. Only the request's kind is decoded, because
-/// this runs for every append to the log.
+/// Whether applying this entry may create a key, a lease, a user or a role. Only the request's kind is
+/// decoded, because this runs for every append to the log.
 pub fn may_create_data(entry: &Entry) -> bool {
     let data = entry
         .data

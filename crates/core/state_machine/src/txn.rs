@@ -14,8 +14,8 @@
 //! same way on a reader's view (see [`crate::read`]).
 //!
 //! One rule is stricter than etcd's. A transaction may delete a key and then put it with the option to keep
-//! its value or lease. Go members accept this into the log, and all panic when they apply it. Here such a
-//! transaction is refused with `KeyNotFound`. (Our members refuse it before it is proposed: see
+//! its value or lease. etcd members accept this into the log, and all panic when they apply it. Here such a
+//! transaction is refused with `KeyNotFound`. (Keelson members refuse it before it is proposed: see
 //! [`crate::check`].)
 
 use bytes::Bytes;
@@ -86,8 +86,8 @@ impl<'r> Plan<'r> {
         self.steps.iter().flat_map(of_step).collect()
     }
 
-    /// The least memory that the responses take. An operation on keys that earlier ones have `changed` may find less
-    /// than `state` has, so it does not count.
+    /// Returns the least memory that the responses take. An operation on keys that earlier operations have
+    /// `changed` does not count, because it may find less than `state` has.
     pub(crate) fn bytes_min(&self, state: &impl State, changed: &mut Vec<KeyRange>) -> u64 {
         let measure = |options: RangeOptions, changed: &[KeyRange]| {
             let overlaps = |other: &KeyRange| {
@@ -298,7 +298,7 @@ fn keeps_previous(request: &PutRequest) -> bool {
     request.ignore_value || request.ignore_lease
 }
 
-/// The third pass.
+/// The third pass, which executes the operations.
 struct Execution<'a> {
     state: Applying<'a>,
     lessor: &'a Mutex<Lessor>,

@@ -10,7 +10,7 @@
 //! a downgrade, which lowers it by one minor version so that older members can join again. It does not rise
 //! while a downgrade is in progress.
 //!
-//! Every kind of request that we propose is known to 3.5. So a member like this one can run at an older
+//! Every kind of request that Keelson proposes is known to etcd 3.5. So a Keelson member can run at an older
 //! cluster version without being replaced, and several downgrades can follow each other. etcd allows the next
 //! downgrade only when every member runs the release that was the target of the last one.
 
@@ -31,10 +31,11 @@ const STORAGE_VERSION: &[u8] = b"storageVersion";
 /// The version of this release, and the highest that it gives to a cluster.
 pub const NEWEST: Version = Version::minor(3, 7);
 
-/// The newest cluster version whose entries and tables this machine understands. 3.8 has those of 3.7.
+/// The newest cluster version whose entries and tables this machine understands. Version 3.8 has the same
+/// ones as 3.7.
 const NEWEST_READABLE: Version = Version::minor(3, 8);
 
-/// The oldest cluster version at which members like this one can run.
+/// The oldest cluster version at which Keelson members can run.
 pub const OLDEST: Version = Version::minor(3, 5);
 
 /// The cluster version that is set while the version of some member is unknown.
@@ -169,8 +170,8 @@ impl ClusterVersion {
         self.version
     }
 
-    /// The order in which the cluster's Go members keep permissions. It changed with 3.7, and as long as a
-    /// member is older than that, so is the cluster version.
+    /// Returns the order in which the cluster's etcd members keep permissions. It changed with 3.7. The
+    /// cluster version shows which applies, because it stays below 3.7 as long as any member is older.
     pub(crate) fn tree_order(&self) -> TreeOrder {
         match self.version {
             Some(version) if version >= FIRST_TREE_BY_START_AND_END => TreeOrder::StartAndEnd,

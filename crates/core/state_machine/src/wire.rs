@@ -1,4 +1,4 @@
-//! Decodes protobuf messages by the rules of Go members.
+//! Decodes protobuf messages by the rules of etcd members.
 //!
 //! The member that proposed a request has decoded it and encoded it again. So every field that this member
 //! knows is well-formed and present once. After these come the fields that it does not know, as its client
@@ -32,7 +32,8 @@ const REQUEST_PUT: u32 = 2;
 const REQUEST_DELETE_RANGE: u32 = 3;
 const REQUEST_TXN: u32 = 4;
 
-/// Decodes a message that holds at most one further level of messages. The error says what is wrong with it.
+/// Decodes a message that holds at most one further level of messages. The error describes what is wrong with
+/// it.
 pub(crate) fn read<M: Message + Default>(data: &Bytes) -> Result<M, String> {
     M::decode(data.clone()).or_else(|error| decode_by_fields(data).ok_or_else(|| error.to_string()))
 }

@@ -1,4 +1,5 @@
-//! Wraps transactions that members up to 3.6 would otherwise carry out although all others refuse them.
+//! Wraps transactions that etcd members up to 3.6 would otherwise carry out although all other members refuse
+//! them.
 //!
 //! There are two such cases. On members up to 3.6 that did not propose a transaction, apply drops its ranges,
 //! because no caller needs the results, and does so before it checks whether the transaction may run. So if a
