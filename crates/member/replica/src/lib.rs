@@ -1,7 +1,7 @@
 //! A running member without its ports: raft, the log, the apply loop, watches and background work.
 //!
-//! [`start`] opens the data directory and starts the [`loops`]. Each loop is a thread that owns a part of the
-//! state. [`Replica`] is the handle for everything outside of the loops: it proposes requests, waits until a
+//! [`start`] opens the data directory and starts the [`loops`]. Each loop owns a part of the state.
+//! [`Replica`] is the handle for everything outside of the loops: it proposes requests, waits until a
 //! linearizable read may run, and gives access to the store. All threads can read [`shared_status`]. The
 //! results of proposals come back through [`pending`].
 //!

@@ -1,5 +1,5 @@
-//! The loops of a member. Each is a thread that owns a part of the state, and takes all items in its queue at
-//! once.
+//! The loops of a member. Each owns a part of the state, and takes all items in its queue at once. Each has a
+//! thread, except the raft loop, which runs on the thread that has work for it.
 //!
 //! ```text
 //!  handlers ──commands──► raft ──appends──► log (WAL) ──persisted──► raft
