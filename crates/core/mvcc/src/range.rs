@@ -21,7 +21,7 @@ pub(crate) const SLICE_KEYS: usize = 1024;
 const PIECE_KEYS: usize = 64;
 
 /// Bytes of values after which a thread that reads a large range lets others run.
-const YIELD_BYTES: u64 = 64 << 10;
+const YIELD_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SortOrder {
@@ -287,13 +287,14 @@ impl Reader<'_> {
         // A blocking read can be large, so its size is checked before any value is read. A non-blocking one is small, and
         // looks up the exact size only after it has exceeded the limit.
         if gathered.wants_keys || wait == Wait::Yes {
-            max_bytes = exact_limit(max_bytes)?;
-        }
-        if gathered.wants_keys {
-            return self.fetch(gathered, wait);
+            exact_limit(max_bytes)?;
+            return if gathered.wants_keys {
+                Ok(gathered.key_values())
+            } else {
+                self.fetch_in_revision_order(&gathered.found)
+            };
         }
         let mut bytes = gathered.overhead();
-        let mut yield_at = bytes + YIELD_BYTES;
         let mut kvs = Vec::with_capacity(gathered.found.len());
         for piece in gathered.found.chunks(PIECE_KEYS) {
             let before = kvs.len();
@@ -302,8 +303,25 @@ impl Reader<'_> {
             if bytes > max_bytes {
                 max_bytes = exact_limit(max_bytes)?;
             }
-            if wait == Wait::Yes && bytes >= yield_at {
-                yield_at = bytes + YIELD_BYTES;
+        }
+        Ok(kvs)
+    }
+
+    /// Reads values in the order in which they are stored, and returns them in that of `found`. Rewritten keys are not
+    /// neighbors in the files, so in key order each would take a system call.
+    fn fetch_in_revision_order(&self, found: &[Found]) -> Result<Vec<Bytes>, RangeError> {
+        let mut order: Vec<_> = found.iter().map(|found| found.meta.mod_rev).zip(0..).collect();
+        order.sort_unstable();
+        let (mut kvs, mut read, mut bytes) = (vec![Bytes::new(); found.len()], vec![], 0);
+        for piece in order.chunks(PIECE_KEYS) {
+            let revs: Vec<_> = piece.iter().map(|(rev, _)| *rev).collect();
+            self.values(&revs, Wait::Yes, &mut read)?;
+            for (&(_, at), kv) in piece.iter().zip(read.drain(..)) {
+                bytes += kv.len();
+                kvs[at] = kv;
+            }
+            if bytes >= YIELD_BYTES {
+                bytes = 0;
                 // A thread that waits for a core need not wait for the whole range.
                 std::thread::yield_now();
             }

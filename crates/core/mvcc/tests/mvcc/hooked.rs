@@ -14,6 +14,8 @@ pub struct Hooked {
     pub before_read: Mutex<Option<Box<dyn FnOnce() + Send>>>,
     pub on_disk: bool,
     pub reads: AtomicUsize,
+    /// The revisions that were read, in that order.
+    pub read_order: Mutex<Vec<Revision>>,
     /// Values whose size was looked up.
     pub sized: AtomicUsize,
 }
@@ -28,6 +30,7 @@ impl Values for Hooked {
             return Err(ReadError::WouldBlock);
         }
         self.reads.fetch_add(revs.len(), Ordering::Relaxed);
+        self.read_order.lock().unwrap().extend(revs);
         self.values.get_many(revs, wait, out)
     }
 

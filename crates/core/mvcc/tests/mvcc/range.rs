@@ -467,6 +467,25 @@ fn range_above_its_memory_limit_reads_no_value_twice() {
 }
 
 #[test]
+fn blocking_range_reads_scattered_values_in_revision_order() {
+    const KEYS: usize = 200;
+    let hooked = Arc::new(Hooked::default());
+    let mut store = Store::over(hooked.values.clone(), hooked.clone());
+    let pair = |n: usize| (format!("{n:03}"), n.to_string().repeat(500));
+    for (key, value) in (0..KEYS).map(|n| pair(n * 77 % KEYS)) {
+        store.put(&key, &value);
+    }
+    let options = RangeOptions {
+        max_bytes: 1 << 20,
+        ..RangeOptions::new(KeyRange::All)
+    };
+    let found = store.mvcc.range(&options, Wait::Yes).unwrap();
+    assert!(text(&found.kvs) == (0..KEYS).map(pair).collect::<Vec<_>>());
+    let order = hooked.read_order.lock().unwrap();
+    assert_eq!((order.len(), order.is_sorted()), (KEYS, true));
+}
+
+#[test]
 fn memory_of_a_large_range_is_estimated_from_its_first_values() {
     const KEYS: u64 = 10_000;
     let counted = Arc::new(Hooked::default());
