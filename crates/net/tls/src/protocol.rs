@@ -141,6 +141,10 @@ impl Protocols {
             suite.tls13().is_some() || self.suites.is_empty() || self.suites.contains(&Suite(suite.suite()))
         };
         provider.cipher_suites.retain(allowed);
+        // Go prefers this suite too. AES-256, which rustls would offer first, has 14 rounds instead of 10.
+        provider
+            .cipher_suites
+            .sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
         Arc::new(provider)
     }
 

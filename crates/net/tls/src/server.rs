@@ -22,6 +22,10 @@ use crate::reload::Reloading;
 use crate::verify::{ClientVerifier, common_name, serials};
 use crate::{Alpn, Identity, Settings, TlsError, Trust};
 
+/// Bytes that are encrypted for one write to the socket: a little more than half of an HTTP/2 connection's output. With
+/// the 64 KiB of rustls, each write would exceed the largest TCP packet by a few bytes, and take a second one for them.
+const WRITE_BYTES_MAX: usize = 132 << 10;
+
 /// Accepts TLS connections. Cheap to clone.
 #[derive(Clone)]
 pub struct Server {
@@ -95,7 +99,8 @@ impl Server {
     {
         let loaded = self.loaded.current().await;
         let accepting = TlsAcceptor::from(loaded.config.clone()).accept(socket);
-        let stream = with_reason(accepting).await?;
+        let mut stream = with_reason(accepting).await?;
+        stream.get_mut().1.set_buffer_limit(Some(WRITE_BYTES_MAX));
         let certificates = stream.get_ref().1.peer_certificates();
         let certificate = certificates.and_then(|presented| presented.first());
         let certificate = certificate.map(|certificate| certificate.clone().into_owned());

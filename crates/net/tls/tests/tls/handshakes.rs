@@ -110,6 +110,20 @@ async fn is_accepted(server: &Server, client: &Client) -> bool {
 }
 
 #[tokio::test]
+async fn large_response_is_encrypted_with_aes_128_in_large_but_bounded_writes() {
+    let ours = Authority::new("ours");
+    let server = ours.server(|_| ());
+    let client = ours.client(Some(&ours.identity("root", 2)));
+    let (here, there) = duplex(1 << 16);
+    let (served, called) = tokio::join!(server.accept(here), client.connect("localhost", there));
+    let ((mut stream, _), _unread) = (served.unwrap(), called.unwrap());
+    let suite = stream.get_ref().1.negotiated_cipher_suite().unwrap().suite();
+    assert_eq!(suite, rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
+    let written = stream.write(&vec![0; 1 << 20]).await.unwrap();
+    assert!((129 << 10..256 << 10).contains(&written), "{written}");
+}
+
+#[tokio::test]
 async fn server_accepts_only_clients_with_a_trusted_certificate() {
     let (ours, theirs) = (Authority::new("ours"), Authority::new("theirs"));
     let server = ours.server(|_| ());
