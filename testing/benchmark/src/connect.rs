@@ -15,7 +15,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use crate::Failure;
 
 /// The TLS flags of etcdctl. They apply to endpoints with `https://`, and to those without a scheme.
-#[derive(Args, Default, PartialEq, Eq)]
+#[derive(Args, Clone, Default, PartialEq, Eq)]
 pub struct TlsFiles {
     /// The authorities that sign the servers' certificates; those of the system if left out.
     #[arg(long, global = true)]

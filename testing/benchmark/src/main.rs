@@ -14,6 +14,7 @@ mod connect;
 mod counts;
 mod http2;
 mod idle;
+mod kubernetes;
 mod load;
 mod process;
 mod renewals;
@@ -222,6 +223,8 @@ enum Command {
     Abuse(abuse::Plan),
     /// Reports the memory that idle connections and watchers take in a server of this machine.
     Idle(idle::Plan),
+    /// Finds the most nodes of a Kubernetes that a new cluster carries.
+    Kubernetes(kubernetes::Plan),
     /// Reads a backup, and drops it.
     Backup,
     /// Grants leases of an hour.
@@ -278,7 +281,7 @@ async fn run(options: Options) -> Result<(), Failure> {
         quiet: target.quiet,
         servers: target.servers(),
         counts: target.counts,
-        metrics_urls: target.metrics_urls,
+        metrics_urls: target.metrics_urls.clone(),
     };
     let first_pid = target.server_pid.first().copied();
     match command {
@@ -348,6 +351,7 @@ async fn run(options: Options) -> Result<(), Failure> {
         }
         Command::WriteGap { signal } => write_gap::run(&target.tls, &target.endpoints, &signal).await,
         Command::Abuse(plan) => abuse::run(&clients, &target.endpoints[0], first_pid, plan).await,
+        Command::Kubernetes(plan) => kubernetes::run(&target, plan).await,
         Command::Backup => backup::run(&clients).await,
         Command::Idle(plan) => idle::run(&target.endpoints[0], first_pid, plan).await,
         Command::LeaseGrant { total, rate } => workload::lease_grant(&load, &clients, total, rate).await,

@@ -1,7 +1,9 @@
 //! The server as a process: its CPU time, sleeps and memory, read from /proc.
 
+use std::collections::BTreeMap;
 use std::fs;
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 /// Clock ticks per second in /proc/PID/stat; fixed at 100 in Linux's interface to user space.
 const TICKS_PER_SEC: u64 = 100;
@@ -30,11 +32,7 @@ impl ServerProcess {
 
     /// CPU time spent so far, in user and kernel mode, by all threads.
     pub fn cpu(self) -> Option<Duration> {
-        let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid)).ok()?;
-        // The command name in parentheses may contain spaces, so the fields are counted from its end.
-        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-        let ticks = fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?;
-        Some(Duration::from_millis(ticks * 1000 / TICKS_PER_SEC))
+        cpu_of(Path::new(&format!("/proc/{}", self.pid)))
     }
 
     /// The ID of each thread, and its voluntary context switches so far.
@@ -56,6 +54,47 @@ impl ServerProcess {
     }
 }
 
+/// The CPU time of some processes and of their threads at one time.
+pub struct CpuReading<'a> {
+    processes: &'a [ServerProcess],
+    time: Instant,
+    total: Duration,
+    /// By the thread's directory in /proc.
+    threads: BTreeMap<PathBuf, Duration>,
+}
+
+/// CPU time divided by elapsed time.
+pub struct CpuUsage {
+    pub cores: f64,
+    pub busiest_thread: f64,
+}
+
+impl<'a> CpuReading<'a> {
+    pub fn of(processes: &'a [ServerProcess]) -> Self {
+        let tasks = |process: &ServerProcess| fs::read_dir(format!("/proc/{}/task", process.pid)).ok();
+        let threads = processes.iter().filter_map(tasks).flatten().flatten();
+        let with_cpu = |thread: fs::DirEntry| Some((thread.path(), cpu_of(&thread.path())?));
+        CpuReading {
+            processes,
+            time: Instant::now(),
+            total: cpu(processes).unwrap_or_default(),
+            threads: threads.filter_map(with_cpu).collect(),
+        }
+    }
+
+    /// The usage from this reading until now.
+    pub fn usage_since(&self) -> CpuUsage {
+        let now = Self::of(self.processes);
+        let before = |thread| self.threads.get(thread).copied().unwrap_or_default();
+        let threads = (now.threads.iter()).map(|(thread, cpu)| cpu.saturating_sub(before(thread)));
+        let share = |cpu: Duration| cpu.div_duration_f64(now.time - self.time);
+        CpuUsage {
+            cores: share(now.total.saturating_sub(self.total)),
+            busiest_thread: share(threads.max().unwrap_or_default()),
+        }
+    }
+}
+
 /// The total CPU time of some processes; `None` if there are none or one of them has ended.
 pub fn cpu(processes: &[ServerProcess]) -> Option<Duration> {
     let each = processes.iter().map(|process| process.cpu());
@@ -68,6 +107,22 @@ pub fn memory(processes: &[ServerProcess]) -> Option<(u64, u64)> {
     let all: Vec<_> = each.collect::<Option<_>>()?;
     let sum = |(now, peak): (u64, u64), (n, p): &(u64, u64)| (now + n, peak + p);
     (!all.is_empty()).then(|| all.iter().fold((0, 0), sum))
+}
+
+/// The sum of a field of /proc/PID/status, such as `RssAnon`, over the processes that still run, in bytes.
+pub fn memory_field(processes: &[ServerProcess], name: &str) -> u64 {
+    let status = |process: &ServerProcess| fs::read_to_string(format!("/proc/{}/status", process.pid)).ok();
+    let kib = |process| status_field(&status(process)?, name);
+    processes.iter().filter_map(kib).sum::<u64>() * 1024
+}
+
+/// The CPU time of the process or thread with this directory in /proc.
+fn cpu_of(directory: &Path) -> Option<Duration> {
+    let stat = fs::read_to_string(directory.join("stat")).ok()?;
+    // The command name in parentheses may contain spaces, so the fields are counted from its end.
+    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+    let ticks = fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?;
+    Some(Duration::from_millis(ticks * 1000 / TICKS_PER_SEC))
 }
 
 /// A number in /proc/PID/status.

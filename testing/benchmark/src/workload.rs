@@ -93,7 +93,7 @@ pub async fn put(load: &Load, clients: &Clients, keys: Keys, txn_ops: Option<u64
     Ok(())
 }
 
-fn txn_of_puts(puts: impl Iterator<Item = PutRequest>) -> TxnRequest {
+pub fn txn_of_puts(puts: impl Iterator<Item = PutRequest>) -> TxnRequest {
     let operation = |put| RequestOp {
         request: Some(request_op::Request::RequestPut(put)),
     };
@@ -144,7 +144,7 @@ async fn mod_revisions(channel: Channel, keys: &Keys) -> Result<BTreeMap<Bytes, 
 }
 
 /// Repeats the transaction until no other caller has written the key in between.
-async fn update_key(channel: Channel, put: &PutRequest, known: &AtomicI64) -> Result<(), tonic::Status> {
+pub async fn update_key(channel: Channel, put: &PutRequest, known: &AtomicI64) -> Result<(), tonic::Status> {
     let mut kv = KvClient::new(channel).max_decoding_message_size(usize::MAX);
     let mut revision = known.load(Ordering::Relaxed);
     loop {
@@ -167,7 +167,7 @@ async fn update_key(channel: Channel, put: &PutRequest, known: &AtomicI64) -> Re
 }
 
 /// A transaction that writes a key if it has this mod revision, and reads it otherwise.
-fn conditional_put(put: PutRequest, mod_revision: i64) -> TxnRequest {
+pub fn conditional_put(put: PutRequest, mod_revision: i64) -> TxnRequest {
     let compare = Compare {
         key: put.key.clone(),
         result: CompareResult::Equal.into(),
