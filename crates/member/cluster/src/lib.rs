@@ -1,11 +1,11 @@
-//! How a member founds or joins its cluster, and looks after it. This crate sends all requests between members except
-//! raft's, collects facts from them, and carries out what crate [`cluster_policy`] decides.
+//! Bootstraps or joins a cluster, and then looks after it. This crate sends all requests between members
+//! except raft's, collects facts from the responses, and carries out what crate [`cluster_policy`] decides.
 //!
 //! | before the member runs | |
 //! |---|---|
-//! | [`bootstrap`] | founds a cluster or joins one, without data |
-//! | [`rejoin`], [`affiliation`] | waits for a cluster that counts on this member, and has the member replaced |
-//! | [`preflight`] | asks the others before a start changes a directory in a way that is hard to undo |
+//! | [`bootstrap`] | bootstraps a cluster or joins one, without data |
+//! | [`rejoin`], [`affiliation`] | waits for a cluster that counts on this member, and gets it a new ID |
+//! | [`preflight`] | checks with the others before a start makes a change that is hard to undo |
 //! | [`refetch`] | replaces the store by the state of another member |
 //!
 //! | while it runs | |
@@ -14,6 +14,7 @@
 //! | [`id_check`] | has other members confirm its ID before it takes part in raft |
 //! | [`lineage`], [`meetings`] | learns the identity of its lineage, and reacts to members of another one |
 //! | [`leader_requests`], [`learners`] | passes requests to the leader, and promotes learners |
+//! | [`renewals`] | renews leases in batches |
 //! | [`versions`] | maintains the cluster version, and lowers it for a downgrade |
 //! | [`corruption`], [`comparison`] | compares hashes and whole contents with the others |
 //! | [`damage`], [`repair`], [`donor`] | reports and repairs damaged records, and provides them to others |
@@ -44,6 +45,7 @@ pub mod periodic;
 pub mod preflight;
 pub mod refetch;
 pub mod rejoin;
+pub mod renewals;
 pub mod repair;
 pub mod reports;
 pub mod response;
@@ -70,10 +72,10 @@ const CONTRADICTED: &str = "this member is out of service; restart it, and if th
 #[derive(Clone)]
 pub struct Context {
     pub config: Arc<Config>,
-    /// For requests to other members.
+    /// The client for requests to other members.
     pub client: peer::Client,
     pub waiting: Waiting,
-    /// Records a change of the membership that this member has made by itself.
+    /// Writes to the audit log a membership change that this member has made on its own.
     pub audit: Arc<dyn Fn(&MemberChange) + Send + Sync>,
 }
 

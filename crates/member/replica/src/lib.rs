@@ -1,17 +1,17 @@
 //! A running member without its ports: raft, the log, the apply loop, watches and background work.
 //!
-//! [`start`] opens the data directory and starts the [`loops`]. Each loop is a thread that owns a part of the
-//! state. [`Replica`] is the handle for everything outside of the loops: it proposes requests, waits until a
+//! [`start`] opens the data directory and starts the [`loops`]. Each loop owns a part of the state.
+//! [`Replica`] is the handle for everything outside of the loops: it proposes requests, waits until a
 //! linearizable read may run, and gives access to the store. All threads can read [`shared_status`]. The
 //! results of proposals come back through [`pending`].
 //!
 //! * [`peers`] sends raft messages to other members, and [`peer_receiver`] receives theirs.
-//!   [`snapshot_sender`] sends a member that lags too far behind what it lacks, or the whole store; [`outgoing_transfers`] tells how far
-//!   that is.
+//!   [`snapshot_sender`] sends the missing changes, or the whole store, to a member that lags too far.
+//!   [`outgoing_transfers`] reports the progress of that.
 //! * [`background`] has the tasks that propose requests: they publish the client URLs, revoke expired
 //!   leases, compact, and warn before the store is full.
-//! * [`pacer`] makes backups and other long jobs pause while clients write. `disk_pace` tells how fast they may
-//!   use the disk.
+//! * [`pacer`] makes backups and other long jobs pause while clients write. `disk_pace` decides how fast they
+//!   may use the disk.
 //! * [`prefix_counts`] counts keys, reads and writes by prefix, for operators.
 //! * [`lineages`] keeps members with another lineage out.
 

@@ -1,5 +1,5 @@
-//! The loops of a member. Each is a thread that owns a part of the state, and takes all items in its queue at
-//! once.
+//! The loops of a member. Each owns a part of the state, and takes all items in its queue at once. Each has a
+//! thread, except the raft loop, which runs on the thread that has work for it.
 //!
 //! ```text
 //!  handlers ──commands──► raft ──appends──► log (WAL) ──persisted──► raft
@@ -30,7 +30,8 @@ pub struct Failure(Arc<SetOnce<FailureReason>>);
 #[derive(Clone, Debug)]
 pub struct FailureReason {
     pub text: String,
-    /// Whether a log entry could not be applied. Another store may permit that.
+    /// Whether the cause is a log entry that could not be applied. With a store fetched from another member,
+    /// that may succeed.
     pub is_of_entry: bool,
 }
 
