@@ -259,7 +259,7 @@ impl<'a, 'p> Bodies<'a, 'p> {
         let len = parts.iter().map(Bytes::len).sum();
         self.take_room(len)?;
         let mut whole = BytesMut::with_capacity(len);
-        for part in parts {
+        for part in &parts {
             whole.extend_from_slice(part);
         }
         Ok(self.joined.entry(id).or_insert(whole.freeze()).clone())

@@ -60,7 +60,7 @@ impl Session {
             client: client.clone(),
             lease,
             end,
-            until: until.clone(),
+            until: Arc::clone(&until),
             keeper: tasks::spawn(keep(kept, ends, until)),
         })
     }

@@ -1,7 +1,6 @@
 //! The HTTP client for requests to other members.
 
 use std::error::Error;
-use std::future::Future;
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::sync::Arc;
