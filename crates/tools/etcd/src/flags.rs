@@ -87,7 +87,7 @@ pub struct Given {
 pub struct Settings {
     pub flags: Flags,
     /// Explicitly set values, by the flags' field names.
-    given: BTreeMap<&'static str, Given>,
+    pub given: BTreeMap<&'static str, Given>,
     /// Path of the configuration file, if there is one.
     pub file: Option<String>,
     /// Messages to log.
@@ -122,11 +122,6 @@ impl Settings {
     /// Whether the flag with this field name was set.
     pub fn is_given(&self, field: &str) -> bool {
         self.given.contains_key(field)
-    }
-
-    /// All explicitly set values, by the flags' field names.
-    pub fn all_given(&self) -> impl Iterator<Item = (&'static str, &Given)> {
-        self.given.iter().map(|(field, given)| (*field, given))
     }
 
     /// The source of the flag with this field name, if it was set.
@@ -327,27 +322,27 @@ fn parse_server(
     env: &[(String, String)],
     read_file: impl Fn(&str) -> io::Result<String>,
 ) -> Result<Invocation, Refusal> {
-    let mut parser = Parser::default();
-    let Some(rest) = parser.read_args(args)? else {
+    let mut settings = Settings::default();
+    let Some(rest) = settings.read_args(args)? else {
         return Ok(Invocation::Help);
     };
     if let Some(extra) = rest.first() {
-        return Err(parser.invalid(hints::explain_argument(extra)));
+        return Err(settings.invalid(hints::explain_argument(extra)));
     }
-    if parser.settings.flags.version {
+    if settings.flags.version {
         return Ok(Invocation::Version);
     }
-    match parser.file_named(env) {
-        Some(path) => parser = Parser::default().read_file(path, read_file, &parser.settings, env)?,
-        None => parser.read_env(env)?,
+    match settings.file_named(env) {
+        Some(path) => settings = Settings::default().read_file(path, read_file, &settings, env)?,
+        None => settings.read_env(env)?,
     }
-    let removed = parser.settings.notes.iter().find_map(|note| match note {
+    let removed = settings.notes.iter().find_map(|note| match note {
         Note::Renamed { old, .. } | Note::Dropped { old } => Some(old),
         _ => None,
     });
-    match removed.filter(|_| parser.settings.flags.strict_flags) {
+    match removed.filter(|_| settings.flags.strict_flags) {
         Some(old) => Err(old.refusal()),
-        None => Ok(Invocation::Serve(Box::new(parser.settings))),
+        None => Ok(Invocation::Serve(Box::new(settings))),
     }
 }
 
@@ -396,12 +391,7 @@ impl Known {
     }
 }
 
-#[derive(Default)]
-struct Parser {
-    settings: Settings,
-}
-
-impl Parser {
+impl Settings {
     /// Parses flags up to the first argument that is not one. Returns the remaining arguments, or `None` if
     /// help is requested.
     fn read_args<'a>(&mut self, args: &'a [String]) -> Result<Option<&'a [String]>, Refusal> {
@@ -454,7 +444,7 @@ impl Parser {
 
     /// Reads the environment variables. One for a flag that is on the command line is an error.
     fn read_env(&mut self, env: &[(String, String)]) -> Result<(), Refusal> {
-        let on_command_line = self.settings.given.clone();
+        let on_command_line = self.given.clone();
         for (name, value) in env {
             let Some(flag) = name.strip_prefix("ETCD_") else {
                 continue;
@@ -474,7 +464,7 @@ impl Parser {
                 }
                 Some(Known::Ignored) => {}
                 Some(_) if value.is_empty() => {}
-                Some(Known::Removed(Replacement::Flag(known))) if self.settings.is_given(known.field) => {
+                Some(Known::Removed(Replacement::Flag(known))) if self.is_given(known.field) => {
                     let old = RemovedSetting::Variable(name.clone());
                     self.note(Note::Dropped { old });
                 }
@@ -511,15 +501,14 @@ impl Parser {
 
     fn set_flag(&mut self, flag: &'static Flag, value: &str, source: &Source) -> Result<(), String> {
         let value = file_name_without_key(flag.field, value);
-        (flag.set)(&mut self.settings.flags, value)
-            .map_err(|problem| hints::explain_value(flag, value, &problem))?;
+        (flag.set)(&mut self.flags, value).map_err(|problem| hints::explain_value(flag, value, &problem))?;
         self.record(flag, value.to_owned(), source);
         Ok(())
     }
 
     fn record(&mut self, flag: &'static Flag, text: String, source: &Source) {
         let source = source.clone();
-        self.settings.given.insert(flag.field, Given { source, text });
+        self.given.insert(flag.field, Given { source, text });
     }
 
     fn set_removed(
@@ -543,7 +532,7 @@ impl Parser {
             Replacement::Gate(gate) => {
                 let on = types::go::parse_bool(value).ok_or("parse error; write true or false")?;
                 match source {
-                    Source::Flag => self.settings.flags.feature_gates.set(gate, on),
+                    Source::Flag => self.flags.feature_gates.set(gate, on),
                     _ => self.set_gate_default(gate, on),
                 }
                 let new = format!("--feature-gates={}={on}", gate.name());
@@ -553,7 +542,7 @@ impl Parser {
                 // The variable may have been set since the member was new. It is an error only if there is no
                 // data.
                 Source::Variable(variable) => {
-                    self.settings.removed_bootstrap_variables.push(variable.clone());
+                    self.removed_bootstrap_variables.push(variable.clone());
                     self.note(Note::Dropped { old });
                 }
                 _ => return Err("the feature was removed".into()),
@@ -572,8 +561,8 @@ impl Parser {
     fn set_gate_default(&mut self, gate: Gate, on: bool) {
         let mut gates = Gates::default();
         gates.set(gate, on);
-        gates.extend(std::mem::take(&mut self.settings.flags.feature_gates));
-        self.settings.flags.feature_gates = gates;
+        gates.extend(std::mem::take(&mut self.flags.feature_gates));
+        self.flags.feature_gates = gates;
     }
 
     /// Sets the flags that replace the removed one: one trusts this CA, the other requires certificates that it
@@ -582,7 +571,7 @@ impl Parser {
         let mut new = Vec::new();
         for (name, value) in [("trusted-ca-file", file), ("client-cert-auth", "true")] {
             let flag = Flag::find(&format!("{prefix}{name}")).ok_or("there is no such flag")?;
-            if !self.settings.is_given(flag.field) {
+            if !self.is_given(flag.field) {
                 self.set_flag(flag, value, source)?;
             }
             new.push(format!("--{}", flag.name()));
@@ -593,7 +582,7 @@ impl Parser {
     /// Path of the configuration file that the command line or the environment names.
     fn file_named(&self, env: &[(String, String)]) -> Option<String> {
         let by_env = || env.iter().find(|(name, _)| name == "ETCD_CONFIG_FILE");
-        let named = match self.settings.flags.config_file.as_str() {
+        let named = match self.flags.config_file.as_str() {
             "" => by_env().map_or("", |(_, path)| path),
             path => path,
         };
@@ -630,7 +619,7 @@ impl Parser {
                     path: path.clone(),
                     ignored,
                 });
-                self.settings.file = Some(path);
+                self.file = Some(path);
                 self
             })
     }
@@ -656,7 +645,7 @@ impl Parser {
         let is_file = |flag: &Flag| flag.field == "config_file";
         for (flag, name, given) in flags.chain(variables).filter(|(flag, ..)| !is_file(flag)) {
             match flag.extra_keys() {
-                [_, ..] if !self.settings.is_given(flag.field) => self
+                [_, ..] if !self.is_given(flag.field) => self
                     .set_flag(flag, &given.text, &given.source)
                     .map_err(|problem| format!("invalid value {:?} for {name}: {problem}", given.text))?,
                 _ => ignored.push(name),
@@ -703,7 +692,7 @@ impl Parser {
             self.record(flag, text, &Source::Line(entry.line));
             return Ok(());
         }
-        let flags = &mut self.settings.flags;
+        let flags = &mut self.flags;
         let set = match setting {
             Setting::Text(text) => (flag.set)(flags, file_name_without_key(flag.field, &text)),
             Setting::Items(items) => (flag.set_items)(flags, items),
@@ -718,7 +707,7 @@ impl Parser {
     fn set_removed_from_file(&mut self, replacement: Replacement, entry: &file::Entry) -> Option<String> {
         let text = |kind| Some(entry.setting(kind).ok()??.text());
         match replacement {
-            Replacement::Flag(flag) if !self.settings.is_given(flag.field) => {
+            Replacement::Flag(flag) if !self.is_given(flag.field) => {
                 self.set_from_file(flag, entry).ok()?;
                 Some(flag.name())
             }
@@ -739,13 +728,13 @@ impl Parser {
     }
 
     fn note(&mut self, note: Note) {
-        self.settings.notes.push(note);
+        self.notes.push(note);
     }
 
     fn invalid(&mut self, problem: String) -> Refusal {
         Refusal::Invalid {
             problem,
-            notes: std::mem::take(&mut self.settings.notes),
+            notes: std::mem::take(&mut self.notes),
         }
     }
 }

@@ -163,7 +163,7 @@ fn with_mentioned(settings: &Settings, problem: &str, fields: &[&str]) -> String
 
 fn with_location(settings: &Settings, problem: &str, is_affected: impl Fn(&str, &str) -> bool) -> String {
     let (mut lines, mut variables) = (BTreeSet::<usize>::new(), Vec::new());
-    for (field, given) in settings.all_given() {
+    for (field, given) in &settings.given {
         match &given.source {
             _ if !is_affected(field, &given.text) => {}
             Source::Line(line) => lines.extend([*line]),
