@@ -598,30 +598,16 @@ impl Settings {
         beside: &Settings,
         env: &[(String, String)],
     ) -> Result<Self, Refusal> {
-        let opened = read(&path).map_err(|error| format!("open {path}: {error} (--config-file)"));
-        let set = opened.and_then(|text| {
-            let set = file::read(&text).and_then(|document| {
-                for file::Key { line, name: key } in document.overridden {
-                    let path = path.clone();
-                    self.note(Note::KeyOverridden { path, line, key });
-                }
-                document
-                    .entries
-                    .iter()
-                    .try_for_each(|entry| self.set_entry(&path, entry))
-            });
-            set.map_err(|problem| format!("{path}: {problem}"))
-        });
-        set.and_then(|()| self.set_beside_file(beside, env))
-            .map_err(|problem| self.invalid(problem))
-            .map(|ignored| {
-                self.note(Note::Loaded {
-                    path: path.clone(),
-                    ignored,
-                });
-                self.file = Some(path);
-                self
-            })
+        let text =
+            read(&path).map_err(|error| self.invalid(format!("open {path}: {error} (--config-file)")))?;
+        self.set_entries(&path, &text)
+            .map_err(|problem| self.invalid(format!("{path}: {problem}")))?;
+        let ignored = self
+            .set_beside_file(beside, env)
+            .map_err(|problem| self.invalid(problem))?;
+        self.file = Some(path.clone());
+        self.note(Note::Loaded { path, ignored });
+        Ok(self)
     }
 
     /// Sets the flags that count beside a configuration file. Returns the names of the others, which are
@@ -654,32 +640,36 @@ impl Settings {
         Ok(ignored)
     }
 
-    fn set_entry(&mut self, path: &str, entry: &file::Entry) -> Result<(), file::Problem> {
-        match (entry.flag(), past::replacement(&entry.key)) {
-            (Some(flag), _) => self.set_from_file(flag, entry),
-            (None, Some(replacement)) => {
-                let old = RemovedSetting::Key {
-                    path: path.to_owned(),
-                    line: entry.line,
-                    key: entry.key.clone(),
-                };
-                let note = match self.set_removed_from_file(replacement, entry) {
-                    Some(new) => Note::Renamed { old, new },
-                    None => Note::Dropped { old },
-                };
-                self.note(note);
-                Ok(())
-            }
-            (None, None) => {
-                self.note(Note::KeyUnknown {
-                    path: path.to_owned(),
-                    line: entry.line,
-                    key: entry.key.clone(),
-                    hint: entry.hint(),
-                });
-                Ok(())
-            }
+    fn set_entries(&mut self, path: &str, text: &str) -> Result<(), file::Problem> {
+        let document = file::read(text)?;
+        for file::Key { line, name: key } in document.overridden {
+            let path = path.to_owned();
+            self.note(Note::KeyOverridden { path, line, key });
         }
+        for entry in &document.entries {
+            if let Some(flag) = entry.flag() {
+                self.set_from_file(flag, entry)?;
+                continue;
+            }
+            let (path, line, key) = (path.to_owned(), entry.line, entry.key.clone());
+            let note = match past::replacement(&key) {
+                Some(replacement) => {
+                    let old = RemovedSetting::Key { path, line, key };
+                    match self.set_removed_from_file(replacement, entry) {
+                        Some(new) => Note::Renamed { old, new },
+                        None => Note::Dropped { old },
+                    }
+                }
+                None => Note::KeyUnknown {
+                    path,
+                    line,
+                    key,
+                    hint: entry.hint(),
+                },
+            };
+            self.note(note);
+        }
+        Ok(())
     }
 
     fn set_from_file(&mut self, flag: &'static Flag, entry: &file::Entry) -> Result<(), file::Problem> {
@@ -688,16 +678,13 @@ impl Settings {
         };
         let text = setting.text();
         // etcd does not check these two in a file, and files still contain values of earlier releases.
-        if matches!(flag.field, "v2_deprecation" | "discovery_fallback") {
-            self.record(flag, text, &Source::Line(entry.line));
-            return Ok(());
+        if !matches!(flag.field, "v2_deprecation" | "discovery_fallback") {
+            let set = match setting {
+                Setting::Text(text) => (flag.set)(&mut self.flags, file_name_without_key(flag.field, &text)),
+                Setting::Items(items) => (flag.set_items)(&mut self.flags, items),
+            };
+            set.map_err(|problem| entry.refused(flag, &text, &problem))?;
         }
-        let flags = &mut self.flags;
-        let set = match setting {
-            Setting::Text(text) => (flag.set)(flags, file_name_without_key(flag.field, &text)),
-            Setting::Items(items) => (flag.set_items)(flags, items),
-        };
-        set.map_err(|problem| entry.refused(flag, &text, &problem))?;
         self.record(flag, text, &Source::Line(entry.line));
         Ok(())
     }
