@@ -91,19 +91,18 @@ pub fn become_member() {
 
 /// Parses the number of members and whether to use TLS. `None` if help is requested.
 fn parse_args(args: &[String]) -> Result<Option<(usize, bool)>, String> {
-    let (mut members, mut tls) = ("3".to_owned(), false);
+    let (mut members, mut tls) = ("3", false);
     let mut args = args.iter();
     while let Some(arg) = args.next() {
         let (name, value) = match arg.split_once('=') {
-            Some((name, value)) => (name, Some(value.to_owned())),
+            Some((name, value)) => (name, Some(value)),
             None => (arg.as_str(), None),
         };
         match (name.trim_start_matches('-'), value) {
             ("help" | "h", None) => return Ok(None),
-            ("tls", None) => tls = true,
-            ("tls", Some(value)) if value == "true" => tls = true,
+            ("tls", None | Some("true")) => tls = true,
             ("members", Some(value)) => members = value,
-            ("members", None) => members = args.next().ok_or("--members needs a number")?.clone(),
+            ("members", None) => members = args.next().ok_or("--members needs a number")?.as_str(),
             _ => return Err(format!("unknown argument {arg}")),
         }
     }

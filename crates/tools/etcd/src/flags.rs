@@ -55,16 +55,6 @@ pub enum OutputFormat {
     Json,
 }
 
-impl OutputFormat {
-    pub fn parse(name: &str) -> Option<Self> {
-        match name {
-            "table" => Some(OutputFormat::Table),
-            "json" => Some(OutputFormat::Json),
-            _ => None,
-        }
-    }
-}
-
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
     Flag,
@@ -185,13 +175,6 @@ pub enum RemovedSetting {
 }
 
 impl RemovedSetting {
-    fn new(name: &str, source: &Source) -> Self {
-        match source {
-            Source::Variable(variable) => RemovedSetting::Variable(variable.clone()),
-            _ => RemovedSetting::Flag(format!("--{name}")),
-        }
-    }
-
     /// The error for this setting with `--strict-flags`.
     fn refusal(&self) -> Refusal {
         let place = match self {
@@ -308,11 +291,14 @@ fn take_output_format(args: &[String]) -> Result<(OutputFormat, Vec<String>), Re
         let value = value
             .or_else(|| args.next().map(String::as_str))
             .unwrap_or_default();
-        output_format = OutputFormat::parse(value).ok_or_else(|| {
-            Refusal::Usage(format!(
-                "invalid value {value:?} for {name}: write 'table' or 'json'"
-            ))
-        })?;
+        output_format = match value {
+            "table" => OutputFormat::Table,
+            "json" => OutputFormat::Json,
+            _ => {
+                let problem = format!("invalid value {value:?} for {name}: write 'table' or 'json'");
+                return Err(Refusal::Usage(problem));
+            }
+        };
     }
     Ok((output_format, rest))
 }
@@ -408,7 +394,7 @@ impl Settings {
             if name.starts_with(['-', '=']) {
                 return Err(Refusal::Usage(format!("bad flag syntax: {arg}")));
             }
-            let (name, mut value) = match name.split_once('=') {
+            let (name, value) = match name.split_once('=') {
                 Some((name, value)) => (name, Some(value)),
                 None => (name, None),
             };
@@ -417,19 +403,21 @@ impl Settings {
                 None if matches!(name, "h" | "help") => return Ok(None),
                 None => return Err(undefined(name)),
             };
-            if !known.is_bool() && value.is_none() {
-                let (next, tail) = rest
-                    .split_first()
-                    .ok_or_else(|| Refusal::Usage(format!("flag needs an argument: -{name}")))?;
-                (value, rest) = (Some(next.as_str()), tail);
-            }
-            self.set(name, known, value.unwrap_or("true"), &Source::Flag)
-                .map_err(|problem| self.usage(name, known, value.unwrap_or("true"), &problem))?;
+            let value = match value {
+                Some(value) => value,
+                None if known.is_bool() => "true",
+                None => rest
+                    .split_off_first()
+                    .ok_or_else(|| Refusal::Usage(format!("flag needs an argument: -{name}")))?
+                    .as_str(),
+            };
+            self.set(name, known, value, &Source::Flag)
+                .map_err(|problem| Self::usage(name, known, value, &problem))?;
         }
         Ok(Some(rest))
     }
 
-    fn usage(&self, name: &str, known: Known, value: &str, problem: &str) -> Refusal {
+    fn usage(name: &str, known: Known, value: &str, problem: &str) -> Refusal {
         match known {
             Known::Removed(Replacement::Only(_)) => undefined(name),
             _ if known.is_bool() => {
@@ -518,7 +506,10 @@ impl Settings {
         value: &str,
         source: &Source,
     ) -> Result<(), String> {
-        let old = RemovedSetting::new(name, source);
+        let old = match source {
+            Source::Variable(variable) => RemovedSetting::Variable(variable.clone()),
+            _ => RemovedSetting::Flag(format!("--{name}")),
+        };
         match replacement {
             Replacement::Flag(flag) => {
                 self.set_flag(flag, value, source)?;
