@@ -7,9 +7,10 @@
 
 use diagnostics::secrets::masked;
 use serde::Serialize;
-use settings::{Config, Url, show_cluster};
+use settings::{Config, show_cluster};
 use types::go;
 
+use crate::config::join;
 use crate::flags::{FLAGS, Flag, OutputFormat, Settings, Source};
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -79,15 +80,14 @@ fn row(flag: &Flag, settings: &Settings, config: &Config) -> Row {
 
 /// The effective value of a setting that depends on other settings, a limit or this machine.
 fn effective(field: &str, config: &Config) -> Option<String> {
-    let urls = |urls: &[Url]| urls.iter().map(Url::as_str).collect::<Vec<_>>().join(",");
     Some(match field {
         "data_dir" => config.data_dir.display().to_string(),
         "wal_dir" => config.wal_path().display().to_string(),
         "initial_cluster" if config.discovery.is_some() => return None,
         "initial_cluster" => show_cluster(&config.initial_cluster),
         "initial_cluster_token" => config.initial_cluster_token.clone(),
-        "initial_advertise_peer_urls" => urls(&config.initial_advertise_peer_urls),
-        "advertise_client_urls" => urls(&config.advertise_client_urls),
+        "initial_advertise_peer_urls" => join(&config.initial_advertise_peer_urls),
+        "advertise_client_urls" => join(&config.advertise_client_urls),
         "quota_backend_bytes" => config.quota_backend_bytes?.to_string(),
         "snapshot_count" => config.snapshot_count.to_string(),
         "raft_read_timeout" => go::duration(config.raft_read_timeout).to_string(),

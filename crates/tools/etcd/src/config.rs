@@ -28,6 +28,7 @@ pub use advice::{advise, warn_adjusted};
 use discovery::{discovery, endpoints};
 pub use invalid::{Invalid, explain_problem, explain_start_error};
 use tls::{check_tls, client_tls, peer_tls};
+pub use tls::{file, tls_version, trust};
 
 /// Longest election timeout. With a longer one, a cluster could be without a leader for a minute.
 const ELECTION_MAX_MS: u64 = 50_000;
@@ -86,14 +87,13 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
         // An invalid list matters only to a member without data: see `listed_members`.
         _ => listed_members(flags).unwrap_or_default(),
     };
-    let path = |text: &str| (!text.is_empty()).then(|| PathBuf::from(text));
     let unless_zero = |count: u64| (count > 0).then_some(count as usize);
     // For the flags whose value 0 stands for the default.
     let default = Config::default();
     Ok(Config {
         name: flags.name.clone(),
-        data_dir: path(&flags.data_dir).unwrap_or_else(|| format!("{}.etcd", flags.name).into()),
-        wal_dir: path(&flags.wal_dir),
+        data_dir: file(&flags.data_dir).unwrap_or_else(|| format!("{}.etcd", flags.name).into()),
+        wal_dir: file(&flags.wal_dir),
         listen_peer_urls: flags.listen_peer_urls.clone(),
         listen_client_urls: flags.listen_client_urls.clone(),
         listen_client_http_urls: flags.listen_client_http_urls.clone(),
@@ -357,10 +357,9 @@ fn jwt(mut options: BTreeMap<&str, &str>) -> Result<JwtOptions, String> {
 
 /// Returns the cost if bcrypt supports it, else the default.
 fn bcrypt_cost(requested: u64) -> u32 {
-    let cost = u32::try_from(requested).ok();
-    match cost.filter(|cost| BCRYPT_COSTS.contains(cost)) {
-        Some(cost) => cost,
-        None => {
+    match u32::try_from(requested) {
+        Ok(cost) if BCRYPT_COSTS.contains(&cost) => cost,
+        _ => {
             warn!(
                 "min-cost" = BCRYPT_COSTS.start(),
                 "max-cost" = BCRYPT_COSTS.end(),
@@ -387,7 +386,7 @@ fn without_host(urls: &[Url]) -> Option<Url> {
     urls.iter().find(|url| url.host().is_empty()).cloned()
 }
 
-fn join(urls: &[Url]) -> String {
+pub fn join(urls: &[Url]) -> String {
     urls.iter().map(Url::as_str).collect::<Vec<_>>().join(",")
 }
 
@@ -444,7 +443,7 @@ fn auto_compaction(mode: &str, retention: &str) -> Result<AutoCompaction, Invali
     }
 }
 
-fn positive(duration: Duration) -> Option<Duration> {
+pub fn positive(duration: Duration) -> Option<Duration> {
     (!duration.is_zero()).then_some(duration)
 }
 

@@ -16,6 +16,7 @@ use tls::{Identity, Protocols, Suite, Trust, Version};
 use tracing::{info, warn};
 use types::go;
 
+use crate::config::{file, positive, tls_version, trust};
 use crate::flags::parse_time;
 use crate::systemd::Systemd;
 
@@ -164,10 +165,10 @@ struct UpstreamFlags {
 impl UpstreamFlags {
     fn settings(&self) -> Result<Option<tls::Settings>, ProxyError> {
         let identity = identity(&self.cert, &self.key, "--cert and --key")?;
-        let trust = match (self.insecure_skip_tls_verify, file(&self.cacert)) {
-            (true, _) => Trust::Anyone,
-            (false, Some(file)) => Trust::Authorities(file),
-            (false, None) => Trust::System,
+        let trust = if self.insecure_skip_tls_verify {
+            Trust::Anyone
+        } else {
+            trust(&self.cacert)
         };
         Ok(
             (identity.is_some() || trust != Trust::System).then(|| tls::Settings {
@@ -177,11 +178,6 @@ impl UpstreamFlags {
             }),
         )
     }
-}
-
-/// The file that a flag names. Templates set flags that they don't need to an empty text.
-fn file(path: &str) -> Option<PathBuf> {
-    (!path.is_empty()).then(|| path.into())
 }
 
 fn identity(cert: &str, key: &str, flags: &str) -> Result<Option<Identity>, ProxyError> {
@@ -233,10 +229,11 @@ struct DownstreamFlags {
     #[arg(long, default_value = "1", value_parser = number::<u64>)]
     self_signed_cert_validity: u64,
     /// Minimum TLS version: TLS1.2 or TLS1.3.
-    #[arg(long, default_value = "TLS1.2", value_parser = min_version)]
+    #[arg(long, default_value = "TLS1.2", value_parser = |text: &str| version(text, Version::Tls12))]
     tls_min_version: Version,
     /// Maximum TLS version: TLS1.2 or TLS1.3 (the default).
-    #[arg(long, default_value = "", hide_default_value = true, value_parser = max_version)]
+    #[arg(long, default_value = "", hide_default_value = true)]
+    #[arg(value_parser = |text: &str| version(text, Version::Tls13))]
     tls_max_version: Version,
     /// Cipher suites of TLS 1.2, separated by commas.
     #[arg(long, value_delimiter = ',')]
@@ -271,7 +268,7 @@ impl DownstreamFlags {
             .map_err(|error| ProxyError::Invalid(error.to_string()))?;
         Ok(Some(tls::Settings {
             identity: Some(identity),
-            trust: file(&self.trusted_ca_file).map_or(Trust::System, Trust::Authorities),
+            trust: trust(&self.trusted_ca_file),
             requires_certificate: !self.trusted_ca_file.is_empty(),
             revoked: file(&self.client_crl_file),
             protocols: Protocols {
@@ -298,26 +295,8 @@ impl DownstreamFlags {
     }
 }
 
-fn version(text: &str) -> Result<Version, String> {
-    match text {
-        "TLS1.2" => Ok(Version::Tls12),
-        "TLS1.3" => Ok(Version::Tls13),
-        _ => Err("must be TLS1.2 or TLS1.3".into()),
-    }
-}
-
-fn min_version(text: &str) -> Result<Version, String> {
-    match text {
-        "" => Ok(Version::Tls12),
-        text => version(text),
-    }
-}
-
-fn max_version(text: &str) -> Result<Version, String> {
-    match text {
-        "" => Ok(Version::Tls13),
-        text => version(text),
-    }
+fn version(text: &str, default: Version) -> Result<Version, String> {
+    tls_version(text, default).map_err(|_| "must be TLS1.2 or TLS1.3".into())
 }
 
 impl GrpcProxyFlags {
@@ -325,7 +304,6 @@ impl GrpcProxyFlags {
         self.downstream.check()?;
         let skips_checks = self.cluster.insecure_discovery || self.upstream.insecure_skip_tls_verify;
         ignore_arguments(&self.extra_arguments, skips_checks)?;
-        let some = |time: Duration| (!time.is_zero()).then_some(time);
         let text = |text: String| (!text.is_empty()).then_some(text);
         let bytes = |flag: i64, usual: usize| {
             usize::try_from(flag)
@@ -343,13 +321,13 @@ impl GrpcProxyFlags {
             discovery: self.cluster.discovery(file(&self.upstream.cacert)),
             cluster: client::Config {
                 tls: upstream,
-                keep_alive_interval: some(self.dial_keepalive_time),
-                keep_alive_timeout: some(self.dial_keepalive_timeout).unwrap_or(usual.keep_alive_timeout),
+                keep_alive_interval: positive(self.dial_keepalive_time),
+                keep_alive_timeout: positive(self.dial_keepalive_timeout).unwrap_or(usual.keep_alive_timeout),
                 keep_alive_while_idle: self.permit_without_stream,
                 max_send_bytes: bytes(self.max_send_bytes, usual.max_send_bytes),
                 max_receive_bytes: bytes(self.max_recv_bytes, usual.max_receive_bytes),
                 namespace: self.namespace.into(),
-                auto_sync_interval: some(self.endpoints_auto_sync_interval),
+                auto_sync_interval: positive(self.endpoints_auto_sync_interval),
                 ..usual
             },
             listen: self.listen_addr,
@@ -357,9 +335,9 @@ impl GrpcProxyFlags {
             advertised: text(self.advertise_client_url),
             register,
             streams_max: Some(self.max_concurrent_streams).filter(|max| !matches!(*max, 0 | u32::MAX)),
-            keep_alive_interval: some(self.grpc_keepalive_interval),
-            keep_alive_timeout: some(self.grpc_keepalive_timeout),
-            ping_interval_min: self.grpc_keepalive_min_time.and_then(some),
+            keep_alive_interval: positive(self.grpc_keepalive_interval),
+            keep_alive_timeout: positive(self.grpc_keepalive_timeout),
+            ping_interval_min: self.grpc_keepalive_min_time.and_then(positive),
             profiles: self.enable_pprof,
             keeps_order: self.experimental_serializable_ordering,
             leasing_prefix: text(self.experimental_leasing_prefix),

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use settings::{Credentials, Discovery, DiscoverySettings, DiscoveryTls, Identity, Trust};
+use settings::{Credentials, Discovery, DiscoverySettings, DiscoveryTls, Trust};
 
-use super::{Invalid, warn_adjusted};
+use super::tls::{identity, trust};
+use super::{Invalid, positive, warn_adjusted};
 use crate::flags::Flags;
 
 /// Timeout that replaces 0, which means no timeout, in the flags of the discovery service.
@@ -21,14 +22,13 @@ pub(super) fn discovery(flags: &Flags) -> Result<Option<Discovery>, Invalid> {
     if flags.discovery_endpoints.is_empty() {
         return Ok(None);
     }
-    let limit = |time: Duration| if time.is_zero() { DISCOVERY_TIME_MAX } else { time };
+    let limit = |time| positive(time).unwrap_or(DISCOVERY_TIME_MAX);
     Ok(Some(Discovery::Service(DiscoverySettings {
         endpoints: endpoints(flags).map(str::to_owned).collect(),
         token: flags.discovery_token.clone(),
         dial_timeout: limit(flags.discovery_dial_timeout),
         request_timeout: limit(flags.discovery_request_timeout),
-        keepalive_interval: (!flags.discovery_keepalive_time.is_zero())
-            .then_some(flags.discovery_keepalive_time),
+        keepalive_interval: positive(flags.discovery_keepalive_time),
         keepalive_timeout: limit(flags.discovery_keepalive_timeout),
         tls: discovery_tls(flags)?,
         credentials: discovery_credentials(flags),
@@ -41,26 +41,19 @@ pub(super) fn endpoints(flags: &Flags) -> impl Iterator<Item = &str> {
 
 /// TLS is used if any of the certificate flags is set, whatever `--discovery-insecure-transport` says.
 fn discovery_tls(flags: &Flags) -> Result<Option<DiscoveryTls>, Invalid> {
-    let (cert, key, ca) = (
-        &flags.discovery_cert,
-        &flags.discovery_key,
-        &flags.discovery_cacert,
-    );
+    let (cert, key) = (&flags.discovery_cert, &flags.discovery_key);
     if cert.is_empty() != key.is_empty() {
         return Err(Invalid::DiscoveryKeyPair {
             key: key.clone(),
             cert: cert.clone(),
         });
     }
-    let trust = match (flags.discovery_insecure_skip_tls_verify, ca.as_str()) {
-        (true, _) => Trust::Anyone,
-        (false, "") => Trust::System,
-        (false, ca) => Trust::Authorities(ca.into()),
+    let trust = if flags.discovery_insecure_skip_tls_verify {
+        Trust::Anyone
+    } else {
+        trust(&flags.discovery_cacert)
     };
-    let identity = (!cert.is_empty()).then(|| Identity {
-        cert: cert.into(),
-        key: key.into(),
-    });
+    let identity = identity(cert, key);
     let wanted = !flags.discovery_insecure_transport || identity.is_some() || trust != Trust::System;
     Ok(wanted.then_some(DiscoveryTls { identity, trust }))
 }

@@ -10,12 +10,7 @@ use crate::flags::Flags;
 
 pub(super) fn check_tls(flags: &Flags) -> Result<(), Invalid> {
     let (min, max) = (&flags.tls_min_version, &flags.tls_max_version);
-    for version in [min, max] {
-        if !matches!(version.as_str(), "" | "TLS1.2" | "TLS1.3") {
-            return Err(Invalid::TlsVersion(version.clone()));
-        }
-    }
-    if !max.is_empty() && min > max {
+    if tls_version(min, Version::Tls12)? > tls_version(max, Version::Tls13)? {
         return Err(Invalid::TlsVersions(min.clone(), max.clone()));
     }
     if min == "TLS1.3" && !flags.cipher_suites.is_empty() {
@@ -72,12 +67,13 @@ pub(super) fn peer_tls(flags: &Flags) -> Result<Tls, Invalid> {
     })
 }
 
-fn file(name: &str) -> Option<PathBuf> {
+/// The file that a flag names. Templates set flags that they don't need to an empty text.
+pub fn file(name: &str) -> Option<PathBuf> {
     (!name.is_empty()).then(|| name.into())
 }
 
 /// A certificate without its key, or the reverse, is reported only when it is used, as in etcd.
-fn identity(cert: &str, key: &str) -> Option<Identity> {
+pub(super) fn identity(cert: &str, key: &str) -> Option<Identity> {
     let is_given = !cert.is_empty() || !key.is_empty();
     is_given.then(|| Identity {
         cert: cert.into(),
@@ -85,7 +81,7 @@ fn identity(cert: &str, key: &str) -> Option<Identity> {
     })
 }
 
-fn trust(authorities: &str) -> Trust {
+pub fn trust(authorities: &str) -> Trust {
     file(authorities).map_or(Trust::System, Trust::Authorities)
 }
 
@@ -107,13 +103,17 @@ fn allowed(names: &[String], hostnames: &[String], side: &str, has_tls: bool) ->
     }
 }
 
-/// TLS versions and cipher suites. [`check_tls`] has already rejected unknown versions.
+pub fn tls_version(name: &str, default: Version) -> Result<Version, Invalid> {
+    match name {
+        "" => Ok(default),
+        "TLS1.2" => Ok(Version::Tls12),
+        "TLS1.3" => Ok(Version::Tls13),
+        _ => Err(Invalid::TlsVersion(name.into())),
+    }
+}
+
+/// TLS versions and cipher suites.
 fn protocols(flags: &Flags) -> Result<Protocols, Invalid> {
-    let version = |name: &str, otherwise| match name {
-        "TLS1.2" => Version::Tls12,
-        "TLS1.3" => Version::Tls13,
-        _ => otherwise,
-    };
     let has_tls = flags.auto_tls
         || flags.peer_auto_tls
         || !flags.cert_file.is_empty()
@@ -123,8 +123,8 @@ fn protocols(flags: &Flags) -> Result<Protocols, Invalid> {
         suites => suites.map_err(Invalid::TlsSuite)?,
     };
     Ok(Protocols {
-        min: version(&flags.tls_min_version, Version::Tls12),
-        max: version(&flags.tls_max_version, Version::Tls13),
+        min: tls_version(&flags.tls_min_version, Version::Tls12)?,
+        max: tls_version(&flags.tls_max_version, Version::Tls13)?,
         suites,
     })
 }
