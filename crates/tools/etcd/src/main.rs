@@ -68,11 +68,10 @@ fn main() -> ExitCode {
         let _ = signal_hook::flag::register(signal.as_raw(), Arc::default());
     }
     let lossy = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
-    let args: Vec<_> = std::env::args_os().map(lossy).collect();
+    let mut args: Vec<_> = std::env::args_os().map(lossy).collect();
     let env: Vec<_> = std::env::vars_os()
         .map(|(name, value)| (lossy(name), lossy(value)))
         .collect();
-    let mut args = args;
     match args.get(1).map(String::as_str) {
         Some("healthcheck") => return healthcheck::run(&args[2..], &env),
         Some("demo") => return demo::run(&args[2..]),
@@ -98,7 +97,10 @@ fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         Ok(Invocation::Serve(settings)) => serve(&settings, &args),
-        Ok(Invocation::Check(settings, output_format)) => check_config(&settings, output_format),
+        Ok(Invocation::Check(settings, output_format)) => match check_config(&settings, output_format) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(problem) => failed_check(&problem),
+        },
         Err(refusal) => refuse(refusal, &args),
     }
 }
@@ -156,36 +158,23 @@ fn failed_check(problem: &str) -> ExitCode {
 }
 
 /// Runs `check-config`. It logs to stderr and leaves the server's own log files alone.
-fn check_config(settings: &Settings, output_format: OutputFormat) -> ExitCode {
+fn check_config(settings: &Settings, output_format: OutputFormat) -> Result<(), String> {
     Log::fallback().start();
     settings.notes.iter().for_each(Note::log);
-    let plan = match Plan::new(&config::log_options(&settings.flags)) {
-        Ok(plan) => plan,
-        Err(problem) => return failed_check(&config::explain_problem(settings, &problem)),
-    };
-    let config = match config::build(settings, default_host) {
-        Ok(config) => config,
-        Err(invalid) => return failed_check(&invalid.explain(settings)),
-    };
+    let plan = Plan::new(&config::log_options(&settings.flags))
+        .map_err(|problem| config::explain_problem(settings, &problem))?;
+    let config = config::build(settings, default_host).map_err(|invalid| invalid.explain(settings))?;
     config::advise(settings, &config);
     plan.advise();
     let _ = stdout().write_all(check::show(settings, &config, output_format).as_bytes());
-    let server = || server::check(&config).map_err(|error| config::explain_start_error(settings, &error));
-    let password =
-        || root_password::from_environment(&config, has_data(&config)).map_err(|error| error.to_string());
-    match check_start(settings, &config)
-        .and_then(|()| password())
-        .and_then(|_| server())
-        .and_then(|()| plan.check())
-    {
-        Ok(()) => {
-            if config.archive.is_some() {
-                info!("the test of the archive has passed");
-            }
-            ExitCode::SUCCESS
-        }
-        Err(problem) => failed_check(&problem),
+    check_start(settings, &config)?;
+    root_password::from_environment(&config, has_data(&config)).map_err(|error| error.to_string())?;
+    server::check(&config).map_err(|error| config::explain_start_error(settings, &error))?;
+    plan.check()?;
+    if config.archive.is_some() {
+        info!("the test of the archive has passed");
     }
+    Ok(())
 }
 
 /// Checks the settings that matter only to a member without data.
