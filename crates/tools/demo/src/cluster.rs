@@ -24,9 +24,10 @@ pub const MEMBER_COMMAND: &str = "demo-member";
 const METRICS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// State of a member as its process and metrics show it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
     /// The process runs, but has not responded yet.
+    #[default]
     Starting,
     /// The process runs, but no longer responds.
     NoResponse,
@@ -38,7 +39,7 @@ pub enum Role {
     Down,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Member {
     child: Option<Child>,
     is_to_start: bool,
@@ -147,18 +148,14 @@ impl Cluster {
 
     /// Carries out a command on the member with this number, which counts from 1.
     pub fn carry_out(&mut self, verb: Verb, number: usize) -> Result<(), String> {
-        let is_replaceable = self
-            .members
-            .iter()
-            .enumerate()
-            .filter(|(at, _)| *at != number - 1)
-            .filter(|(_, it)| it.has_leader())
-            .count()
-            > self.members.len() / 2;
+        let others = (1..)
+            .zip(&self.members)
+            .filter(|(at, it)| *at != number && it.has_leader());
+        let (count, name) = (self.members.len(), &self.plan.planned_members[number - 1].name);
+        let is_replaceable = others.count() > count / 2;
         let member = &mut self.members[number - 1];
         match verb {
             Verb::Kill | Verb::Stop if member.child.is_none() => {
-                let name = &self.plan.planned_members[number - 1].name;
                 self.news.push(format!(
                     "{name} is already down; use restart {number} to start it"
                 ));
@@ -180,7 +177,6 @@ impl Cluster {
                 if let Some(child) = &mut member.child {
                     slow_disk::set(child, delay_ms);
                 }
-                let name = &self.plan.planned_members[number - 1].name;
                 self.news.push(if member.has_slow_disk {
                     format!(
                         "each sync of {name}'s disk takes {SLOW_DISK_MS} ms longer; a leader will hand over"
@@ -190,7 +186,7 @@ impl Cluster {
                 });
                 Ok(())
             }
-            Verb::Wipe if self.plan.planned_members.len() == 2 => {
+            Verb::Wipe if count == 2 => {
                 let problem = "a cluster of 2 cannot replace a member without its agreement; try --members 3";
                 self.news.push(problem.to_owned());
                 Ok(())
@@ -199,8 +195,7 @@ impl Cluster {
                 (member.is_to_wipe, member.is_to_start) = (true, true);
                 // The new disk is a good one.
                 member.has_slow_disk = false;
-                let name = &self.plan.planned_members[number - 1].name;
-                self.news.push(match self.plan.planned_members.len() {
+                self.news.push(match count {
                     1 => format!("the data of {name} is deleted; it starts as a new cluster"),
                     _ if is_replaceable => format!(
                         "the data of {name} is deleted; the cluster will replace it with a new member"
@@ -219,16 +214,8 @@ impl Cluster {
 impl Member {
     fn new() -> Self {
         Self {
-            child: None,
             is_to_start: true,
-            is_to_wipe: false,
-            is_to_end: false,
-            is_cut: false,
-            has_slow_disk: false,
-            role: Role::Starting,
-            revision: 0,
-            store_bytes: 0,
-            is_full: false,
+            ..Self::default()
         }
     }
 

@@ -163,34 +163,31 @@ async fn control(
             _ = resized.recv(), if screen.is_terminal() => screen.redraw(),
             _ = ticks.tick() => cluster.poll_members().await?,
             Some(news) = news.recv() => screen.add_news(&news),
-            Some(input) = inputs.recv() => match input {
-                Input::Command(Command::Quit) => return Ok(()),
-                Input::Command(Command::Member(verb, number)) => {
-                    screen.add_news(&format!("> {} {number}", verb.name()));
-                    screen.set_pending_verb(None);
-                    cluster.carry_out(verb, number)?;
-                    writer.write_constantly(cluster.members().iter().any(|member| member.has_slow_disk));
-                }
-                Input::Command(Command::Fill) => {
-                    screen.add_news("> fill");
-                    screen.set_pending_verb(None);
-                    if cluster.members().iter().any(|member| member.has_leader()) {
-                        writer.fill();
-                    } else {
-                        screen.add_news("the store can't be filled without a leader");
+            Some(input) = inputs.recv() => {
+                screen.set_pending_verb(None);
+                match input {
+                    Input::Command(Command::Quit) => return Ok(()),
+                    Input::Command(Command::Member(verb, number)) => {
+                        screen.add_news(&format!("> {} {number}", verb.name()));
+                        cluster.carry_out(verb, number)?;
+                        writer.write_constantly(cluster.members().iter().any(|it| it.has_slow_disk));
                     }
+                    Input::Command(Command::Fill) => {
+                        screen.add_news("> fill");
+                        if cluster.members().iter().any(|member| member.has_leader()) {
+                            writer.fill();
+                        } else {
+                            screen.add_news("the store can't be filled without a leader");
+                        }
+                    }
+                    Input::Command(Command::Erase) => {
+                        screen.add_news("> erase");
+                        writer.erase();
+                    }
+                    Input::PendingVerb(pending_verb) => screen.set_pending_verb(pending_verb),
+                    Input::Invalid(problem) => screen.add_news(&problem),
                 }
-                Input::Command(Command::Erase) => {
-                    screen.add_news("> erase");
-                    screen.set_pending_verb(None);
-                    writer.erase();
-                }
-                Input::PendingVerb(pending_verb) => screen.set_pending_verb(pending_verb),
-                Input::Invalid(problem) => {
-                    screen.set_pending_verb(None);
-                    screen.add_news(&problem);
-                }
-            },
+            }
         }
         screen.show(cluster);
     }

@@ -100,12 +100,9 @@ impl Plan {
         })
     }
 
-    fn scheme(&self) -> &'static str {
-        if self.tls { "https" } else { "http" }
-    }
-
     fn url(&self, port: u16) -> String {
-        format!("{}://127.0.0.1:{port}", self.scheme())
+        let scheme = if self.tls { "https" } else { "http" };
+        format!("{scheme}://127.0.0.1:{port}")
     }
 
     /// URL of a member for clients.
@@ -245,7 +242,7 @@ fn plan_members(members: usize) -> io::Result<(Vec<PlannedMember>, Vec<TcpListen
         held.push(listener);
         Ok(port)
     };
-    let mut plan_member = |number: usize| {
+    let plan_member = |number: usize| {
         let known = CLIENT_PORTS
             .get(number)
             .and_then(|client| Some((*client, bind_well_known_ports(*client)?, client + 2)));
@@ -262,8 +259,7 @@ fn plan_members(members: usize) -> io::Result<(Vec<PlannedMember>, Vec<TcpListen
         };
         Ok((member, peer))
     };
-    let chosen: io::Result<Vec<_>> = (0..members).map(&mut plan_member).collect();
-    Ok(chosen?.into_iter().unzip())
+    (0..members).map(plan_member).collect()
 }
 
 /// Binds the peer port that belongs to this client port, if all three ports are free.
