@@ -269,7 +269,7 @@ impl Watchers {
         };
         let mut header = self.client.range(read).await?.header.unwrap_or_default();
         let is_from_now = create.start_revision == 0;
-        let mut next = if is_from_now {
+        let next = if is_from_now {
             header.revision + 1
         } else {
             create.start_revision
@@ -301,14 +301,10 @@ impl Watchers {
             Some(subscription) if is_from_now || subscription.seen < next => {
                 if is_from_now {
                     // The source may have received events that are newer than the read.
-                    next = next.max(subscription.seen + 1);
-                    header.revision = next - 1;
+                    follower.next = next.max(subscription.seen + 1);
+                    header.revision = follower.next - 1;
                 }
-                follower.next = next;
-                Feed::Source {
-                    events: subscription.events,
-                    source: subscription.source,
-                }
+                Feed::Source(subscription)
             }
             _ => Feed::Own(follower.own_watcher().await?),
         };
@@ -331,12 +327,7 @@ impl Watchers {
 
     fn cancel(&mut self, id: i64) -> Option<WatchResponse> {
         self.watchers.remove(&id)?;
-        Some(WatchResponse {
-            header: Some(ResponseHeader::default()),
-            watch_id: id,
-            canceled: true,
-            ..WatchResponse::default()
-        })
+        Some(canceled(id))
     }
 
     /// Sends the progress of the whole stream, after the cluster has reported the progress of each watcher.
@@ -376,10 +367,10 @@ impl Watchers {
     }
 }
 
-/// A new follower's subscription to a source.
+/// A follower's subscription to a source.
 struct Subscription {
-    source: Arc<Source>,
     events: broadcast::Receiver<Arc<WatchResponse>>,
+    source: Arc<Source>,
     /// Events up to this revision were sent before the subscription.
     seen: i64,
 }
@@ -503,10 +494,7 @@ fn last_revision(response: &WatchResponse) -> i64 {
 /// The source of a watcher's events.
 enum Feed {
     /// A source, which exists as long as it has followers.
-    Source {
-        events: broadcast::Receiver<Arc<WatchResponse>>,
-        source: Arc<Source>,
-    },
+    Source(Subscription),
     Own(Watcher),
 }
 
@@ -521,7 +509,7 @@ enum Next {
 impl Feed {
     async fn next(&mut self) -> Next {
         match self {
-            Feed::Source { events, .. } => match events.recv().await {
+            Feed::Source(subscription) => match subscription.events.recv().await {
                 Ok(response) => Next::Response(WatchResponse::clone(&response)),
                 Err(_) => Next::NeedsOwnWatcher,
             },
@@ -535,7 +523,7 @@ impl Feed {
     /// Requests a progress report. If the feed has ended, `next` reports it.
     async fn request_progress(&self) {
         match self {
-            Feed::Source { source, .. } => source.progress_requested.notify_one(),
+            Feed::Source(subscription) => subscription.source.progress_requested.notify_one(),
             Feed::Own(watcher) => drop(watcher.request_progress().await),
         }
     }
@@ -663,14 +651,20 @@ fn progress(revision: i64) -> WatchResponse {
     }
 }
 
-fn refused(reason: String) -> WatchResponse {
+fn canceled(watch_id: i64) -> WatchResponse {
     WatchResponse {
         header: Some(ResponseHeader::default()),
-        watch_id: -1,
-        created: true,
+        watch_id,
         canceled: true,
-        cancel_reason: reason,
         ..WatchResponse::default()
+    }
+}
+
+fn refused(cancel_reason: String) -> WatchResponse {
+    WatchResponse {
+        created: true,
+        cancel_reason,
+        ..canceled(-1)
     }
 }
 
@@ -679,12 +673,7 @@ fn ended(id: i64, error: Error) -> Result<WatchResponse, Status> {
     if error.is_transient() || needs_new_token(&error) {
         return Err(Status::unavailable(status(error).message()));
     }
-    let mut ended = WatchResponse {
-        header: Some(ResponseHeader::default()),
-        watch_id: id,
-        canceled: true,
-        ..WatchResponse::default()
-    };
+    let mut ended = canceled(id);
     match error {
         Error::Compacted { revision } => ended.compact_revision = revision,
         Error::WatchCanceled { reason } => ended.cancel_reason = reason,
