@@ -85,10 +85,10 @@ impl Pages {
     }
 
     fn show(&self, health: Result<(), String>) -> HttpResponse {
-        let counts = &self.health;
-        let counter = match &health {
-            Ok(()) => &counts.success,
-            Err(_) => &counts.failures,
+        let counter = if health.is_ok() {
+            &self.health.success
+        } else {
+            &self.health.failures
         };
         counter.fetch_add(1, Relaxed);
         health_page(health)
@@ -110,19 +110,8 @@ impl Pages {
 
     /// The proxy's own metrics. etcd's proxy also shows the names of its servers' metrics, all of them zero.
     fn metrics(&self) -> String {
-        let mut text = Text::default();
-        for (name, kind, help, value) in self.numbers() {
-            text.family(name, kind, help);
-            text.sample(value as f64);
-        }
-        self.calls.write_for_proxy(&mut text);
-        text.add_process();
-        text.finish()
-    }
-
-    fn numbers(&self) -> [(&'static str, &'static str, &'static str, u64); 7] {
         let counts = self.cache.counts();
-        [
+        let numbers = [
             (
                 "etcd_grpc_proxy_cache_hits_total",
                 "gauge",
@@ -165,7 +154,15 @@ impl Pages {
                 "The total number of successful health checks",
                 self.health.success.load(Relaxed),
             ),
-        ]
+        ];
+        let mut text = Text::default();
+        for (name, kind, help, value) in numbers {
+            text.family(name, kind, help);
+            text.sample(value as f64);
+        }
+        self.calls.write_for_proxy(&mut text);
+        text.add_process();
+        text.finish()
     }
 
     async fn cluster_metrics(&self) -> HttpResponse {
