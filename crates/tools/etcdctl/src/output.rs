@@ -23,7 +23,7 @@ use proto::etcdserverpb as pb;
 pub use cli_output::{Format, hex, took};
 pub use diagnosis::Diagnosis;
 pub use model::{Health, Output, Style};
-pub use tree::Value;
+pub use tree::{Value, map};
 pub use types::print::{quoted, size};
 
 use crate::failure::{Failure, Status};

@@ -42,29 +42,33 @@ pub fn of(output: &Output, hex: bool) -> Value {
         Output::TimeToLive(m, _) => time_to_live(m),
         Output::Leases(m) => {
             let leases = m.leases.iter().map(|lease| map([int("id", lease.id)]));
-            inlined(m.header, [("leases".to_owned(), list(leases))])
+            inlined(m.header, [("leases", list(leases))])
         }
         Output::Health(all) => list(all.iter().map(health)),
         Output::Statuses(all) => list(all.iter().map(|(endpoint, m)| {
-            let status = ("Status".to_owned(), message("StatusResponse", m));
-            map([text("Endpoint", endpoint), status])
+            map([
+                text("Endpoint", endpoint),
+                ("Status", message("StatusResponse", m)),
+            ])
         })),
         Output::Hashes(all) => list(all.iter().map(|(endpoint, m)| {
-            let hash = ("HashKV".to_owned(), message("HashKVResponse", m));
-            map([text("Endpoint", endpoint), hash])
+            map([
+                text("Endpoint", endpoint),
+                ("HashKV", message("HashKVResponse", m)),
+            ])
         })),
         Output::Tree(tree) => node(&tree.prefix, &tree.root),
         Output::Usage(all) => list(all.iter().map(|usage| {
             map([
-                bytes("prefix", &usage.prefix),
-                uint("keys", usage.keys),
-                uint("bytes", usage.bytes),
+                ("prefix", Value::Bytes(usage.prefix.clone().into())),
+                ("keys", Value::Uint(usage.keys)),
+                ("bytes", Value::Uint(usage.bytes)),
             ])
         })),
         Output::Diagnosis(found) => {
-            let members = list(found.members.iter().map(|member| Value::Text(member.clone())));
+            let members = list(found.members.iter().cloned().map(Value::Text));
             let findings = list(found.findings.iter().map(finding));
-            map([("members".to_owned(), members), ("findings".to_owned(), findings)])
+            map([("members", members), ("findings", findings)])
         }
         _ => {
             let (name, encoded) = output.response().expect("the other outputs are responses");
@@ -77,36 +81,32 @@ pub fn of(output: &Output, hex: bool) -> Value {
     }
 }
 
-type Entry = (String, Value);
+type Entry = (&'static str, Value);
 
-fn int(name: &str, value: i64) -> Entry {
-    (name.to_owned(), Value::Int(value))
+fn int(name: &'static str, value: i64) -> Entry {
+    (name, Value::Int(value))
 }
 
-fn text(name: &str, value: &str) -> Entry {
-    (name.to_owned(), Value::Text(value.to_owned()))
-}
-
-fn uint(name: &str, value: u64) -> Entry {
-    (name.to_owned(), Value::Uint(value))
-}
-
-fn bytes(name: &str, value: &[u8]) -> Entry {
-    (name.to_owned(), Value::Bytes(Bytes::copy_from_slice(value)))
+fn text(name: &'static str, value: &str) -> Entry {
+    (name, Value::Text(value.to_owned()))
 }
 
 /// A node of the key tree with its children.
 fn node(name: &[u8], below: &Node) -> Value {
-    let mut entries = vec![bytes("name", name), uint("keys", below.keys)];
+    let mut entries = vec![
+        ("name", Value::Bytes(name.to_vec().into())),
+        ("keys", Value::Uint(below.keys)),
+    ];
     if !below.children.is_empty() {
         let children = below.children.iter().map(|(name, child)| node(name, child));
-        entries.push(("children".to_owned(), list(children)));
+        entries.push(("children", list(children)));
     }
-    Value::Map(entries)
+    map(entries)
 }
 
-fn map<const N: usize>(entries: [Entry; N]) -> Value {
-    Value::Map(entries.into())
+pub fn map<'a>(entries: impl IntoIterator<Item = (&'a str, Value)>) -> Value {
+    let entries = entries.into_iter().map(|(name, value)| (name.to_owned(), value));
+    Value::Map(entries.collect())
 }
 
 fn list(values: impl Iterator<Item = Value>) -> Value {
@@ -120,7 +120,7 @@ fn inlined<const N: usize>(header: Option<pb::ResponseHeader>, entries: [Entry; 
         Some(Value::Map(fields)) => fields,
         _ => Vec::new(),
     };
-    all.extend(entries);
+    all.extend(entries.map(|(name, value)| (name.to_owned(), value)));
     Value::Map(all)
 }
 
@@ -138,11 +138,11 @@ fn watch(m: &pb::WatchResponse) -> Value {
         )
     };
     map([
-        ("Header".to_owned(), header),
-        ("Events".to_owned(), events),
+        ("Header", header),
+        ("Events", events),
         int("CompactRevision", m.compact_revision),
-        ("Canceled".to_owned(), Value::Bool(m.canceled)),
-        ("Created".to_owned(), Value::Bool(m.created)),
+        ("Canceled", Value::Bool(m.canceled)),
+        ("Created", Value::Bool(m.created)),
         text("CancelReason", &m.cancel_reason),
     ])
 }
@@ -151,7 +151,7 @@ fn time_to_live(m: &pb::LeaseTimeToLiveResponse) -> Value {
     let keys = if m.keys.is_empty() {
         Value::Null
     } else {
-        list(m.keys.iter().map(|key| Value::Bytes(key.clone())))
+        list(m.keys.iter().cloned().map(Value::Bytes))
     };
     inlined(
         m.header,
@@ -159,7 +159,7 @@ fn time_to_live(m: &pb::LeaseTimeToLiveResponse) -> Value {
             int("id", m.id),
             int("ttl", m.ttl),
             int("granted-ttl", m.granted_ttl),
-            ("keys".to_owned(), keys),
+            ("keys", keys),
         ],
     )
 }
@@ -171,11 +171,11 @@ fn finding(finding: &Finding) -> Value {
         Gravity::Warning => "warning",
         Gravity::Note => "note",
     };
-    let members = list(finding.members.iter().map(|member| Value::Text(member.clone())));
+    let members = list(finding.members.iter().cloned().map(Value::Text));
     map([
         text("id", finding.id),
         text("gravity", gravity),
-        ("members".to_owned(), members),
+        ("members", members),
         text("problem", &problem),
         text("cause", &cause),
         text("cure", &cure),
@@ -185,11 +185,11 @@ fn finding(finding: &Finding) -> Value {
 fn health(health: &Health) -> Value {
     let mut entries = vec![
         text("endpoint", &health.endpoint),
-        ("health".to_owned(), Value::Bool(health.error.is_none())),
+        ("health", Value::Bool(health.error.is_none())),
         text("took", &took(health.took)),
     ];
     entries.extend(health.error.iter().map(|error| text("error", error)));
-    Value::Map(entries)
+    map(entries)
 }
 
 fn ids_in_hex(value: &mut Value) {

@@ -4,11 +4,11 @@ use past::{Difference, Secrets, Source, kubernetes, unified_diff};
 use proto::mvccpb::KeyValue;
 
 use super::context::Context;
-use super::document::{Buffered, Document, map};
+use super::document::{Buffered, Document};
 use super::moments::{self, count, label};
 use crate::arguments::Diff;
 use crate::failure::Failure;
-use crate::output::{Value, hex};
+use crate::output::{Value, hex, map};
 
 const KINDS: [&str; 3] = ["added", "changed", "deleted"];
 

@@ -2,7 +2,7 @@
 
 use super::context::print;
 use crate::failure::Failure;
-use crate::output::{Format, Style, Value};
+use crate::output::{Format, Style, Value, map};
 
 /// Output is collected up to this size before it is written.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -95,13 +95,4 @@ impl Document {
             .write(&self.style.render_tree(&map(fields))?[start.len()..])?;
         self.out.flush()
     }
-}
-
-pub fn map(fields: Vec<(&str, Value)>) -> Value {
-    Value::Map(
-        fields
-            .into_iter()
-            .map(|(name, value)| (name.to_owned(), value))
-            .collect(),
-    )
 }

@@ -7,8 +7,8 @@ use past::{Action, Note, Plan, PlanFile, Reason, Selection, Step, Summary};
 
 use super::command_line::{self, Commands};
 use crate::failure::Failure;
-use crate::output::{Style, Value};
-use crate::run::document::{Buffered, Document, map};
+use crate::output::{Style, Value, map};
+use crate::run::document::{Buffered, Document};
 use crate::run::moments::{count, label};
 
 /// Writes that are listed before the question. `--dry-run` lists all.
