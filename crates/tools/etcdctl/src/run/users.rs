@@ -67,20 +67,14 @@ async fn enable(client: &client::Client) -> Result<(), Failure> {
 }
 
 pub async fn user(context: &Context, user: User) -> Result<(), Failure> {
-    const NAME: [&str; 4] = [
-        "user add command requires user name as its argument",
-        "user delete command requires user name as its argument",
-        "user get command requires user name as its argument",
-        "user passwd command requires user name as its argument",
-    ];
-    match user {
+    let (message, header) = match user {
         User::Add {
             words,
             interactive,
             new_user_password,
             no_password,
         } => {
-            let word = text(one_argument(&words, NAME[0])?)?;
+            let word = name_argument(&words, "user", "add")?;
             let (name, password) = match word.split_once(':') {
                 _ if no_password => (word.clone(), String::new()),
                 _ if !new_user_password.is_empty() => (word.clone(), new_user_password),
@@ -95,35 +89,31 @@ pub async fn user(context: &Context, user: User) -> Result<(), Failure> {
                 ..Default::default()
             };
             let response = context.connect().await?.user_add(request).await?;
-            context.show(&Output::AuthChange(
-                format!("User {name} created"),
-                response.header,
-            ))
+            (format!("User {name} created"), response.header)
         }
         User::Delete(arguments) => {
-            let name = text(one_argument(&arguments.words, NAME[1])?)?;
+            let name = name_argument(&arguments.words, "user", "delete")?;
             let request = AuthUserDeleteRequest { name: name.clone() };
             let response = context.connect().await?.user_delete(request).await?;
-            context.show(&Output::AuthChange(
-                format!("User {name} deleted"),
-                response.header,
-            ))
+            (format!("User {name} deleted"), response.header)
         }
-        User::Get { words, detail } => user_get(context, text(one_argument(&words, NAME[2])?)?, detail).await,
+        User::Get { words, detail } => {
+            return user_get(context, name_argument(&words, "user", "get")?, detail).await;
+        }
         User::List(arguments) => {
             no_arguments(&arguments.words, "user list command requires no arguments")?;
             let response = context.connect().await?.user_list(AuthUserListRequest {}).await?;
-            context.show(&Output::UserList(response))
+            return context.show(&Output::UserList(response));
         }
         User::Passwd { words, interactive } => {
-            let name = text(one_argument(&words, NAME[3])?)?;
+            let name = name_argument(&words, "user", "passwd")?;
             let request = AuthUserChangePasswordRequest {
                 password: password(&name, interactive)?,
                 name,
                 ..Default::default()
             };
             let response = context.connect().await?.user_change_password(request).await?;
-            context.show(&Output::AuthChange("Password updated".into(), response.header))
+            ("Password updated".into(), response.header)
         }
         User::GrantRole(arguments) => {
             const NEEDS: &str = "user grant command requires user name and role name as its argument";
@@ -133,10 +123,7 @@ pub async fn user(context: &Context, user: User) -> Result<(), Failure> {
                 role: role.clone(),
             };
             let response = context.connect().await?.user_grant_role(request).await?;
-            context.show(&Output::AuthChange(
-                format!("Role {role} is granted to user {user}"),
-                response.header,
-            ))
+            (format!("Role {role} is granted to user {user}"), response.header)
         }
         User::RevokeRole(arguments) => {
             const NEEDS: &str = "user revoke-role requires user name and role name as its argument";
@@ -146,12 +133,18 @@ pub async fn user(context: &Context, user: User) -> Result<(), Failure> {
                 role: role.clone(),
             };
             let response = context.connect().await?.user_revoke_role(request).await?;
-            context.show(&Output::AuthChange(
+            (
                 format!("Role {role} is revoked from user {user}"),
                 response.header,
-            ))
+            )
         }
-    }
+    };
+    context.show(&Output::AuthChange(message, header))
+}
+
+fn name_argument(words: &[OsString], kind: &str, command: &str) -> Result<String, Failure> {
+    let needs = format!("{kind} {command} command requires {kind} name as its argument");
+    text(one_argument(words, &needs)?)
 }
 
 fn pair(words: &[OsString], message: &str) -> Result<(String, String), Failure> {
@@ -200,15 +193,9 @@ fn password(name: &str, interactive: bool) -> Result<String, Failure> {
 }
 
 pub async fn role(context: &Context, role: Role) -> Result<(), Failure> {
-    let name = |words: &[OsString], command: &str| {
-        text(one_argument(
-            words,
-            &format!("role {command} command requires role name as its argument"),
-        )?)
-    };
     match role {
         Role::Add(arguments) => {
-            let name = name(&arguments.words, "add")?;
+            let name = name_argument(&arguments.words, "role", "add")?;
             let request = AuthRoleAddRequest { name: name.clone() };
             let response = context.connect().await?.role_add(request).await?;
             context.show(&Output::AuthChange(
@@ -217,7 +204,7 @@ pub async fn role(context: &Context, role: Role) -> Result<(), Failure> {
             ))
         }
         Role::Delete(arguments) => {
-            let role = name(&arguments.words, "delete")?;
+            let role = name_argument(&arguments.words, "role", "delete")?;
             let request = AuthRoleDeleteRequest { role: role.clone() };
             let response = context.connect().await?.role_delete(request).await?;
             context.show(&Output::AuthChange(
@@ -226,7 +213,7 @@ pub async fn role(context: &Context, role: Role) -> Result<(), Failure> {
             ))
         }
         Role::Get(arguments) => {
-            let role = name(&arguments.words, "get")?;
+            let role = name_argument(&arguments.words, "role", "get")?;
             let request = AuthRoleGetRequest { role: role.clone() };
             let response = context.connect().await?.role_get(request).await?;
             context.show(&Output::RoleGet(role, response))
