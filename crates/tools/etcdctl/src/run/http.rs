@@ -7,6 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use client::User;
 use client::srv::Target;
 use doctor::insight::MemberReport;
+use doctor::metrics::Metrics;
 use hyper::StatusCode;
 use hyper::header::DATE;
 use serde::Deserialize;
@@ -42,6 +43,12 @@ pub async fn get(
         date: date.and_then(|date| httpdate::parse_http_date(date).ok()),
         body: response.into_body(),
     })
+}
+
+pub async fn metrics(context: &Context, endpoint: &str) -> Result<Metrics, String> {
+    Ok(Metrics::parse(
+        &get(context, endpoint, "/metrics", None).await?.body,
+    ))
 }
 
 /// The report of a Keelson member about itself.

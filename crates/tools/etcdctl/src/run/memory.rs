@@ -1,7 +1,5 @@
 //! Reads the memory usage of a server from its metrics.
 
-use doctor::metrics::Metrics;
-
 use super::context::Context;
 use super::http;
 use crate::failure::Failure;
@@ -17,8 +15,7 @@ pub async fn resident(context: &Context) -> Result<f64, Failure> {
             "cannot read the memory of {endpoint} from its /metrics: {why}"
         ))
     };
-    let response = http::get(context, endpoint, "/metrics", None).await;
-    let metrics = Metrics::parse(&response.map_err(failed)?.body);
+    let metrics = http::metrics(context, endpoint).await.map_err(failed)?;
     metrics
         .value(METRIC)
         .ok_or_else(|| failed(format!("there is no {METRIC}")))

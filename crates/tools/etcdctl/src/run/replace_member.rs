@@ -112,10 +112,7 @@ async fn running_without(
 }
 
 async fn metrics_of(context: &Context, member: &Responding) -> Option<Metrics> {
-    let response = http::get(context, &member.endpoint, "/metrics", None)
-        .await
-        .ok()?;
-    let metrics = Metrics::parse(&response.body);
+    let metrics = http::metrics(context, &member.endpoint).await.ok()?;
     // A proxy has other metrics.
     metrics.all("etcd_server_id").next()?;
     Some(metrics)

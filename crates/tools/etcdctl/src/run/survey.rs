@@ -156,11 +156,10 @@ impl<'a> Survey<'a> {
 }
 
 async fn describe(context: &Context, endpoint: &str) -> FoundMember {
-    let response = http::get(context, endpoint, "/metrics", None).await;
-    let found = response.and_then(|response| {
+    let found = http::metrics(context, endpoint).await.and_then(|metrics| {
         Ok(Responding {
             endpoint: endpoint.to_owned(),
-            status: status(&Metrics::parse(&response.body)).ok_or("it serves no metrics of a member")?,
+            status: status(&metrics).ok_or("it serves no metrics of a member")?,
             notices: Vec::new(),
         })
     });

@@ -164,8 +164,8 @@ impl<'a> Sampler<'a> {
                 reading: None,
             });
         }
-        let metrics = http::get(self.context, endpoint, "/metrics", None).await?;
-        let (now, metrics) = (Instant::now(), Metrics::parse(&metrics.body));
+        let metrics = http::metrics(self.context, endpoint).await?;
+        let now = Instant::now();
         let earlier = self.readings.get(&responding.id());
         let earlier = earlier.map(|(read, earlier)| (earlier, now.duration_since(*read)));
         let unix = tasks::unix_time();
