@@ -33,7 +33,7 @@ use data_dir::restore::{RestoreError, restore};
 use database::Database;
 use disk::RealDisk;
 use initial_cluster::{Url, parse_initial_cluster};
-use output::{Output, render};
+use output::{hash_fields, render, status_fields};
 use owner::KeepOwner;
 use snapshot_db::{HashError, ImportError};
 use types::VERSION;
@@ -228,7 +228,7 @@ fn run(arguments: Arguments) -> Result<String, Failure> {
                 progress.update("reading", done, total);
             });
             drop(progress);
-            render(format, &Output::Status(status.map_err(import_failure)?)).map_err(Failure::feature)
+            render(format, &status_fields(status.map_err(import_failure)?)).map_err(Failure::feature)
         }
         Command::Snapshot {
             command: Snapshot::Restore(flags),
@@ -247,7 +247,7 @@ fn run(arguments: Arguments) -> Result<String, Failure> {
                 HashError::Import(error) => import_failure(error),
                 HashError::Range(_) => Failure::new(1, error),
             })?;
-            render(format, &Output::Hash(hash)).map_err(Failure::feature)
+            render(format, &hash_fields(hash)).map_err(Failure::feature)
         }
         Command::Defrag { data_dir } => {
             let _owner = KeepOwner::of_existing(&DataDir::new(&data_dir, None));

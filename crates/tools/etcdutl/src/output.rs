@@ -5,17 +5,8 @@ use serde_json::Value;
 use snapshot_db::HashKv;
 use types::print::size;
 
-/// The result of a command.
-#[derive(Debug)]
-pub enum Output {
-    /// Of `snapshot status`.
-    Status(snapshot_db::Status),
-    /// Of `hashkv`.
-    Hash(HashKv),
-}
-
 /// A field of a result: its names in the formats `table`, `fields` and `json`, and its value.
-struct Field {
+pub struct Field {
     column: &'static str,
     field: &'static str,
     json: &'static str,
@@ -25,8 +16,7 @@ struct Field {
 }
 
 /// Returns a result in a format, or an error message if there is no such format for it.
-pub fn render(format: Format, output: &Output) -> Result<String, &'static str> {
-    let fields = fields(output);
+pub fn render(format: Format, fields: &[Field]) -> Result<String, &'static str> {
     let texts = || fields.iter().map(|field| field.text.clone()).collect::<Vec<_>>();
     match format {
         Format::Simple => Ok(texts().join(", ") + "\n"),
@@ -62,47 +52,56 @@ pub fn render(format: Format, output: &Output) -> Result<String, &'static str> {
     }
 }
 
-fn fields(output: &Output) -> Vec<Field> {
-    let field = |[column, field, json]: [&'static str; 3], value: Value, text: String| Field {
+/// The result of `snapshot status`.
+pub fn status_fields(status: snapshot_db::Status) -> [Field; 5] {
+    [
+        field(
+            ["HASH", "Hash", "hash"],
+            status.hash.into(),
+            format!("{:x}", status.hash),
+        ),
+        number(["REVISION", "Revision", "revision"], status.revision.into()),
+        number(["TOTAL KEYS", "Keys", "totalKey"], status.keys.into()),
+        field(
+            ["TOTAL SIZE", "Size", "totalSize"],
+            status.bytes.into(),
+            size(status.bytes),
+        ),
+        field(
+            ["VERSION", "Version", "version"],
+            status.version.clone().into(),
+            status.version,
+        ),
+    ]
+}
+
+/// The result of `hashkv`.
+pub fn hash_fields(hash: HashKv) -> [Field; 3] {
+    [
+        number(["HASH", "Hash", "hash"], hash.hash.into()),
+        number(
+            ["HASH REVISION", "Hash revision", "hashRevision"],
+            hash.revision.into(),
+        ),
+        number(
+            ["COMPACT REVISION", "Compact revision", "compactRevision"],
+            hash.compact_revision.into(),
+        ),
+    ]
+}
+
+fn field([column, field, json]: [&'static str; 3], value: Value, text: String) -> Field {
+    Field {
         column,
         field,
         json,
         value,
         text,
-    };
-    let number = |names, value: Value| field(names, value.clone(), value.to_string());
-    match output {
-        Output::Status(status) => vec![
-            field(
-                ["HASH", "Hash", "hash"],
-                status.hash.into(),
-                format!("{:x}", status.hash),
-            ),
-            number(["REVISION", "Revision", "revision"], status.revision.into()),
-            number(["TOTAL KEYS", "Keys", "totalKey"], status.keys.into()),
-            field(
-                ["TOTAL SIZE", "Size", "totalSize"],
-                status.bytes.into(),
-                size(status.bytes),
-            ),
-            field(
-                ["VERSION", "Version", "version"],
-                status.version.clone().into(),
-                status.version.clone(),
-            ),
-        ],
-        Output::Hash(hash) => vec![
-            number(["HASH", "Hash", "hash"], hash.hash.into()),
-            number(
-                ["HASH REVISION", "Hash revision", "hashRevision"],
-                hash.revision.into(),
-            ),
-            number(
-                ["COMPACT REVISION", "Compact revision", "compactRevision"],
-                hash.compact_revision.into(),
-            ),
-        ],
     }
+}
+
+fn number(names: [&'static str; 3], value: Value) -> Field {
+    field(names, value.clone(), value.to_string())
 }
 
 #[cfg(test)]
@@ -111,7 +110,7 @@ mod tests {
 
     #[test]
     fn snapshot_status_output_matches_etcdutl() {
-        let output = Output::Status(snapshot_db::Status {
+        let output = status_fields(snapshot_db::Status {
             hash: 0x1f,
             revision: 7,
             keys: 5,
