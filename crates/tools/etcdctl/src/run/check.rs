@@ -16,7 +16,7 @@ use super::memory;
 use crate::arguments::{Check, CheckOptions};
 use crate::failure::{Failure, Status};
 use crate::output::quoted;
-use crate::ranges::{self, Range};
+use crate::ranges;
 
 /// Duration of `check perf`.
 const PERF_SECONDS: u64 = 60;
@@ -52,6 +52,22 @@ fn load(name: &str) -> Result<Load, Failure> {
     Ok(Load { rate, keys, callers })
 }
 
+/// Fails if there are already keys where the check writes.
+async fn check_no_keys(client: &Client, prefix: &str) -> Result<(), Failure> {
+    let request = RangeRequest {
+        limit: 1,
+        ..ranges::under(prefix.as_bytes()).into()
+    };
+    if client.range(request).await?.kvs.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::new(
+            Status::Input,
+            format!("prefix {prefix:?} has keys. Delete with 'etcdctl del --prefix {prefix}' first"),
+        ))
+    }
+}
+
 pub async fn run(context: &Context, check: Check) -> Result<(), Failure> {
     match check {
         Check::Perf { options, prefix } => perf(context, &options, &prefix).await,
@@ -61,9 +77,8 @@ pub async fn run(context: &Context, check: Check) -> Result<(), Failure> {
 
 async fn perf(context: &Context, options: &CheckOptions, prefix: &str) -> Result<(), Failure> {
     let load = load(&options.load)?;
-    let range = ranges::under(prefix.as_bytes());
     let writers = Writers::start(context, load.callers).await?;
-    writers.check_no_keys(&range, prefix).await?;
+    check_no_keys(&writers.client, prefix).await?;
     let began = Instant::now();
     let written = async {
         let mut progress = Progress::new("writing", Unit::Seconds, PERF_SECONDS);
@@ -89,7 +104,7 @@ async fn perf(context: &Context, options: &CheckOptions, prefix: &str) -> Result
     drop(signals);
     let (client, times) = writers.end().await;
     let took = began.elapsed();
-    clean(&client, &range, options).await?;
+    clean(&client, prefix, options).await?;
     if interrupted {
         Err(Failure::new(Status::Interrupted, "interrupted"))
     } else {
@@ -103,11 +118,6 @@ fn print_results(times: &Measured, took: Duration, rate: u64) -> Result<(), Fail
     let seconds = |duration: Duration| format!("{:.6}s", duration.as_secs_f64());
     let (slowest, deviation) = (times.slowest(), times.deviation());
     let mut lines = Vec::new();
-    if !times.errors.is_empty() {
-        lines.push((false, "FAIL: too many errors".into()));
-        let errors = times.errors.iter();
-        lines.extend(errors.map(|(error, count)| (false, format!("FAIL: ERROR({error}) -> {count}"))));
-    }
     let writes = throughput as u64 + 1;
     lines.push(if throughput / rate as f64 > 0.9 {
         (true, format!("PASS: Throughput is {writes} writes/s"))
@@ -127,18 +137,17 @@ fn print_results(times: &Measured, took: Duration, rate: u64) -> Result<(), Fail
     } else {
         (true, format!("PASS: Stddev is {}", seconds(deviation)))
     });
-    let passed = lines.iter().all(|(passed, _)| *passed);
+    let passed = times.errors.is_empty() && lines.iter().all(|(passed, _)| *passed);
     lines.push((passed, if passed { "PASS" } else { "FAIL" }.into()));
     let text: String = lines.into_iter().map(|(_, line)| line + "\n").collect();
-    context::print(text)?;
+    context::print(times.error_lines() + &text)?;
     if passed { Ok(()) } else { Err(Failure::silent(1)) }
 }
 
 async fn datascale(context: &Context, options: &CheckOptions, prefix: &str) -> Result<(), Failure> {
     let load = load(&options.load)?;
-    let range = ranges::under(prefix.as_bytes());
     let writers = Writers::start(context, load.callers).await?;
-    writers.check_no_keys(&range, prefix).await?;
+    check_no_keys(&writers.client, prefix).await?;
     let before = memory::resident(context).await?;
     let bytes = SCALE_BYTES.iter().sum::<usize>();
     context::print(format!(
@@ -154,13 +163,9 @@ async fn datascale(context: &Context, options: &CheckOptions, prefix: &str) -> R
     let (client, times) = writers.end().await;
     drop(progress);
     let after = memory::resident(context).await?;
-    clean(&client, &range, options).await?;
+    clean(&client, prefix, options).await?;
     if !times.errors.is_empty() {
-        let errors = times
-            .errors
-            .iter()
-            .map(|(error, count)| format!("FAIL: ERROR({error}) -> {count}\n"));
-        context::print(format!("FAIL: too many errors\n{}", errors.collect::<String>()))?;
+        context::print(times.error_lines())?;
         return Err(Failure::silent(1));
     }
     let used = (after - before) / f64::from(1 << 20);
@@ -179,9 +184,11 @@ fn put(prefix: &str, [key, value]: [usize; 2]) -> PutRequest {
 }
 
 /// Deletes the keys that were written, and then compacts and defragments if the options say so.
-async fn clean(client: &Client, range: &Range, options: &CheckOptions) -> Result<(), Failure> {
+async fn clean(client: &Client, prefix: &str, options: &CheckOptions) -> Result<(), Failure> {
     let client = client.with_timeout(CLEANUP_TIMEOUT);
-    let deleted = client.delete_range(range.clone().into()).await?;
+    let deleted = client
+        .delete_range(ranges::under(prefix.as_bytes()).into())
+        .await?;
     let revision = deleted.header.unwrap_or_default().revision;
     if options.auto_compact {
         context::print(format!("Compacting with revision {revision}\n"))?;
@@ -233,22 +240,6 @@ impl Writers {
         })
     }
 
-    /// Fails if there are already keys where the check writes.
-    async fn check_no_keys(&self, range: &Range, prefix: &str) -> Result<(), Failure> {
-        let request = RangeRequest {
-            limit: 1,
-            ..range.clone().into()
-        };
-        if self.client.range(request).await?.kvs.is_empty() {
-            Ok(())
-        } else {
-            Err(Failure::new(
-                Status::Input,
-                format!("prefix {prefix:?} has keys. Delete with 'etcdctl del --prefix {prefix}' first"),
-            ))
-        }
-    }
-
     async fn enqueue(&self, request: PutRequest) {
         // This can't fail, since the callers run until `requests` is dropped.
         let _ = self.requests.send(request).await;
@@ -292,6 +283,18 @@ struct Measured {
 }
 
 impl Measured {
+    /// The report of the failed writes, which is empty if there are none.
+    fn error_lines(&self) -> String {
+        if self.errors.is_empty() {
+            return String::new();
+        }
+        let lines = self
+            .errors
+            .iter()
+            .map(|(error, count)| format!("FAIL: ERROR({error}) -> {count}\n"));
+        format!("FAIL: too many errors\n{}", lines.collect::<String>())
+    }
+
     fn add(&mut self, other: Measured) {
         self.took.extend(other.took);
         for (error, count) in other.errors {
