@@ -178,9 +178,8 @@ pub async fn endpoint(context: &Context, Endpoints { cluster, command }: Endpoin
             show_health(context, all)
         }
         Endpoint::Status => {
-            let message = |endpoint: &str| format!("Failed to get the status of endpoint {endpoint}");
             let call = async |client: Client| client.status_with_notices().await;
-            let (responses, failed) = call_each(context, cluster, message, call).await?;
+            let (responses, result) = call_each(context, cluster, "status", call).await?;
             let statuses = responses
                 .iter()
                 .map(|(endpoint, (status, _))| (endpoint.clone(), status.clone()));
@@ -190,14 +189,13 @@ pub async fn endpoint(context: &Context, Endpoints { cluster, command }: Endpoin
                     eprintln!("{}: {notice}", without_user(&endpoint));
                 }
             }
-            to_result(failed.map(|_| Failure::silent(1)))
+            result.map_err(|_| Failure::silent(1))
         }
         Endpoint::Hashkv { rev } => {
-            let message = |endpoint: &str| format!("Failed to get the hash of endpoint {endpoint}");
             let call = async |client: Client| client.hash_kv(HashKvRequest { revision: rev }).await;
-            let (hashes, failed) = call_each(context, cluster, message, call).await?;
+            let (hashes, result) = call_each(context, cluster, "hash", call).await?;
             context.show(&Output::Hashes(hashes))?;
-            to_result(failed)
+            result
         }
         Endpoint::Refetch { from } => {
             super::repair::refetch(context, endpoints(context, cluster).await?, from).await
@@ -215,10 +213,10 @@ pub async fn endpoint(context: &Context, Endpoints { cluster, command }: Endpoin
 async fn call_each<T>(
     context: &Context,
     all_members: bool,
-    message: impl Fn(&str) -> String,
+    what: &str,
     call: impl AsyncFn(Client) -> Result<T, client::Error>,
-) -> Result<(Vec<(String, T)>, Option<Failure>), Failure> {
-    let (mut responses, mut failed) = (Vec::new(), None);
+) -> Result<(Vec<(String, T)>, Result<(), Failure>), Failure> {
+    let (mut responses, mut result) = (Vec::new(), Ok(()));
     for endpoint in endpoints(context, all_members).await? {
         let response = match context.connect_to(vec![endpoint.clone()], true).await {
             Ok(client) => call(client).await.map_err(Failure::from),
@@ -227,16 +225,15 @@ async fn call_each<T>(
         match response {
             Ok(response) => responses.push((endpoint, response)),
             Err(failure) => {
-                eprintln!("{} ({})", message(&endpoint), failure.text);
-                failed = Some(failure);
+                eprintln!(
+                    "Failed to get the {what} of endpoint {endpoint} ({})",
+                    failure.text
+                );
+                result = Err(failure);
             }
         }
     }
-    Ok((responses, failed))
-}
-
-fn to_result(failed: Option<Failure>) -> Result<(), Failure> {
-    failed.map_or(Ok(()), Err)
+    Ok((responses, result))
 }
 
 /// The endpoints of `--endpoints`, or with `all_members` those of all members.
@@ -380,7 +377,7 @@ pub async fn defrag(context: &Context, defrag: &Defrag) -> Result<(), Failure> {
     if let Some(data_dir) = defrag.data_dir.as_ref().filter(|path| !path.is_empty()) {
         return Err(moved::defrag(data_dir));
     }
-    let mut failed = false;
+    let mut result = Ok(());
     for endpoint in endpoints(context, defrag.cluster).await? {
         let began = Instant::now();
         let done = defragment(context, &endpoint).await;
@@ -392,11 +389,11 @@ pub async fn defrag(context: &Context, defrag: &Defrag) -> Result<(), Failure> {
             Err(failure) => {
                 let why = failure.text;
                 eprintln!("Failed to defragment etcd member[{endpoint}]. took {took}. ({why})");
-                failed = true;
+                result = Err(Failure::silent(1));
             }
         }
     }
-    to_result(failed.then(|| Failure::silent(1)))
+    result
 }
 
 async fn defragment(context: &Context, endpoint: &str) -> Result<(), Failure> {
