@@ -35,10 +35,9 @@ impl From<Error> for Failure {
                 .advice("An endpoint is host:port, http://host:port, https://host:port, or unix:path."),
             other => {
                 let text = other.to_string();
-                let failure = Failure::error(&text);
-                match advice_for(&text) {
-                    Some(advice) => failure.advice(advice),
-                    None => failure,
+                Failure {
+                    advice: advice_for(&text).map(Into::into),
+                    ..Failure::error(text)
                 }
             }
         }

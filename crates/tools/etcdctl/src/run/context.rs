@@ -420,17 +420,18 @@ pub fn one_argument<'a>(words: &'a [OsString], message: &str) -> Result<&'a OsSt
 /// contain spaces.
 pub fn wrong_argument_count(words: &[OsString], max: usize, message: &str) -> Failure {
     let failure = Failure::arguments(message);
-    match words.len() > max {
-        true if words.iter().any(cli::surplus::is_blank) => failure.advice(format!(
-            "There are {} arguments, but the maximum is {max}. One of them is empty: is it a variable in quotes?",
-            words.len()
-        )),
-        true => failure.advice(format!(
-            "There are {} arguments, but the maximum is {max}. Quote arguments that contain spaces: 'two words'.",
-            words.len()
-        )),
-        false => failure.advice(HELP),
+    if words.len() <= max {
+        return failure.advice(HELP);
     }
+    let hint = if words.iter().any(cli::surplus::is_blank) {
+        "One of them is empty: is it a variable in quotes?"
+    } else {
+        "Quote arguments that contain spaces: 'two words'."
+    };
+    failure.advice(format!(
+        "There are {} arguments, but the maximum is {max}. {hint}",
+        words.len()
+    ))
 }
 
 /// The error for a value that a flag does not accept.
