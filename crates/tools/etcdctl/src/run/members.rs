@@ -65,44 +65,32 @@ pub async fn find(client: &Client) -> Result<(Vec<FoundMember>, Vec<Responding>)
         let known = responding
             .iter()
             .position(|server| (server.cluster_id(), server.id()) == (cluster_id, member.id));
-        find_one(client, cluster_id, member, known.map(|at| responding.remove(at)))
+        let known = known.map(|at| responding.remove(at));
+        async move {
+            let found = match known {
+                Some(known) => Ok(known),
+                None => find_one(client, cluster_id, &member).await,
+            };
+            FoundMember { member, found }
+        }
     });
     let found = join_all(found).await;
     Ok((found, responding))
 }
 
-async fn find_one(
-    client: &Client,
-    cluster_id: u64,
-    member: Member,
-    known: Option<Responding>,
-) -> FoundMember {
-    if let Some(known) = known {
-        return FoundMember {
-            member,
-            found: Ok(known),
-        };
-    }
+async fn find_one(client: &Client, cluster_id: u64, member: &Member) -> Result<Responding, NoResponse> {
     let mut why = NoResponse::Other("it has not started yet, or announces no client URL".to_owned());
     for url in &member.client_ur_ls {
         match call(client, url).await {
             Ok(other) if other.cluster_id() != cluster_id => {
                 why = NoResponse::Other(format!("{url} leads to another cluster"))
             }
-            Ok(response) if response.id() == member.id => {
-                return FoundMember {
-                    member,
-                    found: Ok(response),
-                };
-            }
+            Ok(response) if response.id() == member.id => return Ok(response),
             Ok(other) => why = NoResponse::Other(format!("{url} leads to another member ({:x})", other.id())),
             Err(failure) => why = failure,
         }
     }
-    FoundMember {
-        member,
-        found: Err(why),
-    }
+    Err(why)
 }
 
 async fn call(client: &Client, endpoint: &str) -> Result<Responding, NoResponse> {
