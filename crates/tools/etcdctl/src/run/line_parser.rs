@@ -129,19 +129,15 @@ pub fn comparison(bytes: &[u8]) -> Result<Compare, String> {
         "<" => CompareResult::Less,
         other => return Err(malformed(&format!("unknown operator {other:?}"))),
     };
-    let number = || {
-        let number = String::from_utf8_lossy(&value).parse::<i64>().ok();
-        number.ok_or_else(|| format!("invalid txn compare request: {line}"))
-    };
+    let invalid = || format!("invalid txn compare request: {line}");
+    let number = || text(&value).parse().map_err(|_| invalid());
     let (target, union) = match text(target).trim() {
         "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number()?)),
         "c" | "create" => (CompareTarget::Create, TargetUnion::CreateRevision(number()?)),
         "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number()?)),
         "val" | "value" => (CompareTarget::Value, TargetUnion::Value(value.clone().into())),
         "lease" => {
-            let lease = ids::lease(&String::from_utf8_lossy(&value))
-                .ok()
-                .ok_or_else(|| format!("invalid txn compare request: {line}"))?;
+            let lease = ids::lease(&text(&value)).map_err(|_| invalid())?;
             (CompareTarget::Lease, TargetUnion::Lease(lease))
         }
         other => return Err(malformed(&format!("unknown target {other}"))),

@@ -18,10 +18,11 @@ pub fn password(prompt: &str) -> io::Result<String> {
     } else {
         read_from_pipe(prompt)
     };
-    line.map(|line| line.trim().to_owned())
+    let line = String::from_utf8(line?).map_err(|_| ErrorKind::InvalidData)?;
+    Ok(line.trim().to_owned())
 }
 
-fn read_from_pipe(prompt: &str) -> io::Result<String> {
+fn read_from_pipe(prompt: &str) -> io::Result<Vec<u8>> {
     print!("{prompt}");
     let mut line = Vec::new();
     // Rust's buffered standard input would also take what follows the line, which others may want to read.
@@ -31,10 +32,10 @@ fn read_from_pipe(prompt: &str) -> io::Result<String> {
         line.extend(byte);
     }
     println!();
-    String::from_utf8(line).map_err(|_| ErrorKind::InvalidData.into())
+    Ok(line)
 }
 
-fn read_from_terminal(prompt: &str) -> io::Result<String> {
+fn read_from_terminal(prompt: &str) -> io::Result<Vec<u8>> {
     let mut terminal = File::from(io::stdin().as_fd().try_clone_to_owned()?);
     // A process that a tool has started at a pseudoterminal may have no controlling terminal.
     let mut screen: Box<dyn Write> = match OpenOptions::new().write(true).open("/dev/tty") {
@@ -62,7 +63,7 @@ fn read_from_terminal(prompt: &str) -> io::Result<String> {
         kill_process(getpid(), Signal::INT)?;
         return Err(ErrorKind::Interrupted.into());
     }
-    String::from_utf8(line).map_err(|_| ErrorKind::InvalidData.into())
+    Ok(line)
 }
 
 /// Reads one line; a terminal returns no more than that in one read.
