@@ -13,14 +13,10 @@ use crate::run::context::Context;
 /// Makes commands with the source and the options of an undo.
 pub struct Commands<'a> {
     pub context: &'a Context,
-    undo: &'a Undo,
+    pub undo: &'a Undo,
 }
 
-impl<'a> Commands<'a> {
-    pub fn new(context: &'a Context, undo: &'a Undo) -> Self {
-        Commands { context, undo }
-    }
-
+impl Commands<'_> {
     pub fn repeated(&self, selection: &Selection, revision: i64) -> String {
         self.command(
             selection,
