@@ -1,8 +1,8 @@
 //! `--debug`: prints the values of the flags and the events of the client to standard error.
 
-use std::fmt::{self, Write};
+use std::fmt;
 
-use tracing::field::{Field, Visit};
+use tracing::field::Field;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 use types::print::without_user;
@@ -73,10 +73,14 @@ impl Subscriber for EventPrinter {
     }
 
     fn event(&self, event: &Event<'_>) {
-        let mut line = EventText(String::new());
-        event.record(&mut line);
+        let mut text = String::new();
+        // The message comes before the other fields.
+        event.record(&mut |field: &Field, value: &dyn fmt::Debug| match field.name() {
+            "message" => text.insert_str(0, &format!(" {value:?}")),
+            name => text += &format!(" {name}={value:?}"),
+        });
         let level = event.metadata().level().as_str().to_lowercase();
-        eprintln!("etcdctl: {level}:{}", line.0);
+        eprintln!("etcdctl: {level}:{text}");
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {
@@ -90,22 +94,6 @@ impl Subscriber for EventPrinter {
     fn enter(&self, _: &Id) {}
 
     fn exit(&self, _: &Id) {}
-}
-
-/// An event as text: its message, then its fields.
-struct EventText(String);
-
-impl Visit for EventText {
-    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        // Writing to a string never fails.
-        let _ = match field.name() {
-            "message" => {
-                let rest = std::mem::take(&mut self.0);
-                write!(self.0, " {value:?}{rest}")
-            }
-            name => write!(self.0, " {name}={value:?}"),
-        };
-    }
 }
 
 #[cfg(test)]
