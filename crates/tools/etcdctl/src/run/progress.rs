@@ -5,9 +5,9 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use cli_output::progress::{LINE_INTERVAL, Progress, Unit};
-use client::{Answers, Client, Error};
+use client::{Client, Error};
+use proto::keelson::v1::ProgressResponse;
 use proto::keelson::v1::progress_request::Job;
-use proto::keelson::v1::{ProgressRequest, ProgressResponse};
 use tokio::time::sleep;
 
 /// Jobs that are done within this time show no progress.
@@ -25,8 +25,25 @@ pub async fn wait_with_progress<T>(
     max_silence: Option<Duration>,
     work: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
-    let mut reports = Reports::new(client, job);
-    wait(name, job, max_silence, work, async || reports.next().await).await
+    // This is `None` once the server has refused to report its progress.
+    let mut responses = Some(client.progress(job));
+    let next = async || {
+        while let Some(stream) = &mut responses {
+            match stream.next().await {
+                Some(Ok(update)) => return update,
+                // The job has not begun yet. Or the reports were about a job of the same kind that another
+                // client requested or that runs on another member.
+                None => {
+                    sleep(RETRY_INTERVAL).await;
+                    responses = Some(client.progress(job));
+                }
+                // etcd does not report progress.
+                Some(Err(_)) => responses = None,
+            }
+        }
+        pending().await
+    };
+    wait(name, job, max_silence, work, next).await
 }
 
 async fn wait<T>(
@@ -68,42 +85,6 @@ async fn silence(max_silence: Option<Duration>) {
     match max_silence {
         Some(max_silence) => sleep(max_silence).await,
         None => pending().await,
-    }
-}
-
-/// The progress reports of a server about a job.
-struct Reports<'a> {
-    client: &'a Client,
-    job: Job,
-    responses: Option<Answers<ProgressRequest, ProgressResponse>>,
-}
-
-impl<'a> Reports<'a> {
-    fn new(client: &'a Client, job: Job) -> Self {
-        let responses = Some(client.progress(job));
-        Reports {
-            client,
-            job,
-            responses,
-        }
-    }
-
-    /// The next report. Never returns if the server does not report progress.
-    async fn next(&mut self) -> ProgressResponse {
-        while let Some(responses) = &mut self.responses {
-            match responses.next().await {
-                Some(Ok(update)) => return update,
-                // The job has not begun yet. Or the reports were about a job of the same kind that another
-                // client requested or that runs on another member.
-                None => {
-                    sleep(RETRY_INTERVAL).await;
-                    self.responses = Some(self.client.progress(self.job));
-                }
-                // etcd does not report progress.
-                Some(Err(_)) => self.responses = None,
-            }
-        }
-        pending().await
     }
 }
 
