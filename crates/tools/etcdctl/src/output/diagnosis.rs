@@ -22,11 +22,11 @@ impl Diagnosis {
     pub fn to_text(&self) -> String {
         let (width, has_color) = (terminal::size().0.clamp(40, WIDTH_MAX), terminal::has_color());
         let mut lines = Vec::new();
-        let texts = self
+        let mut findings = self
             .findings
             .iter()
-            .map(|finding| finding.text(Language::English));
-        let mut findings = self.findings.iter().zip(texts).peekable();
+            .map(|finding| (finding, finding.text(Language::English)))
+            .peekable();
         while let Some((finding, text)) = findings.next() {
             let (gravity, style) = gravity(finding.gravity);
             let mut problem = wrap(&text.problem, width - INDENT).into_iter();
@@ -56,24 +56,23 @@ impl Diagnosis {
             [one] => format!("Examined {one}"),
             all => format!("Examined {} members ({})", all.len(), all.join(", ")),
         };
-        let count = |gravity| {
-            self.findings
+        let names = [
+            (Gravity::Critical, "critical", "critical"),
+            (Gravity::Warning, "warning", "warnings"),
+            (Gravity::Note, "note", "notes"),
+        ];
+        let found = names.into_iter().filter_map(|(gravity, singular, plural)| {
+            match self
+                .findings
                 .iter()
                 .filter(|finding| finding.gravity == gravity)
                 .count()
-        };
-        let counts = [
-            (count(Gravity::Critical), "critical"),
-            (count(Gravity::Warning), "warning"),
-            (count(Gravity::Note), "note"),
-        ];
-        let found = counts
-            .iter()
-            .filter(|(count, _)| *count > 0)
-            .map(|(count, name)| match (count, *name) {
-                (1, _) | (_, "critical") => format!("{count} {name}"),
-                _ => format!("{count} {name}s"),
-            });
+            {
+                0 => None,
+                1 => Some(format!("1 {singular}")),
+                count => Some(format!("{count} {plural}")),
+            }
+        });
         match found.collect::<Vec<_>>().join(", ") {
             none if none.is_empty() => format!("{examined}: no problems found"),
             found => format!("{examined}: {found}"),
