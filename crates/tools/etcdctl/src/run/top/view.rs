@@ -193,26 +193,25 @@ fn members(report: &Report, width: usize) -> Vec<Line> {
 
 fn member_cells(report: &MemberReport) -> Vec<String> {
     let member = &report.member;
-    let share = match member.quota {
-        0 => "-".to_owned(),
-        quota => format!("{}%", member.db_size.saturating_mul(100) / quota),
-    };
-    let count = |count: Option<u64>| count.map_or("-".to_owned(), |count| count.to_string());
+    let share = member.db_size.saturating_mul(100).checked_div(member.quota);
+
     vec![
-        member
-            .server
-            .map_or("-".to_owned(), |server| format!("{server:?}")),
+        or_dash(member.server.map(|server| format!("{server:?}"))),
         member.version.clone(),
         report.lag.to_string(),
         duration(member.sync_p99_secs),
-        member.memory_bytes.map_or("-".to_owned(), size),
+        or_dash(member.memory_bytes.map(size)),
         size(member.db_size),
-        share,
-        count(member.connections),
-        count(member.watchers),
-        count(member.leases),
-        member.keelson_version.clone().unwrap_or_else(|| "-".to_owned()),
+        or_dash(share.map(|share| format!("{share}%"))),
+        or_dash(member.connections),
+        or_dash(member.watchers),
+        or_dash(member.leases),
+        or_dash(member.keelson_version.as_ref()),
     ]
+}
+
+fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or("-".to_owned(), |value| value.to_string())
 }
 
 fn state(report: &MemberReport) -> (&'static str, Style) {
