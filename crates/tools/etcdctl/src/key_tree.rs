@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cli_output::hex;
-use types::print::quoted;
+use crate::output::{count, hex, quoted};
 
 /// The keys with a prefix as a tree of limited depth.
 #[derive(Clone, Debug, PartialEq)]
@@ -86,7 +85,7 @@ impl KeyTree {
             out += &format!("{}\n", printable(&self.prefix, in_hex));
         }
         draw(&self.root, "", self.depth, in_hex, &mut out);
-        out + &format!("\n{}\n", key_count(self.root.keys))
+        out + &format!("\n{}\n", count(self.root.keys, "key"))
     }
 }
 
@@ -137,15 +136,14 @@ fn parts<'a>(key: &'a [u8], separator: &[u8], depth: usize) -> Vec<&'a [u8]> {
 /// Draws the children of a node. At the last level, the number of keys follows the name of a child that has
 /// several.
 fn draw(node: &Node, indent: &str, depth: usize, in_hex: bool, out: &mut String) {
-    let count = node.children.len();
     for (number, (name, child)) in node.children.iter().enumerate() {
-        let (branch, below) = if number + 1 == count {
+        let (branch, below) = if number + 1 == node.children.len() {
             ("└── ", "    ")
         } else {
             ("├── ", "│   ")
         };
         let hidden = if depth == 1 && child.keys > 1 {
-            format!(" ({})", key_count(child.keys))
+            format!(" ({})", count(child.keys, "key"))
         } else {
             String::new()
         };
@@ -153,10 +151,6 @@ fn draw(node: &Node, indent: &str, depth: usize, in_hex: bool, out: &mut String)
         let indent = format!("{indent}{below}");
         draw(child, &indent, depth.saturating_sub(1), in_hex, out);
     }
-}
-
-fn key_count(keys: u64) -> String {
-    format!("{keys} {}", if keys == 1 { "key" } else { "keys" })
 }
 
 /// A key for display. It is quoted if it has control characters, which could upset the terminal, or is not

@@ -57,6 +57,11 @@ impl Style {
     }
 }
 
+/// For example `1 key` or `2 keys`.
+pub fn count(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
 /// The encoded message, for those responses that etcd's etcdctl prints as protobuf.
 fn protobuf(output: &Output) -> Option<Vec<u8>> {
     match output {

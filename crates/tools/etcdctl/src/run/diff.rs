@@ -5,10 +5,10 @@ use proto::mvccpb::KeyValue;
 
 use super::context::Context;
 use super::document::{Buffered, Document};
-use super::moments::{self, count, label};
+use super::moments::{self, label};
 use crate::arguments::Diff;
 use crate::failure::Failure;
-use crate::output::{Value, hex, map};
+use crate::output::{Value, count, hex, map};
 
 const KINDS: [&str; 3] = ["added", "changed", "deleted"];
 

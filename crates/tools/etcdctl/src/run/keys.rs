@@ -12,7 +12,7 @@ use super::context::{self, Context, bytes, text, unknown_value, wrong_argument_c
 use super::{ids, moments, progress, prompt, split_time};
 use crate::arguments::{Compaction, Delete, Get, Put};
 use crate::failure::{Failure, Status};
-use crate::output::{Format, Output, Style, quoted};
+use crate::output::{Format, Output, Style, count, quoted};
 use crate::ranges;
 
 /// How long `del` waits before it deletes a range that was given without `--range`, so that the user can
@@ -225,11 +225,9 @@ async fn confirm_deletion(client: &client::Client, request: &DeleteRangeRequest)
         .await?;
     match counted.count {
         0 => Ok(true),
-        count => {
-            let keys = if count == 1 { "key" } else { "keys" };
-            Ok(prompt::confirm(&format!(
-                "This deletes {count} {keys}. Continue?"
-            ))?)
+        keys => {
+            let keys = count(keys as u64, "key");
+            Ok(prompt::confirm(&format!("This deletes {keys}. Continue?"))?)
         }
     }
 }

@@ -214,11 +214,6 @@ pub fn other_selection(selection: &Selection) -> &'static str {
     }
 }
 
-/// For example `1 key` or `2 keys`.
-pub fn count(number: u64, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
-}
-
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let advice = match &error {

@@ -10,11 +10,12 @@ use past::{Allow, Error, Execution, Form, Options, Plan, PlanFile, Reason, Scope
 
 use super::context::Context;
 use super::interrupt::interruptible;
-use super::moments::{self, count};
+use super::moments;
 use super::prompt;
 use super::split_time::SplitTime;
 use crate::arguments::{Keys, Undo};
 use crate::failure::{Failure, Status};
+use crate::output::count;
 use command_line::Commands;
 use report::Report;
 

@@ -7,9 +7,9 @@ use past::{Action, Note, Plan, PlanFile, Reason, Selection, Step, Summary};
 
 use super::command_line::{self, Commands};
 use crate::failure::Failure;
-use crate::output::{Style, Value, map};
+use crate::output::{Style, Value, count, map};
 use crate::run::document::{Buffered, Document};
-use crate::run::moments::{count, label};
+use crate::run::moments::label;
 
 /// Writes that are listed before the question. `--dry-run` lists all.
 const LISTED_WRITES_MAX: u64 = 200;
