@@ -16,18 +16,11 @@ pub async fn run(context: &Context, txn: &Txn) -> Result<(), Failure> {
     context::no_arguments(&txn.words, "txn command does not accept argument")?;
     let client = context.connect_without_leader().await?;
     let mut input = std::io::stdin().lock();
+    let prompt = |text| txn.interactive.then_some(text);
     let request = TxnRequest {
-        compare: paragraph(&mut input, prompt(txn, "compares:"), compare)?,
-        success: paragraph(
-            &mut input,
-            prompt(txn, "success requests (get, put, del):"),
-            operation,
-        )?,
-        failure: paragraph(
-            &mut input,
-            prompt(txn, "failure requests (get, put, del):"),
-            operation,
-        )?,
+        compare: paragraph(&mut input, prompt("compares:"), compare)?,
+        success: paragraph(&mut input, prompt("success requests (get, put, del):"), operation)?,
+        failure: paragraph(&mut input, prompt("failure requests (get, put, del):"), operation)?,
     };
     drop(input);
     let client = if request
@@ -42,10 +35,6 @@ pub async fn run(context: &Context, txn: &Txn) -> Result<(), Failure> {
     };
     let response = client.txn(request).await?;
     context.show(&Output::Txn(response))
-}
-
-fn prompt<'a>(txn: &Txn, text: &'a str) -> Option<&'a str> {
-    txn.interactive.then_some(text)
 }
 
 /// Reads lines up to an empty one, and parses each of them with `read`.
@@ -85,13 +74,12 @@ fn compare(line: &[u8]) -> Result<Compare, Failure> {
 
 fn operation(bytes: &[u8]) -> Result<RequestOp, Failure> {
     let line = String::from_utf8_lossy(bytes);
-    let words =
-        line_parser::words(bytes).map_err(|why| invalid(format!("invalid txn request: {line} ({why})")))?;
+    let malformed = |why: String| invalid(format!("invalid txn request: {line} ({why})"));
+    let words = line_parser::words(bytes).map_err(malformed)?;
     if words.len() < 2 {
         return Err(invalid(format!("invalid txn compare request: {line}")));
     }
-    let operation =
-        parse::line(words).map_err(|why| invalid(format!("invalid txn request: {line} ({why})")))?;
+    let operation = parse::line(words).map_err(malformed)?;
     let request = match operation {
         Operation::Put(put) => Request::RequestPut(keys::put_request(&put, || None)?),
         Operation::Get(get) if get.past.is_given() => {
