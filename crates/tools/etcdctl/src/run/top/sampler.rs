@@ -41,8 +41,6 @@ pub struct Sampler<'a> {
 /// The report of one member, and the reading to compare the next one with.
 struct Sampled {
     insight: Insight,
-    /// Whether it has prefixes, callers and slow requests.
-    has_accounts: bool,
     is_keelson: bool,
     reading: Option<Reading>,
 }
@@ -111,7 +109,7 @@ impl<'a> Sampler<'a> {
                 .filter_map(|(_, _, sampled)| sampled.as_ref().ok())
                 .any(has)
         };
-        let has_accounts = is_any(|sampled| sampled.has_accounts);
+        let has_accounts = is_any(|sampled| sampled.insight.prefixes.is_some());
         let hint = match is_any(|sampled| sampled.is_keelson) {
             _ if is_partial => Some(NEEDS_LEADER),
             _ if has_accounts => None,
@@ -159,7 +157,6 @@ impl<'a> Sampler<'a> {
             insight.member.server = Some(Server::Keelson);
             return Ok(Sampled {
                 insight,
-                has_accounts,
                 is_keelson,
                 reading: None,
             });
@@ -172,7 +169,6 @@ impl<'a> Sampler<'a> {
         let insight = Insight::from_metrics(&responding.status, unix.as_secs_f64(), &metrics, earlier);
         Ok(Sampled {
             insight,
-            has_accounts: false,
             is_keelson,
             reading: Some((now, metrics)),
         })
