@@ -114,7 +114,7 @@ pub fn of_values(key: &[u8], [old, new]: [&[u8]; 2], secrets: Secrets, in_hex: b
     }
 }
 
-fn fields(difference: &Difference, keys_only: bool) -> Vec<(&'static str, Value)> {
+fn fields(difference: &Difference, keys_only: bool) -> Value {
     let Difference { key, before, after } = difference;
     let side = |kv: &KeyValue| {
         let mut fields = vec![
@@ -133,5 +133,5 @@ fn fields(difference: &Difference, keys_only: bool) -> Vec<(&'static str, Value)
     fields.extend(kubernetes::object_name(key, difference.value()).map(|name| ("object", Value::Text(name))));
     fields.extend(before.as_ref().map(|kv| ("before", side(kv))));
     fields.extend(after.as_ref().map(|kv| ("after", side(kv))));
-    fields
+    map(fields)
 }

@@ -66,11 +66,7 @@ impl Document {
         }))
     }
 
-    pub fn push(&mut self, item: Vec<(&str, Value)>) -> Result<(), Failure> {
-        self.push_value(map(item))
-    }
-
-    pub fn push_value(&mut self, item: Value) -> Result<(), Failure> {
+    pub fn push(&mut self, item: Value) -> Result<(), Failure> {
         let is_first = !std::mem::replace(&mut self.has_items, true);
         if self.style.format == Format::Json {
             self.out.write(if is_first { "" } else { "," })?;

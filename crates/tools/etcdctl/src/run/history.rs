@@ -166,7 +166,7 @@ impl<'a> Printer<'a> {
                 }
                 let events = detailed_events(style.tree(&as_watch(&changes, header)), &changes);
                 self.document.as_mut().map_or(Ok(()), |it| {
-                    events.into_iter().try_for_each(|event| it.push_value(event))
+                    events.into_iter().try_for_each(|event| it.push(event))
                 })
             }
             _ => self.context.show(&as_watch(&changes, header)),

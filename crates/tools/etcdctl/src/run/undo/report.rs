@@ -96,7 +96,7 @@ impl<'a> Report<'a> {
             step.reason
                 .map(|reason| ("reason", Value::Text(reason.name().into()))),
         );
-        document.push(fields)
+        document.push(map(fields))
     }
 
     pub fn finish(
