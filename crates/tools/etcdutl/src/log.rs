@@ -9,14 +9,6 @@ use tracing::{Event, Level, Metadata, Subscriber};
 /// Prints all events from level `info` on.
 pub struct Log;
 
-impl Log {
-    /// From now on, prints the events of this process.
-    pub fn start() {
-        // This fails only if a subscriber has been set before, and there is none.
-        let _ = tracing::subscriber::set_global_default(Log);
-    }
-}
-
 impl Subscriber for Log {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         metadata.is_event() && *metadata.level() <= Level::INFO

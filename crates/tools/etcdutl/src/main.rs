@@ -134,7 +134,8 @@ fn restore_failure(error: &RestoreError) -> Failure {
 
 fn main() -> ExitCode {
     cli::signals::end_as_process_1();
-    log::Log::start();
+    // This fails only if a subscriber is set already.
+    let _ = tracing::subscriber::set_global_default(log::Log);
     let arguments = match parse() {
         Ok(arguments) => arguments,
         Err(error)
@@ -355,16 +356,14 @@ fn retry_while_locked<T>(
     let began = Instant::now();
     loop {
         match work() {
-            Err(error) if is_locked(&error) && (timeout.is_zero() || began.elapsed() < timeout) => {
+            Err(MaintainError::Storage(error))
+                if error.is_locked() && (timeout.is_zero() || began.elapsed() < timeout) =>
+            {
                 std::thread::sleep(LOCK_RETRY_INTERVAL);
             }
             done => return done,
         }
     }
-}
-
-fn is_locked(error: &MaintainError) -> bool {
-    matches!(error, MaintainError::Storage(error) if error.is_locked())
 }
 
 fn restore_backup(Restore { file, member: flags }: Restore) -> Result<String, Failure> {

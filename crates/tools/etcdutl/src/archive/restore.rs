@@ -40,7 +40,7 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
     let (source, mut progress) = (&flags.source, Interruptible::new()?);
     if let Some(file) = &flags.output {
         return create_backup(source, (target, flags.last_section), file, &mut progress)
-            .map(|done| done.report(format));
+            .map(|done| report(format, done.json, done.text));
     }
     let lacking = lacking_flag(&flags.member, |name| std::env::var(name).unwrap_or_default());
     let mut request = restore_request(flags.member, PathBuf::new())?;
@@ -159,7 +159,7 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
         drop(scratch);
         Ok::<_, Failure>(())
     })?;
-    Ok(done.report(format))
+    Ok(report(format, done.json, done.text))
 }
 
 /// An init container often shares the variables of its server. Returns a flag and its variable, if the server
@@ -293,10 +293,6 @@ impl Done {
             "has_exact_tables": restored.has_tables,
         });
         Done { text, json }
-    }
-
-    fn report(self, format: Format) -> String {
-        report(format, self.json, self.text)
     }
 }
 
