@@ -248,10 +248,13 @@ impl Writers {
     /// Waits until the queue is empty.
     async fn end(self) -> (Client, Measured) {
         drop(self.requests);
-        let each = self.tasks.join_all().await;
+
         let mut all = Measured::default();
-        for times in each {
-            all.add(times);
+        for times in self.tasks.join_all().await {
+            all.took.extend(times.took);
+            for (error, count) in times.errors {
+                *all.errors.entry(error).or_default() += count;
+            }
         }
         (self.client, all)
     }
@@ -293,13 +296,6 @@ impl Measured {
             .iter()
             .map(|(error, count)| format!("FAIL: ERROR({error}) -> {count}\n"));
         format!("FAIL: too many errors\n{}", lines.collect::<String>())
-    }
-
-    fn add(&mut self, other: Measured) {
-        self.took.extend(other.took);
-        for (error, count) in other.errors {
-            *self.errors.entry(error).or_default() += count;
-        }
     }
 
     fn slowest(&self) -> Duration {
