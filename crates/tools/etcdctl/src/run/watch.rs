@@ -32,11 +32,10 @@ pub async fn run(context: Context, watch: Watch) -> Result<(), Failure> {
     }
     let request = request(&watch, &default_words)?;
     let client = context.connect_for_long_job().await?.requiring_leader();
-    let watcher = client.watch(request).await;
-    let mut watcher = match watcher {
-        Ok(watcher) => watcher,
-        Err(error) => return Err(report_end(&context, End::of(None, error))),
-    };
+    let mut watcher = client
+        .watch(request)
+        .await
+        .map_err(|error| report_end(&context, End::of(None, error)))?;
     Err(follow(&context, &mut watcher, &watch.exec).await)
 }
 
