@@ -36,11 +36,11 @@ fn convert(value: &Value, hex: bool) -> Yaml {
 
 /// A string, quoted if YAML would read it as another type.
 fn plain(text: &str) -> String {
-    const WORDS: [&str; 8] = ["true", "false", "yes", "no", "on", "off", "null", "y"];
+    const WORDS: [&str; 9] = ["true", "false", "yes", "no", "on", "off", "null", "y", "n"];
     let safe = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.' | '/');
     let begins = text.starts_with(|c: char| c.is_ascii_alphabetic() || matches!(c, '_' | '/'));
     let lower = text.to_ascii_lowercase();
-    if begins && text.chars().all(safe) && lower != "n" && !WORDS.contains(&lower.as_str()) {
+    if begins && text.chars().all(safe) && !WORDS.contains(&lower.as_str()) {
         text.to_owned()
     } else {
         in_quotes(text)

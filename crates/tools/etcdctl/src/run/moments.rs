@@ -232,13 +232,12 @@ impl From<Error> for Failure {
             Error::NoDeletion { .. } => {
                 format!("Set the moment with --at or --rev. If it is compacted, {OTHER_SOURCES}")
             }
-            Error::OpaqueNamespace(_) => "Set the moment with --at or --rev.".into(),
+            Error::OpaqueNamespace(_) | Error::Rivals { .. } => "Set the moment with --at or --rev.".into(),
             Error::SilentWatch(_) => "Behind etcd's grpc-proxy, this needs the permission to read all keys. Connect to a member, \
                                       or raise --command-timeout."
                 .into(),
             Error::OtherCluster(_) => "Check --endpoints. To use it anyway, add --allow=other-cluster.".into(),
             Error::OnlyDeletes(_) => "Check that --from is of this cluster. `etcdctl del` deletes keys.".into(),
-            Error::Rivals { .. } => "Set the moment with --at or --rev.".into(),
             Error::UnclearRange { .. } => "If that is meant, add --range.".into(),
             Error::Denied(_) => "Select only keys that the user may write, or use another --user.".into(),
             Error::NoSpace => "The store is full. A compaction destroys the history that an undo reads, so first take a backup with \

@@ -134,7 +134,7 @@ impl Target {
     fn failure(&self, error: &io::Error, bytes: Option<u64>) -> Failure {
         match self {
             Target::File { part } => write_failure(part, error, bytes),
-            Target::Special(path) => interrupted(format!("cannot write {}: {error}", path.display())),
+            Target::Special(path) => write_failure(path, error, None),
             Target::Stdout => interrupted(format!("cannot write to standard output: {error}")),
         }
     }
