@@ -268,12 +268,11 @@ impl Out {
 
     /// Writes `[key, end)`, or `[key, <open ended>` if there is no end.
     fn range(&mut self, key: &[u8], range_end: &[u8]) {
-        let end = match range_end {
-            [0] => &b"<open ended>"[..],
-            end => end,
+        let (end, close) = match range_end {
+            [0] => (&b"<open ended>"[..], ""),
+            end => (end, ")"),
         };
-        let close = if range_end == [0] { &b""[..] } else { b")" };
-        for piece in [b"[", key, b", ", end, close] {
+        for piece in [b"[", key, b", ", end, close.as_bytes()] {
             self.bytes.extend_from_slice(piece);
         }
     }
