@@ -239,13 +239,8 @@ fn fields_of(message: &DynamicMessage) -> Value {
 /// The name of a `oneof` in Go, such as `TargetUnion` for `target_union`.
 fn capitalized(name: &str) -> String {
     let parts = name.split('_').map(|part| {
-        let mut characters = part.chars();
-        characters
-            .next()
-            .map(|first| first.to_ascii_uppercase())
-            .into_iter()
-            .chain(characters)
-            .collect::<String>()
+        let (first, rest) = part.split_at_checked(1).unwrap_or_default();
+        first.to_ascii_uppercase() + rest
     });
     parts.collect()
 }
