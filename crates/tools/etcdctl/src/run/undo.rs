@@ -21,7 +21,7 @@ use report::Report;
 
 pub async fn run(context: &Context, undo: &Undo) -> Result<(), Failure> {
     let commands = Commands { context, undo };
-    let mut report = Report::new(context.style, &commands)?;
+    let mut report = Report::new(&commands)?;
     let (client, plan, selection) = match prepare(context, undo, &commands, &mut report).await {
         Err(failure) if !undo.dry_run => return Err(unfinished(failure)),
         prepared => prepared?,

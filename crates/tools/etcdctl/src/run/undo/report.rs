@@ -7,7 +7,7 @@ use past::{Action, Note, Plan, PlanFile, Reason, Selection, Step, Summary};
 
 use super::command_line::{self, Commands};
 use crate::failure::Failure;
-use crate::output::{Style, Value, count, map};
+use crate::output::{Value, count, map};
 use crate::run::document::{Buffered, Document};
 use crate::run::moments::label;
 
@@ -18,16 +18,14 @@ pub struct Report<'a> {
     /// `None` for the format `simple`.
     document: Option<Document>,
     out: Buffered,
-    in_hex: bool,
     commands: &'a Commands<'a>,
 }
 
 impl<'a> Report<'a> {
-    pub fn new(style: Style, commands: &'a Commands<'a>) -> Result<Self, Failure> {
+    pub fn new(commands: &'a Commands<'a>) -> Result<Self, Failure> {
         Ok(Report {
-            document: Document::new(style, "steps")?,
+            document: Document::new(commands.context.style, "steps")?,
             out: Buffered::default(),
-            in_hex: style.hex,
             commands,
         })
     }
@@ -83,7 +81,11 @@ impl<'a> Report<'a> {
                 None if step.lease() != 0 => format!(" (lease {:x})", step.lease()),
                 None => String::new(),
             };
-            let label = label(&step.key, step.object().as_deref(), self.in_hex);
+            let label = label(
+                &step.key,
+                step.object().as_deref(),
+                self.commands.context.style.hex,
+            );
             return self.out.write(format!("{action:<7} {label}{remark}\n"));
         };
         let mut fields = vec![
