@@ -247,12 +247,12 @@ async fn endpoints(context: &Context, all_members: bool) -> Result<Vec<String>, 
     // Any member can list the others. A serializable request also works while there is no leader.
     let client = context.connect_without_leader().await?;
     let request = MemberListRequest { linearizable: false };
-    let listed = client.member_list(request).await.map_err(|error| Failure {
-        text: format!(
-            "failed to fetch endpoints from etcd cluster member list: {}",
-            Failure::from(error.clone()).text
-        ),
-        ..error.into()
+    let listed = client.member_list(request).await.map_err(|error| {
+        let mut failure = Failure::from(error);
+        failure
+            .text
+            .insert_str(0, "failed to fetch endpoints from etcd cluster member list: ");
+        failure
     })?;
     Ok(listed
         .members
