@@ -52,8 +52,7 @@ impl Failure {
     pub fn silent(status: u8) -> Self {
         Self {
             status,
-            text: String::new(),
-            advice: None,
+            ..Self::error("")
         }
     }
 

@@ -27,8 +27,7 @@ pub fn render(format: Format, fields: &[Field]) -> Result<String, &'static str> 
                 let value = field
                     .value
                     .as_str()
-                    .map(str::to_owned)
-                    .unwrap_or_else(|| field.value.to_string());
+                    .map_or(field.value.to_string(), str::to_owned);
                 format!("\"{}\" : {value}\n", field.field)
             })
             .collect()),

@@ -248,7 +248,6 @@ impl Writers {
     /// Waits until the queue is empty.
     async fn end(self) -> (Client, Measured) {
         drop(self.requests);
-
         let mut all = Measured::default();
         for times in self.tasks.join_all().await {
             all.took.extend(times.took);

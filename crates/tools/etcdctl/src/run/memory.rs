@@ -9,7 +9,7 @@ const METRIC: &str = "process_resident_memory_bytes";
 /// The resident memory of the server at the first endpoint, in bytes.
 pub async fn resident(context: &Context) -> Result<f64, Failure> {
     let endpoints = context.endpoints().await?;
-    let endpoint = endpoints.first().map_or("", |first| first.as_str());
+    let endpoint = endpoints.first().map_or("", String::as_str);
     let failed = |why: String| {
         Failure::error(format!(
             "cannot read the memory of {endpoint} from its /metrics: {why}"

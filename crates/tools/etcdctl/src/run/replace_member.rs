@@ -39,7 +39,7 @@ pub async fn replace(context: &Context, words: &[OsString]) -> Result<(), Failur
         return Err(Failure::error(format!("{id:x} is not a member of the cluster")));
     };
     let (found, _) = members::find(&client).await?;
-    let responding: Vec<Responding> = found.into_iter().filter_map(|member| member.found.ok()).collect();
+    let responding: Vec<Responding> = members::responding(&found).cloned().collect();
     let running = running_without(context, &responding, lost).await?;
     check_quorum(&members, &running, lost)?;
     check_room_for_learner(context, &client, &responding, &members, lost).await?;

@@ -191,7 +191,7 @@ impl Observed {
         let (found, others) = members::find(client).await?;
         let mut observed = Observed {
             list: MemberListResponse::default(),
-            responding: found.into_iter().filter_map(|member| member.found.ok()).collect(),
+            responding: members::responding(&found).cloned().collect(),
             others,
         };
         // The list by which they were found may lack the previous step.

@@ -322,11 +322,9 @@ fn who(user: &str, certificate: &str, address: &str) -> String {
     } else {
         format!("({certificate})")
     };
-    let parts = [user, &certificate, address].into_iter();
-    parts
-        .filter(|part| !part.is_empty())
-        .collect::<Vec<_>>()
-        .join(" ")
+    let mut parts = vec![user, &certificate, address];
+    parts.retain(|part| !part.is_empty());
+    parts.join(" ")
 }
 
 impl Table {
