@@ -139,7 +139,8 @@ async fn disks_fill_in_turn(tools: &Tools, third: &Path) -> Result<(), TrialErro
     let mut disks = SmallDisks::new()?;
     let ours = disks.command(&tools.ours, CLEAR_SOON)?;
     let third = disks.command(third, "")?;
-    let flags = [disks.data_dir_flag()];
+    // On a busy machine, large puts can delay the heartbeats, and an election would fail a put.
+    let flags = [disks.data_dir_flag(), "--election-timeout=5000".to_owned()];
     let cluster = Cluster::start(Network::relayed()?, &[&ours, &ours, &third], &flags).await?;
     cluster.move_leader(0).await?;
     let fill = async |number| {
