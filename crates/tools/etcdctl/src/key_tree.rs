@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::output::{count, hex, quoted};
+use cli_output::hex;
+use types::print::quoted;
+
+use crate::plural::count;
 
 /// The keys with a prefix as a tree of limited depth.
 #[derive(Clone, Debug, PartialEq)]

@@ -14,6 +14,7 @@ mod failure;
 mod key_tree;
 mod output;
 mod parse;
+mod plural;
 mod ranges;
 mod run;
 

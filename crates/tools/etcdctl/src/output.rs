@@ -27,6 +27,7 @@ pub use tree::{Value, map};
 pub use types::print::{quoted, size};
 
 use crate::failure::{Failure, Status};
+pub use crate::plural::count;
 
 impl Style {
     /// The bytes to write to standard output.
@@ -55,11 +56,6 @@ impl Style {
     pub fn tree(self, output: &Output) -> Value {
         tree::of(output, self.hex)
     }
-}
-
-/// For example `1 key` or `2 keys`.
-pub fn count(number: u64, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 /// The encoded message, for those responses that etcd's etcdctl prints as protobuf.

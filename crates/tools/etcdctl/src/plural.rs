@@ -1,0 +1,6 @@
+//! Nouns that follow a number.
+
+/// For example `1 key` or `2 keys`.
+pub fn count(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
