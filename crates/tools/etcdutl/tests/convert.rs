@@ -192,10 +192,11 @@ fn convert_both_ways(signal: &str) {
 
     let (done, text) = convert(&data_dir, "bolt --target-version 3.4.9");
     assert!(
-        !done && text.contains("is at cluster version 3.5") && text.contains("downgrade enable"),
+        !done && text.contains("is at cluster version 3.") && text.contains("downgrade enable"),
         "{text}"
     );
-    let (done, text) = convert(&data_dir, "bolt --target-version 3.5.30");
+    let minor = testkit::tools::Tools::find().unwrap().reference_minor().unwrap();
+    let (done, text) = convert(&data_dir, &format!("bolt --target-version {minor}"));
     assert!(done && text.contains("kv.converted"), "{text}");
     let (done, text) = convert(&data_dir, "bolt");
     assert!(done && text.contains("Nothing to convert"), "{text}");

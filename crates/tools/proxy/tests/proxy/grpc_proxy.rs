@@ -778,7 +778,9 @@ async fn counted(client: &Client) -> Vec<String> {
         // The messages of streams vary, and so does the moment of their end. Watchers need a moment to end,
         // so their number may be too low.
         let is_settling = line.starts_with("etcd_grpc_proxy_watchers");
-        if depends || is_settling || line.contains("_stream\"") {
+        // etcd 3.7 counts a message for the refused put, although it sends none. etcd 3.5 does not.
+        let is_miscounted = line.starts_with("grpc_server_msg_sent_total{grpc_method=\"Put\"");
+        if depends || is_settling || is_miscounted || line.contains("_stream\"") {
             line.truncate(line.rfind(' ').unwrap());
         }
     }
