@@ -118,27 +118,13 @@ const ABUSES: [(&str, &str, usize, Abuse); 10] = [
     ("idle", "connections", SILENT_CONNECTIONS, |target, tally| {
         Box::pin(stay_silent(target.plain.clone(), b"", tally))
     }),
-    (
-        "half-preface",
-        "connections",
-        SILENT_CONNECTIONS,
-        |target, tally| {
-            Box::pin(stay_silent(
-                target.plain.clone(),
-                b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
-                tally,
-            ))
-        },
-    ),
-    (
-        "silent-tls",
-        "connections",
-        SILENT_CONNECTIONS,
-        |target, tally| {
-            let address = target.tls.clone().unwrap_or_default();
-            Box::pin(stay_silent(address, b"\x16\x03\x01\x02\x00\x01", tally))
-        },
-    ),
+    ("half-preface", "connections", SILENT_CONNECTIONS, |target, tally| {
+        Box::pin(stay_silent(target.plain.clone(), b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", tally))
+    }),
+    ("silent-tls", "connections", SILENT_CONNECTIONS, |target, tally| {
+        let address = target.tls.clone().unwrap_or_default();
+        Box::pin(stay_silent(address, b"\x16\x03\x01\x02\x00\x01", tally))
+    }),
     ("rapid-reset", "streams", FLOOD_CONNECTIONS, |target, tally| {
         Box::pin(send_flood(target, tally, |connection| {
             let stream = connection.next_stream();
@@ -148,21 +134,15 @@ const ABUSES: [(&str, &str, usize, Abuse); 10] = [
         }))
     }),
     ("ping", "frames", FLOOD_CONNECTIONS, |target, tally| {
-        Box::pin(send_flood(target, tally, |_| {
-            http2::frame(http2::PING, 0, 0, &[0; 8])
-        }))
+        Box::pin(send_flood(target, tally, |_| http2::frame(http2::PING, 0, 0, &[0; 8])))
     }),
     ("settings", "frames", FLOOD_CONNECTIONS, |target, tally| {
-        Box::pin(send_flood(target, tally, |_| {
-            http2::frame(http2::SETTINGS, 0, 0, &[])
-        }))
+        Box::pin(send_flood(target, tally, |_| http2::frame(http2::SETTINGS, 0, 0, &[])))
     }),
     ("continuation", "frames", FLOOD_CONNECTIONS, |target, tally| {
-        Box::pin(send_flood(target, tally, |connection| {
-            match connection.next_stream() {
-                1 => http2::frame(http2::HEADERS, 0, 1, &http2::header_block(PUT)),
-                _ => http2::frame(http2::CONTINUATION, 0, 1, b"\x00\x01a\x01b"),
-            }
+        Box::pin(send_flood(target, tally, |connection| match connection.next_stream() {
+            1 => http2::frame(http2::HEADERS, 0, 1, &http2::header_block(PUT)),
+            _ => http2::frame(http2::CONTINUATION, 0, 1, b"\x00\x01a\x01b"),
         }))
     }),
     ("window-0", "calls", LARGE_RANGE_CONNECTIONS, |target, tally| {
@@ -171,9 +151,7 @@ const ABUSES: [(&str, &str, usize, Abuse); 10] = [
     ("big-ranges", "calls", LARGE_RANGE_CONNECTIONS, |target, tally| {
         Box::pin(read_large_ranges(target, tally))
     }),
-    ("versions", "calls", VERSION_CLIENTS, |target, tally| {
-        Box::pin(invent_versions(target, tally))
-    }),
+    ("versions", "calls", VERSION_CLIENTS, |target, tally| Box::pin(invent_versions(target, tally))),
 ];
 
 /// Runs the selected kinds of abuse and prints the table.
@@ -183,16 +161,8 @@ pub async fn run(clients: &Clients, endpoint: &str, pid: Option<u32>, plan: Plan
         require_loopback(address)?;
     }
     let server = ServerProcess::find(pid, endpoint).ok_or("the server is not running on this machine")?;
-    let target = Arc::new(Target {
-        plain,
-        tls: plan.tls.clone(),
-    });
-    let mut bench = Bench {
-        channel: clients.channel(0),
-        server,
-        plan,
-        token: None,
-    };
+    let target = Arc::new(Target { plain, tls: plan.tls.clone() });
+    let mut bench = Bench { channel: clients.channel(0), server, plan, token: None };
     write_large_keys(bench.channel.clone()).await?;
     println!(
         "{:<14}{:>9}{:>9}{:>9}{:>8}{:>8}{:>8}  result",
@@ -234,18 +204,12 @@ struct ClientGroup {
 impl ClientGroup {
     fn of(count: usize, unit: &'static str, one: impl Fn(Arc<Tally>) -> Task) -> Self {
         let tally = Arc::new(Tally::default());
-        ClientGroup {
-            unit,
-            tasks: (0..count).map(|_| one(Arc::clone(&tally))).collect(),
-            tally,
-        }
+        ClientGroup { unit, tasks: (0..count).map(|_| one(Arc::clone(&tally))).collect(), tally }
     }
 
     /// Runs the clients on a thread of their own, so that they do not slow down the writer.
     fn run(self) -> Result<std::thread::JoinHandle<()>, Failure> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         Ok(std::thread::spawn(move || {
             runtime.block_on(async {
                 let all: Vec<_> = self.tasks.into_iter().map(tokio::spawn).collect();
@@ -287,9 +251,7 @@ impl Bench {
         };
         let ((mut latencies, failed), peak) = tokio::join!(self.write(until), peak);
         tally.over.store(true, Relaxed);
-        tokio::task::spawn_blocking(move || group.join())
-            .await?
-            .map_err(|_| "an abusive client panicked")?;
+        tokio::task::spawn_blocking(move || group.join()).await?.map_err(|_| "an abusive client panicked")?;
         // Give the server time to release memory.
         sleep(Duration::from_secs(2)).await;
         latencies.sort_unstable();
@@ -357,10 +319,7 @@ impl Bench {
                 ..Default::default()
             })
             .await;
-        let grant = AuthUserGrantRoleRequest {
-            user: "root".into(),
-            role: "root".into(),
-        };
+        let grant = AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
         auth.user_grant_role(grant).await?;
         auth.auth_enable(AuthEnableRequest {}).await?;
         let signed_in = auth.authenticate(login(PASSWORD.into())).await?.into_inner();
@@ -391,12 +350,7 @@ async fn write_large_keys(channel: Channel) -> Result<(), Failure> {
 }
 
 fn large_range() -> RangeRequest {
-    RangeRequest {
-        key: "big/".into(),
-        range_end: "big0".into(),
-        serializable: true,
-        ..Default::default()
-    }
+    RangeRequest { key: "big/".into(), range_end: "big0".into(), serializable: true, ..Default::default() }
 }
 
 /// Connects, sends `beginning`, and then stays silent until the server closes the connection.
@@ -549,8 +503,5 @@ async fn guess_passwords(endpoint: String, tally: Arc<Tally>) {
 }
 
 fn login(password: String) -> AuthenticateRequest {
-    AuthenticateRequest {
-        name: "root".into(),
-        password,
-    }
+    AuthenticateRequest { name: "root".into(), password }
 }

@@ -73,14 +73,8 @@ pub async fn open(endpoint: &str) -> Result<Channel, Failure> {
 /// The index of the leader among the members.
 pub async fn leader(members: &[Channel]) -> Result<usize, Failure> {
     for (number, member) in members.iter().enumerate() {
-        let status = MaintenanceClient::new(member.clone())
-            .status(StatusRequest {})
-            .await?
-            .into_inner();
-        if status
-            .header
-            .is_some_and(|header| header.member_id == status.leader)
-        {
+        let status = MaintenanceClient::new(member.clone()).status(StatusRequest {}).await?.into_inner();
+        if status.header.is_some_and(|header| header.member_id == status.leader) {
             return Ok(number);
         }
     }
@@ -131,9 +125,7 @@ mod tests {
 
     #[tokio::test]
     async fn open_all_connects_to_every_member() {
-        let listeners: Vec<_> = (0..3)
-            .map(|_| TcpListener::bind("127.0.0.1:0").unwrap())
-            .collect();
+        let listeners: Vec<_> = (0..3).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
         let endpoint = |listener: &TcpListener| listener.local_addr().unwrap().to_string();
         let endpoints: Vec<_> = listeners.iter().map(endpoint).collect();
         assert_eq!(TlsFiles::default().open_all(&endpoints).await.unwrap().len(), 3);

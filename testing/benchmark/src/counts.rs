@@ -135,9 +135,7 @@ async fn metrics_page(url: &str) -> Result<String, Failure> {
 
 /// The value of a metric without labels. Go writes large counts with an exponent.
 fn metric(page: &str, name: &str) -> Option<u64> {
-    let value = page
-        .lines()
-        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
+    let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
     value.parse::<f64>().ok().map(|count| count as u64)
 }
 

@@ -47,11 +47,7 @@ impl Connection {
 
     async fn begin(socket: TcpStream, window: u32) -> io::Result<Self> {
         socket.set_nodelay(true)?;
-        let mut connection = Connection {
-            socket,
-            stream: 1,
-            received: BytesMut::new(),
-        };
+        let mut connection = Connection { socket, stream: 1, received: BytesMut::new() };
         let mut preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
         let setting = [&INITIAL_WINDOW_SIZE.to_be_bytes()[..], &window.to_be_bytes()].concat();
         preface.extend(frame(SETTINGS, 0, 0, &setting));
@@ -131,11 +127,7 @@ pub fn headers_frame(stream: u32, path: &str, flags: u8) -> Vec<u8> {
 /// The headers of a gRPC call in HPACK: method and scheme as indexed fields, the others as literals.
 pub fn header_block(path: &str) -> Vec<u8> {
     let mut block = vec![0x83, 0x86];
-    let literals = [
-        (&[0x04][..], path),
-        (&[0x01], "abuse"),
-        (&[0x0f, 0x10], "application/grpc"),
-    ];
+    let literals = [(&[0x04][..], path), (&[0x01], "abuse"), (&[0x0f, 0x10], "application/grpc")];
     for (name, value) in literals {
         block.extend(name);
         block.push(value.len() as u8);

@@ -45,10 +45,7 @@ pub async fn run(endpoint: &str, pid: Option<u32>, plan: Plan) -> Result<(), Fai
     let mut connections = Vec::new();
     for number in 0..plan.connections {
         let mut connection = connect(address, number).await?;
-        let request = RangeRequest {
-            key: "idle".into(),
-            ..Default::default()
-        };
+        let request = RangeRequest { key: "idle".into(), ..Default::default() };
         connection.call(RANGE, &request).await?;
         while !matches!(connection.next().await?, (http2::HEADERS, flags, _) if flags & http2::END_STREAM != 0)
         {
@@ -83,9 +80,7 @@ async fn watch(connection: &mut Connection, first: usize, count: usize) -> Resul
                 key: format!("/registry/pods/default/{:08}", first + number).into(),
                 ..Default::default()
             };
-            let request = WatchRequest {
-                request_union: Some(RequestUnion::CreateRequest(create)),
-            };
+            let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
             http2::frame(http2::DATA, 0, stream, &http2::grpc_message(&request))
         });
         connection.send(&creates.collect::<Vec<u8>>()).await?;

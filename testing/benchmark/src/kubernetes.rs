@@ -60,19 +60,14 @@ impl Plan {
             let factor = (f64::from(step) / f64::from(self.steps_per_doubling)).exp2();
             ((f64::from(self.nodes) * factor) as u64).next_multiple_of(mix::GROUP_NODES)
         };
-        (0..)
-            .map(size)
-            .take_while(|nodes| *nodes <= self.max_nodes.into())
+        (0..).map(size).take_while(|nodes| *nodes <= self.max_nodes.into())
     }
 }
 
 /// Prints a line for each attempt, and then the figures of the largest size that was carried.
 pub async fn run(target: &Target, plan: Plan) -> Result<(), Failure> {
     // The API servers' caches have their own thread, so that decoding a list does not delay the writes.
-    let caches = Builder::new_multi_thread()
-        .worker_threads(1)
-        .enable_all()
-        .build()?;
+    let caches = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let outcome = search(target, &plan, caches.handle()).await;
     caches.shutdown_background();
     outcome
@@ -155,10 +150,7 @@ async fn measure(
     let mebibytes = |field| (process::memory_field(&servers, field) >> 20) as f64;
     let figures = vec![
         ("nodes", objects.nodes() as f64),
-        (
-            "writes per second",
-            latencies.len() as f64 / elapsed.as_secs_f64(),
-        ),
+        ("writes per second", latencies.len() as f64 / elapsed.as_secs_f64()),
         ("p50, ms", millis(50.0)),
         ("p99, ms", millis(99.0)),
         ("slowest, ms", millis(100.0)),
@@ -178,13 +170,7 @@ mod tests {
 
     #[test]
     fn kubernetes_grows_in_whole_groups_up_to_the_most_nodes() {
-        let plan = Plan {
-            nodes: 1_250,
-            max_nodes: 5_000,
-            steps_per_doubling: 2,
-            seconds: 1,
-            limit_ms: 50,
-        };
+        let plan = Plan { nodes: 1_250, max_nodes: 5_000, steps_per_doubling: 2, seconds: 1, limit_ms: 50 };
         assert!(plan.sizes().eq([1_250, 1_800, 2_500, 3_550, 5_000]));
     }
 }

@@ -48,12 +48,7 @@ struct Options {
 #[derive(Args)]
 struct Target {
     /// Servers to use, round robin by connection.
-    #[arg(
-        long,
-        value_delimiter = ',',
-        default_value = "http://127.0.0.1:2379",
-        global = true
-    )]
+    #[arg(long, value_delimiter = ',', default_value = "http://127.0.0.1:2379", global = true)]
     endpoints: Vec<String>,
     /// Use only the endpoints of the members with this role.
     #[arg(long, value_enum, global = true)]
@@ -257,14 +252,9 @@ fn main() -> ExitCode {
     let options = Options::parse();
     let runtime = match options.target.threads {
         0 | 1 => tokio::runtime::Builder::new_current_thread().enable_all().build(),
-        threads => tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(threads)
-            .enable_all()
-            .build(),
+        threads => tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build(),
     };
-    let outcome = runtime
-        .map_err(Failure::from)
-        .and_then(|runtime| runtime.block_on(run(options)));
+    let outcome = runtime.map_err(Failure::from).and_then(|runtime| runtime.block_on(run(options)));
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -289,39 +279,16 @@ async fn run(options: Options) -> Result<(), Failure> {
         Command::TxnPut { keys, txn_ops } => workload::put(&load, &clients, keys, Some(txn_ops)).await,
         Command::TxnUpdate(keys) => workload::update(&load, &clients, keys).await,
         Command::Wait { seconds } => load.wait(seconds).await,
-        Command::Range {
-            key,
-            range_end,
-            total,
-            consistency,
-            limit,
-            key_space_size,
-            key_size,
-            rate,
-        } => {
+        Command::Range { key, range_end, total, consistency, limit, key_space_size, key_size, rate } => {
             let serializable = match consistency.as_str() {
                 "l" => false,
                 "s" => true,
                 other => return Err(format!("--consistency must be l or s, not {other:?}").into()),
             };
-            let range = workload::Range {
-                key,
-                range_end,
-                limit,
-                serializable,
-                key_space_size,
-                key_size,
-            };
+            let range = workload::Range { key, range_end, limit, serializable, key_space_size, key_size };
             workload::range(&load, &clients, range, total, rate).await
         }
-        Command::Watch {
-            streams,
-            watch_per_stream,
-            watched_key_total,
-            put_total,
-            put_rate,
-            val_size,
-        } => {
+        Command::Watch { streams, watch_per_stream, watched_key_total, put_total, put_rate, val_size } => {
             let plan = workload::Watch {
                 streams,
                 per_stream: watch_per_stream,
@@ -332,13 +299,7 @@ async fn run(options: Options) -> Result<(), Failure> {
             };
             workload::watch(&load, &clients, plan).await
         }
-        Command::WatchLatency {
-            streams,
-            watchers_per_stream,
-            put_total,
-            put_rate,
-            val_size,
-        } => {
+        Command::WatchLatency { streams, watchers_per_stream, put_total, put_rate, val_size } => {
             let plan = workload::Watch {
                 streams,
                 per_stream: watchers_per_stream,

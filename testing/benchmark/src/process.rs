@@ -127,9 +127,7 @@ fn cpu_of(directory: &Path) -> Option<Duration> {
 
 /// A number in /proc/PID/status.
 fn status_field(status: &str, name: &str) -> Option<u64> {
-    let line = status
-        .lines()
-        .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
+    let line = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
     line.split_whitespace().next()?.parse().ok()
 }
 

@@ -38,9 +38,7 @@ pub async fn run(load: &Load, clients: &Clients, total: u64) -> Result<(), Failu
         let (id, renewals) = (leases[number], renewals.clone());
         move |_| renew(renewals.clone(), id)
     };
-    load.run(clients, total, 0, caller)
-        .await?
-        .print("keepalive", &load.servers);
+    load.run(clients, total, 0, caller).await?.print("keepalive", &load.servers);
     Ok(())
 }
 
@@ -49,9 +47,7 @@ async fn renew(renewals: mpsc::Sender<(i64, Reply)>, id: i64) -> Result<(), Stat
     let _ = renewals.send((id, reply)).await;
     match response.await {
         Ok(response) if response.id == id && response.ttl > 0 => Ok(()),
-        Ok(response) => Err(Status::internal(format!(
-            "the response about lease {id} is {response:?}"
-        ))),
+        Ok(response) => Err(Status::internal(format!("the response about lease {id} is {response:?}"))),
         Err(_) => Err(Status::unavailable("the keep-alive stream ended")),
     }
 }

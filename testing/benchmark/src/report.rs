@@ -37,11 +37,7 @@ impl Measured {
         let total: Duration = self.latencies.iter().sum();
         println!("{:<24}{}", "latency mean", millis(total / count as u32));
         for percent in [50.0, 90.0, 99.0, 99.9, 100.0] {
-            println!(
-                "{:<24}{}",
-                format!("latency p{percent}"),
-                millis(percentile(&self.latencies, percent))
-            );
+            println!("{:<24}{}", format!("latency p{percent}"), millis(percentile(&self.latencies, percent)));
         }
         if let Some(cpu) = self.server_cpu {
             println!("{:<24}{:.3} s", "server CPU", cpu.as_secs_f64());
@@ -53,12 +49,7 @@ impl Measured {
         }
         print_counts(&self.counts, count as u64, unit);
         if let Some((now, peak)) = process::memory(servers) {
-            println!(
-                "{:<24}{} MiB, peak {} MiB",
-                "server memory",
-                now >> 20,
-                peak >> 20
-            );
+            println!("{:<24}{} MiB, peak {} MiB", "server memory", now >> 20, peak >> 20);
         }
     }
 }
@@ -66,11 +57,7 @@ impl Measured {
 /// Prints each count divided by a number of `unit`s.
 pub fn print_counts(counts: &Counts, units: u64, unit: &str) {
     for (name, count) in counts {
-        println!(
-            "{:<23} {:.3}",
-            format!("{name} per {unit}"),
-            *count as f64 / units as f64
-        );
+        println!("{:<23} {:.3}", format!("{name} per {unit}"), *count as f64 / units as f64);
     }
 }
 

@@ -34,11 +34,7 @@ impl Keys {
     /// The key of request `number`.
     fn key(&self, number: u64) -> Bytes {
         let (space, number) = (self.key_space_size.max(1), self.first_key + number);
-        let chosen = if self.sequential_keys {
-            number % space
-        } else {
-            scatter(number) % space
-        };
+        let chosen = if self.sequential_keys { number % space } else { scatter(number) % space };
         numbered_key(chosen, self.key_size)
     }
 
@@ -80,10 +76,9 @@ pub async fn put(load: &Load, clients: &Clients, keys: Keys, txn_ops: Option<u64
                 async move {
                     match txn_ops {
                         None => kv.put(put(number)).await.map(drop),
-                        Some(ops) => kv
-                            .txn(txn_of_puts((0..ops).map(|op| put(number * ops + op))))
-                            .await
-                            .map(drop),
+                        Some(ops) => {
+                            kv.txn(txn_of_puts((0..ops).map(|op| put(number * ops + op)))).await.map(drop)
+                        }
                     }
                 }
             }
@@ -94,13 +89,8 @@ pub async fn put(load: &Load, clients: &Clients, keys: Keys, txn_ops: Option<u64
 }
 
 pub fn txn_of_puts(puts: impl Iterator<Item = PutRequest>) -> TxnRequest {
-    let operation = |put| RequestOp {
-        request: Some(request_op::Request::RequestPut(put)),
-    };
-    TxnRequest {
-        success: puts.map(operation).collect(),
-        ..Default::default()
-    }
+    let operation = |put| RequestOp { request: Some(request_op::Request::RequestPut(put)) };
+    TxnRequest { success: puts.map(operation).collect(), ..Default::default() }
 }
 
 /// Writes keys as Kubernetes updates objects: on condition that the key has the mod revision last seen.
@@ -124,9 +114,8 @@ pub async fn update(load: &Load, clients: &Clients, keys: Keys) -> Result<(), Fa
 
 /// The mod revision of each key that the load writes; 0 if the key does not exist.
 async fn mod_revisions(channel: Channel, keys: &Keys) -> Result<BTreeMap<Bytes, AtomicI64>, Failure> {
-    let mut revisions: BTreeMap<_, _> = (0..keys.total)
-        .map(|number| (keys.key(number), AtomicI64::new(0)))
-        .collect();
+    let mut revisions: BTreeMap<_, _> =
+        (0..keys.total).map(|number| (keys.key(number), AtomicI64::new(0))).collect();
     let all = RangeRequest {
         key: "0".into(),
         // Keys consist of digits, and the colon follows the 9.
@@ -150,17 +139,12 @@ pub async fn update_key(channel: Channel, put: &PutRequest, known: &AtomicI64) -
     loop {
         let response = kv.txn(conditional_put(put.clone(), revision)).await?.into_inner();
         if response.succeeded {
-            known.fetch_max(
-                response.header.map_or(0, |header| header.revision),
-                Ordering::Relaxed,
-            );
+            known.fetch_max(response.header.map_or(0, |header| header.revision), Ordering::Relaxed);
             return Ok(());
         }
         let Some(Response::ResponseRange(range)) = response.responses.into_iter().find_map(|op| op.response)
         else {
-            return Err(tonic::Status::internal(
-                "the failed transaction has not read the key",
-            ));
+            return Err(tonic::Status::internal("the failed transaction has not read the key"));
         };
         revision = range.kvs.first().map_or(0, |found| found.mod_revision);
     }
@@ -175,15 +159,10 @@ pub fn conditional_put(put: PutRequest, mod_revision: i64) -> TxnRequest {
         target_union: Some(TargetUnion::ModRevision(mod_revision)),
         ..Default::default()
     };
-    let read = RangeRequest {
-        key: put.key.clone(),
-        ..Default::default()
-    };
+    let read = RangeRequest { key: put.key.clone(), ..Default::default() };
     TxnRequest {
         compare: vec![compare],
-        failure: vec![RequestOp {
-            request: Some(request_op::Request::RequestRange(read)),
-        }],
+        failure: vec![RequestOp { request: Some(request_op::Request::RequestRange(read)) }],
         ..txn_of_puts([put].into_iter())
     }
 }
@@ -263,28 +242,17 @@ pub async fn watch(load: &Load, clients: &Clients, plan: Watch) -> Result<(), Fa
     let start = Instant::now();
     let received = Arc::new(AtomicU64::new(0));
     let (latency_in, mut latency_out) = mpsc::channel::<Vec<Duration>>(plan.streams.max(1));
-    let expected: u64 = (0..plan.puts)
-        .map(|put| plan.watchers_of(put as usize % plan.keys))
-        .sum();
+    let expected: u64 = (0..plan.puts).map(|put| plan.watchers_of(put as usize % plan.keys)).sum();
     let done = tokio::sync::watch::channel(());
     for stream in 0..plan.streams {
         let (requests, feed) = mpsc::channel(plan.per_stream.max(1));
         for watcher in 0..plan.per_stream {
             let key = plan.key((stream * plan.per_stream + watcher) % plan.keys);
-            let create = WatchCreateRequest {
-                key,
-                ..Default::default()
-            };
-            requests
-                .send(WatchRequest {
-                    request_union: Some(RequestUnion::CreateRequest(create)),
-                })
-                .await?;
+            let create = WatchCreateRequest { key, ..Default::default() };
+            requests.send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).await?;
         }
-        let mut responses = WatchClient::new(clients.channel(stream))
-            .watch(ReceiverStream::new(feed))
-            .await?
-            .into_inner();
+        let mut responses =
+            WatchClient::new(clients.channel(stream)).watch(ReceiverStream::new(feed)).await?.into_inner();
         for _ in 0..plan.per_stream {
             let response = responses.message().await?.ok_or("the watch stream ended early")?;
             if !response.created || response.canceled {
@@ -302,10 +270,7 @@ pub async fn watch(load: &Load, clients: &Clients, plan: Watch) -> Result<(), Fa
                 };
                 let Some(Ok(response)) = response else { break };
                 for event in &response.events {
-                    let sent = event
-                        .kv
-                        .as_ref()
-                        .and_then(|kv| kv.value.first_chunk::<8>().copied());
+                    let sent = event.kv.as_ref().and_then(|kv| kv.value.first_chunk::<8>().copied());
                     let sent = Duration::from_nanos(sent.map_or(0, u64::from_be_bytes));
                     latencies.push(start.elapsed().saturating_sub(sent));
                 }
@@ -329,22 +294,13 @@ pub async fn watch(load: &Load, clients: &Clients, plan: Watch) -> Result<(), Fa
                 let key = keys[number as usize % keys.len()].clone();
                 let mut value = vec![b'v'; val_size];
                 value[..8].copy_from_slice(&(start.elapsed().as_nanos() as u64).to_be_bytes());
-                let put = PutRequest {
-                    key,
-                    value: value.into(),
-                    ..Default::default()
-                };
+                let put = PutRequest { key, value: value.into(), ..Default::default() };
                 async move { kv.put(put).await.map(drop) }
             }
         })
         .await?;
     if puts.failed.0 > 0 {
-        return Err(format!(
-            "{} puts failed: {}",
-            puts.failed.0,
-            puts.failed.1.unwrap_or_default()
-        )
-        .into());
+        return Err(format!("{} puts failed: {}", puts.failed.0, puts.failed.1.unwrap_or_default()).into());
     }
     let bar = load.bar(expected);
     while received.load(Ordering::Acquire) < expected {
@@ -361,14 +317,8 @@ pub async fn watch(load: &Load, clients: &Clients, plan: Watch) -> Result<(), Fa
     }
     puts.print("put", &[]);
     println!();
-    Measured {
-        latencies,
-        elapsed,
-        server_cpu,
-        counts: Vec::new(),
-        failed: (0, None),
-    }
-    .print("event", &load.servers);
+    Measured { latencies, elapsed, server_cpu, counts: Vec::new(), failed: (0, None) }
+        .print("event", &load.servers);
     Ok(())
 }
 
@@ -393,17 +343,10 @@ pub async fn lease_keepalive(load: &Load, clients: &Clients, total: u64, rate: u
     let mut sessions = Vec::new();
     for caller in 0..clients.callers() {
         let mut client = LeaseClient::new(clients.channel(caller));
-        let lease = client
-            .lease_grant(LeaseGrantRequest { ttl: 100, id: 0 })
-            .await?
-            .into_inner()
-            .id;
+        let lease = client.lease_grant(LeaseGrantRequest { ttl: 100, id: 0 }).await?.into_inner().id;
         let (requests, feed) = mpsc::channel(STREAM_BUFFER);
         requests.send(LeaseKeepAliveRequest { id: lease }).await?;
-        let mut responses = client
-            .lease_keep_alive(ReceiverStream::new(feed))
-            .await?
-            .into_inner();
+        let mut responses = client.lease_keep_alive(ReceiverStream::new(feed)).await?.into_inner();
         responses.message().await?;
         sessions.push((lease, requests, Arc::new(tokio::sync::Mutex::new(responses))));
     }
@@ -414,10 +357,7 @@ pub async fn lease_keepalive(load: &Load, clients: &Clients, total: u64, rate: u
                 let (requests, responses) = (requests.clone(), responses.clone());
                 async move {
                     let gone = || tonic::Status::unavailable("the keep-alive stream ended");
-                    requests
-                        .send(LeaseKeepAliveRequest { id: lease })
-                        .await
-                        .map_err(|_| gone())?;
+                    requests.send(LeaseKeepAliveRequest { id: lease }).await.map_err(|_| gone())?;
                     match responses.lock().await.message().await? {
                         Some(response) if response.ttl > 0 => Ok(()),
                         Some(_) => Err(tonic::Status::not_found("the lease has expired")),

@@ -41,10 +41,7 @@ pub async fn run(tls: &TlsFiles, endpoints: &[String], signal: &str) -> Result<(
         let writers = members.iter().cloned().map(move |member| async move {
             let mut kv = KvClient::new(member);
             while written.load(Ordering::Relaxed) < count && start.elapsed() < TIMEOUT {
-                let put = PutRequest {
-                    key: "gap".into(),
-                    ..PutRequest::default()
-                };
+                let put = PutRequest { key: "gap".into(), ..PutRequest::default() };
                 if let Ok(Ok(_)) = timeout(WRITE_TIMEOUT, kv.put(put)).await {
                     written.fetch_add(1, Ordering::Relaxed);
                     let now = start.elapsed().as_micros() as u64;

@@ -67,15 +67,9 @@ impl Browser {
                 "there is no Chromium (Debian's packages chromium and chromium-driver)".into(),
             )
         })?;
-        let output = driver
-            .stdout
-            .take()
-            .ok_or("the driver has no output".to_owned())?;
-        let mut browser = Browser {
-            driver,
-            address: SocketAddr::from(([127, 0, 0, 1], port)),
-            session: String::new(),
-        };
+        let output = driver.stdout.take().ok_or("the driver has no output".to_owned())?;
+        let mut browser =
+            Browser { driver, address: SocketAddr::from(([127, 0, 0, 1], port)), session: String::new() };
         wait_until_started(output)?;
         let arguments = [
             "--headless=new",
@@ -91,10 +85,7 @@ impl Browser {
         let capabilities =
             json!({"capabilities": {"alwaysMatch": {"goog:chromeOptions": {"args": arguments}}}});
         let session = browser.request("/session", capabilities).await?;
-        session["sessionId"]
-            .as_str()
-            .unwrap_or_default()
-            .clone_into(&mut browser.session);
+        session["sessionId"].as_str().unwrap_or_default().clone_into(&mut browser.session);
         Ok(browser)
     }
 
@@ -111,8 +102,7 @@ impl Browser {
     }
 
     async fn command(&self, command: &str, body: Value) -> Result<Value, String> {
-        self.request(&format!("/session/{}/{command}", self.session), body)
-            .await
+        self.request(&format!("/session/{}/{command}", self.session), body).await
     }
 
     pub async fn open(&self, url: &str) -> Result<(), String> {
@@ -121,8 +111,7 @@ impl Browser {
 
     /// Runs the body of a function in the page, and returns its result.
     pub async fn run(&self, script: &str) -> Result<Value, String> {
-        self.command("execute/sync", json!({"script": script, "args": []}))
-            .await
+        self.command("execute/sync", json!({"script": script, "args": []})).await
     }
 
     /// Presses keys one after the other, as on a keyboard. [`ENTER`] and [`TAB`] are among them.
@@ -136,11 +125,9 @@ impl Browser {
 
     /// Waits until an expression is true in the page.
     pub async fn wait_for(&self, expression: &str) -> Result<(), String> {
-        eventually(expression, async || {
-            match self.run(&format!("return Boolean({expression})")).await? {
-                Value::Bool(true) => Ok(()),
-                _ => Err(self.text().await?),
-            }
+        eventually(expression, async || match self.run(&format!("return Boolean({expression})")).await? {
+            Value::Bool(true) => Ok(()),
+            _ => Err(self.text().await?),
         })
         .await
     }

@@ -52,12 +52,7 @@ impl Cluster {
             .enumerate()
             .map(|(number, (ports, advertised))| entry(&name(number), ports.at(*advertised)))
             .collect();
-        let mut cluster = Self {
-            members: Vec::new(),
-            network,
-            flags: flags.to_vec(),
-            root: User::root(),
-        };
+        let mut cluster = Self { members: Vec::new(), network, flags: flags.to_vec(), root: User::root() };
         for (number, (binary, (ports, advertised))) in binaries.iter().zip(ports).enumerate() {
             let member = MemberConfig {
                 name: name(number),
@@ -77,11 +72,7 @@ impl Cluster {
     }
 
     fn push(&mut self, server: Server) {
-        self.members.push(Member {
-            server,
-            id: 0,
-            is_running: false,
-        });
+        self.members.push(Member { server, id: 0, is_running: false });
     }
 
     /// The number of members, including removed ones.
@@ -104,9 +95,7 @@ impl Cluster {
 
     /// The members that respond to clients.
     pub fn running(&self) -> Vec<usize> {
-        (0..self.len())
-            .filter(|number| self.members[*number].is_running)
-            .collect()
+        (0..self.len()).filter(|number| self.members[*number].is_running).collect()
     }
 
     /// The addresses for clients of all running members.
@@ -230,9 +219,7 @@ impl Cluster {
             }
             leaders.dedup();
             let agreed = group.iter().find(|number| leaders == [self.id(**number)]);
-            agreed
-                .copied()
-                .ok_or_else(|| format!("they name {leaders:x?}, with {:x?}", self.ids()))
+            agreed.copied().ok_or_else(|| format!("they name {leaders:x?}, with {:x?}", self.ids()))
         })
         .await
     }
@@ -260,9 +247,7 @@ impl Cluster {
             if leader == number {
                 return Ok(());
             }
-            let request = MoveLeaderRequest {
-                target_id: self.id(number),
-            };
+            let request = MoveLeaderRequest { target_id: self.id(number) };
             let moved = self.call(leader, request, async |at, request| {
                 MaintenanceClient::new(at).move_leader(request).await
             });
@@ -298,18 +283,11 @@ impl Cluster {
 
     async fn join(&mut self, number: usize, learner: bool) -> Result<(), String> {
         let url = self.server(number).peer_url();
-        let request = MemberAddRequest {
-            peer_ur_ls: vec![url],
-            is_learner: learner,
-            ..Default::default()
-        };
+        let request = MemberAddRequest { peer_ur_ls: vec![url], is_learner: learner, ..Default::default() };
         let added = self
-            .member_change(
-                "a member is added",
-                "Peer URLs already exists",
-                request,
-                async |at, request| ClusterClient::new(at).member_add(request).await,
-            )
+            .member_change("a member is added", "Peer URLs already exists", request, async |at, request| {
+                ClusterClient::new(at).member_add(request).await
+            })
             .await;
         // If there is no response, an earlier attempt succeeded, but its response was lost.
         let members = match added? {
@@ -335,10 +313,7 @@ impl Cluster {
         let cluster: Vec<_> = members
             .iter()
             .flat_map(|member| {
-                let known = self
-                    .members
-                    .iter()
-                    .find(|other| member.peer_ur_ls == [other.server.peer_url()]);
+                let known = self.members.iter().find(|other| member.peer_ur_ls == [other.server.peer_url()]);
                 known.map(|other| format!("{}={}", other.server.name(), other.server.peer_url()))
             })
             .collect();
@@ -357,12 +332,9 @@ impl Cluster {
         let request = MemberRemoveRequest { id: self.id(number) };
         let running = self.members[number].is_running;
         self.members[number].is_running = false;
-        self.member_change(
-            "a member is removed",
-            "member not found",
-            request,
-            async |at, request| ClusterClient::new(at).member_remove(request).await,
-        )
+        self.member_change("a member is removed", "member not found", request, async |at, request| {
+            ClusterClient::new(at).member_remove(request).await
+        })
         .await?;
         if running {
             self.members[number].server.wait_for_exit().await?;
@@ -412,9 +384,8 @@ impl Cluster {
         eventually("the members are listed", async || {
             let leader = self.leader().await?;
             let request = MemberListRequest { linearizable: true };
-            let list = self.call(leader, request, async |at, request| {
-                ClusterClient::new(at).member_list(request).await
-            });
+            let list = self
+                .call(leader, request, async |at, request| ClusterClient::new(at).member_list(request).await);
             let list = list.await.map_err(|status| status.to_string())?;
             Ok(list.members)
         })
@@ -455,9 +426,7 @@ impl Cluster {
             hashes.dedup();
             match hashes.len() {
                 1 => Ok(()),
-                _ => Err(format!(
-                    "hash and compacted revision at revision {revision}: {before:?}"
-                )),
+                _ => Err(format!("hash and compacted revision at revision {revision}: {before:?}")),
             }
         })
         .await
@@ -467,12 +436,9 @@ impl Cluster {
     /// the hash is that of the current revision.
     async fn hash(&self, number: usize, revision: i64) -> Result<(i64, u32, i64), String> {
         let request = HashKvRequest { revision };
-        let response = self.call(number, request, async |at, request| {
-            MaintenanceClient::new(at).hash_kv(request).await
-        });
-        let response = response
-            .await
-            .map_err(|status| format!("m{}: {status}", number + 1))?;
+        let response =
+            self.call(number, request, async |at, request| MaintenanceClient::new(at).hash_kv(request).await);
+        let response = response.await.map_err(|status| format!("m{}: {status}", number + 1))?;
         let current = response.header.unwrap_or_default().revision;
         Ok((current, response.hash, response.compact_revision))
     }
@@ -483,9 +449,7 @@ impl Cluster {
         let response = http::request(ports.at(ports.metrics), "GET", "/metrics", "").await;
         let body = response.map_err(|e| e.to_string())?.body;
         let text = String::from_utf8_lossy(&body);
-        let samples = text
-            .lines()
-            .filter(|line| line.starts_with("etcd_network_snapshot_receive_success{"));
+        let samples = text.lines().filter(|line| line.starts_with("etcd_network_snapshot_receive_success{"));
         let counts = samples.filter_map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok());
         Ok(counts.sum::<f64>() as u64)
     }

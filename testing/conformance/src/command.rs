@@ -8,20 +8,13 @@ use testkit::tools::Tools;
 
 /// Runs a command to its end. Returns its standard output, or an error with its standard error output.
 pub fn run(binary: &Path, arguments: &[&str]) -> Result<String, String> {
-    let output = Command::new(binary)
-        .args(arguments)
-        .output()
-        .map_err(|e| format!("{}: {e}", binary.display()))?;
+    let output =
+        Command::new(binary).args(arguments).output().map_err(|e| format!("{}: {e}", binary.display()))?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     if output.status.success() {
         Ok(text(&output.stdout))
     } else {
-        Err(format!(
-            "{} {}: {}",
-            binary.display(),
-            arguments.join(" "),
-            text(&output.stderr)
-        ))
+        Err(format!("{} {}: {}", binary.display(), arguments.join(" "), text(&output.stderr)))
     }
 }
 

@@ -62,11 +62,7 @@ impl Round {
             outcome: Outcome::Seen(revision, keys.clone()),
         });
         let counts = history::check(&self.keys, &self.writes, history)?;
-        let next = Self {
-            revision,
-            keys,
-            writes: Vec::new(),
-        };
+        let next = Self { revision, keys, writes: Vec::new() };
         Ok((next, counts))
     }
 }
@@ -93,17 +89,12 @@ pub async fn rounds(binary: &Path, rounds: usize, seed: u64) -> Result<usize, St
     // A short election timeout makes restarts quick.
     let flags = ["--heartbeat-interval=20", "--election-timeout=200"].map(str::to_owned);
     let mut server = Server::start(binary, &flags).await?;
-    let mut round = Round {
-        revision: 1,
-        ..Round::default()
-    };
+    let mut round = Round { revision: 1, ..Round::default() };
     let mut writes = 0;
     for number in 0..rounds {
         let failed = |error| format!("round {number} of seed {seed}: {error}");
         let begin = round.revision;
-        write_and_kill(&mut server, &mut round, &mut random, number)
-            .await
-            .map_err(failed)?;
+        write_and_kill(&mut server, &mut round, &mut random, number).await.map_err(failed)?;
         if random.random_ratio(1, 4) {
             // The server is killed again while it recovers.
             server.spawn().map_err(failed)?;
@@ -136,14 +127,8 @@ async fn write_and_kill(
     if number > 0 {
         // The history before this round has been checked. The server still removes it while the clients
         // write.
-        let request = CompactionRequest {
-            revision: round.revision,
-            physical: random.random(),
-        };
-        KvClient::new(channel.clone())
-            .compact(request)
-            .await
-            .map_err(|status| status.to_string())?;
+        let request = CompactionRequest { revision: round.revision, physical: random.random() };
+        KvClient::new(channel.clone()).compact(request).await.map_err(|status| status.to_string())?;
     }
     let progress = Arc::new(Progress {
         missing: AtomicUsize::new(random.random_range(1..=WRITES_MAX)),
@@ -152,24 +137,10 @@ async fn write_and_kill(
     let writers: Vec<_> = (0..WRITERS)
         .map(|writer| {
             let prefix = format!("{writer}/");
-            let existing = round
-                .keys
-                .keys()
-                .filter(|key| key.starts_with(&prefix))
-                .cloned()
-                .collect();
+            let existing = round.keys.keys().filter(|key| key.starts_with(&prefix)).cloned().collect();
             let random = StdRng::seed_from_u64(random.random());
             let kv = KvClient::new(channel.clone());
-            tokio::spawn(
-                Writer {
-                    prefix,
-                    existing,
-                    round: number,
-                    kv,
-                    random,
-                }
-                .work(progress.clone()),
-            )
+            tokio::spawn(Writer { prefix, existing, round: number, kv, random }.work(progress.clone()))
         })
         .collect();
     progress.enough.notified().await;
@@ -189,11 +160,8 @@ struct Progress {
 
 impl Progress {
     fn one_more(&self) {
-        let before = self
-            .missing
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |missing| {
-                missing.checked_sub(1)
-            });
+        let before =
+            self.missing.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |missing| missing.checked_sub(1));
         if before == Ok(1) {
             self.enough.notify_one();
         }
@@ -215,10 +183,7 @@ impl Writer {
         let mut writes = Vec::new();
         for count in 0.. {
             let change = self.change(count);
-            let request = TxnRequest {
-                success: operations(&change),
-                ..TxnRequest::default()
-            };
+            let request = TxnRequest { success: operations(&change), ..TxnRequest::default() };
             let result = self.kv.txn(request).await;
             let outcome = result.map_or(Outcome::Unknown, |response| {
                 Outcome::Written(response.into_inner().header.map_or(0, |header| header.revision))
@@ -248,10 +213,7 @@ impl Writer {
             let delete = self.existing.contains(&key) && self.random.random_ratio(1, 3);
             change.insert(key, (!delete).then(|| value.clone()));
         }
-        if let (Some(first), true) = (
-            change.keys().next().cloned(),
-            change.values().all(Option::is_none),
-        ) {
+        if let (Some(first), true) = (change.keys().next().cloned(), change.values().all(Option::is_none)) {
             change.insert(first, Some(value));
         }
         for (key, value) in &change {
@@ -269,45 +231,25 @@ pub(crate) fn operations(change: &Change) -> Vec<RequestOp> {
     let operation = |(key, value): (&String, &Option<String>)| {
         let key = key.clone().into();
         match value.clone() {
-            Some(value) => Request::RequestPut(PutRequest {
-                key,
-                value: value.into(),
-                ..PutRequest::default()
-            }),
-            None => Request::RequestDeleteRange(DeleteRangeRequest {
-                key,
-                ..DeleteRangeRequest::default()
-            }),
+            Some(value) => {
+                Request::RequestPut(PutRequest { key, value: value.into(), ..PutRequest::default() })
+            }
+            None => Request::RequestDeleteRange(DeleteRangeRequest { key, ..DeleteRangeRequest::default() }),
         }
     };
-    change
-        .iter()
-        .map(|change| RequestOp {
-            request: Some(operation(change)),
-        })
-        .collect()
+    change.iter().map(|change| RequestOp { request: Some(operation(change)) }).collect()
 }
 
 /// The current revision, every change after `begin`, and all keys.
 async fn read_back(server: &Server, begin: i64) -> Result<(i64, BTreeMap<i64, Change>, Keys), String> {
     let channel = connect(server).await?;
     let all = || Bytes::from_static(b"\0");
-    let request = RangeRequest {
-        key: all(),
-        range_end: all(),
-        ..RangeRequest::default()
-    };
-    let response = KvClient::new(channel.clone())
-        .range(request)
-        .await
-        .map_err(|status| status.to_string())?;
+    let request = RangeRequest { key: all(), range_end: all(), ..RangeRequest::default() };
+    let response =
+        KvClient::new(channel.clone()).range(request).await.map_err(|status| status.to_string())?;
     let response = response.into_inner();
     let revision = response.header.map_or(0, |header| header.revision);
-    let keys = response
-        .kvs
-        .iter()
-        .map(|kv| (text(&kv.key), (text(&kv.value), kv.mod_revision)))
-        .collect();
+    let keys = response.kvs.iter().map(|kv| (text(&kv.key), (text(&kv.value), kv.mod_revision))).collect();
 
     let mut history = BTreeMap::<i64, Change>::new();
     if revision <= begin {
@@ -319,32 +261,22 @@ async fn read_back(server: &Server, begin: i64) -> Result<(i64, BTreeMap<i64, Ch
         start_revision: begin + 1,
         ..WatchCreateRequest::default()
     };
-    let requests = [WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(create)),
-    }];
+    let requests = [WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }];
     // The stream of requests does not end, because a server may cancel the watch at its end.
     let requests = stream::iter(requests).chain(stream::pending());
-    let responses = WatchClient::new(channel)
-        .watch(requests)
-        .await
-        .map_err(|status| status.to_string())?;
+    let responses = WatchClient::new(channel).watch(requests).await.map_err(|status| status.to_string())?;
     let mut responses = responses.into_inner();
     while history.last_key_value().is_none_or(|(last, _)| *last < revision) {
         let response = tokio::time::timeout(HISTORY_TIMEOUT, responses.message()).await;
         let response = response.map_err(|_| format!("no history after {:?}", history.last_key_value()))?;
-        let response = response
-            .map_err(|status| status.to_string())?
-            .ok_or("the watch ends")?;
+        let response = response.map_err(|status| status.to_string())?.ok_or("the watch ends")?;
         if response.canceled {
             return Err(format!("the watch from {} is cancelled: {response:?}", begin + 1));
         }
         for event in response.events {
             let kv = event.kv.ok_or("an event without a key")?;
             let value = (event.r#type == EventType::Put as i32).then(|| text(&kv.value));
-            history
-                .entry(kv.mod_revision)
-                .or_default()
-                .insert(text(&kv.key), value);
+            history.entry(kv.mod_revision).or_default().insert(text(&kv.key), value);
         }
     }
     Ok((revision, history, keys))
@@ -364,10 +296,7 @@ mod tests {
         Operation {
             begin: WRITING,
             end: WRITING,
-            call: Call::Write {
-                change: change(pairs),
-                guard: None,
-            },
+            call: Call::Write { change: change(pairs), guard: None },
             outcome,
         }
     }

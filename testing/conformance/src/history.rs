@@ -156,9 +156,7 @@ fn check_write(operation: &Operation, revision: i64, done: &Change, keys: &Keys)
     let Call::Write { change, guard } = &operation.call else {
         return wrong("a read has written");
     };
-    let effect = change
-        .iter()
-        .filter(|(key, value)| value.is_some() || keys.contains_key(*key));
+    let effect = change.iter().filter(|(key, value)| value.is_some() || keys.contains_key(*key));
     if !effect.eq(done) {
         return wrong("a write is not whole");
     }
@@ -180,9 +178,7 @@ fn check_read(operation: &Operation, seen: &Keys, keys: &Keys) -> Result<(), Str
         return Err(format!("the keys were {keys:?}, seen was {operation:?}"));
     }
     match &operation.call {
-        Call::Write {
-            guard: Some(guard), ..
-        } if !holds(guard, keys) => Ok(()),
+        Call::Write { guard: Some(guard), .. } if !holds(guard, keys) => Ok(()),
         Call::Write { .. } => Err(format!("refused although nothing was in its way: {operation:?}")),
         Call::Read => Ok(()),
     }
@@ -206,10 +202,7 @@ fn check_real_time(operations: &[Operation], revisions: &[Option<i64>]) -> Resul
     let mut latest: Option<(&Operation, i64)> = None;
     for (operation, revision) in begins {
         while let Some(ended) = ends.next_if(|(ended, _)| ended.end < operation.begin) {
-            latest = latest
-                .into_iter()
-                .chain([ended])
-                .max_by_key(|(_, revision)| *revision);
+            latest = latest.into_iter().chain([ended]).max_by_key(|(_, revision)| *revision);
         }
         let writes = !matches!(operation.outcome, Outcome::Seen(..));
         if let Some((before, bound)) = latest.filter(|(_, bound)| revision < *bound + i64::from(writes)) {
@@ -227,10 +220,7 @@ pub(crate) mod short {
     use super::*;
 
     pub fn change(pairs: &[(&str, Option<&str>)]) -> Change {
-        pairs
-            .iter()
-            .map(|(key, value)| ((*key).to_owned(), value.map(str::to_owned)))
-            .collect()
+        pairs.iter().map(|(key, value)| ((*key).to_owned(), value.map(str::to_owned))).collect()
     }
 
     pub fn keys(triples: &[(&str, &str, i64)]) -> Keys {
@@ -247,20 +237,12 @@ mod tests {
     use super::*;
 
     fn operation(begin: u64, end: u64, call: Call, outcome: Outcome) -> Operation {
-        Operation {
-            begin,
-            end,
-            call,
-            outcome,
-        }
+        Operation { begin, end, call, outcome }
     }
 
     fn write(pairs: &[(&str, Option<&str>)], guard: Option<(&str, i64)>) -> Call {
         let guard = guard.map(|(key, revision)| (key.to_owned(), revision));
-        Call::Write {
-            change: change(pairs),
-            guard,
-        }
+        Call::Write { change: change(pairs), guard }
     }
 
     /// Operations that are correct: a put, a put and a deletion without a response, a read, a refused write,
@@ -276,19 +258,11 @@ mod tests {
                 Outcome::Unknown,
             ),
             operation(3, 4, Call::Read, Outcome::Seen(6, keys(&[("a", "1", 5)]))),
-            operation(
-                5,
-                6,
-                write(&[("a", Some("3"))], Some(("a", 5))),
-                Outcome::Seen(8, now()),
-            ),
+            operation(5, 6, write(&[("a", Some("3"))], Some(("a", 5))), Outcome::Seen(8, now())),
             operation(5, NEVER, write(&[("a", Some("4"))], None), Outcome::Unknown),
             operation(7, 8, Call::Read, Outcome::Seen(8, now())),
         ];
-        let history = [
-            (5, change(&[("a", Some("1"))])),
-            (7, change(&[("a", None), ("b", Some("2"))])),
-        ];
+        let history = [(5, change(&[("a", Some("1"))])), (7, change(&[("a", None), ("b", Some("2"))]))];
         (operations, history.into())
     }
 
@@ -302,12 +276,7 @@ mod tests {
     #[test]
     fn check_accepts_a_linearizable_history() {
         let (operations, history) = good();
-        let counts = Counts {
-            written: 1,
-            refused: 1,
-            read: 2,
-            unknown: 2,
-        };
+        let counts = Counts { written: 1, refused: 1, read: 2, unknown: 2 };
         assert_eq!(check(&Keys::new(), &operations, &history), Ok(counts));
     }
 
@@ -371,12 +340,7 @@ mod tests {
     #[test]
     fn check_finds_writes_in_the_wrong_order() {
         let early = error_after(|operations, history| {
-            operations.push(operation(
-                20,
-                21,
-                write(&[("c", Some("5"))], None),
-                Outcome::Written(6),
-            ));
+            operations.push(operation(20, 21, write(&[("c", Some("5"))], None), Outcome::Written(6)));
             history.insert(6, change(&[("c", Some("5"))]));
             history.insert(7, change(&[("a", None), ("b", Some("2")), ("c", None)]));
             for operation in operations {

@@ -154,11 +154,7 @@ impl Load {
             tokio::spawn(client.work())
         });
         let watchers = (0..WATCHERS).map(|number| tokio::spawn(watch_all(shared.clone(), number)));
-        Self {
-            clients: clients.collect(),
-            watchers: watchers.collect(),
-            shared,
-        }
+        Self { clients: clients.collect(), watchers: watchers.collect(), shared }
     }
 
     /// Waits for this number of further writes.
@@ -250,14 +246,9 @@ fn check_equal(
 /// Makes a last write, so that watchers receive an event after all others. Returns its revision.
 async fn write_last(shared: &Shared) -> Result<i64, String> {
     let member = lock(&shared.members)[0];
-    let request = PutRequest {
-        key: FIRST_KEY.into(),
-        ..PutRequest::default()
-    };
+    let request = PutRequest { key: FIRST_KEY.into(), ..PutRequest::default() };
     let user = user();
-    let put = user.call(channel(member), request, async |at, request| {
-        KvClient::new(at).put(request).await
-    });
+    let put = user.call(channel(member), request, async |at, request| KvClient::new(at).put(request).await);
     let response = put.await;
     let response = response.map_err(|status| format!("the last write fails: {status}"))?;
     Ok(response.into_inner().header.map_or(0, |header| header.revision))
@@ -325,8 +316,7 @@ impl Client {
                     break;
                 }
                 if begin.elapsed() > OPERATION_TIMEOUT {
-                    self.shared
-                        .report_error(format!("a client tried in vain: {:?}", operations.last()));
+                    self.shared.report_error(format!("a client tried in vain: {:?}", operations.last()));
                     break;
                 }
                 self.at += 1;
@@ -372,8 +362,7 @@ impl Client {
             Ok(Err(status)) if NO_EFFECT.contains(&status.message()) => Outcome::Failed,
             Ok(Err(status)) => {
                 if is_unexpected(&status) {
-                    self.shared
-                        .report_error(format!("{call:?} was answered {status}"));
+                    self.shared.report_error(format!("{call:?} was answered {status}"));
                 }
                 Outcome::Unknown
             }
@@ -386,12 +375,7 @@ impl Client {
             self.seen = keys.clone();
         }
         let end = if outcome == Outcome::Unknown { NEVER } else { end };
-        Operation {
-            begin,
-            end,
-            call,
-            outcome,
-        }
+        Operation { begin, end, call, outcome }
     }
 
     async fn attempt(&mut self, call: &Call, timeout: Duration) -> Result<Outcome, Status> {
@@ -434,11 +418,7 @@ fn is_unexpected(status: &Status) -> bool {
 }
 
 async fn attempt(user: &User, member: Channel, call: &Call, timeout: Duration) -> Result<Outcome, Status> {
-    let read = || RangeRequest {
-        key: PREFIX.into(),
-        range_end: "load0".into(),
-        ..RangeRequest::default()
-    };
+    let read = || RangeRequest { key: PREFIX.into(), range_end: "load0".into(), ..RangeRequest::default() };
     let Call::Write { change, guard } = call else {
         let range = user.call(member, read(), async move |at, mut request| {
             request.set_timeout(timeout);
@@ -457,9 +437,7 @@ async fn attempt(user: &User, member: Channel, call: &Call, timeout: Duration) -
     let request = TxnRequest {
         compare: compare.collect(),
         success: operations(change),
-        failure: vec![RequestOp {
-            request: Some(Op::RequestRange(read())),
-        }],
+        failure: vec![RequestOp { request: Some(Op::RequestRange(read())) }],
     };
     let txn = user.call(member, request, async move |at, mut request| {
         request.set_timeout(timeout);
@@ -472,16 +450,12 @@ async fn attempt(user: &User, member: Channel, call: &Call, timeout: Duration) -
     }
     match response.responses.into_iter().next().and_then(|op| op.response) {
         Some(OpResponse::ResponseRange(range)) => Ok(seen(response.header, &range.kvs)),
-        other => Err(Status::data_loss(format!(
-            "the answer of a refused write is {other:?}"
-        ))),
+        other => Err(Status::data_loss(format!("the answer of a refused write is {other:?}"))),
     }
 }
 
 fn seen(header: Option<ResponseHeader>, kvs: &[KeyValue]) -> Outcome {
-    let keys = kvs
-        .iter()
-        .map(|kv| (text(&kv.key), (text(&kv.value), kv.mod_revision)));
+    let keys = kvs.iter().map(|kv| (text(&kv.key), (text(&kv.value), kv.mod_revision)));
     Outcome::Seen(header.map_or(0, |header| header.revision), keys.collect())
 }
 
@@ -522,15 +496,11 @@ async fn watch_member(
         start_revision: seen.load(Ordering::Relaxed) + 1,
         ..WatchCreateRequest::default()
     };
-    let request = WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(create)),
-    };
+    let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     // The stream of requests does not end, because a server may cancel the watch at its end.
     let mut requests = user.request(stream::iter([request]).chain(stream::pending()));
     if number.is_multiple_of(2) {
-        requests
-            .metadata_mut()
-            .insert("hasleader", tonic::metadata::MetadataValue::from_static("true"));
+        requests.metadata_mut().insert("hasleader", tonic::metadata::MetadataValue::from_static("true"));
     }
     let member = channel(member);
     let mut client = WatchClient::new(member.clone());
@@ -571,10 +541,7 @@ fn add_events(
     for event in response.events {
         let kv = event.kv.ok_or("an event without a key")?;
         if kv.mod_revision <= before || kv.mod_revision < latest {
-            return Err(format!(
-                "a watcher has seen {latest} and is told of {}: {kv:?}",
-                kv.mod_revision
-            ));
+            return Err(format!("a watcher has seen {latest} and is told of {}: {kv:?}", kv.mod_revision));
         }
         latest = kv.mod_revision;
         let value = (event.r#type == EventType::Put as i32).then(|| text(&kv.value));
@@ -585,9 +552,6 @@ fn add_events(
     }
     // The header of the response to a create has the store's revision.
     let header = response.header.filter(|_| !response.created);
-    seen.store(
-        latest.max(header.map_or(0, |header| header.revision)),
-        Ordering::Relaxed,
-    );
+    seen.store(latest.max(header.map_or(0, |header| header.revision)), Ordering::Relaxed);
     Ok(())
 }

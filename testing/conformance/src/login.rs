@@ -34,10 +34,7 @@ pub struct User {
 
 impl User {
     pub fn new(name: &str, password: &str) -> Self {
-        Self {
-            credentials: Some((name.to_owned(), password.to_owned())),
-            token: Mutex::default(),
-        }
+        Self { credentials: Some((name.to_owned(), password.to_owned())), token: Mutex::default() }
     }
 
     /// The user who may do everything.
@@ -47,18 +44,12 @@ impl User {
 
     /// A caller without a token.
     pub fn anonymous() -> Self {
-        Self {
-            credentials: None,
-            token: Mutex::default(),
-        }
+        Self { credentials: None, token: Mutex::default() }
     }
 
     /// A caller with a token that no member has given.
     pub fn with_forged_token() -> Self {
-        Self {
-            credentials: None,
-            token: Mutex::new(Some(AsciiMetadataValue::from_static("forged.1"))),
-        }
+        Self { credentials: None, token: Mutex::new(Some(AsciiMetadataValue::from_static("forged.1"))) }
     }
 
     /// Creates a request with the token.

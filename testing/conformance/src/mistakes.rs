@@ -62,10 +62,7 @@ pub fn run(tools: &Tools, seeds: &[u64], with_go: bool, parallel: usize) -> Resu
             if let Err(report) = result {
                 let report = format!("seed {seed}{}: {report}", if with_go { " with Go" } else { "" });
                 println!("\n{report}");
-                failed
-                    .lock()
-                    .expect("no thread panics with the lock")
-                    .push((*seed, report));
+                failed.lock().expect("no thread panics with the lock").push((*seed, report));
             }
         }
     };
@@ -103,8 +100,7 @@ fn run_sequence(tools: &Tools, plan: &Plan, with_go: bool, ports: SitePorts) -> 
         site.faults.extend(ended.err());
         let ledger = site.ledger.borrow();
         if ledger.checked_reads == 0 {
-            site.faults
-                .push("no read after the first mistake had an earlier write".into());
+            site.faults.push("no read after the first mistake had an earlier write".into());
         }
         if !site.faults.is_empty() {
             return Err(report(plan, &site));
@@ -112,17 +108,12 @@ fn run_sequence(tools: &Tools, plan: &Plan, with_go: bool, ports: SitePorts) -> 
         let checked = [
             ("sequences passed", 1),
             ("reads had earlier writes", ledger.checked_reads),
-            (
-                "endpoints were checked beside a healthy quorum",
-                site.client_checks,
-            ),
+            ("endpoints were checked beside a healthy quorum", site.client_checks),
             ("observations were compared with etcd", served.len()),
         ];
         let mut counts = Counts::from(checked.map(|(name, count)| (name.to_owned(), count)));
         for excuse in ledger.excuses() {
-            *counts
-                .entry(format!("reads lacked writes, with the excuse {excuse:?}"))
-                .or_default() += 1;
+            *counts.entry(format!("reads lacked writes, with the excuse {excuse:?}")).or_default() += 1;
         }
         Ok(counts)
     })
@@ -175,15 +166,9 @@ fn report(plan: &Plan, site: &Site) -> String {
 }
 
 fn save_logs(site: &Site) -> io::Result<PathBuf> {
-    let directory = tempfile::Builder::new()
-        .prefix("keelson-mistakes-")
-        .tempdir()?
-        .keep();
+    let directory = tempfile::Builder::new().prefix("keelson-mistakes-").tempdir()?.keep();
     for machine in &site.machines {
-        fs::write(
-            directory.join(format!("{}.log", machine.member)),
-            machine.all_logs().join("\n"),
-        )?;
+        fs::write(directory.join(format!("{}.log", machine.member)), machine.all_logs().join("\n"))?;
     }
     Ok(directory)
 }

@@ -40,10 +40,7 @@ impl Script {
 
     /// The calls of the script with the recorded responses.
     pub fn recorded(&self) -> Result<Vec<Step>, String> {
-        let mut replay = RecordedResponses {
-            lines: recorded_lines(&self.text),
-            steps: Vec::new(),
-        };
+        let mut replay = RecordedResponses { lines: recorded_lines(&self.text), steps: Vec::new() };
         goldenscript::generate(&mut replay, &self.text).map_err(|e| format!("{}: {e}", self.name))?;
         Ok(replay.steps)
     }
@@ -132,10 +129,7 @@ fn recorded_lines(text: &str) -> VecDeque<String> {
 
 /// All scripts.
 pub fn all() -> Vec<Script> {
-    ["", "gateway", "etcdctl", "cluster"]
-        .into_iter()
-        .flat_map(in_directory)
-        .collect()
+    ["", "gateway", "etcdctl", "cluster"].into_iter().flat_map(in_directory).collect()
 }
 
 /// The scripts in a directory of `scripts/`, sorted by name.
@@ -143,19 +137,13 @@ pub fn all() -> Vec<Script> {
 /// # Panics
 /// If the directory can't be read. It is part of the source code.
 pub fn in_directory(directory: &str) -> Vec<Script> {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("scripts")
-        .join(directory);
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts").join(directory);
     let mut scripts: Vec<_> = fs::read_dir(&directory)
         .expect("the scripts are part of the sources")
         .filter_map(|entry| Some(entry.ok()?.path()))
         .filter(|path| path.extension().is_some_and(|ending| ending == "txt"))
         .map(|path| Script {
-            name: path
-                .file_stem()
-                .unwrap_or_default()
-                .to_string_lossy()
-                .into_owned(),
+            name: path.file_stem().unwrap_or_default().to_string_lossy().into_owned(),
             text: fs::read_to_string(&path).expect("a script is text"),
             path,
         })
@@ -171,10 +159,7 @@ mod tests {
     #[test]
     fn recorded_responses_are_read_unchanged() {
         for script in all() {
-            let mut replay = RecordedResponses {
-                lines: recorded_lines(&script.text),
-                steps: Vec::new(),
-            };
+            let mut replay = RecordedResponses { lines: recorded_lines(&script.text), steps: Vec::new() };
             let text = goldenscript::generate(&mut replay, &script.text).unwrap();
             assert_eq!(text, script.text, "{}", script.name);
             assert!(replay.lines.is_empty(), "{}", script.name);
@@ -186,11 +171,7 @@ mod tests {
         for script in all() {
             let steps = script.steps().unwrap();
             assert!(script.text.starts_with("# "), "{}", script.name);
-            assert!(
-                steps.first().is_some_and(|(call, _)| call.starts_with("start")),
-                "{}",
-                script.name
-            );
+            assert!(steps.first().is_some_and(|(call, _)| call.starts_with("start")), "{}", script.name);
             assert!(steps.len() > 10, "{}", script.name);
         }
     }

@@ -22,10 +22,7 @@ impl SmallDisks {
     pub fn new() -> Result<Self, String> {
         let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
         fs::create_dir(directory.path().join("disk")).map_err(|error| error.to_string())?;
-        Ok(SmallDisks {
-            directory,
-            commands: 0,
-        })
+        Ok(SmallDisks { directory, commands: 0 })
     }
 
     pub fn mount_point(&self) -> PathBuf {
@@ -50,9 +47,7 @@ impl SmallDisks {
         write_script(&path, &script)?;
         match Command::new(&path).env("BINARY", "true").status() {
             Ok(status) if status.success() => Ok(path),
-            _ => Err(TrialError::Unsupported(
-                "this user may not mount a file system in a namespace".into(),
-            )),
+            _ => Err(TrialError::Unsupported("this user may not mount a file system in a namespace".into())),
         }
     }
 
@@ -91,11 +86,7 @@ impl SmallDisk {
     pub fn log_files(&self, ending: &str) -> Result<usize, String> {
         let entries = fs::read_dir(self.0.join("data/member/wal")).map_err(|error| error.to_string())?;
         // A file gets its length when its space is reserved.
-        let files = entries
-            .flatten()
-            .filter(|file| file.metadata().is_ok_and(|file| file.len() > 0));
-        Ok(files
-            .filter(|file| file.file_name().to_string_lossy().ends_with(ending))
-            .count())
+        let files = entries.flatten().filter(|file| file.metadata().is_ok_and(|file| file.len() > 0));
+        Ok(files.filter(|file| file.file_name().to_string_lossy().ends_with(ending)).count())
     }
 }

@@ -34,9 +34,7 @@ pub fn require_recorded_version(tools: &Tools) -> Result<(), TrialError> {
     if tools.reference_version.as_deref() == Ok(RECORDED_VERSION) {
         Ok(())
     } else {
-        Err(TrialError::Unsupported(format!(
-            "KEELSON_REFERENCE has to name etcd {RECORDED_VERSION}"
-        )))
+        Err(TrialError::Unsupported(format!("KEELSON_REFERENCE has to name etcd {RECORDED_VERSION}")))
     }
 }
 
@@ -54,27 +52,17 @@ impl Trial {
         name: impl Into<String>,
         work: impl FnOnce(&Tools) -> Result<(), E> + Send + 'static,
     ) -> Self {
-        Self {
-            name: name.into(),
-            needs_etcd: false,
-            work: Box::new(|tools| work(tools).map_err(Into::into)),
-        }
+        Self { name: name.into(), needs_etcd: false, work: Box::new(|tools| work(tools).map_err(Into::into)) }
     }
 
     /// Adds a group as the first part of the name.
     pub fn in_group(self, group: &str) -> Self {
-        Self {
-            name: format!("{group}::{}", self.name),
-            ..self
-        }
+        Self { name: format!("{group}::{}", self.name), ..self }
     }
 
     /// Makes the trial one that needs the real etcd.
     pub fn with_etcd(self) -> Self {
-        Self {
-            needs_etcd: true,
-            ..self
-        }
+        Self { needs_etcd: true, ..self }
     }
 
     /// Two trials with the same work: one for the server under test, the other for the real etcd.
@@ -85,10 +73,7 @@ impl Trial {
         let theirs = work.clone();
         [
             Self::new(name, move |tools| work(tools, &tools.ours)),
-            Self::new(format!("{name} (etcd)"), move |tools| {
-                theirs(tools, &tools.reference)
-            })
-            .with_etcd(),
+            Self::new(format!("{name} (etcd)"), move |tools| theirs(tools, &tools.reference)).with_etcd(),
         ]
     }
 
@@ -120,11 +105,7 @@ pub fn run(trials: impl IntoIterator<Item = Trial>) -> ExitCode {
                 Err(TrialError::Failed(error)) => Err(Failed::from(error)),
             }
         };
-        let kind = if trial.needs_etcd {
-            "needs the real etcd"
-        } else {
-            ""
-        };
+        let kind = if trial.needs_etcd { "needs the real etcd" } else { "" };
         libtest_mimic::Trial::ignorable_test(trial.name, run)
             .with_kind(kind)
             .with_ignored_flag(trial.needs_etcd)
@@ -147,9 +128,7 @@ pub fn runtime() -> Result<Runtime, String> {
 /// If the value is not a number, because the test must not silently run with another one.
 pub fn number(variable: &str, default: usize) -> usize {
     match std::env::var(variable) {
-        Ok(text) => text
-            .parse()
-            .unwrap_or_else(|_| panic!("{variable} is not a number: {text:?}")),
+        Ok(text) => text.parse().unwrap_or_else(|_| panic!("{variable} is not a number: {text:?}")),
         Err(_) => default,
     }
 }

@@ -59,22 +59,14 @@ impl Member {
                 };
                 env.insert(text(&entry["name"]), value);
             }
-            Self {
-                host: format!("{pod}.{service}"),
-                env,
-                command: words(&container["command"]),
-            }
+            Self { host: format!("{pod}.{service}"), env, command: words(&container["command"]) }
         };
         pods.map(pod).collect()
     }
 
     /// Checks an image for which only the environment is set.
     fn image(host: &str, env: BTreeMap<String, String>) -> Self {
-        Self {
-            host: host.to_owned(),
-            env,
-            command: vec!["etcd".to_owned()],
-        }
+        Self { host: host.to_owned(), env, command: vec!["etcd".to_owned()] }
     }
 
     /// The line of a shell that starts it in the background. On a machine that all members share, every address is the
@@ -113,10 +105,7 @@ pub fn start(members: &[Member]) -> String {
 /// `${NAME:-default}` as Compose reads it where `NAME` is not set.
 fn defaulted(value: &str) -> String {
     match value.strip_prefix("${").and_then(|value| value.strip_suffix('}')) {
-        Some(inner) => inner
-            .split_once(":-")
-            .map_or("", |(_, default)| default)
-            .to_owned(),
+        Some(inner) => inner.split_once(":-").map_or("", |(_, default)| default).to_owned(),
         None => value.to_owned(),
     }
 }

@@ -24,9 +24,7 @@ pub fn trial(
 
 /// A trial that needs the real etcd, which counts as ignored unless it is asked for (`cargo xtask compare`).
 pub fn trial_with_etcd(name: &str, run: impl FnOnce() -> Result<(), Failed> + Send + 'static) -> Trial {
-    Trial::test(name, run)
-        .with_kind(WITH_ETCD)
-        .with_ignored_flag(true)
+    Trial::test(name, run).with_kind(WITH_ETCD).with_ignored_flag(true)
 }
 
 /// Says that a program is not on this machine, if so.

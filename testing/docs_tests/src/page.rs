@@ -65,10 +65,7 @@ impl Block {
     /// Servers that it starts.
     pub fn servers(&self) -> usize {
         let joined = self.commands.replace("\\\n", " ");
-        joined
-            .lines()
-            .filter(|line| line.starts_with("etcd ") || *line == "etcd")
-            .count()
+        joined.lines().filter(|line| line.starts_with("etcd ") || *line == "etcd").count()
     }
 
     /// Compares the expected output with standard output, alone or with standard error before or after it. Log lines
@@ -79,22 +76,12 @@ impl Block {
         };
         let is_shown = |line: &&str| !line.starts_with(r#"{"level":"#);
         let errors: String = errors.split_inclusive('\n').filter(is_shown).collect();
-        let variants = [
-            output.to_owned(),
-            format!("{errors}{output}"),
-            format!("{output}{errors}"),
-        ];
+        let variants = [output.to_owned(), format!("{errors}{output}"), format!("{output}{errors}")];
         let pattern = pattern(expected);
-        if variants
-            .iter()
-            .any(|printed| pattern.is_match(printed.trim_end()))
-        {
+        if variants.iter().any(|printed| pattern.is_match(printed.trim_end())) {
             return Ok(());
         }
-        Err(format!(
-            "line {}: expected\n{expected}\nbut printed is\n{output}{errors}",
-            self.line
-        ))
+        Err(format!("line {}: expected\n{expected}\nbut printed is\n{output}{errors}", self.line))
     }
 }
 
@@ -150,12 +137,7 @@ pub fn blocks(page: &str) -> Result<Vec<Block>, String> {
             }
         };
         follows = true;
-        blocks.push(Block {
-            line,
-            kind,
-            commands: text,
-            output: None,
-        });
+        blocks.push(Block { line, kind, commands: text, output: None });
     }
     Ok(blocks)
 }

@@ -51,8 +51,6 @@ impl Programs {
 }
 
 fn link(program: &Path, name: &Path) -> Result<(), String> {
-    let program = program
-        .canonicalize()
-        .map_err(|error| format!("{}: {error}", program.display()))?;
+    let program = program.canonicalize().map_err(|error| format!("{}: {error}", program.display()))?;
     symlink(program, name).map_err(|error| error.to_string())
 }

@@ -42,10 +42,7 @@ pub fn lacks() -> Option<String> {
     let tried = unshare().args(["ip", "link", "set", "lo", "up"]).output();
     match tried {
         Ok(output) if output.status.success() => None,
-        Ok(output) => Some(format!(
-            "no namespaces here: {}",
-            String::from_utf8_lossy(&output.stderr).trim()
-        )),
+        Ok(output) => Some(format!("no namespaces here: {}", String::from_utf8_lossy(&output.stderr).trim())),
         Err(error) => Some(format!("unshare: {error}")),
     }
 }
@@ -71,9 +68,7 @@ pub fn run(programs: &Programs, prelude: &str, blocks: &[Block]) -> Result<(), S
     let folder = tempfile::tempdir().map_err(|error| error.to_string())?;
     let here = folder.path();
     prepare(here, &script(prelude, blocks)).map_err(|error| error.to_string())?;
-    let output = shell(programs, here)
-        .output()
-        .map_err(|error| error.to_string())?;
+    let output = shell(programs, here).output().map_err(|error| error.to_string())?;
     if !output.status.success() {
         return Err(failure(here, &output, blocks));
     }
@@ -88,10 +83,7 @@ pub fn run(programs: &Programs, prelude: &str, blocks: &[Block]) -> Result<(), S
 
 fn prepare(here: &Path, script: &str) -> std::io::Result<()> {
     fs::create_dir(here.join("work"))?;
-    let hosts: String = HOSTS
-        .iter()
-        .map(|(name, address)| format!("{address} {name}\n"))
-        .collect();
+    let hosts: String = HOSTS.iter().map(|(name, address)| format!("{address} {name}\n")).collect();
     fs::write(here.join("hosts"), hosts)?;
     fs::write(here.join("script"), script)
 }
@@ -146,18 +138,10 @@ fn failure(here: &Path, output: &Output, blocks: &[Block]) -> String {
     let status = output.status;
     let Some(number) = begun else {
         let text = [&*output.stdout, &*output.stderr].concat();
-        return format!(
-            "{status} before the first block: {}",
-            String::from_utf8_lossy(&text)
-        );
+        return format!("{status} before the first block: {}", String::from_utf8_lossy(&text));
     };
     let (block, text) = (&blocks[number], printed(here, number).concat());
     let last: Vec<_> = text.lines().rev().take(30).collect();
     let last: Vec<_> = last.into_iter().rev().collect();
-    format!(
-        "line {}: {status}\n{}\n{}",
-        block.line,
-        block.commands,
-        last.join("\n")
-    )
+    format!("line {}: {status}\n{}\n{}", block.line, block.commands, last.join("\n"))
 }

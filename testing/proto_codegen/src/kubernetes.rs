@@ -21,16 +21,9 @@ pub fn write(output: &Path) -> Result<(), Box<dyn Error>> {
         std::os::unix::fs::symlink(download(module)?, root.path().join(module))?;
     }
     let mut files = Vec::new();
-    for group in entries(&root.path().join("k8s.io/api"))?
-        .iter()
-        .filter(|it| it.is_dir())
-    {
+    for group in entries(&root.path().join("k8s.io/api"))?.iter().filter(|it| it.is_dir()) {
         let versions = entries(group)?.into_iter();
-        files.extend(
-            versions
-                .map(|it| it.join("generated.proto"))
-                .filter(|it| it.exists()),
-        );
+        files.extend(versions.map(|it| it.join("generated.proto")).filter(|it| it.exists()));
     }
     let mut descriptors = protox::compile(files, [root.path()])?;
     for file in &mut descriptors.file {
@@ -51,13 +44,9 @@ pub fn write(output: &Path) -> Result<(), Box<dyn Error>> {
 /// Returns the directory of a module.
 fn download(module: &str) -> Result<PathBuf, Box<dyn Error>> {
     let mut go = Command::new("go");
-    let output = go
-        .args(["mod", "download", "-json", &format!("{module}@{VERSION}")])
-        .output()?;
+    let output = go.args(["mod", "download", "-json", &format!("{module}@{VERSION}")]).output()?;
     let text = String::from_utf8(output.stdout)?;
-    Ok(quoted_after(&text, "\"Dir\": ")
-        .ok_or_else(|| format!("cannot download {module}: {text}"))?
-        .into())
+    Ok(quoted_after(&text, "\"Dir\": ").ok_or_else(|| format!("cannot download {module}: {text}"))?.into())
 }
 
 fn entries(directory: &Path) -> std::io::Result<Vec<PathBuf>> {

@@ -51,9 +51,8 @@ fn proto_dir() -> PathBuf {
 }
 
 fn proto_files() -> std::io::Result<Vec<PathBuf>> {
-    let mut files = fs::read_dir(proto_dir())?
-        .map(|entry| Ok(entry?.path()))
-        .collect::<std::io::Result<Vec<_>>>()?;
+    let mut files =
+        fs::read_dir(proto_dir())?.map(|entry| Ok(entry?.path())).collect::<std::io::Result<Vec<_>>>()?;
     files.sort();
     Ok(files)
 }
@@ -83,27 +82,12 @@ fn messages(dir: &Path) -> Result<(), Box<dyn Error>> {
 }
 
 /// The .proto files of the services in crate `grpc`.
-const SERVICE_FILES: [&str; 7] = [
-    "etcdserverpb",
-    "v3lockpb",
-    "v3electionpb",
-    "health",
-    "progress",
-    "past",
-    "repair",
-];
+const SERVICE_FILES: [&str; 7] =
+    ["etcdserverpb", "v3lockpb", "v3electionpb", "health", "progress", "past", "repair"];
 
 /// Packages whose messages are in crate `proto`.
-const PACKAGES: [&str; 8] = [
-    "etcdserverpb",
-    "mvccpb",
-    "authpb",
-    "v3lockpb",
-    "v3electionpb",
-    "grpc.health.v1",
-    "keelson.v1",
-    "raw",
-];
+const PACKAGES: [&str; 8] =
+    ["etcdserverpb", "mvccpb", "authpb", "v3lockpb", "v3electionpb", "grpc.health.v1", "keelson.v1", "raw"];
 
 /// The services of package `etcdserverpb` whose responses are mostly stored bytes.
 const ENCODED_SERVICES: [&str; 2] = ["KV", "Watch"];
@@ -130,8 +114,7 @@ fn all_services(dir: &Path) -> Result<(), Box<dyn Error>> {
 fn encoded_services(dir: &Path) -> Result<(), Box<dyn Error>> {
     let mut services = protox::compile(service_files(), [proto_dir()])?;
     for file in &mut services.file {
-        file.service
-            .retain(|service| ENCODED_SERVICES.contains(&service.name()));
+        file.service.retain(|service| ENCODED_SERVICES.contains(&service.name()));
     }
     let mut builder = stubs(dir).build_client(false);
     for (name, rust) in ENCODED_RESPONSES {
@@ -148,9 +131,8 @@ fn share_unary_code(dir: &Path) -> Result<(), Box<dyn Error>> {
     for file in fs::read_dir(dir)? {
         let path = file?.path();
         let code = fs::read_to_string(&path)?;
-        let parts = code
-            .split_inclusive(END)
-            .map(|part| unary_method(part).unwrap_or_else(|| part.to_owned()));
+        let parts =
+            code.split_inclusive(END).map(|part| unary_method(part).unwrap_or_else(|| part.to_owned()));
         fs::write(&path, parts.collect::<String>())?;
     }
     Ok(())
@@ -161,9 +143,7 @@ fn unary_method(code: &str) -> Option<String> {
     let start = code.rfind("let fut = async move {")?;
     let (before, tonics) = code.split_at(start);
     let (_, method) = tonics.split_once("let method = ")?;
-    let (method, _) = method
-        .split_once(';')
-        .filter(|_| tonics.contains("grpc.unary(method, req)"))?;
+    let (method, _) = method.split_once(';').filter(|_| tonics.contains("grpc.unary(method, req)"))?;
     let limits = "accept_compression_encodings, send_compression_encodings, max_decoding_message_size, \
                   max_encoding_message_size";
     Some(format!(
@@ -188,15 +168,10 @@ fn bytes() -> prost_build::Config {
 fn stubs(dir: &Path) -> tonic_prost_build::Builder {
     let mut builder = tonic_prost_build::configure();
     for package in PACKAGES {
-        builder = builder.extern_path(
-            format!(".{package}"),
-            format!("::proto::{}", package.replace('.', "::")),
-        );
+        builder =
+            builder.extern_path(format!(".{package}"), format!("::proto::{}", package.replace('.', "::")));
     }
-    builder
-        .include_file("services.rs")
-        .build_transport(false)
-        .out_dir(dir)
+    builder.include_file("services.rs").build_transport(false).out_dir(dir)
 }
 
 #[cfg(test)]
@@ -220,8 +195,6 @@ mod tests {
 
     fn contents(dir: &Path) -> BTreeMap<OsString, Vec<u8>> {
         let files = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap());
-        files
-            .map(|file| (file.file_name(), fs::read(file.path()).unwrap()))
-            .collect()
+        files.map(|file| (file.file_name(), fs::read(file.path()).unwrap())).collect()
     }
 }

@@ -34,9 +34,7 @@ impl MemoryBucket {
     fn request<T>(&self, act: impl FnOnce(&mut BTreeMap<String, Bytes>, Fault) -> T) -> Result<T, Error> {
         let fault = self.faults.lock().pop_front().unwrap_or(Fault::None);
         let result = (fault != Fault::LostRequest).then(|| act(&mut self.objects.lock(), fault));
-        result
-            .filter(|_| fault == Fault::None)
-            .ok_or_else(|| Error::Bucket(format!("{fault:?}")))
+        result.filter(|_| fault == Fault::None).ok_or_else(|| Error::Bucket(format!("{fault:?}")))
     }
 }
 
@@ -55,9 +53,7 @@ impl Bucket for MemoryBucket {
                 let tag = crc32c::crc32c(&content);
                 self.written_tags.lock().push((name.to_owned(), tag));
                 objects.insert(name.to_owned(), content);
-                self.written_secs
-                    .lock()
-                    .insert(name.to_owned(), *self.secs.lock());
+                self.written_secs.lock().insert(name.to_owned(), *self.secs.lock());
             }
             is_new
         })
@@ -70,9 +66,7 @@ impl Bucket for MemoryBucket {
     fn list(&self, dir: &str, after: &str, take: &mut dyn FnMut(Listed) -> bool) -> Result<(), Error> {
         let dir = format!("{dir}/");
         self.request(|objects, _| {
-            let below = objects
-                .iter()
-                .filter(|(name, _)| name.starts_with(&dir) && name.as_str() > after);
+            let below = objects.iter().filter(|(name, _)| name.starts_with(&dir) && name.as_str() > after);
             below
                 .map(|(name, content)| Listed {
                     name: name.clone(),
@@ -100,9 +94,7 @@ impl Bucket for MemoryBucket {
     fn remove(&self, names: &[String]) -> Result<(), Error> {
         self.request(|objects, fault| {
             let skipped = if fault == Fault::None { 0 } else { names.len() / 2 };
-            names[skipped..]
-                .iter()
-                .for_each(|name| drop(objects.remove(name)));
+            names[skipped..].iter().for_each(|name| drop(objects.remove(name)));
         })
     }
 }

@@ -43,11 +43,7 @@ impl Content {
         self.live[offset..end].copy_from_slice(bytes);
         let from = offset / SECTOR * SECTOR;
         let to = end.next_multiple_of(SECTOR).min(self.live.len());
-        self.pending.push(Change::Sectors {
-            op,
-            offset: from,
-            bytes: self.live[from..to].to_vec(),
-        });
+        self.pending.push(Change::Sectors { op, offset: from, bytes: self.live[from..to].to_vec() });
     }
 
     pub fn set_len(&mut self, len: usize) {
@@ -69,9 +65,7 @@ impl Content {
             // A truncation must not undo the sectors that were written after it.
             let is_length = matches!(change, Change::Len(_));
             let sectors = written.sectors_of(change, last_write);
-            apply_change(&mut self.durable, change, |sector| {
-                is_length || sector < sectors && written.next()
-            });
+            apply_change(&mut self.durable, change, |sector| is_length || sector < sectors && written.next());
         }
         self.pending.push(Change::Len(self.live.len()));
     }
@@ -131,11 +125,7 @@ fn apply_change(bytes: &mut Vec<u8>, change: &Change, mut keep: impl FnMut(usize
     match change {
         Change::Len(len) if keep(0) => bytes.resize(*len, 0),
         Change::Len(_) => {}
-        Change::Sectors {
-            offset,
-            bytes: written,
-            ..
-        } => {
+        Change::Sectors { offset, bytes: written, .. } => {
             for (i, sector) in written.chunks(SECTOR).enumerate().filter(|(i, _)| keep(*i)) {
                 let from = offset + i * SECTOR;
                 let to = from + sector.len();
@@ -156,10 +146,7 @@ pub(super) struct Survival {
 
 impl Survival {
     pub fn new(keep: Keep) -> Self {
-        Survival {
-            keep,
-            state: if let Keep::Subset(seed) = keep { seed } else { 0 },
-        }
+        Survival { keep, state: if let Keep::Subset(seed) = keep { seed } else { 0 } }
     }
 
     /// The number of sectors at the beginning of a change that may survive.

@@ -63,9 +63,7 @@ pub enum Keep {
 impl Keep {
     /// The variants that a test should try: the other three, and `subsets` random ones.
     pub fn ways(subsets: u64) -> impl Iterator<Item = Keep> {
-        [Keep::None, Keep::All, Keep::TornLast]
-            .into_iter()
-            .chain((0..subsets).map(Keep::Subset))
+        [Keep::None, Keep::All, Keep::TornLast].into_iter().chain((0..subsets).map(Keep::Subset))
     }
 }
 
@@ -250,16 +248,10 @@ impl SimDisk {
         let mut survival = Survival::new(keep);
         let last_write = state.last_write();
         let nodes = state.nodes.iter().map(|node| match node {
-            Node::Dir(dir) => Node::Dir(Dir {
-                live: dir.durable.clone(),
-                durable: BTreeMap::new(),
-            }),
+            Node::Dir(dir) => Node::Dir(Dir { live: dir.durable.clone(), durable: BTreeMap::new() }),
             Node::File(content) => {
                 let bytes = content.after_crash(last_write, &mut survival);
-                Node::File(Content {
-                    live: bytes,
-                    ..Content::default()
-                })
+                Node::File(Content { live: bytes, ..Content::default() })
             }
         });
         let image = SimDisk::from_nodes(nodes.collect());
@@ -395,20 +387,13 @@ impl State {
                 ino
             }
         };
-        if powered {
-            Ok(self.handle(disk, path, ino, Access::Write))
-        } else {
-            Err(no_power())
-        }
+        if powered { Ok(self.handle(disk, path, ino, Access::Write)) } else { Err(no_power()) }
     }
 
     fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         self.check_parent_access(from)?;
         self.check_parent_access(to)?;
-        let powered = self.begin(|| Op::Rename {
-            from: from.into(),
-            to: to.into(),
-        })?;
+        let powered = self.begin(|| Op::Rename { from: from.into(), to: to.into() })?;
         let ino = self.resolve(from)?;
         if let Ok(target) = self.resolve(to)
             && let Node::Dir(target) = &self.nodes[target]
@@ -569,8 +554,7 @@ impl State {
 
     /// The number of bytes that still fit.
     fn free_bytes(&self) -> u64 {
-        self.capacity
-            .map_or(u64::MAX, |capacity| capacity.saturating_sub(self.used()))
+        self.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(self.used()))
     }
 
     fn used(&self) -> u64 {
@@ -595,13 +579,7 @@ impl State {
     fn handle(&mut self, disk: &SimDisk, path: &Path, ino: Ino, access: Access) -> Arc<dyn File> {
         self.handles += 1;
         self.file(ino).open_handles += 1;
-        Arc::new(SimFile {
-            disk: disk.clone(),
-            path: path.to_owned(),
-            ino,
-            id: self.handles,
-            access,
-        })
+        Arc::new(SimFile { disk: disk.clone(), path: path.to_owned(), ino, id: self.handles, access })
     }
 
     fn open(&mut self, disk: &SimDisk, path: &Path, access: Access) -> io::Result<Arc<dyn File>> {
@@ -747,9 +725,7 @@ impl Disk for SimDisk {
             change.unlink.as_ref().is_some_and(|(dir, _)| *dir == ino)
                 || change.link.as_ref().is_some_and(|(dir, ..)| *dir == ino)
         };
-        let (now, later) = std::mem::take(&mut state.pending_names)
-            .into_iter()
-            .partition(touches);
+        let (now, later) = std::mem::take(&mut state.pending_names).into_iter().partition(touches);
         state.pending_names = later;
         let now: Vec<NameChange> = now;
         for change in &now {
@@ -829,17 +805,10 @@ impl File for SimFile {
         self.writable()?;
         let mut state = self.disk.0.lock();
         let len = parts.iter().map(|part| part.len() as u64).sum();
-        let powered = state.begin(|| Op::Write {
-            path: self.path.clone(),
-            offset,
-            len,
-        })?;
+        let powered = state.begin(|| Op::Write { path: self.path.clone(), offset, len })?;
         let (op, free_bytes) = (state.ops, state.free_bytes());
         let content = state.file(self.ino);
-        let fits = (content.live.len() as u64)
-            .saturating_add(free_bytes)
-            .saturating_sub(offset)
-            .min(len);
+        let fits = (content.live.len() as u64).saturating_add(free_bytes).saturating_sub(offset).min(len);
         let mut bytes = Vec::with_capacity(len as usize);
         parts.iter().for_each(|part| bytes.extend_from_slice(part));
         bytes.truncate(fits as usize);
@@ -881,10 +850,7 @@ impl File for SimFile {
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.writable()?;
         let mut state = self.disk.0.lock();
-        let powered = state.begin(|| Op::SetLen {
-            path: self.path.clone(),
-            len,
-        })?;
+        let powered = state.begin(|| Op::SetLen { path: self.path.clone(), len })?;
         if len.saturating_sub(state.file(self.ino).live.len() as u64) > state.free_bytes() {
             return Err(no_space());
         }
@@ -895,10 +861,7 @@ impl File for SimFile {
     fn allocate(&self, len: u64) -> io::Result<()> {
         self.writable()?;
         let mut state = self.disk.0.lock();
-        let powered = state.begin(|| Op::Allocate {
-            path: self.path.clone(),
-            len,
-        })?;
+        let powered = state.begin(|| Op::Allocate { path: self.path.clone(), len })?;
         let missing = len.saturating_sub(state.file(self.ino).live.len() as u64);
         if missing > state.free_bytes() {
             return Err(no_space());

@@ -20,11 +20,7 @@ fn sim_disk_loses_only_unsynced_bytes() {
     let (disk, file) = with_file(2);
     put(&*file, 100, b"new");
     let path = Path::new("/f");
-    assert_eq!(
-        disk.contents(path)[100..103],
-        *b"new",
-        "the process sees its own write"
-    );
+    assert_eq!(disk.contents(path)[100..103], *b"new", "the process sees its own write");
     assert_eq!(disk.after_crash(Keep::None).contents(path)[100..103], [0xaa; 3]);
     assert_eq!(disk.after_crash(Keep::All).contents(path)[100..103], *b"new");
     file.sync_data().unwrap();
@@ -45,11 +41,7 @@ fn sim_disk_synced_write_covers_only_its_sectors() {
     assert_eq!(lost[SECTOR + 100..SECTOR + 103], *b"new");
     assert_eq!(lost[2 * SECTOR..], [0xaa; 2 * SECTOR]);
     let kept = disk.after_crash(Keep::All).contents(path);
-    assert_eq!(
-        kept,
-        disk.contents(path),
-        "older changes do not come back over it"
-    );
+    assert_eq!(kept, disk.contents(path), "older changes do not come back over it");
     file.sync_data().unwrap();
     assert_eq!(disk.after_crash(Keep::None).contents(path), disk.contents(path));
 }
@@ -82,8 +74,7 @@ fn sim_disk_can_tear_the_last_write() {
 #[test]
 fn sim_disk_loses_rename_without_directory_sync() {
     let (disk, _) = with_file(1);
-    disk.rename(Path::new("/f"), Path::new("/g"), IfTaken::Replace)
-        .unwrap();
+    disk.rename(Path::new("/f"), Path::new("/g"), IfTaken::Replace).unwrap();
     let names = |disk: &SimDisk| disk.list(Path::new("/")).unwrap();
     assert_eq!(names(&disk), ["g"]);
     assert_eq!(names(&disk.after_crash(Keep::None)), ["f"]);
@@ -140,13 +131,7 @@ fn sim_disk_fails_all_operations_after_power_loss() {
     assert!(disk.crashed());
     assert!(file.sync_data().is_err() && file.len().is_err() && disk.list(Path::new("/")).is_err());
     assert_eq!(disk.after_crash(Keep::All).contents(Path::new("/f"))[..2], *b"12");
-    assert!(
-        disk.after_crash(Keep::All)
-            .open_writable(Path::new("/f"))
-            .unwrap()
-            .try_lock()
-            .unwrap()
-    );
+    assert!(disk.after_crash(Keep::All).open_writable(Path::new("/f")).unwrap().try_lock().unwrap());
 }
 
 #[test]
@@ -180,9 +165,7 @@ fn sim_disk_keeps_the_sectors_of_a_failed_sync_in_its_cache_until_they_are_evict
 fn sim_disk_when_full_writes_what_fits() {
     let (disk, file) = with_file(1);
     disk.set_capacity(Some(SECTOR as u64 + 2));
-    let full = file
-        .write_at(&[IoSlice::new(b"1234")], SECTOR as u64 - 1)
-        .unwrap_err();
+    let full = file.write_at(&[IoSlice::new(b"1234")], SECTOR as u64 - 1).unwrap_err();
     assert_eq!(full.kind(), io::ErrorKind::StorageFull);
     assert!(file.allocate(4 * SECTOR as u64).is_err());
     put(&*file, 0, b"what is there can be overwritten");
@@ -265,10 +248,7 @@ fn crash_everywhere_finds_a_missing_sync() {
         crash_everywhere(
             0,
             || with_file(1).0,
-            |disk| {
-                disk.open_writable(Path::new("/f"))?
-                    .write_at(&[IoSlice::new(b"x")], 0)
-            },
+            |disk| disk.open_writable(Path::new("/f"))?.write_at(&[IoSlice::new(b"x")], 0),
             |done, disk| assert!(done.is_err() || disk.contents(Path::new("/f"))[0] == b'x'),
         );
     };
@@ -282,17 +262,7 @@ fn sim_disk_trace_lists_all_operations() {
         put(&*file, 1, b"x");
         file.sync_data()
     });
-    assert_eq!(
-        ops,
-        [
-            Op::Write {
-                path: "/f".into(),
-                offset: 1,
-                len: 1
-            },
-            Op::SyncData("/f".into())
-        ]
-    );
+    assert_eq!(ops, [Op::Write { path: "/f".into(), offset: 1, len: 1 }, Op::SyncData("/f".into())]);
 }
 
 #[test]

@@ -29,10 +29,7 @@ impl Cluster {
 
     /// Once in each second of the archive: notes a mark, uploads, and sometimes does the upkeep or a check.
     pub fn continue_archive(&mut self, id: u64, process: &mut Process) {
-        let now = Now {
-            secs: (self.now / SECOND_US) as i64,
-            uptime: Duration::from_micros(self.now),
-        };
+        let now = Now { secs: (self.now / SECOND_US) as i64, uptime: Duration::from_micros(self.now) };
         let Some(archiver) = process.archiver.as_mut().filter(|it| it.marked_secs < now.secs) else {
             return;
         };
@@ -46,15 +43,9 @@ impl Cluster {
                 index: commit.applied_index,
             });
         }
-        let faults = [
-            (8, Fault::None),
-            (1, Fault::LostRequest),
-            (1, Fault::LostResponse),
-        ];
-        *self.bucket.faults.lock() = (0..8)
-            .filter(|_| self.has_faults)
-            .map(|_| self.rng.weighted(&faults))
-            .collect();
+        let faults = [(8, Fault::None), (1, Fault::LostRequest), (1, Fault::LostResponse)];
+        *self.bucket.faults.lock() =
+            (0..8).filter(|_| self.has_faults).map(|_| self.rng.weighted(&faults)).collect();
         let (checks, keeps_up) = (self.rng.one_in(100), !self.has_faults || self.rng.one_in(3));
         let member = Member {
             id,
@@ -94,16 +85,10 @@ impl Cluster {
         }
         let deadline = self.now + 10_000_000;
         let (history, summary) = loop {
-            let history = self
-                .archive()
-                .history(None)
-                .and_then(|it| Ok((it.summary()?, it)));
+            let history = self.archive().history(None).and_then(|it| Ok((it.summary()?, it)));
             match history {
                 Ok((summary, history))
-                    if summary
-                        .spans
-                        .last()
-                        .is_some_and(|it| it.last.revision == self.model.revision) =>
+                    if summary.spans.last().is_some_and(|it| it.last.revision == self.model.revision) =>
                 {
                     break (history, summary);
                 }
@@ -111,11 +96,7 @@ impl Cluster {
             }
             self.run_until(self.now + 100_000);
         };
-        assert_eq!(
-            (history.name.generation, &summary.problems),
-            (1, &vec![]),
-            "the history in the archive"
-        );
+        assert_eq!((history.name.generation, &summary.problems), (1, &vec![]), "the history in the archive");
         // Only the state of another member, or a repair, takes changes from a store that holds them.
         let may_have_gap = self.counts.installed > 0 || !self.damaged.is_empty();
         assert!(summary.spans.len() == 1 || may_have_gap, "the archive has a gap");
@@ -125,10 +106,7 @@ impl Cluster {
                 0 => self.model.revision,
                 _ => {
                     span.first.revision
-                        + self
-                            .rng
-                            .below((span.last.revision - span.first.revision + 1) as u64)
-                            as i64
+                        + self.rng.below((span.last.revision - span.first.revision + 1) as u64) as i64
                 }
             };
             let target = Target::Revision(revision);
@@ -140,22 +118,16 @@ impl Cluster {
                 compacts: true,
             };
             let restored = history.restore(&restore, &mut |_, _| Ok(()));
-            self.check_restored(
-                &restored.expect("a revision in a span can be restored").snapshot,
-                revision,
-            );
+            self.check_restored(&restored.expect("a revision in a span can be restored").snapshot, revision);
             self.counts.archive_restores += 1;
         }
     }
 
     fn check_restored(&self, snapshot: &store::Snapshot, revision: i64) {
-        let changes = snapshot
-            .changes()
-            .map(|change| change.expect("a new store can be read"));
+        let changes = snapshot.changes().map(|change| change.expect("a new store can be read"));
         let puts = changes.filter(|change| !change.tombstone);
-        let mut found: Vec<_> = puts
-            .map(|put| KeyValue::decode(put.kv).expect("changes are key-value pairs"))
-            .collect();
+        let mut found: Vec<_> =
+            puts.map(|put| KeyValue::decode(put.kv).expect("changes are key-value pairs")).collect();
         found.sort_by(|a, b| a.key.cmp(&b.key));
         let expected = self.model.range(b"\0", b"\0", revision);
         assert_eq!(
@@ -181,9 +153,6 @@ impl Cluster {
                 .get(&Table::Lease)
                 .is_some_and(|rows| rows.contains_key(&lease.to_be_bytes()[..]))
         };
-        assert!(
-            found.iter().all(|it| it.lease == 0 || has_row(it.lease)),
-            "a restored key has no lease"
-        );
+        assert!(found.iter().all(|it| it.lease == 0 || has_row(it.lease)), "a restored key has no lease");
     }
 }

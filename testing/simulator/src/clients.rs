@@ -105,10 +105,7 @@ impl Clients {
                 next: rng.one_in(3).then_some(1),
                 events: 0,
             };
-            Watcher {
-                watched,
-                connection: None,
-            }
+            Watcher { watched, connection: None }
         };
         Clients {
             watchers: (0..plan.watchers).map(|_| watcher(&mut rng)).collect(),
@@ -159,11 +156,8 @@ impl Cluster {
             return self.after(20_000, Event::Client(client));
         }
         let id = self.clients.new_request();
-        let kinds = if client < self.plan.clients {
-            &self.plan.requests[..]
-        } else {
-            &[(1, RequestKind::Read)]
-        };
+        let kinds =
+            if client < self.plan.clients { &self.plan.requests[..] } else { &[(1, RequestKind::Read)] };
         let kind = self.clients.rng.weighted(kinds);
         let request = self.make_request(id, kind);
         let ids: Vec<u64> = self.hosts.keys().copied().collect();
@@ -173,28 +167,12 @@ impl Cluster {
 
     /// Sends a request to a host.
     pub fn submit(&mut self, id: u64, client: Option<u64>, host: u64, request: Request) {
-        let op = Op {
-            client,
-            request,
-            began: self.history.floor,
-            began_at: self.now,
-        };
+        let op = Op { client, request, began: self.history.floor, began_at: self.now };
         self.clients.ops.insert(id, op);
         let way = self.clients.rng.within(50, 1000);
         let task = Task::Request(id);
-        self.after(
-            way,
-            Event::Task {
-                host,
-                process_number: 0,
-                source: CLIENTS + id,
-                task,
-            },
-        );
-        let timeout = self
-            .clients
-            .rng
-            .within(self.plan.timeout_us / 8, self.plan.timeout_us);
+        self.after(way, Event::Task { host, process_number: 0, source: CLIENTS + id, task });
+        let timeout = self.clients.rng.within(self.plan.timeout_us / 8, self.plan.timeout_us);
         self.after(timeout, Event::Timeout(id));
     }
 
@@ -212,13 +190,7 @@ impl Cluster {
             value: id.to_string().into(),
             ..Default::default()
         };
-        let request = write(
-            id,
-            InternalRaftRequest {
-                put: Some(put),
-                ..Default::default()
-            },
-        );
+        let request = write(id, InternalRaftRequest { put: Some(put), ..Default::default() });
         self.submit(id, None, host, request);
         id
     }
@@ -232,38 +204,16 @@ impl Cluster {
         let leases = self.clients.promises.known();
         let known = if leases.is_empty() { 0 } else { rng.pick(&leases) };
         let lease = if rng.one_in(4) { known } else { 0 };
-        let put = PutRequest {
-            key: key.clone(),
-            value: value.into(),
-            lease,
-            ..Default::default()
-        };
+        let put = PutRequest { key: key.clone(), value: value.into(), lease, ..Default::default() };
         let request = match kind {
-            RequestKind::Put => InternalRaftRequest {
-                put: Some(put),
-                ..Default::default()
-            },
+            RequestKind::Put => InternalRaftRequest { put: Some(put), ..Default::default() },
             RequestKind::Delete => {
-                let range_end = if rng.one_in(6) {
-                    Bytes::from_static(b"l")
-                } else {
-                    Bytes::new()
-                };
-                let delete = DeleteRangeRequest {
-                    key,
-                    range_end,
-                    ..Default::default()
-                };
-                InternalRaftRequest {
-                    delete_range: Some(delete),
-                    ..Default::default()
-                }
+                let range_end = if rng.one_in(6) { Bytes::from_static(b"l") } else { Bytes::new() };
+                let delete = DeleteRangeRequest { key, range_end, ..Default::default() };
+                InternalRaftRequest { delete_range: Some(delete), ..Default::default() }
             }
             RequestKind::Swap => {
-                let last = self
-                    .model
-                    .at(&key, i64::MAX)
-                    .map_or(0, |version| version.revision);
+                let last = self.model.at(&key, i64::MAX).map_or(0, |version| version.revision);
                 let last = if rng.one_in(3) { last - 1 } else { last };
                 let compare = Compare {
                     result: compare::CompareResult::Equal as i32,
@@ -273,46 +223,23 @@ impl Cluster {
                     ..Default::default()
                 };
                 let put = PutRequest { lease: 0, ..put };
-                let success = RequestOp {
-                    request: Some(request_op::Request::RequestPut(put)),
-                };
-                let txn = TxnRequest {
-                    compare: vec![compare],
-                    success: vec![success],
-                    failure: vec![],
-                };
-                InternalRaftRequest {
-                    txn: Some(txn),
-                    ..Default::default()
-                }
+                let success = RequestOp { request: Some(request_op::Request::RequestPut(put)) };
+                let txn = TxnRequest { compare: vec![compare], success: vec![success], failure: vec![] };
+                InternalRaftRequest { txn: Some(txn), ..Default::default() }
             }
             RequestKind::Read | RequestKind::Local => {
-                let range_end = if rng.one_in(3) {
-                    Bytes::from_static(b"l")
-                } else {
-                    Bytes::new()
-                };
+                let range_end = if rng.one_in(3) { Bytes::from_static(b"l") } else { Bytes::new() };
                 return Request::Read(RangeRequest {
                     key,
                     range_end,
                     serializable: matches!(kind, RequestKind::Local),
-                    revision: if rng.one_in(8) {
-                        rng.within(1, floor.max(1) as u64) as i64
-                    } else {
-                        0
-                    },
+                    revision: if rng.one_in(8) { rng.within(1, floor.max(1) as u64) as i64 } else { 0 },
                     ..Default::default()
                 });
             }
             RequestKind::Grant => {
-                let grant = LeaseGrantRequest {
-                    id: id as i64,
-                    ttl: rng.within(1, 2) as i64,
-                };
-                InternalRaftRequest {
-                    lease_grant: Some(grant),
-                    ..Default::default()
-                }
+                let grant = LeaseGrantRequest { id: id as i64, ttl: rng.within(1, 2) as i64 };
+                InternalRaftRequest { lease_grant: Some(grant), ..Default::default() }
             }
             RequestKind::Renew => return Request::Renew(known),
             RequestKind::Revoke => InternalRaftRequest {
@@ -321,14 +248,8 @@ impl Cluster {
             },
             RequestKind::Compact => {
                 let revision = (floor - rng.below(20) as i64).max(1);
-                let compaction = CompactionRequest {
-                    revision,
-                    physical: false,
-                };
-                InternalRaftRequest {
-                    compaction: Some(compaction),
-                    ..Default::default()
-                }
+                let compaction = CompactionRequest { revision, physical: false };
+                InternalRaftRequest { compaction: Some(compaction), ..Default::default() }
             }
         };
         write(id, request)
@@ -371,13 +292,7 @@ impl Cluster {
             Request::Transfer(to) => {
                 let to = MemberId(*to);
                 self.note("leadership transfer requested", id, [to.0, 0, 0]);
-                self.step(
-                    process,
-                    Input::TransferLeader {
-                        id: TransferId(op),
-                        to,
-                    },
-                );
+                self.step(process, Input::TransferLeader { id: TransferId(op), to });
             }
             Request::Change(change) => {
                 let payload = Payload::ConfChange(ConfChange::V1(change.clone()));
@@ -388,11 +303,7 @@ impl Cluster {
                     urgent: false,
                     only_in: None,
                 };
-                self.note(
-                    "membership change requested",
-                    id,
-                    [change.r#type as u64, change.node_id, 0],
-                );
+                self.note("membership change requested", id, [change.r#type as u64, change.node_id, 0]);
                 self.step(process, Input::Propose(vec![proposal]));
             }
         }
@@ -485,21 +396,9 @@ impl Cluster {
             return;
         };
         match (&op.request, response) {
-            (
-                Request::Write(request),
-                Response::Wrote {
-                    index,
-                    result,
-                    revision,
-                },
-            ) => {
-                self.history
-                    .wrote(&self.model, op.began, id, index, result, revision);
-                if let Some(grant) = request
-                    .lease_grant
-                    .as_ref()
-                    .filter(|_| result == EntryResult::Done)
-                {
+            (Request::Write(request), Response::Wrote { index, result, revision }) => {
+                self.history.wrote(&self.model, op.began, id, index, result, revision);
+                if let Some(grant) = request.lease_grant.as_ref().filter(|_| result == EntryResult::Done) {
                     let until = op.began_at + grant.ttl as u64 * 1_000_000;
                     self.clients.promises.lives(grant.id, until);
                 }
@@ -515,11 +414,7 @@ impl Cluster {
                     self.history.read(op.began, revision);
                     self.counts.read += 1;
                 }
-                let at = if range.revision > 0 {
-                    range.revision
-                } else {
-                    revision
-                };
+                let at = if range.revision > 0 { range.revision } else { revision };
                 check_range(&self.model, &range.key, &range.range_end, at, &response);
             }
             (Request::Read(range), Response::Compacted) => {
@@ -542,10 +437,7 @@ impl Cluster {
             }
             (Request::Renew(lease), Response::Gone) => {
                 let is_gone = *lease == 0 || self.model.end_of(*lease).is_some();
-                assert!(
-                    is_gone,
-                    "lease {lease} exists, but its client is told that it does not"
-                );
+                assert!(is_gone, "lease {lease} exists, but its client is told that it does not");
             }
             (_, Response::Failed) => self.counts.failed += 1,
             (_, response) => panic!("{response:?} is the response to another kind of request"),
@@ -572,11 +464,7 @@ impl Cluster {
 
     /// Number of watchers that are connected to a host.
     pub fn watchers_of(&self, id: u64) -> u64 {
-        let connections = self
-            .clients
-            .watchers
-            .iter()
-            .filter_map(|it| it.connection.as_ref());
+        let connections = self.clients.watchers.iter().filter_map(|it| it.connection.as_ref());
         connections.filter(|connection| connection.host == id).count() as u64
     }
 
@@ -613,20 +501,8 @@ impl Cluster {
         process.hub.create(stream, create, process.data.mvcc.current());
         let process_number = process.number;
         self.clients.watchers[at].connection = Some(Connection { host: id, frames });
-        self.note(
-            "watch created",
-            id,
-            [at as u64, watched.next.unwrap_or(0) as u64, 0],
-        );
-        self.after(
-            0,
-            Event::Task {
-                host: id,
-                process_number,
-                source: 0,
-                task: Task::Hub,
-            },
-        );
+        self.note("watch created", id, [at as u64, watched.next.unwrap_or(0) as u64, 0]);
+        self.after(0, Event::Task { host: id, process_number, source: 0, task: Task::Hub });
     }
 
     fn read_events(&mut self, at: usize, mut connection: Connection) {
@@ -659,24 +535,14 @@ impl Cluster {
         if goes_on {
             let host = connection.host;
             self.clients.watchers[at].connection = Some(connection);
-            self.after(
-                0,
-                Event::Task {
-                    host,
-                    process_number,
-                    source: 0,
-                    task: Task::Hub,
-                },
-            );
+            self.after(0, Event::Task { host, process_number, source: 0, task: Task::Hub });
         }
     }
 
     /// The first event that a watcher has not received yet.
     pub fn missing_event(&self) -> Option<i64> {
         let watchers = self.clients.watchers.iter();
-        watchers
-            .filter_map(|watcher| watcher.watched.behind(&self.model))
-            .min()
+        watchers.filter_map(|watcher| watcher.watched.behind(&self.model)).min()
     }
 
     /// Whether none of these requests waits for a response any more.
@@ -687,9 +553,6 @@ impl Cluster {
 
 /// A write whose proposal has the ID of the request.
 pub fn write(id: u64, request: InternalRaftRequest) -> Request {
-    let header = Some(RequestHeader {
-        id,
-        ..Default::default()
-    });
+    let header = Some(RequestHeader { id, ..Default::default() });
     Request::Write(InternalRaftRequest { header, ..request })
 }

@@ -112,10 +112,7 @@ impl Cluster {
         let mut rng = Rng::new(seed);
         let plan = Plan::new(&mut rng.fork());
         let clients = Clients::new(&plan, &mut rng);
-        let founder = |id| state_machine::Member {
-            name: "m".repeat(plan.name_bytes),
-            ..description(id)
-        };
+        let founder = |id| state_machine::Member { name: "m".repeat(plan.name_bytes), ..description(id) };
         Cluster {
             first: (1..=plan.members).map(founder).collect(),
             log: LogCheck::new(plan.members),
@@ -144,36 +141,19 @@ impl Cluster {
     }
 
     pub fn note(&mut self, what: &'static str, at_member: u64, details: [u64; 3]) {
-        self.trace.note(Note {
-            at: self.now,
-            what,
-            at_member,
-            details,
-        });
+        self.trace.note(Note { at: self.now, what, at_member, details });
     }
 
     /// Schedules an event.
     pub fn after(&mut self, us: u64, event: Event) {
         self.order += 1;
-        self.due.push(Reverse(Due {
-            at: self.now + us,
-            order: self.order,
-            event,
-        }));
+        self.due.push(Reverse(Due { at: self.now + us, order: self.order, event }));
     }
 
     /// Schedules a task for one process of a host.
     pub fn task(&mut self, us: u64, host: u64, process_number: u64, task: Task) {
         let source = 0;
-        self.after(
-            us,
-            Event::Task {
-                host,
-                process_number,
-                source,
-                task,
-            },
-        );
+        self.after(us, Event::Task { host, process_number, source, task });
     }
 
     /// Handles all events up to a time.
@@ -183,12 +163,9 @@ impl Cluster {
             self.now = due.at;
             self.counts.events += 1;
             match due.event {
-                Event::Task {
-                    host,
-                    process_number,
-                    source,
-                    task,
-                } => self.dispatch(host, process_number, source, task),
+                Event::Task { host, process_number, source, task } => {
+                    self.dispatch(host, process_number, source, task)
+                }
                 Event::Client(client) => self.client(client),
                 Event::Timeout(op) => self.timeout(op),
                 Event::Response(op, response) => self.receive_response(op, response),
@@ -246,20 +223,14 @@ impl Cluster {
             first: if host.is_first { &self.first } else { &[] },
             number: process_number,
             seed,
-            disk_reserve: if lacks_room {
-                u64::MAX
-            } else {
-                self.plan.store.disk_reserve
-            },
+            disk_reserve: if lacks_room { u64::MAX } else { self.plan.store.disk_reserve },
             now_us: self.now,
         };
         let opened = match Process::open(&host.disk, &start) {
             Ok(opened) => opened,
             Err(error) => return self.process_failed(id, error),
         };
-        opened
-            .found
-            .check_recovered(&host.synced, &host.unsynced, self.plan.members);
+        opened.found.check_recovered(&host.synced, &host.unsynced, self.plan.members);
         check_index(&self.model, id, &opened.process.data);
         self.log.started(id, opened.found.hard_state.term);
         host.synced = opened.found;
@@ -440,10 +411,7 @@ impl Cluster {
             let request_id = self.clients.new_request();
             self.clients.promises.expires(request_id, lease.0);
             let request = InternalRaftRequest {
-                header: Some(RequestHeader {
-                    id: request_id,
-                    ..Default::default()
-                }),
+                header: Some(RequestHeader { id: request_id, ..Default::default() }),
                 lease_revoke: Some(LeaseRevokeRequest { id: lease.0 }),
                 ..Default::default()
             };
@@ -481,10 +449,7 @@ impl Cluster {
                 process.log.write(&written);
                 let leads = effects.status.role == consensus::Role::Leader;
                 self.log.append(id, leads, &process.log, &written);
-                let changes = append
-                    .entries
-                    .iter()
-                    .filter(|_| self.mutant == Some(Mutant::EarlyConfChange));
+                let changes = append.entries.iter().filter(|_| self.mutant == Some(Mutant::EarlyConfChange));
                 early.extend(
                     changes.filter_map(|entry| Some((entry.index, consensus::change_of(entry)?.ok()?))),
                 );
@@ -499,9 +464,7 @@ impl Cluster {
             process.status = now;
             for entry in &effects.committed {
                 let holds = |voter: u64| {
-                    self.hosts
-                        .get(&voter)
-                        .is_some_and(|host| host.synced.holds(entry.index, entry.term))
+                    self.hosts.get(&voter).is_some_and(|host| host.synced.holds(entry.index, entry.term))
                 };
                 if self.log.commit(id, now.term, entry, holds)
                     && let Some(request) = self.model.apply(entry)
@@ -513,19 +476,14 @@ impl Cluster {
                 process.writes.push_back(Write::Append(append));
             }
             for (from, error) in effects.ignored {
-                assert!(
-                    !error.is_divergence(),
-                    "{id} refuses a message of {from}: {error}"
-                );
+                assert!(!error.is_divergence(), "{id} refuses a message of {from}: {error}");
             }
             effects.send.into_iter().for_each(|message| self.send(message));
             for message in effects.send_snapshots {
                 self.send_snapshot(id, process, message)?;
             }
             process.work.extend(effects.restore.map(Work::Install));
-            process
-                .work
-                .extend(effects.committed.into_iter().map(Work::Apply));
+            process.work.extend(effects.committed.into_iter().map(Work::Apply));
             for (id, outcome) in effects.reads {
                 let ops = process.pending_reads.remove(&id).unwrap_or_default();
                 if ops.len() > 1 {
@@ -570,10 +528,7 @@ impl Cluster {
                 None => {}
             }
             if !early.is_empty() {
-                let input = Input::Applied {
-                    index: process.data.applied,
-                    conf_changes: early,
-                };
+                let input = Input::Applied { index: process.data.applied, conf_changes: early };
                 self.step(process, input);
             }
             self.start_loops(id, process);

@@ -20,10 +20,7 @@ impl Cluster {
     /// Whether the damaged hosts and these further ones are a minority of the voters that stay, less `removed`.
     pub fn is_minority(&self, further: &[u64], removed: usize) -> bool {
         let voters = self.log.conf().voters.clone();
-        let staying = voters
-            .iter()
-            .filter(|voter| !self.leaving.contains(voter))
-            .count();
+        let staying = voters.iter().filter(|voter| !self.leaving.contains(voter)).count();
         let further = further.iter().filter(|id| !self.damaged.contains(id));
         2 * (self.damaged.len() + further.count()) + removed < staying
     }
@@ -90,11 +87,7 @@ impl Cluster {
     pub fn repair_segments(&mut self, id: u64, process: &Process) -> Result<(), ProcessError> {
         let store = &process.data.store;
         for path in store.damaged_files() {
-            assert!(
-                self.damaged.contains(&id),
-                "{id} takes {} for damaged",
-                path.display()
-            );
+            assert!(self.damaged.contains(&id), "{id} takes {} for damaged", path.display());
             let Some(mut repair) = store.begin_repair(&path) else {
                 continue;
             };
@@ -155,9 +148,7 @@ impl Cluster {
         if !host.synced.holds(metadata.index, metadata.term) {
             host.unsynced.push(Written::of_snapshot(&metadata));
         }
-        fetching
-            .finish(&state, "damaged", now)
-            .map_err(failed("replacing the store"))?;
+        fetching.finish(&state, "damaged", now).map_err(failed("replacing the store"))?;
         self.counts.refetched += 1;
         Ok(())
     }

@@ -81,11 +81,7 @@ impl Cluster {
             let running = |id| Some((id, this.hosts[&id].process.as_ref()?.data.store.clone()));
             let mut stores = this.members().into_iter().filter_map(running);
             let (id, store) = stores.find(|(_, store)| !is_compact(store, &this.plan.store))?;
-            Some(format!(
-                "{id} has {} bytes, {} in use",
-                store.size(),
-                store.size_in_use()
-            ))
+            Some(format!("{id} has {} bytes, {} in use", store.size(), store.size_in_use()))
         };
         while self.model.compacted < self.model.revision || !self.model.range(b"k", b"l", i64::MAX).is_empty()
         {
@@ -125,11 +121,7 @@ impl Cluster {
         self.after(gap, Event::Fault);
         let fault = self.rng.pick(&self.plan.faults);
         let ids: Vec<u64> = self.hosts.keys().copied().collect();
-        let id = if self.rng.one_in(2) {
-            self.leader().unwrap_or(ids[0])
-        } else {
-            self.rng.pick(&ids)
-        };
+        let id = if self.rng.one_in(2) { self.leader().unwrap_or(ids[0]) } else { self.rng.pick(&ids) };
         *self.counts.faults.entry(fault).or_default() += 1;
         let election_us = 10 * self.plan.tick_ms * 1000;
         let lasts = match (fault, self.rng.one_in(2)) {
@@ -144,15 +136,7 @@ impl Cluster {
                 for other in ids.into_iter().filter(|other| *other != id) {
                     if self.network.is_open(id, other) && self.network.is_open(other, id) {
                         let task = Task::Input(Input::ProcessEnded(MemberId(id)));
-                        self.after(
-                            2000,
-                            Event::Task {
-                                host: other,
-                                process_number: 0,
-                                source: id,
-                                task,
-                            },
-                        );
+                        self.after(2000, Event::Task { host: other, process_number: 0, source: id, task });
                     }
                 }
                 self.after(lasts, Event::End(End::Restart(id)));
@@ -208,15 +192,7 @@ impl Cluster {
             Fault::LogBit => self.damage_log(id),
             Fault::FalseAlarm => {
                 let task = Task::Input(Input::ProcessEnded(MemberId(self.rng.pick(&ids))));
-                self.after(
-                    0,
-                    Event::Task {
-                        host: id,
-                        process_number: 0,
-                        source: id,
-                        task,
-                    },
-                );
+                self.after(0, Event::Task { host: id, process_number: 0, source: id, task });
             }
         }
     }
@@ -227,11 +203,7 @@ impl Cluster {
             Fault::Minority => {
                 let leader = self.leader().unwrap_or(id);
                 let friend = self.rng.pick(ids);
-                if ids.len() > 3 && self.rng.one_in(2) {
-                    vec![leader, friend]
-                } else {
-                    vec![leader]
-                }
+                if ids.len() > 3 && self.rng.one_in(2) { vec![leader, friend] } else { vec![leader] }
             }
             _ => vec![id],
         };
@@ -298,14 +270,9 @@ impl Cluster {
 
     /// The leader of the highest term.
     pub fn leader(&self) -> Option<u64> {
-        let processes = self
-            .hosts
-            .iter()
-            .filter_map(|(id, host)| Some((id, host.process.as_ref()?)));
+        let processes = self.hosts.iter().filter_map(|(id, host)| Some((id, host.process.as_ref()?)));
         let leaders = processes.filter(|(_, process)| process.status.role == consensus::Role::Leader);
-        leaders
-            .max_by_key(|(_, process)| process.status.term)
-            .map(|(id, _)| *id)
+        leaders.max_by_key(|(_, process)| process.status.term).map(|(id, _)| *id)
     }
 
     fn change_members(&mut self, at: u64) {
@@ -314,17 +281,9 @@ impl Cluster {
         };
         let members: &Membership = process.data.machine.membership();
         let voters: Vec<u64> = members.voters().map(|member| member.id.0).collect();
-        let learners: Vec<u64> = members
-            .members()
-            .filter(|it| it.is_learner)
-            .map(|it| it.id.0)
-            .collect();
+        let learners: Vec<u64> = members.members().filter(|it| it.is_learner).map(|it| it.id.0).collect();
         // A server refuses to promote a learner that does not respond.
-        let lasting: Vec<u64> = learners
-            .iter()
-            .copied()
-            .filter(|id| !self.leaving.contains(id))
-            .collect();
+        let lasting: Vec<u64> = learners.iter().copied().filter(|id| !self.leaving.contains(id)).collect();
         let all: Vec<u64> = members.members().map(|member| member.id.0).collect();
         // When one of two voters is removed, the other can get stuck: it does not know about the removal
         // before it leads, and cannot be elected before it knows. Raft leaves this case to the operator, and
@@ -411,11 +370,7 @@ impl Cluster {
         let conf = self.log.conf();
         let members = conf.voters.iter().chain(&conf.learners).copied();
         let members: Vec<u64> = members.filter(|id| self.hosts.contains_key(id)).collect();
-        if members.is_empty() {
-            self.hosts.keys().copied().collect()
-        } else {
-            members
-        }
+        if members.is_empty() { self.hosts.keys().copied().collect() } else { members }
     }
 
     /// Describes what the cluster still has to do; empty if there is nothing.
@@ -462,14 +417,9 @@ impl Cluster {
             let data = &process.data;
             check_index(&self.model, id, data);
             let lessor = data.lessor.lock();
-            data.machine
-                .check(&lessor, &data.conf_state)
-                .unwrap_or_else(|error| panic!("{id}: {error}"));
+            data.machine.check(&lessor, &data.conf_state).unwrap_or_else(|error| panic!("{id}: {error}"));
             let leases: Vec<i64> = lessor.iter().map(|lease| lease.id.0).collect();
-            assert!(
-                self.model.leases().eq(leases.iter().copied()),
-                "the leases of {id}: {leases:?}"
-            );
+            assert!(self.model.leases().eq(leases.iter().copied()), "the leases of {id}: {leases:?}");
             data.store.check();
             process.node.consensus().check();
             let range = proto::etcdserverpb::RangeRequest {
@@ -486,9 +436,7 @@ impl Cluster {
             let mut tables = snapshot.tables().clone();
             // The file of another member contains this row. A store without it has the same meaning.
             let users = tables.entry(mvcc::Table::Auth).or_default();
-            users
-                .entry("authRevision".into())
-                .or_insert(bytes::Bytes::copy_from_slice(&1u64.to_be_bytes()));
+            users.entry("authRevision".into()).or_insert(bytes::Bytes::copy_from_slice(&1u64.to_be_bytes()));
             // A table without rows may be missing.
             tables.retain(|_, rows| !rows.is_empty());
             match &first {

@@ -69,22 +69,14 @@ pub struct Outcome {
 
 /// Runs the cluster of a seed. `all` keeps the whole trace, not only its end.
 pub fn run(seed: u64, mutant: Option<Mutant>, all: bool) -> Outcome {
-    let trace = if all {
-        Trace::keeping_all()
-    } else {
-        Trace::default()
-    };
+    let trace = if all { Trace::keeping_all() } else { Trace::default() };
     let mut cluster = Cluster::new(seed, mutant, trace);
     let result = catch_unwind(AssertUnwindSafe(|| cluster.run()));
     let failure = result.err().map(|panic| reason(&*panic));
     // Dropping the unfinished state must not panic either.
     let (trace, counts) = (std::mem::take(&mut cluster.trace), cluster.tally());
     let dropped = catch_unwind(AssertUnwindSafe(|| drop(cluster)));
-    Outcome {
-        trace,
-        counts,
-        failure: failure.or(dropped.err().map(|panic| reason(&*panic))),
-    }
+    Outcome { trace, counts, failure: failure.or(dropped.err().map(|panic| reason(&*panic))) }
 }
 
 fn reason(panic: &(dyn Any + Send)) -> String {

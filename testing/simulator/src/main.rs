@@ -75,9 +75,7 @@ fn many(args: &Args) -> ExitCode {
             if let Some(failure) = outcome.failure {
                 *failures += 1;
                 let lines = outcome.trace.lines();
-                lines[lines.len().saturating_sub(TAIL)..]
-                    .iter()
-                    .for_each(|line| println!("{line}"));
+                lines[lines.len().saturating_sub(TAIL)..].iter().for_each(|line| println!("{line}"));
                 println!("seed {seed}: {failure}");
             }
             if *runs % 1000 == 0 {
@@ -90,16 +88,10 @@ fn many(args: &Args) -> ExitCode {
             scope.spawn(worker);
         }
     });
-    let (runs, failures, counts) = total
-        .into_inner()
-        .unwrap_or_else(|poisoned| poisoned.into_inner());
+    let (runs, failures, counts) = total.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner());
     summary(runs, &counts);
     println!("{failures:>12} failures");
-    if failures == 0 {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    if failures == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn summary(runs: u64, counts: &Counts) {

@@ -37,11 +37,7 @@ impl Network {
     fn delay(&self, rng: &mut Rng, plan: &Plan, link: (u64, u64)) -> u64 {
         let usual = rng.within(100, 900);
         let slow = self.slow.get(&link).map_or(0, |extra| rng.below(2 * extra));
-        let straggler = if rng.permille(plan.stragglers) {
-            rng.below(plan.tick_ms * 15_000)
-        } else {
-            0
-        };
+        let straggler = if rng.permille(plan.stragglers) { rng.below(plan.tick_ms * 15_000) } else { 0 };
         usual + slow + straggler
     }
 }

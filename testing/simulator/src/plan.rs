@@ -210,17 +210,10 @@ impl Plan {
             }),
             requests: Vec::from(REQUESTS.map(|(weight, kind)| (weight * rng.pick(&[1, 1, 1, 8]), kind))),
             sync_us: rng.pick(&[200, 1_000, 4_000]),
-            disk_comparison: rng.one_in(2).then_some(DiskComparisonConfig {
-                period_ms: 20,
-                samples_min: 2,
-            }),
+            disk_comparison: rng.one_in(2).then_some(DiskComparisonConfig { period_ms: 20, samples_min: 2 }),
             quota_bytes: rng.pick(&[None, None, None, Some(32 << 10), Some(128 << 10)]),
         };
-        if rng.one_in(8) {
-            plan.with_many_writes(rng)
-        } else {
-            plan
-        }
+        if rng.one_in(8) { plan.with_many_writes(rng) } else { plan }
     }
 
     /// Clients mostly wait for members that have failed. These give up soon, so the stores have much to do.

@@ -40,11 +40,8 @@ pub fn data_dir() -> DataDir {
     DataDir::new(Path::new("/data"), None)
 }
 
-const LINEAGE: lineage::Lineage = lineage::Lineage {
-    id: 1,
-    founded_secs: 0,
-    origin: lineage::Origin::Nothing,
-};
+const LINEAGE: lineage::Lineage =
+    lineage::Lineage { id: 1, founded_secs: 0, origin: lineage::Origin::Nothing };
 
 /// Learners that a cluster may have.
 pub const LEARNERS_MAX: usize = 2;
@@ -228,10 +225,7 @@ impl Start<'_> {
             force_new_cluster: false,
             is_for_member: true,
             log_segment_bytes: self.plan.wal_segment_bytes,
-            store: store::Options {
-                disk_reserve: self.disk_reserve,
-                ..self.plan.store.clone()
-            },
+            store: store::Options { disk_reserve: self.disk_reserve, ..self.plan.store.clone() },
         }
     }
 
@@ -271,22 +265,14 @@ impl Process {
         let bootstrap = (!has_log).then(|| start.bootstrap());
         let now = UNIX_EPOCH + Duration::from_micros(start.now_us);
         let disk = Arc::new(disk.clone());
-        let Storage {
-            disk,
-            wal,
-            snaps,
-            store,
-            received,
-            recovered,
-            restored,
-            ..
-        } = Storage::open(disk, &dir, start.options(), bootstrap.as_ref(), now).map_err(|error| {
-            if error.needs_another_store() {
-                ProcessError::UnusableStore(format!("{error:?}"))
-            } else {
-                failed("opening the data directory")(error)
-            }
-        })?;
+        let Storage { disk, wal, snaps, store, received, recovered, restored, .. } =
+            Storage::open(disk, &dir, start.options(), bootstrap.as_ref(), now).map_err(|error| {
+                if error.needs_another_store() {
+                    ProcessError::UnusableStore(format!("{error:?}"))
+                } else {
+                    failed("opening the data directory")(error)
+                }
+            })?;
         if start.plan.archive.is_some() {
             store.hold(0, 0);
         }
@@ -295,19 +281,10 @@ impl Process {
             files.save(&LINEAGE).map_err(failed("saving the identity"))?;
         }
         let snapshot = restored.snapshot.clone();
-        let found = Mirror::found(
-            (snapshot.index, snapshot.term),
-            &restored.entries,
-            restored.hard_state,
-        );
+        let found = Mirror::found((snapshot.index, snapshot.term), &restored.entries, restored.hard_state);
         let options = state_options(start.plan);
-        let state = data_dir::load_state(
-            options,
-            &store,
-            &recovered.mvcc,
-            recovered.tables,
-            recovered.commit,
-        );
+        let state =
+            data_dir::load_state(options, &store, &recovered.mvcc, recovered.tables, recovered.commit);
         let state = state.map_err(|error| {
             if error.needs_another_store() {
                 ProcessError::UnusableStore(format!("{error:?}"))
@@ -353,18 +330,10 @@ impl Process {
             renewals: Vec::new(),
             rounds: 0,
             data,
-            installer: Installer {
-                disk,
-                snap_dir: dir.snapshots(),
-                received,
-                options,
-            },
+            installer: Installer { disk, snap_dir: dir.snapshots(), received, options },
             installs_in_a_row: 0,
             backup: None,
-            archiver: start
-                .plan
-                .archive
-                .map(|(settings, _)| Archiver::new(start.archive.clone(), settings)),
+            archiver: start.plan.archive.map(|(settings, _)| Archiver::new(start.archive.clone(), settings)),
         };
         Ok(Opened { process, found })
     }
@@ -379,19 +348,14 @@ impl Process {
         let data = &mut self.data;
         assert!(!data.lessor.lock().is_primary(), "a leader is sent no snapshot");
         let index = transfer::metadata(snapshot).index;
-        let state = self
-            .installer
-            .install(snapshot, &data.store, &data.mvcc, &data.lessor);
+        let state = self.installer.install(snapshot, &data.store, &data.mvcc, &data.lessor);
         let state = state.map_err(|error| match error {
             InstallError::Changes(LoadError::Damaged { .. }) => {
                 ProcessError::DamagedTransfer(format!("{error:?}"))
             }
             error => failed("installing a state")(error),
         })?;
-        assert_eq!(
-            state.commit.applied_index, index,
-            "the state is that of its entry"
-        );
+        assert_eq!(state.commit.applied_index, index, "the state is that of its entry");
         let (revision, compacted) = (state.commit.revision, state.commit.compact_revision);
         *data = Data::new(data.store.clone(), data.mvcc.clone(), state);
         self.lost = self.lost.max(revision);
@@ -427,11 +391,7 @@ impl Data {
 }
 
 fn new_hub(id: u64, mvcc: &Mvcc) -> Hub {
-    let identity = HeaderFields {
-        cluster_id: 1,
-        member_id: id,
-        raft_term: 0,
-    };
+    let identity = HeaderFields { cluster_id: 1, member_id: id, raft_term: 0 };
     let options = watch::Options {
         limits: watch::Limits {
             outbox_frames: 4,
@@ -441,11 +401,5 @@ fn new_hub(id: u64, mvcc: &Mvcc) -> Hub {
         },
         progress_interval_ms: 100,
     };
-    Hub::new(
-        identity,
-        mvcc.current(),
-        mvcc.compacted(),
-        options,
-        Waker::noop().clone(),
-    )
+    Hub::new(identity, mvcc.current(), mvcc.compacted(), options, Waker::noop().clone())
 }

@@ -61,9 +61,7 @@ impl Cluster {
         if self.mutant == Some(Mutant::ReusedMemberId) {
             let host = self.host(id);
             host.disk = SimDisk::new();
-            host.disk
-                .create_dir_all(&data_dir().member())
-                .expect("a new disk works");
+            host.disk.create_dir_all(&data_dir().member()).expect("a new disk works");
             host.disk.sync_all();
             host.synced = Mirror::default();
             host.unsynced.clear();
@@ -71,13 +69,8 @@ impl Cluster {
         }
         self.leaving.insert(id);
         self.host(id).is_lost = true;
-        self.replacement = Some(Replacement {
-            lost: MemberId(id),
-            new: Member {
-                is_learner: !votes,
-                ..description(new)
-            },
-        });
+        self.replacement =
+            Some(Replacement { lost: MemberId(id), new: Member { is_learner: !votes, ..description(new) } });
         self.add_host(new, false);
         self.after(0, Event::End(End::Replacement));
     }
@@ -101,10 +94,7 @@ impl Cluster {
         }
         // This member may lag, so the observation may be outdated.
         let at = self.rng.pick(&running);
-        let membership = self.hosts[&at]
-            .process
-            .as_ref()
-            .map(|process| process.data.machine.membership());
+        let membership = self.hosts[&at].process.as_ref().map(|process| process.data.machine.membership());
         // One that does not know the lost member yet would add the new one first. On a real server, both have the same
         // peer URLs, so that is refused.
         let lost = replacement.lost;

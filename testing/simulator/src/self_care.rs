@@ -26,19 +26,14 @@ impl Cluster {
         let cost = match request {
             InternalRaftRequest { put: Some(put), .. } => put_cost(put),
             InternalRaftRequest { txn: Some(txn), .. } => txn_cost(txn),
-            InternalRaftRequest {
-                lease_grant: Some(_), ..
-            } => LEASE_COST_BYTES,
+            InternalRaftRequest { lease_grant: Some(_), .. } => LEASE_COST_BYTES,
             _ => 0,
         };
         let quota = self.plan.quota_bytes.filter(|_| cost > 0);
         if quota.is_none_or(|quota| process.data.store.size() + cost < quota) {
             return false;
         }
-        let alarm = AlarmMember {
-            member_id: id,
-            alarm: AlarmType::Nospace.into(),
-        };
+        let alarm = AlarmMember { member_id: id, alarm: AlarmType::Nospace.into() };
         if !nospace_alarms(process).contains(&alarm) {
             self.note("is full", id, [process.data.store.size(), 0, 0]);
             self.counts.alarms += 1;
@@ -84,11 +79,7 @@ impl Cluster {
                 } else {
                     self.store_size(id, member.id.0)?
                 };
-                Some(StoreSize {
-                    bytes,
-                    quota_bytes: self.plan.quota_bytes,
-                    is_disk_full: false,
-                })
+                Some(StoreSize { bytes, quota_bytes: self.plan.quota_bytes, is_disk_full: false })
             })
             .collect();
         if process.room.observe(process.now_ms(self.now), ROOM_MS, stores) {
@@ -109,10 +100,7 @@ impl Cluster {
 
     fn set_alarm(&mut self, process: &mut Process, alarm: &AlarmMember, action: AlarmAction) {
         let request = InternalRaftRequest {
-            header: Some(RequestHeader {
-                id: self.clients.new_request(),
-                ..Default::default()
-            }),
+            header: Some(RequestHeader { id: self.clients.new_request(), ..Default::default() }),
             alarm: Some(AlarmRequest {
                 action: action.into(),
                 member_id: alarm.member_id,
@@ -127,10 +115,7 @@ impl Cluster {
     pub fn empty_full_stores(&mut self) {
         let deadline = self.now + 20_000_000;
         while self.model.is_full() {
-            assert!(
-                self.now < deadline,
-                "the stores have room, but alarm NOSPACE stays"
-            );
+            assert!(self.now < deadline, "the stores have room, but alarm NOSPACE stays");
             self.delete_everything();
         }
         self.become_quiet();
@@ -143,19 +128,10 @@ impl Cluster {
             range_end: Bytes::from_static(b"l"),
             ..Default::default()
         };
-        let compaction = CompactionRequest {
-            revision: self.model.revision,
-            physical: false,
-        };
+        let compaction = CompactionRequest { revision: self.model.revision, physical: false };
         let requests = [
-            InternalRaftRequest {
-                delete_range: Some(delete),
-                ..Default::default()
-            },
-            InternalRaftRequest {
-                compaction: Some(compaction),
-                ..Default::default()
-            },
+            InternalRaftRequest { delete_range: Some(delete), ..Default::default() },
+            InternalRaftRequest { compaction: Some(compaction), ..Default::default() },
         ];
         let host = self.leader().unwrap_or(1);
         for request in requests {

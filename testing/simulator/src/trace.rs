@@ -22,11 +22,7 @@ impl fmt::Display for Note {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [a, b, c] = self.details;
         let (ms, us) = (self.at / 1000, self.at % 1000);
-        write!(
-            f,
-            "{ms:>6}.{us:03} {:>3}  {} {a} {b} {c}",
-            self.at_member, self.what
-        )
+        write!(f, "{ms:>6}.{us:03} {:>3}  {} {a} {b} {c}", self.at_member, self.what)
     }
 }
 
@@ -41,10 +37,7 @@ pub struct Trace {
 impl Trace {
     /// A trace that keeps all notes.
     pub fn keeping_all() -> Self {
-        Trace {
-            all: true,
-            ..Trace::default()
-        }
+        Trace { all: true, ..Trace::default() }
     }
 
     pub fn note(&mut self, note: Note) {

@@ -60,11 +60,7 @@ pub fn take(store: &Store, finished: i64, part_bytes: usize) -> Result<Image, Pr
         true
     });
     written.map_err(failed("reading a state"))?;
-    Ok(Image {
-        snapshot: described,
-        pieces,
-        source,
-    })
+    Ok(Image { snapshot: described, pieces, source })
 }
 
 /// Saves a received snapshot durably. `message` is the one that raft gets.

@@ -79,16 +79,12 @@ fn build(cargo: impl AsRef<std::ffi::OsStr>, test: &Path) -> Result<PathBuf, Str
     }
     let built = executables(&String::from_utf8_lossy(&output.stdout));
     let directory = built.get(NAMES[0]).and_then(|binary| binary.parent());
-    directory
-        .map(Path::to_owned)
-        .ok_or_else(|| "cargo does not say where it put the programs".into())
+    directory.map(Path::to_owned).ok_or_else(|| "cargo does not say where it put the programs".into())
 }
 
 /// Paths of the binaries in cargo's messages. Where cargo puts them depends on the user's configuration.
 fn executables(messages: &str) -> BTreeMap<String, PathBuf> {
-    let messages = messages
-        .lines()
-        .filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    let messages = messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
     messages
         .filter_map(|message| {
             let name = message["target"]["name"].as_str()?;
@@ -116,11 +112,7 @@ pub fn write_script(path: &Path, commands: &str) -> Result<(), String> {
         .arg(commands)
         .output()
         .map_err(|error| format!("sh: {error}"))?;
-    if output.status.success() {
-        Ok(())
-    } else {
-        Err(String::from_utf8_lossy(&output.stderr).into_owned())
-    }
+    if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
 }
 
 #[cfg(test)]

@@ -108,10 +108,7 @@ impl Authority {
         let key = KeyPair::generate().map_err(text)?;
         let issuer: &Issuer<'static, KeyPair> = &self.issuer;
         let cert = template.params()?.signed_by(&key, issuer).map_err(text)?;
-        Ok(Pair {
-            cert: format!("{}{}", cert.pem(), self.chain),
-            key: key.serialize_pem(),
-        })
+        Ok(Pair { cert: format!("{}{}", cert.pem(), self.chain), key: key.serialize_pem() })
     }
 
     /// A revocation list with these serial numbers, in DER, as etcd reads it.
@@ -149,10 +146,7 @@ fn authority(name: &str, serial: u64) -> CertificateParams {
 pub fn self_signed(template: &Template) -> Result<Pair, String> {
     let key = KeyPair::generate().map_err(text)?;
     let cert = template.params()?.self_signed(&key).map_err(text)?;
-    Ok(Pair {
-        cert: cert.pem(),
-        key: key.serialize_pem(),
-    })
+    Ok(Pair { cert: cert.pem(), key: key.serialize_pem() })
 }
 
 /// The first certificate of a PEM text, in DER. Empty if there is none.

@@ -51,10 +51,7 @@ impl DnsServer {
                 }
             }
         };
-        Ok(Self {
-            address,
-            task: tokio::spawn(serve),
-        })
+        Ok(Self { address, task: tokio::spawn(serve) })
     }
 }
 
@@ -94,29 +91,19 @@ pub fn pointer(reversed: &str, name: &str) -> Record {
 }
 
 fn record(name: &str, record_type: u16, data: Vec<u8>) -> Record {
-    Record {
-        name: domain(name),
-        record_type,
-        data,
-    }
+    Record { name: domain(name), record_type, data }
 }
 
 /// A name as messages have it. It ends with a dot, and thereby with an empty label.
 fn domain(name: &str) -> Vec<u8> {
     let labels = name.split('.').map(str::as_bytes);
-    labels
-        .flat_map(|label| [&[label.len() as u8], label].concat())
-        .collect()
+    labels.flat_map(|label| [&[label.len() as u8], label].concat()).collect()
 }
 
 fn respond(query: &[u8], records: &[Record]) -> Option<Vec<u8>> {
     let (name, record_type) = question(query)?.split_last_chunk::<4>()?;
-    let named = records
-        .iter()
-        .filter(|record| record.name.eq_ignore_ascii_case(name));
-    let of_type = named
-        .clone()
-        .filter(|record| record.record_type.to_be_bytes() == record_type[..2]);
+    let named = records.iter().filter(|record| record.name.eq_ignore_ascii_case(name));
+    let of_type = named.clone().filter(|record| record.record_type.to_be_bytes() == record_type[..2]);
     let code = if named.count() == 0 { NX_DOMAIN } else { 0 };
     response(query, RESPONSE | code, &of_type.cloned().collect::<Vec<_>>())
 }
@@ -131,11 +118,7 @@ fn question(query: &[u8]) -> Option<&[u8]> {
 /// Writes a response with any flags and answers. Returns `None` if the query is malformed.
 pub fn response(query: &[u8], flags: u16, answers: &[Record]) -> Option<Vec<u8>> {
     let mut response = query.get(..2)?.to_vec();
-    response.extend(
-        [flags, 1, answers.len() as u16, 0, 0]
-            .map(u16::to_be_bytes)
-            .concat(),
-    );
+    response.extend([flags, 1, answers.len() as u16, 0, 0].map(u16::to_be_bytes).concat());
     response.extend(question(query)?);
     for record in answers {
         response.extend(&record.name);

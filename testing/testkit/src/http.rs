@@ -19,10 +19,7 @@ pub struct Response {
 impl Response {
     /// The value of a header, by its name in lower case.
     pub fn header(&self, name: &str) -> Option<&str> {
-        self.headers
-            .iter()
-            .find(|(n, _)| n == name)
-            .map(|(_, value)| value.as_str())
+        self.headers.iter().find(|(n, _)| n == name).map(|(_, value)| value.as_str())
     }
 }
 
@@ -82,11 +79,7 @@ async fn send(
     headers: &str,
     body: &[u8],
 ) -> io::Result<()> {
-    let host = if headers.contains("Host:") {
-        String::new()
-    } else {
-        format!("Host: {at}\r\n")
-    };
+    let host = if headers.contains("Host:") { String::new() } else { format!("Host: {at}\r\n") };
     let length = body.len();
     let head = format!(
         "{method} {path} HTTP/1.1\r\n{host}Connection: close\r\n{headers}Content-Length: {length}\r\n\r\n"
@@ -115,11 +108,7 @@ impl Lines {
         }
         let (head, _) = parse_head(&head)
             .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "not an HTTP response"))?;
-        Ok(Lines {
-            stream,
-            head,
-            read: Vec::new(),
-        })
+        Ok(Lines { stream, head, read: Vec::new() })
     }
 
     /// The next line. `None` after the last one.
@@ -168,11 +157,7 @@ fn parse_head(bytes: &[u8]) -> Option<(Response, &[u8])> {
         .filter_map(|line| line.split_once(':'))
         .map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned()))
         .collect();
-    let response = Response {
-        status,
-        headers,
-        body: Vec::new(),
-    };
+    let response = Response { status, headers, body: Vec::new() };
     Some((response, body))
 }
 
@@ -202,9 +187,6 @@ mod tests {
     fn response_body_is_decoded_from_chunks() {
         let bytes = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n1\r\nd\r\n0\r\n\r\n";
         let response = parse(bytes).unwrap();
-        assert_eq!(
-            (response.status.as_str(), response.body.as_slice()),
-            ("200 OK", b"abcd".as_slice())
-        );
+        assert_eq!((response.status.as_str(), response.body.as_slice()), ("200 OK", b"abcd".as_slice()));
     }
 }

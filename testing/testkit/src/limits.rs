@@ -36,16 +36,11 @@ impl Port<'_> {
         client.send(&requests);
         let last = 2 * cancelled_count + 1;
         client.send(&request(last, END_STREAM, "/nothing-here"));
-        let is_refused = frames(&mut client)
-            .take_while(|frame| *frame != (DATA, last))
-            .any(|(kind, _)| kind == GO_AWAY);
+        let is_refused =
+            frames(&mut client).take_while(|frame| *frame != (DATA, last)).any(|(kind, _)| kind == GO_AWAY);
         assert!(!is_refused, "{}", self.address);
         client.send(&frame(PING, 0, 0, &[0; 8]));
-        assert!(
-            frames(&mut client).any(|(kind, _)| kind == PING),
-            "{}",
-            self.address
-        );
+        assert!(frames(&mut client).any(|(kind, _)| kind == PING), "{}", self.address);
     }
 
     /// Needs a port that serves gRPC, and whose budget of frames does not refill.
@@ -144,20 +139,15 @@ impl Port<'_> {
         let malformed = [&block("/version")[..], b"\x00\x0aconnection\x05close"].concat();
         for stream in (1..4000).step_by(2) {
             client.send(&frame(HEADERS, END_HEADERS | END_STREAM, stream, &malformed));
-            assert!(
-                frames(&mut client).any(|frame| frame == (RST_STREAM, stream)),
-                "{stream}"
-            );
+            assert!(frames(&mut client).any(|frame| frame == (RST_STREAM, stream)), "{stream}");
         }
     }
 
     pub fn http1_response_arrives_while_client_still_sends_body(&self) {
         // Larger than the buffers of both sockets, so the server has to read the body.
         let body = vec![b'x'; 7 << 20];
-        let head = format!(
-            "POST /nothing-here HTTP/1.1\r\nhost: h\r\ncontent-length: {}\r\n\r\n",
-            body.len()
-        );
+        let head =
+            format!("POST /nothing-here HTTP/1.1\r\nhost: h\r\ncontent-length: {}\r\n\r\n", body.len());
         let mut stream = TcpStream::connect(self.address).unwrap();
         for _ in 0..2 {
             stream.write_all(head.as_bytes()).unwrap();
@@ -187,10 +177,7 @@ pub fn third_stream_is_refused(address: &str) {
         client.send(&request(stream, 0, PUT));
     }
     let refusal = client.find(|(kind, ..)| *kind == RST_STREAM);
-    assert_eq!(
-        refusal,
-        Some((RST_STREAM, 5, REFUSED_STREAM.to_be_bytes().to_vec()))
-    );
+    assert_eq!(refusal, Some((RST_STREAM, 5, REFUSED_STREAM.to_be_bytes().to_vec())));
 }
 
 /// Opens streams on a port for gRPC without waiting for the server's settings. Returns how many of them are reset.
@@ -249,10 +236,7 @@ fn get_not_found(stream: &mut TcpStream) {
 /// Frames of `count` requests that are each cancelled at once.
 fn cancelled_requests(count: u32) -> Vec<u8> {
     let pair = |stream| {
-        [
-            request(stream, END_STREAM, "/version"),
-            frame(RST_STREAM, 0, stream, &8_u32.to_be_bytes()),
-        ]
+        [request(stream, END_STREAM, "/version"), frame(RST_STREAM, 0, stream, &8_u32.to_be_bytes())]
     };
     let frames: Vec<_> = (0..count).flat_map(|number| pair(2 * number + 1)).collect();
     frames.concat()
@@ -265,11 +249,7 @@ fn read_not_found(stream: &mut TcpStream) {
         stream.read_exact(&mut byte).unwrap();
         response.push(byte[0]);
     }
-    assert!(
-        response.starts_with(b"HTTP/1.1 404"),
-        "{}",
-        String::from_utf8_lossy(&response)
-    );
+    assert!(response.starts_with(b"HTTP/1.1 404"), "{}", String::from_utf8_lossy(&response));
     let mut text = [0; 19];
     stream.read_exact(&mut text).unwrap();
     assert_eq!(&text, b"404 page not found\n");

@@ -42,10 +42,7 @@ pub fn field(number: u32, wire_type: u8, value: &[u8]) -> Vec<u8> {
 pub fn message(message: &MessageDescriptor, depth: usize, rng: &mut StdRng) -> [Vec<u8>; 2] {
     let mut fields: Vec<_> = message.fields().collect();
     if let Some(oneof) = message.oneofs().next() {
-        let one = oneof
-            .fields()
-            .nth(rng.random_range(0..oneof.fields().len()))
-            .expect("there is one");
+        let one = oneof.fields().nth(rng.random_range(0..oneof.fields().len())).expect("there is one");
         fields.retain(|field| field.containing_oneof().is_none() || *field == one);
     }
     let mut written = [vec![], vec![]];
@@ -83,9 +80,7 @@ pub fn message(message: &MessageDescriptor, depth: usize, rng: &mut StdRng) -> [
             _ => field(
                 known.number(),
                 SIZED,
-                [&b"\xff\xff"[..], b"\x08\x01", b""]
-                    .choose(rng)
-                    .expect("there are some"),
+                [&b"\xff\xff"[..], b"\x08\x01", b""].choose(rng).expect("there are some"),
             ),
         });
     }

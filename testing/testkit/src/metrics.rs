@@ -47,11 +47,7 @@ impl Scrape {
     /// The samples of a family. A histogram has some with different suffixes.
     pub fn of_family(&self, name: &str) -> impl Iterator<Item = &Sample> {
         let is_histogram = self.kinds.get(name).is_some_and(|kind| kind == "histogram");
-        let suffixes: &[&str] = if is_histogram {
-            &["_bucket", "_sum", "_count"]
-        } else {
-            &[""]
-        };
+        let suffixes: &[&str] = if is_histogram { &["_bucket", "_sum", "_count"] } else { &[""] };
         self.samples.iter().filter(move |sample| {
             let suffix = sample.name.strip_prefix(name);
             suffix.is_some_and(|suffix| suffixes.contains(&suffix))
@@ -66,9 +62,7 @@ impl Scrape {
 
     /// The samples that a selector matches.
     pub fn select(&self, selector: Selector) -> impl Iterator<Item = &Sample> {
-        self.samples
-            .iter()
-            .filter(move |sample| matches(selector, sample))
+        self.samples.iter().filter(move |sample| matches(selector, sample))
     }
 }
 
@@ -130,10 +124,7 @@ mod tests {
         assert_eq!(scrape.of_family("a").count(), 4);
         assert_eq!(Vec::from_iter(scrape.bounds("a")), ["0.5"]);
         let count = |selector: Selector| scrape.select(selector).count();
-        assert_eq!(
-            count(("a_bucket", &[Label::Is("m", "P"), Label::Exists("le")])),
-            2
-        );
+        assert_eq!(count(("a_bucket", &[Label::Is("m", "P"), Label::Exists("le")])), 2);
         assert_eq!(count(("a_bucket", &[Label::IsNot("m", "P")])), 0);
         assert_eq!(count(("a_count", &[Label::IsOneOf("m", &["G", "P"])])), 1);
         assert_eq!(scrape.select(("a_size", &[])).next().unwrap().value, 3e9);

@@ -19,9 +19,7 @@ fn field(out: &mut Vec<u8>, tag: u8, bytes: &[u8]) {
 
 fn message(fields: &[(u8, &[u8])]) -> Vec<u8> {
     let mut out = vec![];
-    fields
-        .iter()
-        .for_each(|(tag, bytes)| field(&mut out, *tag, bytes));
+    fields.iter().for_each(|(tag, bytes)| field(&mut out, *tag, bytes));
     out
 }
 
@@ -45,9 +43,7 @@ fn time(n: u64) -> Vec<u8> {
     let secs = 1_700_000_000 + mix(n) % 30_000_000;
     [
         &[8][..],
-        &(0..5)
-            .map(|i| (secs >> (7 * i)) as u8 & 127 | if i < 4 { 128 } else { 0 })
-            .collect::<Vec<_>>(),
+        &(0..5).map(|i| (secs >> (7 * i)) as u8 & 127 | if i < 4 { 128 } else { 0 }).collect::<Vec<_>>(),
     ]
     .concat()
 }
@@ -61,12 +57,7 @@ pub fn pod(n: u64) -> Vec<u8> {
     let service = mix(n) % 300;
     let (owner, set) = (uuid(service + 1_000_000_000), mix(service) >> 24 & 0xff_ffff_ffff);
     let name = format!("service-{service}-{set:010x}-{:05x}", mix(n ^ 5) & 0xf_ffff);
-    let ip = format!(
-        "10.{}.{}.{}",
-        mix(n) >> 8 & 63,
-        mix(n) >> 16 & 255,
-        mix(n) >> 24 & 255
-    );
+    let ip = format!("10.{}.{}.{}", mix(n) >> 8 & 63, mix(n) >> 16 & 255, mix(n) >> 24 & 255);
     let node = mix(n ^ 9) % 200;
     let label = |key: &str, value: &str| message(&[(1, key.as_bytes()), (2, value.as_bytes())]);
     let managed = |manager: &str, fields: String, subresource: &str| {
@@ -86,17 +77,8 @@ pub fn pod(n: u64) -> Vec<u8> {
         (3, format!("team-{}", service % 40).as_bytes()),
         (5, uuid(n).as_bytes()),
         (8, &time(n)),
-        (
-            11,
-            &label("app.kubernetes.io/name", &format!("service-{service}")),
-        ),
-        (
-            11,
-            &label(
-                "app.kubernetes.io/instance",
-                &format!("service-{service}-production"),
-            ),
-        ),
+        (11, &label("app.kubernetes.io/name", &format!("service-{service}"))),
+        (11, &label("app.kubernetes.io/instance", &format!("service-{service}-production"))),
         (11, &label("pod-template-hash", &format!("{set:010x}"))),
         (
             13,
@@ -107,18 +89,8 @@ pub fn pod(n: u64) -> Vec<u8> {
                 (5, b"apps/v1"),
             ]),
         ),
-        (
-            17,
-            &managed(
-                "kube-controller-manager",
-                CONTROLLER_FIELDS.replace("UID", &owner),
-                "",
-            ),
-        ),
-        (
-            17,
-            &managed("kubelet", KUBELET_FIELDS.replace("IP", &ip), "status"),
-        ),
+        (17, &managed("kube-controller-manager", CONTROLLER_FIELDS.replace("UID", &owner), "")),
+        (17, &managed("kubelet", KUBELET_FIELDS.replace("IP", &ip), "status")),
     ]);
     let image = format!(
         "registry.example.com/team-{}/service-{service}:v1.{}.{}",
@@ -135,17 +107,8 @@ pub fn pod(n: u64) -> Vec<u8> {
         (6, &message(&[(1, b"http"), (4, b"TCP")])),
         (7, &env("LOG_LEVEL", "info")),
         (7, &env("POD_IP", "status.podIP")),
-        (
-            8,
-            &message(&[(1, b"cpu\x12\x05\n\x03500m"), (1, b"memory\x12\x07\n\x05512Mi")]),
-        ),
-        (
-            9,
-            &message(&[
-                (1, access.as_bytes()),
-                (3, b"/var/run/secrets/kubernetes.io/serviceaccount"),
-            ]),
-        ),
+        (8, &message(&[(1, b"cpu\x12\x05\n\x03500m"), (1, b"memory\x12\x07\n\x05512Mi")])),
+        (9, &message(&[(1, access.as_bytes()), (3, b"/var/run/secrets/kubernetes.io/serviceaccount")])),
         (13, b"/dev/termination-log"),
         (14, b"IfNotPresent"),
         (20, b"File"),
@@ -156,20 +119,14 @@ pub fn pod(n: u64) -> Vec<u8> {
             1,
             &message(&[
                 (1, access.as_bytes()),
-                (
-                    2,
-                    b"kube-root-ca.crt\x12\x06ca.crt\x1a\x06ca.crt namespace metadata.namespace token",
-                ),
+                (2, b"kube-root-ca.crt\x12\x06ca.crt\x1a\x06ca.crt namespace metadata.namespace token"),
             ]),
         ),
         (2, &container),
         (3, b"Always"),
         (6, b"ClusterFirst"),
         (8, format!("service-{service}").as_bytes()),
-        (
-            10,
-            format!("node-{node:03}.eu-central-1.compute.internal").as_bytes(),
-        ),
+        (10, format!("node-{node:03}.eu-central-1.compute.internal").as_bytes()),
         (19, b"default-scheduler"),
         (22, &toleration("node.kubernetes.io/not-ready")),
         (22, &toleration("node.kubernetes.io/unreachable")),
@@ -190,14 +147,7 @@ pub fn pod(n: u64) -> Vec<u8> {
             &message(&[
                 (1, b"server"),
                 (6, image.as_bytes()),
-                (
-                    7,
-                    format!(
-                        "registry.example.com/service-{service}@sha256:{}",
-                        sha256(service)
-                    )
-                    .as_bytes(),
-                ),
+                (7, format!("registry.example.com/service-{service}@sha256:{}", sha256(service)).as_bytes()),
                 (8, format!("containerd://{}", sha256(n + 1_000_000)).as_bytes()),
             ]),
         ),
@@ -205,14 +155,6 @@ pub fn pod(n: u64) -> Vec<u8> {
         (12, &message(&[(1, ip.as_bytes())])),
     ]);
     let pod = message(&[(1, &metadata), (2, &spec), (3, &status)]);
-    [
-        &b"k8s\0"[..],
-        &message(&[
-            (1, &message(&[(1, b"v1"), (2, b"Pod")])),
-            (2, &pod),
-            (3, b""),
-            (4, b""),
-        ]),
-    ]
-    .concat()
+    [&b"k8s\0"[..], &message(&[(1, &message(&[(1, b"v1"), (2, b"Pod")])), (2, &pod), (3, b""), (4, b"")])]
+        .concat()
 }

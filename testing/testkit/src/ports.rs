@@ -23,10 +23,7 @@ pub struct Host {
 }
 
 impl Host {
-    pub const LOCALHOST: Self = Self {
-        address: Ipv4Addr::LOCALHOST,
-        namespace: None,
-    };
+    pub const LOCALHOST: Self = Self { address: Ipv4Addr::LOCALHOST, namespace: None };
 
     /// A command that runs on the host. In another namespace, it is killed when the test ends.
     pub fn command(&self, binary: &Path) -> Command {
@@ -57,22 +54,12 @@ pub struct Ports {
 impl Ports {
     /// Three free ports on loopback.
     pub fn free() -> Self {
-        Self {
-            host: Host::LOCALHOST,
-            client: Self::next(),
-            peer: Self::next(),
-            metrics: Self::next(),
-        }
+        Self { host: Host::LOCALHOST, client: Self::next(), peer: Self::next(), metrics: Self::next() }
     }
 
     /// etcd's default ports, for a host with one server.
     pub fn standard(host: Host) -> Self {
-        Self {
-            host,
-            client: 2379,
-            peer: 2380,
-            metrics: 2381,
-        }
+        Self { host, client: 2379, peer: 2380, metrics: 2381 }
     }
 
     /// One free port on loopback. No other test gets the same one, even while nothing listens on it.
@@ -105,11 +92,7 @@ impl Ports {
 
     /// Replaces the addresses in `text` by names that end with `suffix`.
     pub fn masked(&self, text: &str, suffix: &str) -> String {
-        let names = [
-            (self.client, "CLIENT"),
-            (self.peer, "PEER"),
-            (self.metrics, "METRICS"),
-        ];
+        let names = [(self.client, "CLIENT"), (self.peer, "PEER"), (self.metrics, "METRICS")];
         names.into_iter().fold(text.to_owned(), |text, (port, name)| {
             text.replace(&self.at(port).to_string(), &format!("{name}{suffix}"))
         })
@@ -152,14 +135,8 @@ impl Block {
             let path = std::env::temp_dir().join(format!("keelson-test-ports-{}", ports.start));
             let file = File::options().create(true).append(true).open(path).ok()?;
             flock(&file, FlockOperation::NonBlockingLockExclusive).ok()?;
-            Some(Self {
-                ports,
-                _lock: Some(file),
-            })
+            Some(Self { ports, _lock: Some(file) })
         };
-        blocks.find_map(locked).unwrap_or_else(|| Self {
-            ports: ports(start),
-            _lock: None,
-        })
+        blocks.find_map(locked).unwrap_or_else(|| Self { ports: ports(start), _lock: None })
     }
 }

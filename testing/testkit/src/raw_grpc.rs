@@ -77,16 +77,10 @@ pub async fn call(
 ) -> Result<Response, String> {
     let text = |error: hyper::Error| error.to_string();
     let socket = TcpStream::connect(at).await.map_err(|error| error.to_string())?;
-    let (mut sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(socket))
-        .await
-        .map_err(text)?;
+    let (mut sender, connection) =
+        http2::handshake(TokioExecutor::new(), TokioIo::new(socket)).await.map_err(text)?;
     tokio::spawn(connection);
-    let frames: Vec<_> = messages
-        .iter()
-        .cloned()
-        .map(Frame::data)
-        .map(Ok::<_, hyper::Error>)
-        .collect();
+    let frames: Vec<_> = messages.iter().cloned().map(Frame::data).map(Ok::<_, hyper::Error>).collect();
     let end = if stays_open {
         futures_util::stream::pending().left_stream()
     } else {
@@ -115,12 +109,7 @@ pub async fn call(
         }
         messages.extend(std::iter::from_fn(|| next_message(&mut bytes)));
     }
-    Ok(Response {
-        status: head.status,
-        headers: head.headers,
-        messages,
-        trailers,
-    })
+    Ok(Response { status: head.status, headers: head.headers, messages, trailers })
 }
 
 fn next_message(bytes: &mut BytesMut) -> Option<(u8, Bytes)> {

@@ -82,11 +82,7 @@ pub fn block(path: &str) -> Vec<u8> {
     let mut block = vec![if path == PUT { 0x83 } else { 0x82 }, 0x86];
     // Literal header fields without indexing, whose names are in the static table: path, authority, content
     // type.
-    let kind = if path == PUT {
-        "application/grpc"
-    } else {
-        "text/plain"
-    };
+    let kind = if path == PUT { "application/grpc" } else { "text/plain" };
     for (name, value) in [(&[0x04][..], path), (&[0x01], "h"), (&[0x0f, 0x10], kind)] {
         block.extend(name);
         block.push(value.len() as u8);

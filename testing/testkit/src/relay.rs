@@ -60,9 +60,7 @@ async fn accept(listener: TcpListener, server: String, modes: watch::Sender<Mode
 
 async fn forward(mut client: TcpStream, server: &str, mode: Mode) -> io::Result<()> {
     match mode {
-        Mode::Open => copy_bidirectional(&mut client, &mut TcpStream::connect(server).await?)
-            .await
-            .map(drop),
+        Mode::Open => copy_bidirectional(&mut client, &mut TcpStream::connect(server).await?).await.map(drop),
         Mode::Refuses => Ok(()),
         Mode::Hangs => std::future::pending().await,
         Mode::LosesResponses => {

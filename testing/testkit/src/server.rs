@@ -50,10 +50,7 @@ pub struct MemberConfig {
 impl MemberConfig {
     /// The only member of a new cluster.
     pub fn alone(ports: Ports) -> Self {
-        Self {
-            initial_cluster: ports.initial_cluster(),
-            ..Self::discovered(MEMBER_NAME, ports)
-        }
+        Self { initial_cluster: ports.initial_cluster(), ..Self::discovered(MEMBER_NAME, ports) }
     }
 
     /// A member of a new cluster that finds its peers without `--initial-cluster`.
@@ -68,10 +65,7 @@ impl MemberConfig {
 
     fn flags(&self) -> Vec<String> {
         let state = if self.joins { "existing" } else { "new" };
-        let mut flags = vec![
-            format!("--name={}", self.name),
-            format!("--initial-cluster-state={state}"),
-        ];
+        let mut flags = vec![format!("--name={}", self.name), format!("--initial-cluster-state={state}")];
         if !self.initial_cluster.is_empty() {
             flags.push(format!("--initial-cluster={}", self.initial_cluster));
         }
@@ -107,10 +101,8 @@ impl Server {
         let [a, b] = [("a", Ports::free()), ("b", Ports::free())];
         let urls = [a, b].map(|(name, ports)| format!("{name}=http://{}", ports.at(ports.peer)));
         let new = |(name, ports)| {
-            let member = MemberConfig {
-                initial_cluster: urls.join(","),
-                ..MemberConfig::discovered(name, ports)
-            };
+            let member =
+                MemberConfig { initial_cluster: urls.join(","), ..MemberConfig::discovered(name, ports) };
             Self::new(binary, &[], ports, member)
         };
         let mut servers = [new(a)?, new(b)?];
@@ -150,11 +142,7 @@ impl Server {
     pub fn spawn(&mut self) -> Result<(), String> {
         let [client, peer, metrics] =
             [self.ports.client, self.ports.peer, self.ports.metrics].map(|port| self.ports.at(port));
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.log())
-            .map_err(|e| e.to_string())?;
+        let log = File::options().create(true).append(true).open(self.log()).map_err(|e| e.to_string())?;
         let child = self
             .ports
             .host
@@ -183,10 +171,7 @@ impl Server {
         let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {
             if let Some(status) = self.try_exit_status()? {
-                return Err(format!(
-                    "the server ended with {status}; its log ends with\n{}",
-                    self.log_end()
-                ));
+                return Err(format!("the server ended with {status}; its log ends with\n{}", self.log_end()));
             }
             // The client port accepts connections before it responds.
             let path = "/health?exclude=NOSPACE&exclude=CORRUPT";
@@ -195,10 +180,7 @@ impl Server {
                 _ => sleep(POLL_INTERVAL).await,
             }
         }
-        Err(format!(
-            "the server does not get ready; its log ends with\n{}",
-            self.log_end()
-        ))
+        Err(format!("the server does not get ready; its log ends with\n{}", self.log_end()))
     }
 
     /// Ends the process with SIGTERM, as a service manager does, and waits for it.

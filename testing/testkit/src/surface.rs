@@ -29,20 +29,14 @@ fn read(table: &str) -> Surface {
     let mut surface = Surface::new();
     for (command, flags) in lines.filter_map(|line| line.split_once('|')) {
         let flags = flags.split_whitespace().map(str::to_owned);
-        surface
-            .entry(command.trim().to_owned())
-            .or_default()
-            .extend(flags);
+        surface.entry(command.trim().to_owned()).or_default().extend(flags);
     }
     surface
 }
 
 fn flat(surface: &Surface) -> BTreeSet<String> {
     let lines = surface.iter().flat_map(|(command, flags)| {
-        flags
-            .iter()
-            .map(move |flag| format!("{command} {flag}"))
-            .chain([command.clone()])
+        flags.iter().map(move |flag| format!("{command} {flag}")).chain([command.clone()])
     });
     lines.collect()
 }
@@ -52,11 +46,8 @@ fn flat(surface: &Surface) -> BTreeSet<String> {
 fn collect(command: &mut Command, path: &str, global: &BTreeSet<String>, surface: &mut Surface) {
     command.build();
     let is_of_root = |arg: &Arg| arg.get_long().is_some_and(|name| global.contains(name));
-    let flags = command
-        .get_arguments()
-        .filter(|arg| path.is_empty() || !is_of_root(arg))
-        .filter_map(flag)
-        .collect();
+    let flags =
+        command.get_arguments().filter(|arg| path.is_empty() || !is_of_root(arg)).filter_map(flag).collect();
     let parts: Vec<_> = command.get_subcommands_mut().collect();
     if parts.is_empty() || path.is_empty() {
         surface.insert(path.to_owned(), flags);
@@ -71,11 +62,7 @@ fn collect(command: &mut Command, path: &str, global: &BTreeSet<String>, surface
 fn flag(arg: &Arg) -> Option<String> {
     let name = arg.get_long()?;
     let short = arg.get_short().map(|short| format!("-{short},"));
-    let defaults: Vec<_> = arg
-        .get_default_values()
-        .iter()
-        .map(|value| value.to_string_lossy())
-        .collect();
+    let defaults: Vec<_> = arg.get_default_values().iter().map(|value| value.to_string_lossy()).collect();
     let is_switch = matches!(arg.get_action(), ArgAction::Help | ArgAction::SetTrue)
         || arg.get_num_args().is_some_and(|range| range.min_values() == 0);
     let value = match defaults.join(",") {

@@ -46,11 +46,7 @@ impl Tools {
             ours,
             reference_version: version(&directory.join("etcd")),
         };
-        Ok(if tools.reference.exists() {
-            tools
-        } else {
-            tools.with_our_tools()
-        })
+        Ok(if tools.reference.exists() { tools } else { tools.with_our_tools() })
     }
 
     /// The minor version of the real etcd, such as `3.5`. Fails if it is missing, or is not supported.
@@ -60,10 +56,10 @@ impl Tools {
             .as_ref()
             .map_err(|error| format!("no etcd to compare with ({error}): run `cargo xtask reference`"))?;
         let minor = version.rsplit_once('.').map_or("", |(minor, _)| minor);
-        MINOR_VERSIONS.into_iter().find(|it| *it == minor).ok_or(format!(
-            "{} is etcd {version}, not 3.5, 3.6 or 3.7",
-            self.reference.display()
-        ))
+        MINOR_VERSIONS
+            .into_iter()
+            .find(|it| *it == minor)
+            .ok_or(format!("{} is etcd {version}, not 3.5, 3.6 or 3.7", self.reference.display()))
     }
 
     /// The same servers, with this workspace's own `etcdctl` and `etcdutl`.
@@ -77,13 +73,7 @@ impl Tools {
 
     /// The server binaries of three members, of which the first `ours` run the server under test.
     pub fn member_binaries(&self, ours: usize) -> [&Path; 3] {
-        [0, 1, 2].map(|member| {
-            if member < ours {
-                &*self.ours
-            } else {
-                &*self.reference
-            }
-        })
+        [0, 1, 2].map(|member| if member < ours { &*self.ours } else { &*self.reference })
     }
 
     /// False if the test code checks itself, with the real etcd on both sides.
@@ -127,16 +117,9 @@ pub(crate) fn flag_for(binary: &Path, flag: &str) -> String {
 
 /// Reads the version from the output of `etcd --version`.
 fn version(etcd: &Path) -> Result<String, String> {
-    let output = Command::new(etcd)
-        .arg("--version")
-        .output()
-        .map_err(|e| format!("{}: {e}", etcd.display()))?;
+    let output =
+        Command::new(etcd).arg("--version").output().map_err(|e| format!("{}: {e}", etcd.display()))?;
     let text = String::from_utf8_lossy(&output.stdout);
-    let version = text
-        .lines()
-        .next()
-        .and_then(|line| line.strip_prefix("etcd Version: "));
-    version
-        .map(str::to_owned)
-        .ok_or_else(|| format!("{} --version says {text:?}", etcd.display()))
+    let version = text.lines().next().and_then(|line| line.strip_prefix("etcd Version: "));
+    version.map(str::to_owned).ok_or_else(|| format!("{} --version says {text:?}", etcd.display()))
 }

@@ -56,15 +56,8 @@ fn main() -> ExitCode {
 /// Generates the committed code of crates `proto` and `grpc`. This is a program of its own, because the
 /// protobuf compiler takes long to build.
 fn proto(part: Option<String>) -> ExitCode {
-    let cargo = Command::new("cargo")
-        .args(["run", "-q", "-p", "proto_codegen"])
-        .args(part)
-        .status();
-    if cargo.is_ok_and(|status| status.success()) {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    let cargo = Command::new("cargo").args(["run", "-q", "-p", "proto_codegen"]).args(part).status();
+    if cargo.is_ok_and(|status| status.success()) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Runs the tests that other test runs ignore, because they need the real etcd.
@@ -74,20 +67,9 @@ fn compare() -> ExitCode {
     }
     // With fewer packages, cargo would select other features and compile most crates again.
     let cargo = Command::new("cargo")
-        .args([
-            "test",
-            "--workspace",
-            "--tests",
-            "--no-fail-fast",
-            "--",
-            "--ignored",
-        ])
+        .args(["test", "--workspace", "--tests", "--no-fail-fast", "--", "--ignored"])
         .status();
-    if cargo.is_ok_and(|status| status.success()) {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    if cargo.is_ok_and(|status| status.success()) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Fails on each advisory that `deny.toml` does not accept. CI does not run this, because the result changes without a
@@ -125,9 +107,7 @@ fn release(words: Vec<String>) -> ExitCode {
 fn clients(script: &str) -> ExitCode {
     let home = Path::new(env!("CARGO_MANIFEST_DIR"));
     let target = home.join("../../target");
-    let build = Command::new("cargo")
-        .args(["build", "-p", "etcd", "-p", "etcdctl"])
-        .status();
+    let build = Command::new("cargo").args(["build", "-p", "etcd", "-p", "etcdctl"]).status();
     let run = || {
         Command::new(home.join("clients").join(script))
             .args([target.join("debug/etcd"), target.join("clients")])
@@ -146,11 +126,7 @@ fn clients(script: &str) -> ExitCode {
 /// Runs the script `run` of a task with the rest of the command line.
 fn run_script_with(task: &str, words: impl Iterator<Item = String>) -> ExitCode {
     let words = Vec::from_iter(words);
-    run_script(
-        task,
-        &format!("{task}/run"),
-        &Vec::from_iter(words.iter().map(String::as_str)),
-    )
+    run_script(task, &format!("{task}/run"), &Vec::from_iter(words.iter().map(String::as_str)))
 }
 
 fn fuzz(words: Vec<String>) -> ExitCode {
@@ -186,10 +162,9 @@ fn kubernetes(folder: Option<PathBuf>) -> ExitCode {
         .arg(folder)
         .status();
     match python {
-        Ok(status) => status
-            .code()
-            .and_then(|code| u8::try_from(code).ok())
-            .map_or(ExitCode::FAILURE, ExitCode::from),
+        Ok(status) => {
+            status.code().and_then(|code| u8::try_from(code).ok()).map_or(ExitCode::FAILURE, ExitCode::from)
+        }
         Err(error) => {
             eprintln!("cargo xtask kubernetes: python3: {error}");
             ExitCode::FAILURE
@@ -201,11 +176,7 @@ fn kubernetes(folder: Option<PathBuf>) -> ExitCode {
 fn run_script(task: &str, script: &str, arguments: &[&str]) -> ExitCode {
     let home = Path::new(env!("CARGO_MANIFEST_DIR"));
     let directory = home.join("../../target").join(task);
-    match Command::new(home.join(script))
-        .arg(directory)
-        .args(arguments)
-        .status()
-    {
+    match Command::new(home.join(script)).arg(directory).args(arguments).status() {
         Ok(status) if status.success() => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,
         Err(error) => {
@@ -222,13 +193,7 @@ const CRASHES_PER_ROUND: u32 = 100;
 const MISTAKES_PER_ROUND: u64 = 25;
 
 /// Groups of trials in crate `conformance` that do something else with each seed.
-const RANDOMIZED: [&str; 5] = [
-    "crash::",
-    "cluster::",
-    "random_requests::",
-    "permissions::",
-    "mistakes::",
-];
+const RANDOMIZED: [&str; 5] = ["crash::", "cluster::", "random_requests::", "permissions::", "mistakes::"];
 
 /// Runs the randomized tests for many rounds, with a new seed each night.
 fn nightly(rounds: &str) -> ExitCode {
@@ -236,9 +201,8 @@ fn nightly(rounds: &str) -> ExitCode {
         eprintln!("cargo xtask nightly: not a number of rounds: {rounds}");
         return ExitCode::FAILURE;
     };
-    let day = SystemTime::now()
-        .duration_since(SystemTime::UNIX_EPOCH)
-        .map_or(0, |time| time.as_secs() / 86_400);
+    let day =
+        SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |time| time.as_secs() / 86_400);
     let sequences = u64::from(count) * MISTAKES_PER_ROUND;
     let mistake_seeds = format!("{}..{}", day * sequences, (day + 1) * sequences);
     let day = day.to_string();
@@ -261,11 +225,7 @@ fn nightly(rounds: &str) -> ExitCode {
         cargo.is_ok_and(|status| status.success())
     };
     // A failure does not keep the other groups from running.
-    if !RANDOMIZED.map(run).contains(&false) {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    if !RANDOMIZED.map(run).contains(&false) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Runs the script `reference-etcd`, which mostly calls apt-get.

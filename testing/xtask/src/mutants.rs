@@ -6,15 +6,8 @@ use std::process::Command;
 use std::{fs, io};
 
 /// The crates whose faults lose or change data.
-const CRATES: [&str; 7] = [
-    "store",
-    "mvcc",
-    "wal",
-    "state_transfer",
-    "data_dir",
-    "state_machine",
-    "raft_node",
-];
+const CRATES: [&str; 7] =
+    ["store", "mvcc", "wal", "state_transfer", "data_dir", "state_machine", "raft_node"];
 
 /// There are thousands of mutants, and each takes a build and a run of its crate's tests.
 const SAMPLE: usize = 150;
@@ -27,9 +20,7 @@ pub fn run(seed: u64, options: &[String]) -> Result<bool, String> {
     let listed = cargo_mutants().arg("--list").output().map_err(failed)?;
     if !listed.status.success() {
         let reason = String::from_utf8_lossy(&listed.stderr);
-        return Err(format!(
-            "{reason}It needs `cargo install --locked cargo-mutants`."
-        ));
+        return Err(format!("{reason}It needs `cargo install --locked cargo-mutants`."));
     }
     let names = String::from_utf8_lossy(&listed.stdout);
     let names = shuffle(names.lines().collect(), seed);

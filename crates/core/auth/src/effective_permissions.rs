@@ -33,9 +33,7 @@ impl PartialEq for EffectivePermissions {
 impl EffectivePermissions {
     /// The combined permissions of these roles. `order` is that of the trees of the cluster's Go members.
     pub fn new(roles: Vec<Arc<Role>>, order: TreeOrder) -> Self {
-        let has_inverted_range = permissions(&roles)
-            .map(interval)
-            .any(|granted| granted.is_empty());
+        let has_inverted_range = permissions(&roles).map(interval).any(|granted| granted.is_empty());
         EffectivePermissions {
             read: Union::new(granted(&roles, Access::Read)),
             write: Union::new(granted(&roles, Access::Write)),
@@ -136,9 +134,7 @@ impl Union {
 
     /// Whether one of the intervals contains `requested`.
     fn covers(&self, requested: &Interval) -> bool {
-        let behind = self
-            .0
-            .partition_point(|interval| interval.start <= requested.start);
+        let behind = self.0.partition_point(|interval| interval.start <= requested.start);
         let nearest = behind.checked_sub(1).map(|at| &self.0[at]);
         nearest.is_some_and(|interval| requested.end <= interval.end)
     }
@@ -157,10 +153,7 @@ mod tests {
     }
 
     fn effective(permissions: &[Permission], order: TreeOrder) -> EffectivePermissions {
-        let role = Role {
-            name: "r".into(),
-            key_permission: permissions.to_vec(),
-        };
+        let role = Role { name: "r".into(), key_permission: permissions.to_vec() };
         EffectivePermissions::new(vec![Arc::new(role)], order)
     }
 
@@ -192,16 +185,8 @@ mod tests {
             ("d", "a", true, false),
             ("z", "a", false, false),
         ] {
-            assert_eq!(
-                permitted.covers(Access::Read, &range(key, end)),
-                read,
-                "read {key:?} {end:?}"
-            );
-            assert_eq!(
-                permitted.covers(Access::Write, &range(key, end)),
-                write,
-                "write {key:?} {end:?}"
-            );
+            assert_eq!(permitted.covers(Access::Read, &range(key, end)), read, "read {key:?} {end:?}");
+            assert_eq!(permitted.covers(Access::Write, &range(key, end)), write, "write {key:?} {end:?}");
         }
     }
 
@@ -230,11 +215,7 @@ mod tests {
             let [version, granted @ .., verdicts] = &words[..] else {
                 panic!("{line}");
             };
-            let order = if version.starts_with("v3.7") {
-                TreeOrder::StartAndEnd
-            } else {
-                TreeOrder::Start
-            };
+            let order = if version.starts_with("v3.7") { TreeOrder::StartAndEnd } else { TreeOrder::Start };
             let granted = granted.iter().map(|range| {
                 let (key, end) = range.split_once(',').unwrap();
                 permission(Type::Read, key, &end.replace('0', "\0"))
@@ -267,11 +248,7 @@ mod tests {
             ("d", "\0", false),
             ("d", "", false),
         ] {
-            assert_eq!(
-                permitted.is_disputed(&range(key, end)),
-                is_disputed,
-                "{key} {end:?}"
-            );
+            assert_eq!(permitted.is_disputed(&range(key, end)), is_disputed, "{key} {end:?}");
         }
     }
 

@@ -40,10 +40,7 @@ impl Auth {
             self.require_root(identity)?;
         }
         let response = match request {
-            Request::Status => Response::Status {
-                enabled: self.enabled,
-                revision: self.revision,
-            },
+            Request::Status => Response::Status { enabled: self.enabled, revision: self.revision },
             Request::UserList => Response::Names(names(self.users.keys())),
             Request::RoleList => Response::Names(names(self.roles.keys())),
             Request::UserGet(name) => Response::Names(names(&self.user_get(identity, name)?)),
@@ -99,10 +96,7 @@ impl Auth {
             return vec![];
         }
         self.enabled = false;
-        vec![
-            Row::Setting(Self::ENABLED, Bytes::from_static(&[0])),
-            self.next_revision(),
-        ]
+        vec![Row::Setting(Self::ENABLED, Bytes::from_static(&[0])), self.next_revision()]
     }
 
     /// Assigns a token to a user whose password was checked before the request was proposed. The token
@@ -113,28 +107,16 @@ impl Auth {
             ErrorKind::NoPasswordUser => ErrorKind::AuthFailed,
             error => error,
         })?;
-        let (user, token) = (
-            request.name.clone(),
-            format!("{}.{}", request.simple_token, index.saturating_sub(1)),
-        );
-        let effect = TokenEffect::Assign {
-            token: token.clone(),
-            user: user.clone(),
-        };
-        let response = Response::Authenticated {
-            user,
-            token,
-            revision: self.revision,
-        };
+        let (user, token) =
+            (request.name.clone(), format!("{}.{}", request.simple_token, index.saturating_sub(1)));
+        let effect = TokenEffect::Assign { token: token.clone(), user: user.clone() };
+        let response = Response::Authenticated { user, token, revision: self.revision };
         Ok((response, vec![], effect))
     }
 
     fn next_revision(&mut self) -> Row {
         self.revision += 1;
-        Row::Setting(
-            Self::REVISION,
-            Bytes::copy_from_slice(&self.revision.to_be_bytes()),
-        )
+        Row::Setting(Self::REVISION, Bytes::copy_from_slice(&self.revision.to_be_bytes()))
     }
 }
 
@@ -160,12 +142,7 @@ impl Auth {
         } else {
             stored_password(&request.name, &request.password, &request.hashed_password, index)?
         };
-        let user = User {
-            name: request.name.clone(),
-            password,
-            roles: vec![],
-            options: Some(options),
-        };
+        let user = User { name: request.name.clone(), password, roles: vec![], options: Some(options) };
         Ok(vec![self.set_user(user), self.next_revision()])
     }
 
@@ -234,11 +211,7 @@ impl Auth {
             _ => {}
         }
         let role = self.role(name)?;
-        if name == ROOT {
-            Ok(vec![everything()])
-        } else {
-            Ok(role.key_permission)
-        }
+        if name == ROOT { Ok(vec![everything()]) } else { Ok(role.key_permission) }
     }
 
     fn role_add(&mut self, name: &Bytes) -> ChangedRows {
@@ -248,10 +221,7 @@ impl Auth {
         if self.role(name).is_ok() {
             return Err(ErrorKind::RoleAlreadyExist);
         }
-        let role = Role {
-            name: name.clone(),
-            key_permission: vec![],
-        };
+        let role = Role { name: name.clone(), key_permission: vec![] };
         Ok(vec![self.set_role(role), self.next_revision()])
     }
 
@@ -261,11 +231,8 @@ impl Auth {
             return Err(ErrorKind::InvalidAuthMgmt);
         }
         let (name, _) = self.roles.remove_entry(name).ok_or(ErrorKind::RoleNotFound)?;
-        let holders: Vec<User> = self
-            .users
-            .values()
-            .filter_map(|account| without_role(&account.user, &name))
-            .collect();
+        let holders: Vec<User> =
+            self.users.values().filter_map(|account| without_role(&account.user, &name)).collect();
         let mut rows = vec![Row::Role(name, None)];
         rows.extend(holders.into_iter().map(|user| self.set_user(user)));
         rows.push(self.next_revision());
@@ -368,11 +335,7 @@ fn stored_password(user: &[u8], plain: &[u8], hashed: &[u8], index: Index) -> Re
         return password::hash(plain, password::DEFAULT_COST, salt).map(Bytes::from);
     }
     // Go's decoder ignores line breaks.
-    let letters: Vec<u8> = hashed
-        .iter()
-        .copied()
-        .filter(|c| !matches!(c, b'\r' | b'\n'))
-        .collect();
+    let letters: Vec<u8> = hashed.iter().copied().filter(|c| !matches!(c, b'\r' | b'\n')).collect();
     let decoded = BASE64.decode(letters).map_err(|_| ErrorKind::NoPasswordUser)?;
     Ok(decoded.into())
 }
@@ -384,8 +347,5 @@ pub fn hash_in_request(hash: &str) -> String {
 
 /// Names for a response, where they have to be UTF-8.
 fn names<'a>(names: impl IntoIterator<Item = &'a Bytes>) -> Vec<String> {
-    names
-        .into_iter()
-        .map(|name| String::from_utf8_lossy(name).into_owned())
-        .collect()
+    names.into_iter().map(|name| String::from_utf8_lossy(name).into_owned()).collect()
 }

@@ -42,10 +42,7 @@ impl Interval {
             [0] => Bytes::new(),
             _ => range_end.clone(),
         };
-        Interval {
-            start: Bound(key.clone()),
-            end: Bound(end),
-        }
+        Interval { start: Bound(key.clone()), end: Bound(end) }
     }
 
     /// Whether the interval contains no key.
@@ -119,12 +116,7 @@ impl IntervalTree {
             at = self.nodes[node].children[side];
         }
         let new = self.nodes.len();
-        self.nodes.push(Node {
-            last_end: interval.end.clone(),
-            interval,
-            is_red: true,
-            children: [None; 2],
-        });
+        self.nodes.push(Node { last_end: interval.end.clone(), interval, is_red: true, children: [None; 2] });
         self.link(path.last(), new);
         self.balance(path);
     }
@@ -235,10 +227,7 @@ impl IntervalTree {
                     && self.visit(right, requested, visitor)
             }
             Ordering::Greater => {
-                let all = Interval {
-                    start: node.interval.start.clone(),
-                    end: node.last_end.clone(),
-                };
+                let all = Interval { start: node.interval.start.clone(), end: node.last_end.clone() };
                 all.relation(requested).is_ne()
                     || self.visit(left, requested, visitor) && self.visit(right, requested, visitor)
             }

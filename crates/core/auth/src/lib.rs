@@ -186,10 +186,7 @@ impl Auth {
 
     /// The identity of a user at the current auth revision.
     pub fn identity(&self, user: impl AsRef<[u8]>) -> Principal {
-        Principal {
-            user: Bytes::copy_from_slice(user.as_ref()),
-            revision: self.revision,
-        }
+        Principal { user: Bytes::copy_from_slice(user.as_ref()), revision: self.revision }
     }
 
     /// Checks whether a user may access the keys of `range`.
@@ -265,10 +262,7 @@ impl Auth {
         if has_no_password(user) {
             Err(ErrorKind::NoPasswordUser)
         } else {
-            Ok(Credentials {
-                hash: user.password.clone(),
-                revision: self.revision,
-            })
+            Ok(Credentials { hash: user.password.clone(), revision: self.revision })
         }
     }
 
@@ -284,10 +278,7 @@ impl Auth {
         }
         for (name, account) in &self.users {
             if account.permissions != self.permissions_of(&account.user) {
-                return Err(format!(
-                    "permissions of user {} do not match its roles",
-                    name.escape_ascii()
-                ));
+                return Err(format!("permissions of user {} do not match its roles", name.escape_ascii()));
             }
         }
         Ok(())

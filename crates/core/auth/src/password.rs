@@ -48,11 +48,7 @@ pub fn hash(password: &[u8], cost: u32, salt: Salt) -> Result<String, ErrorKind>
         return Err(ErrorKind::PasswordTooLong);
     }
     let hashed = raw(password, cost, salt.0);
-    Ok(format!(
-        "$2a${cost:02}${}{}",
-        BASE_64.encode(salt.0),
-        BASE_64.encode(hashed)
-    ))
+    Ok(format!("$2a${cost:02}${}{}", BASE_64.encode(salt.0), BASE_64.encode(hashed)))
 }
 
 /// Whether the password matches the hash. Nothing matches an invalid hash.
@@ -67,10 +63,7 @@ pub fn verify(password: &[u8], hash: &[u8]) -> bool {
         return false;
     };
     // The comparison takes the same time wherever the hashes differ.
-    let differ = raw(password, cost, salt)
-        .iter()
-        .zip(hash)
-        .fold(0, |differ, (a, b)| differ | (a ^ b));
+    let differ = raw(password, cost, salt).iter().zip(hash).fold(0, |differ, (a, b)| differ | (a ^ b));
     differ == 0
 }
 
@@ -154,15 +147,9 @@ mod tests {
     #[test]
     fn password_never_matches_an_invalid_hash() {
         let good = hash(b"a", 4, SALT).unwrap();
-        for bad in [
-            "",
-            "$",
-            "a",
-            &good[1..],
-            &good[..59],
-            &good.replace("$04$", "$03$"),
-            &good.replace("2a", "3a"),
-        ] {
+        for bad in
+            ["", "$", "a", &good[1..], &good[..59], &good.replace("$04$", "$03$"), &good.replace("2a", "3a")]
+        {
             assert!(!verify(b"a", bad.as_bytes()), "{bad:?}");
         }
         assert!(!verify(b"a", b"$2a$04$\xff"));

@@ -37,11 +37,7 @@ struct Token {
 impl Tokens {
     /// A set without tokens. They will expire `ttl_ms` after their last use.
     pub fn new(ttl_ms: u64) -> Self {
-        Tokens {
-            ttl_ms,
-            tokens: BTreeMap::new(),
-            expiries: BTreeSet::new(),
-        }
+        Tokens { ttl_ms, tokens: BTreeMap::new(), expiries: BTreeSet::new() }
     }
 
     /// Applies what an entry of the log does to tokens.
@@ -98,11 +94,7 @@ impl Tokens {
     }
 
     fn expire(&mut self, now_ms: u64) {
-        while self
-            .expiries
-            .first()
-            .is_some_and(|(expires_ms, _)| *expires_ms < now_ms)
-        {
+        while self.expiries.first().is_some_and(|(expires_ms, _)| *expires_ms < now_ms) {
             self.remove_first();
         }
     }

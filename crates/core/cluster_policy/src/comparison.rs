@@ -20,10 +20,7 @@ const MARK: AlarmRequest = AlarmRequest {
 
 /// Returns the request that makes all members compare their contents as of its log entry.
 pub fn request() -> InternalRaftRequest {
-    InternalRaftRequest {
-        alarm: Some(MARK),
-        ..InternalRaftRequest::default()
-    }
+    InternalRaftRequest { alarm: Some(MARK), ..InternalRaftRequest::default() }
 }
 
 /// Decodes only the alarm field of an `InternalRaftRequest`, because [`is_request`] needs no other.
@@ -62,10 +59,7 @@ impl Part {
     pub const ALL: [Part; 2] = [Part::Keys, Part::Tables];
 
     fn is_equal(self, one: &Digests, other: &Digests) -> bool {
-        match (
-            self,
-            one.tables_without_passwords.zip(other.tables_without_passwords),
-        ) {
+        match (self, one.tables_without_passwords.zip(other.tables_without_passwords)) {
             (Part::Keys, _) => (one.changes, one.index) == (other.changes, other.index),
             (Part::Tables, Some((one, other))) => one == other,
             (Part::Tables, None) => one.tables == other.tables,
@@ -104,12 +98,7 @@ mod tests {
     use super::*;
 
     fn with_keys(keys: u8) -> Digests {
-        Digests {
-            changes: keys.into(),
-            index: 0,
-            tables: 0,
-            tables_without_passwords: Some(0),
-        }
+        Digests { changes: keys.into(), index: 0, tables: 0, tables_without_passwords: Some(0) }
     }
 
     #[test]
@@ -144,26 +133,15 @@ mod tests {
             (0, 1, None, [true, false]),
             (0, 0, None, [true, true]),
         ] {
-            let other = Digests {
-                changes,
-                index: 0,
-                tables,
-                tables_without_passwords,
-            };
-            assert_eq!(
-                Part::ALL.map(|part| part.is_equal(&own, &other)),
-                equal,
-                "{other:?}"
-            );
+            let other = Digests { changes, index: 0, tables, tables_without_passwords };
+            assert_eq!(Part::ALL.map(|part| part.is_equal(&own, &other)), equal, "{other:?}");
         }
     }
 
     #[test]
     fn comparison_is_not_requested_by_listing_alarms() {
-        let list = InternalRaftRequest {
-            alarm: Some(AlarmRequest::default()),
-            ..InternalRaftRequest::default()
-        };
+        let list =
+            InternalRaftRequest { alarm: Some(AlarmRequest::default()), ..InternalRaftRequest::default() };
         assert!(is_request(request().encode_to_vec().into()));
         assert!(!is_request(list.encode_to_vec().into()));
     }

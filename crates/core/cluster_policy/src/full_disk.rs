@@ -109,10 +109,7 @@ mod tests {
     }
 
     fn log_space(appendable_mb: u64) -> DiskSpace {
-        DiskSpace {
-            appendable_bytes: appendable_mb * MB,
-            ..AMPLE
-        }
+        DiskSpace { appendable_bytes: appendable_mb * MB, ..AMPLE }
     }
 
     #[test]
@@ -184,9 +181,6 @@ mod tests {
     fn member_with_a_full_disk_that_is_cut_off_knows_nothing_of_the_quorum() {
         let (space, full) = (Some(true), Some(false));
         assert_eq!(quorum_space(&[full, None, None]), QuorumSpace::Unknown);
-        assert_eq!(
-            quorum_space(&[full, space, None, None, None]),
-            QuorumSpace::Unknown
-        );
+        assert_eq!(quorum_space(&[full, space, None, None, None]), QuorumSpace::Unknown);
     }
 }

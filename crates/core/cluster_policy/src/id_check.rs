@@ -142,10 +142,7 @@ pub fn confirm(member: &UnconfirmedMember, reports: &[PeerReport]) -> Result<boo
     } else {
         // A member that has moved needs no further check. If it was removed, it learns that once it takes
         // part in raft.
-        Ok(reports
-            .iter()
-            .map(|it| it.cluster_id == member.cluster_id)
-            .collect())
+        Ok(reports.iter().map(|it| it.cluster_id == member.cluster_id).collect())
     };
     let member = member.clone();
     let confirmations = confirmations.map_err(|reason| Refusal { member, reason })?;
@@ -165,9 +162,7 @@ pub fn is_confirmed_by_all(
     let confirms = |report: &&PeerReport| report.confirm_first_start(member) == Ok(true);
     let confirming: Vec<_> = reports.iter().filter(confirms).collect();
     let has_confirmed = |other: &Member| {
-        confirming
-            .iter()
-            .any(|report| report.reporter() == Some(other.id))
+        confirming.iter().any(|report| report.reporter() == Some(other.id))
             || member.data == LocalData::Restored
                 && other.peer_urls.iter().any(|url| without_data.contains(url))
     };
@@ -199,9 +194,7 @@ impl PeerReport {
     /// Returns the ID of the member that is listed with the URL from which this report comes.
     pub fn reporter(&self) -> Option<MemberId> {
         let mut members = self.members.iter();
-        members
-            .find(|it| it.peer_urls.contains(&self.url))
-            .map(|it| it.id)
+        members.find(|it| it.peer_urls.contains(&self.url)).map(|it| it.id)
     }
 
     /// The peer URLs of all listed members except the unconfirmed one.
@@ -219,9 +212,7 @@ impl PeerReport {
         let is_same_cluster = self.cluster_id == member.cluster_id;
         // For a member without data, the member ID counts even if the cluster ID differs, as in etcd. The
         // flags may list other members than those of the bootstrap, which gives another cluster ID.
-        let own = self
-            .find(member.id)
-            .filter(|_| is_same_cluster || member.data == LocalData::Empty);
+        let own = self.find(member.id).filter(|_| is_same_cluster || member.data == LocalData::Empty);
         match (own, self.at_own_urls()) {
             (Some(own), _) if self.has_taken_part(own) && !self.may_be_about(member.progress, own) => {
                 lost(own.id)
@@ -250,9 +241,7 @@ impl PeerReport {
 
     /// Returns the reason to refuse `member` if another process is running under its ID.
     fn find_duplicate(&self, member: &UnconfirmedMember) -> Option<Reason> {
-        let own = self
-            .find(member.id)
-            .filter(|_| self.cluster_id == member.cluster_id)?;
+        let own = self.find(member.id).filter(|_| self.cluster_id == member.cluster_id)?;
         // The old URL may belong to another member by now, so the ID of the responding process is checked
         // too.
         let is_own_process =
@@ -276,13 +265,7 @@ pub fn most_current(reports: &[PeerReport]) -> Vec<PeerReport> {
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let UnconfirmedMember {
-            id,
-            name,
-            peer_urls,
-            cluster_id,
-            ..
-        } = &self.member;
+        let UnconfirmedMember { id, name, peer_urls, cluster_id, .. } = &self.member;
         let own_urls = peer_urls.join(",");
         let add = format!(
             "`etcdctl member add {name} --peer-urls={own_urls}`, move its data directory away if it has one, and \
@@ -373,16 +356,8 @@ mod tests {
     }
 
     fn report(members: Vec<Member>) -> PeerReport {
-        let here = members
-            .iter()
-            .find(|member| member.peer_urls == ["http://c"])
-            .map(|member| member.id);
-        PeerReport {
-            cluster_id: CLUSTER,
-            members,
-            owner_of_urls: here,
-            ..PeerReport::default()
-        }
+        let here = members.iter().find(|member| member.peer_urls == ["http://c"]).map(|member| member.id);
+        PeerReport { cluster_id: CLUSTER, members, owner_of_urls: here, ..PeerReport::default() }
     }
 
     fn verdict(data: LocalData, reports: &[PeerReport]) -> Result<bool, Reason> {
@@ -400,11 +375,7 @@ mod tests {
         };
         for data in [LocalData::Empty, LocalData::New, LocalData::Restored] {
             assert_eq!(verdict(data, &[]), Ok(false), "no report");
-            assert_eq!(
-                verdict(data, &[report(vec![])]),
-                Ok(false),
-                "the other member has not read its log"
-            );
+            assert_eq!(verdict(data, &[report(vec![])]), Ok(false), "the other member has not read its log");
             assert_eq!(verdict(data, &[all(false)]), Ok(true));
             assert_eq!(verdict(data, &[all(true)]), Ok(true), "the others are running");
         }
@@ -413,16 +384,9 @@ mod tests {
     #[test]
     fn wait_for_all_bootstrap_members_ends_with_every_report_or_a_cluster_that_has_served() {
         let founders = |served| {
-            vec![
-                member(1, "http://a", served),
-                member(2, "http://b", served),
-                member(3, "http://c", false),
-            ]
+            vec![member(1, "http://a", served), member(2, "http://b", served), member(3, "http://c", false)]
         };
-        let from = |url: &str, members| PeerReport {
-            url: url.into(),
-            ..report(members)
-        };
+        let from = |url: &str, members| PeerReport { url: url.into(), ..report(members) };
         let is_confirmed = |reports: &[PeerReport]| {
             is_confirmed_by_all(&unconfirmed(LocalData::New), reports, &BTreeSet::new())
         };
@@ -436,11 +400,7 @@ mod tests {
 
     #[test]
     fn id_check_of_a_restarted_founder_accepts_only_reports_about_its_own_log() {
-        let lineage = |id| Lineage {
-            id,
-            founded_secs: 0,
-            origin: Origin::Nothing,
-        };
+        let lineage = |id| Lineage { id, founded_secs: 0, origin: Origin::Nothing };
         let known = |id| Some(LineageIdentity::Known(lineage(id)));
         let founding = Some(LineageIdentity::Founding(Origin::Nothing));
         for (progress, reported, has_published, is_confirmed) in [
@@ -458,16 +418,9 @@ mod tests {
                 promised_by: vec![C],
                 ..report(vec![member(3, "http://c", has_published)])
             };
-            let founder = UnconfirmedMember {
-                progress,
-                ..unconfirmed(LocalData::New)
-            };
+            let founder = UnconfirmedMember { progress, ..unconfirmed(LocalData::New) };
             let verdict = confirm(&founder, &[report]).ok();
-            assert_eq!(
-                verdict,
-                is_confirmed.then_some(true),
-                "{progress:?}, {reported:?}"
-            );
+            assert_eq!(verdict, is_confirmed.then_some(true), "{progress:?}, {reported:?}");
         }
     }
 
@@ -475,29 +428,19 @@ mod tests {
     fn id_check_refuses_members_that_lost_their_data() {
         let without_urls = || report(vec![member(1, "http://a", true), member(3, "http://c", false)]);
         let published = report(vec![member(1, "http://a", true), member(3, "http://c", true)]);
-        let promised_by = PeerReport {
-            promised_by: vec![C],
-            ..without_urls()
-        };
+        let promised_by = PeerReport { promised_by: vec![C], ..without_urls() };
         for report in [published, promised_by] {
             let reports = [without_urls(), report];
             assert_eq!(verdict(LocalData::Empty, &reports), Err(Reason::DataLost(C)));
             assert_eq!(verdict(LocalData::New, &reports), Err(Reason::DataLost(C)));
-            assert_eq!(
-                verdict(LocalData::Restored, &reports),
-                Err(Reason::FoundedAgain(C))
-            );
+            assert_eq!(verdict(LocalData::Restored, &reports), Err(Reason::FoundedAgain(C)));
         }
     }
 
     #[test]
     fn id_check_takes_another_token_for_another_cluster() {
-        let listing = |id| {
-            [PeerReport {
-                cluster_id: ClusterId(9),
-                ..report(vec![member(id, "http://c", true)])
-            }]
-        };
+        let listing =
+            |id| [PeerReport { cluster_id: ClusterId(9), ..report(vec![member(id, "http://c", true)]) }];
         for data in [LocalData::Empty, LocalData::New, LocalData::Restored] {
             assert_eq!(verdict(data, &listing(7)), Ok(false));
         }
@@ -509,14 +452,8 @@ mod tests {
         let added = report(vec![member(1, "http://a", true), member(7, "http://c", false)]);
         let gone = report(vec![member(1, "http://a", true)]);
         let lost_again = report(vec![member(1, "http://a", true), member(7, "http://c", true)]);
-        assert_eq!(
-            verdict(LocalData::Empty, &[added]),
-            Err(Reason::Removed(Some(MemberId(7))))
-        );
-        assert_eq!(
-            verdict(LocalData::Empty, &[lost_again]),
-            Err(Reason::DataLost(MemberId(7)))
-        );
+        assert_eq!(verdict(LocalData::Empty, &[added]), Err(Reason::Removed(Some(MemberId(7)))));
+        assert_eq!(verdict(LocalData::Empty, &[lost_again]), Err(Reason::DataLost(MemberId(7))));
         assert_eq!(verdict(LocalData::Restored, &[gone]), Err(Reason::Removed(None)));
     }
 
@@ -526,41 +463,22 @@ mod tests {
         let moved = report(vec![member(1, "http://a", true), member(3, "http://c", true)]);
         let not_updated = report(vec![member(1, "http://a", true), member(3, "http://old", true)]);
         assert_eq!(verdict(LocalData::UrlsChanged, &[moved]), Ok(true));
-        assert_eq!(
-            verdict(LocalData::UrlsChanged, std::slice::from_ref(&not_updated)),
-            Ok(true)
-        );
+        assert_eq!(verdict(LocalData::UrlsChanged, std::slice::from_ref(&not_updated)), Ok(true));
 
         let old = vec!["http://old".to_owned()];
         let exchanged = report(vec![member(3, "http://old", true), member(4, "http://c", true)]);
         for (id, expected) in [
             (Some(MemberId(4)), Ok(true)),
-            (
-                Some(C),
-                Err(Reason::RunsAlready(old.clone().into(), Some(MemberId(4)))),
-            ),
-            (
-                None,
-                Err(Reason::RunsAlready(old.clone().into(), Some(MemberId(4)))),
-            ),
+            (Some(C), Err(Reason::RunsAlready(old.clone().into(), Some(MemberId(4))))),
+            (None, Err(Reason::RunsAlready(old.clone().into(), Some(MemberId(4))))),
         ] {
-            let at_old_url = PeerReport {
-                id,
-                url: "http://old".into(),
-                is_at_recorded_url: true,
-                ..exchanged.clone()
-            };
+            let at_old_url =
+                PeerReport { id, url: "http://old".into(), is_at_recorded_url: true, ..exchanged.clone() };
             assert_eq!(verdict(LocalData::UrlsChanged, &[at_old_url]), expected);
         }
         assert_eq!(verdict(LocalData::UrlsChanged, &[exchanged]), Ok(true));
-        let at_recorded_url = PeerReport {
-            is_at_recorded_url: true,
-            ..not_updated.clone()
-        };
-        let current = PeerReport {
-            is_current: true,
-            ..not_updated
-        };
+        let at_recorded_url = PeerReport { is_at_recorded_url: true, ..not_updated.clone() };
+        let current = PeerReport { is_current: true, ..not_updated };
         assert_eq!(
             verdict(LocalData::UrlsChanged, &[current, at_recorded_url]),
             Err(Reason::RunsAlready(old.into(), None)),
@@ -570,11 +488,8 @@ mod tests {
 
     #[test]
     fn id_check_takes_no_other_member_at_the_recorded_url_for_a_duplicate() {
-        let at_old_url = |members| PeerReport {
-            url: "http://old".into(),
-            is_at_recorded_url: true,
-            ..report(members)
-        };
+        let at_old_url =
+            |members| PeerReport { url: "http://old".into(), is_at_recorded_url: true, ..report(members) };
         let other = at_old_url(vec![member(1, "http://old", true), member(3, "http://c", true)]);
         assert_eq!(verdict(LocalData::UrlsChanged, &[other]), Ok(true));
         let own = at_old_url(vec![member(1, "http://a", true), member(3, "http://old", true)]);
@@ -587,10 +502,7 @@ mod tests {
     #[test]
     fn id_check_prefers_up_to_date_reports() {
         let behind = report(vec![member(3, "http://c", true)]);
-        let current = PeerReport {
-            is_current: true,
-            ..report(vec![member(7, "http://c", false)])
-        };
+        let current = PeerReport { is_current: true, ..report(vec![member(7, "http://c", false)]) };
         let all = [behind.clone(), current.clone()];
         assert_eq!(most_current(&all), [current]);
         assert_eq!(most_current(std::slice::from_ref(&behind)), [behind]);
@@ -598,13 +510,7 @@ mod tests {
 
     #[test]
     fn id_check_refusal_names_the_commands_to_run() {
-        let refusal = |reason| {
-            Refusal {
-                member: unconfirmed(LocalData::Empty),
-                reason,
-            }
-            .to_string()
-        };
+        let refusal = |reason| Refusal { member: unconfirmed(LocalData::Empty), reason }.to_string();
         let url = || vec!["http://a".to_owned()];
         for text in [
             refusal(Reason::DataLost(C)),
@@ -612,10 +518,7 @@ mod tests {
             refusal(Reason::RunsAlready(url().into(), Some(MemberId(4)))),
         ] {
             assert!(text.contains("`etcdctl member remove "), "{text}");
-            assert!(
-                text.contains("`etcdctl member add c --peer-urls=http://c`"),
-                "{text}"
-            );
+            assert!(text.contains("`etcdctl member add c --peer-urls=http://c`"), "{text}");
             assert!(text.contains("--initial-cluster-state=existing"), "{text}");
         }
     }

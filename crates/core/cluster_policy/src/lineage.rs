@@ -89,10 +89,7 @@ impl LineageIdentity {
     pub fn differs_from(self, other: LineageIdentity) -> bool {
         match (self.lineage(), other.lineage()) {
             (Some(own), Some(other)) => own.id != other.id,
-            _ => self
-                .origin()
-                .zip(other.origin())
-                .is_some_and(|(own, other)| own != other),
+            _ => self.origin().zip(other.origin()).is_some_and(|(own, other)| own != other),
         }
     }
 
@@ -173,9 +170,7 @@ impl Proposable for Publication {
     fn into_entry_data(self, header: RequestHeader, arena: &mut Arena) -> Bytes {
         let request = self.request.into_entry_data(header, arena);
         let lineage = self.lineage.and_then(|lineage| serde_json::to_vec(&lineage).ok());
-        let extension = Extension {
-            lineage: lineage.map(Bytes::from),
-        };
+        let extension = Extension { lineage: lineage.map(Bytes::from) };
         [&request[..], &extension.encode_to_vec()].concat().into()
     }
 }
@@ -197,33 +192,17 @@ mod tests {
 
     /// A lineage that was founded at the time `id`.
     fn lineage(id: u64, origin: Origin) -> Lineage {
-        Lineage {
-            id,
-            founded_secs: id,
-            origin,
-        }
+        Lineage { id, founded_secs: id, origin }
     }
 
     #[test]
     fn lineage_of_the_first_entry_counts() {
         let (first, second) = (lineage(1, Nothing), lineage(2, Nothing));
-        assert_eq!(
-            Founding(Nothing)
-                .after_entry(first, true)
-                .after_entry(second, true),
-            Known(first)
-        );
-        assert_eq!(
-            Founding(Nothing).after_snapshot().after_entry(second, true),
-            Unknown
-        );
+        assert_eq!(Founding(Nothing).after_entry(first, true).after_entry(second, true), Known(first));
+        assert_eq!(Founding(Nothing).after_snapshot().after_entry(second, true), Unknown);
         assert_eq!(Known(first).after_snapshot(), Known(first));
         let drawn_later = lineage(3, Earlier);
-        assert_eq!(
-            Unknown.after_entry(drawn_later, false),
-            Unknown,
-            "it may replay an old entry"
-        );
+        assert_eq!(Unknown.after_entry(drawn_later, false), Unknown, "it may replay an old entry");
         assert_eq!(Unknown.after_entry(drawn_later, true), Known(drawn_later));
         assert_eq!(Known(first).after_entry(drawn_later, true), Known(first));
     }
@@ -273,10 +252,7 @@ mod tests {
             ..InternalRaftRequest::default()
         };
         for lineage in [None, Some(lineage(u64::MAX, BACKUP))] {
-            let publication = Publication {
-                request: request.clone(),
-                lineage,
-            };
+            let publication = Publication { request: request.clone(), lineage };
             let data = publication.into_entry_data(RequestHeader::default(), &mut Arena::default());
             assert_eq!(InternalRaftRequest::decode(data.clone()), Ok(request.clone()));
             assert_eq!(of_entry(data), lineage);

@@ -44,9 +44,7 @@ impl Called<'_> {
     /// address since the last call.
     pub fn is_of_own_member(&self, report: &PeerReport) -> bool {
         report.cluster_id == self.cluster_id
-            && !report
-                .lineage
-                .is_some_and(|other| other.differs_from(self.identity))
+            && !report.lineage.is_some_and(|other| other.differs_from(self.identity))
             && report.reporter().is_some_and(|id| self.members.contains(&id))
     }
 
@@ -100,14 +98,8 @@ mod tests {
         is_sole_voter: false,
         is_halted: false,
     };
-    const SOLE: Called<'_> = Called {
-        is_sole_voter: true,
-        ..SEVERAL
-    };
-    const WRITTEN: Called<'_> = Called {
-        is_written: true,
-        ..SOLE
-    };
+    const SOLE: Called<'_> = Called { is_sole_voter: true, ..SEVERAL };
+    const WRITTEN: Called<'_> = Called { is_written: true, ..SOLE };
 
     /// The listed member has started if it has a name.
     fn report(cluster_id: u64, id: u64, name: &str, is_current: bool) -> PeerReport {
@@ -151,10 +143,7 @@ mod tests {
 
     #[test]
     fn meeting_halts_only_a_sole_voter_with_data_that_a_quorum_names() {
-        let several = Called {
-            is_written: true,
-            ..SEVERAL
-        };
+        let several = Called { is_written: true, ..SEVERAL };
         for (cluster_id, id, name, beside_quorum) in [
             (10, 1, "a", Halt),
             (10, 2, "", Halt),
@@ -169,10 +158,7 @@ mod tests {
 
     #[test]
     fn meeting_keeps_a_member_halted_while_the_other_cluster_lists_it() {
-        let halted = Called {
-            is_halted: true,
-            ..WRITTEN
-        };
+        let halted = Called { is_halted: true, ..WRITTEN };
         assert_eq!(reactions(halted, 11, 2, "a"), [Halt; 2]);
         assert_eq!(reactions(halted, 11, 2, ""), [Halt; 2]);
         assert_eq!(reactions(halted, 11, 2, "b"), [Report; 2]);
@@ -182,10 +168,7 @@ mod tests {
     #[test]
     fn founder_with_a_new_token_ignores_an_unfinished_replacement_in_the_old_cluster() {
         let added = Replacement::new(&Member::default(), vec!["a".into()], 1).new;
-        let report = PeerReport {
-            members: vec![added.clone()],
-            ..report(11, added.id.0, "", true)
-        };
+        let report = PeerReport { members: vec![added.clone()], ..report(11, added.id.0, "", true) };
         assert_eq!(SEVERAL.reaction(&report, true, true), Report);
     }
 
@@ -199,10 +182,7 @@ mod tests {
             (10, 4, None, Yield),
             (11, 3, None, Yield),
         ] {
-            let mut report = PeerReport {
-                lineage,
-                ..report(cluster_id, 1, "a", true)
-            };
+            let mut report = PeerReport { lineage, ..report(cluster_id, 1, "a", true) };
             report.members.push(Member {
                 id: MemberId(reporter),
                 peer_urls: vec![report.url.clone()],

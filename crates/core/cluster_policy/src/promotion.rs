@@ -29,13 +29,9 @@ pub fn learner_to_promote(
     last: Index,
     matched: impl Fn(MemberId) -> Option<Index>,
 ) -> Option<MemberId> {
-    let mut learners = membership
-        .members()
-        .filter(|member| member.is_learner && member.promote_when_ready);
+    let mut learners = membership.members().filter(|member| member.is_learner && member.promote_when_ready);
     let is_due = |id| matched(id).is_some_and(|matched| has_caught_up(matched, last));
-    learners
-        .find(|learner| is_due(learner.id))
-        .map(|learner| learner.id)
+    learners.find(|learner| is_due(learner.id)).map(|learner| learner.id)
 }
 
 #[cfg(test)]

@@ -22,8 +22,7 @@ impl StoreSize {
     /// Whether the store is at least a tenth below its quota. With less room, the alarm would soon be raised
     /// again.
     pub fn has_room(&self) -> bool {
-        self.quota_bytes
-            .is_none_or(|quota| self.bytes <= quota - quota / 10)
+        self.quota_bytes.is_none_or(|quota| self.bytes <= quota - quota / 10)
     }
 }
 
@@ -46,9 +45,7 @@ impl RoomTimer {
         time_ms: u64,
         stores: impl IntoIterator<Item = Option<StoreSize>>,
     ) -> bool {
-        let have_room = stores
-            .into_iter()
-            .all(|store| store.is_some_and(|store| store.has_room()));
+        let have_room = stores.into_iter().all(|store| store.is_some_and(|store| store.has_room()));
         if !have_room {
             self.observed_ms = None;
             return false;
@@ -81,10 +78,7 @@ impl QuotaWarnings {
         let quota = store.quota_bytes.filter(|quota| *quota > 0)?;
         let is_above =
             |percent: u64| u128::from(store.bytes) * 100 >= u128::from(quota) * u128::from(percent);
-        let reached = WARNING_PERCENTS
-            .into_iter()
-            .rfind(|percent| is_above(*percent))
-            .unwrap_or(0);
+        let reached = WARNING_PERCENTS.into_iter().rfind(|percent| is_above(*percent)).unwrap_or(0);
         if reached > self.warned_percent {
             self.warned_percent = reached;
             return Some(reached);
@@ -101,11 +95,7 @@ mod tests {
     use super::*;
 
     fn store(bytes: u64) -> StoreSize {
-        StoreSize {
-            bytes,
-            quota_bytes: Some(1000),
-            is_disk_full: false,
-        }
+        StoreSize { bytes, quota_bytes: Some(1000), is_disk_full: false }
     }
 
     const MINUTE: u64 = 60_000;
@@ -116,9 +106,7 @@ mod tests {
         let times = (0..).step_by(10_000);
         let mut observed = times.zip(observations);
         observed.find_map(|(now_ms, stores)| {
-            timer
-                .observe(now_ms, MINUTE, stores.iter().copied())
-                .then_some(now_ms)
+            timer.observe(now_ms, MINUTE, stores.iter().copied()).then_some(now_ms)
         })
     }
 
@@ -154,11 +142,7 @@ mod tests {
 
     #[test]
     fn store_without_quota_always_has_room() {
-        let unlimited = StoreSize {
-            bytes: u64::MAX,
-            quota_bytes: None,
-            is_disk_full: false,
-        };
+        let unlimited = StoreSize { bytes: u64::MAX, quota_bytes: None, is_disk_full: false };
         assert!(unlimited.has_room());
         assert_eq!(QuotaWarnings::default().observe(unlimited), None);
     }
@@ -166,9 +150,7 @@ mod tests {
     #[test]
     fn quota_warnings_come_once_per_level() {
         let mut warnings = QuotaWarnings::default();
-        let sizes = [
-            0, 799, 800, 850, 780, 810, 949, 950, 999, 860, 960, 849, 955, 600, 990,
-        ];
+        let sizes = [0, 799, 800, 850, 780, 810, 949, 950, 999, 860, 960, 849, 955, 600, 990];
         let warned = sizes.map(|size| warnings.observe(store(size)).unwrap_or(0));
         assert_eq!(warned, [0, 0, 80, 0, 0, 0, 0, 95, 0, 0, 0, 0, 95, 0, 95]);
     }

@@ -76,11 +76,7 @@ impl Affiliation {
             return Standing::Unknown;
         };
         let Some(listed) = report.at_own_urls().cloned() else {
-            return if report.is_current {
-                Standing::Removed(report)
-            } else {
-                Standing::Unknown
-            };
+            return if report.is_current { Standing::Removed(report) } else { Standing::Unknown };
         };
         let knows_of_part = |other: &PeerReport| {
             let same = other.at_own_urls().filter(|it| it.id == listed.id);
@@ -134,11 +130,8 @@ mod tests {
     }
 
     fn standing(reports: &[PeerReport], without_data: &[&str]) -> String {
-        let affiliation = Affiliation {
-            urls: ["a".into(), "b".into()].into(),
-            lost: Some(LOST),
-            ..Affiliation::default()
-        };
+        let affiliation =
+            Affiliation { urls: ["a".into(), "b".into()].into(), lost: Some(LOST), ..Affiliation::default() };
         match affiliation.standing(reports, &without_data.iter().map(ToString::to_string).collect()) {
             Standing::Added(_, id) => format!("added {id}"),
             Standing::Lost(_, lost) => format!("lost {}", lost.id),
@@ -160,23 +153,15 @@ mod tests {
             assert_eq!(standings, expected, "{own:?}");
         }
         let current = report("a", Some(member(7, false)), true);
-        let promised = PeerReport {
-            promised_by: vec![MemberId(7)],
-            ..report("b", Some(member(7, false)), false)
-        };
+        let promised =
+            PeerReport { promised_by: vec![MemberId(7)], ..report("b", Some(member(7, false)), false) };
         assert_eq!(standing(&[current.clone(), promised], &[]), "lost 7");
-        assert_eq!(
-            standing(&[current, report("b", Some(member(LOST, true)), false)], &[]),
-            "added 7"
-        );
+        assert_eq!(standing(&[current, report("b", Some(member(LOST, true)), false)], &[]), "added 7");
     }
 
     #[test]
     fn rejoin_forgets_a_cluster_only_if_each_member_shows_that_it_is_gone() {
-        let founding = PeerReport {
-            members: vec![member(1, false)],
-            ..report("a", None, false)
-        };
+        let founding = PeerReport { members: vec![member(1, false)], ..report("a", None, false) };
         assert_eq!(standing(&[], &[]), "Unknown");
         assert_eq!(standing(&[], &["a"]), "Unknown");
         assert_eq!(standing(&[], &["a", "b"]), "ClusterIsGone");
@@ -191,10 +176,7 @@ mod tests {
             lineage: Some(LineageIdentity::Founding(origin)),
             ..report(url, Some(member(LOST, true)), true)
         };
-        let reports = [
-            of("a", Origin::Nothing),
-            of("b", Origin::Backup { revision: 2, keys: 1 }),
-        ];
+        let reports = [of("a", Origin::Nothing), of("b", Origin::Backup { revision: 2, keys: 1 })];
         assert_eq!(standing(&reports, &[]), "TwoLineages");
     }
 

@@ -58,21 +58,12 @@ pub struct Stamp {
 impl Stamp {
     pub fn of(member: &Member) -> Option<Self> {
         let unix_secs = ((member.id.0 >> 32) ^ member.id.0) as u32;
-        let stamps = [false, true].map(|stays_learner| Stamp {
-            unix_secs,
-            stays_learner,
-        });
-        stamps
-            .into_iter()
-            .find(|stamp| stamp.id(&member.peer_urls) == member.id)
+        let stamps = [false, true].map(|stays_learner| Stamp { unix_secs, stays_learner });
+        stamps.into_iter().find(|stamp| stamp.id(&member.peer_urls) == member.id)
     }
 
     fn id(self, peer_urls: &[String]) -> MemberId {
-        let token = if self.stays_learner {
-            "replaced learner"
-        } else {
-            "replaced voter"
-        };
+        let token = if self.stays_learner { "replaced learner" } else { "replaced voter" };
         let secs = u64::from(self.unix_secs);
         let hash = member_id(peer_urls, token, Some(secs)).0 & u64::from(u32::MAX);
         MemberId(((secs ^ hash) << 32) | hash)
@@ -169,10 +160,8 @@ impl Replacement {
         // An ID can't be used twice, so the time has to differ from that of the previous replacement.
         let previous = Stamp::of(lost).filter(|stamp| stamp.is_within(CLOCK_TOLERANCE, now_secs));
         let earliest = previous.map_or(0, |stamp| stamp.unix_secs.saturating_add(1));
-        let stamp = Stamp {
-            unix_secs: earliest.max(now_secs as u32),
-            stays_learner: !is_meant_to_vote(lost),
-        };
+        let stamp =
+            Stamp { unix_secs: earliest.max(now_secs as u32), stays_learner: !is_meant_to_vote(lost) };
         Replacement {
             lost: lost.id,
             new: Member {
@@ -235,9 +224,7 @@ impl Replacement {
     /// Returns all members except the lost one and the new one.
     fn others<'a>(&self, seen: &'a Observation) -> impl Iterator<Item = &'a Member> {
         let own = [self.lost, self.new.id];
-        seen.members
-            .iter()
-            .filter(move |member| !own.contains(&member.id))
+        seen.members.iter().filter(move |member| !own.contains(&member.id))
     }
 
     fn other_learners(&self, seen: &Observation) -> usize {
@@ -262,9 +249,7 @@ impl Observation {
     /// The number of voters that respond, not counting the member `without`.
     fn responding_voters(&self, without: MemberId) -> usize {
         let others = self.voters().filter(|member| member.id != without);
-        others
-            .filter(|member| self.responding.contains(&member.id))
-            .count()
+        others.filter(|member| self.responding.contains(&member.id)).count()
     }
 }
 
@@ -298,18 +283,11 @@ mod tests {
 
     /// The member that replaces member 3.
     fn new(is_learner: bool) -> Member {
-        Member {
-            id: NEW,
-            is_learner,
-            ..member(3, false)
-        }
+        Member { id: NEW, is_learner, ..member(3, false) }
     }
 
     fn replacement() -> Replacement {
-        Replacement {
-            lost: LOST,
-            new: new(false),
-        }
+        Replacement { lost: LOST, new: new(false) }
     }
 
     /// All members respond except the lost one, and the delay is over.
@@ -336,10 +314,7 @@ mod tests {
     #[test]
     fn replacement_is_recognized_by_its_id_and_member_add_is_not() {
         for stays_learner in [false, true] {
-            let stamp = Stamp {
-                unix_secs: NOW as u32,
-                stays_learner,
-            };
+            let stamp = Stamp { unix_secs: NOW as u32, stays_learner };
             assert_eq!(Stamp::of(&replaced(&member(1, stays_learner), NOW)), Some(stamp));
         }
         let mut added = member(1, true);
@@ -351,10 +326,7 @@ mod tests {
 
     #[test]
     fn replacement_of_a_replacement_has_another_id_and_votes() {
-        let learning = Member {
-            is_learner: true,
-            ..replaced(&member(1, false), NOW)
-        };
+        let learning = Member { is_learner: true, ..replaced(&member(1, false), NOW) };
         let again = replaced(&learning, NOW);
         assert_ne!(again.id, learning.id);
         assert!(!again.is_learner);
@@ -402,19 +374,13 @@ mod tests {
         let removed = step(&seen(voters(&[1, 2, 3])));
         assert_eq!(removed, Step::Change(MemberChange::Remove(LOST)));
         let added = step(&seen(voters(&[1, 2])));
-        let learner = Member {
-            promote_when_ready: true,
-            ..new(true)
-        };
+        let learner = Member { promote_when_ready: true, ..new(true) };
         assert_eq!(added, Step::Change(MemberChange::Add(learner)));
         let mut learning = seen([voters(&[1, 2]), vec![new(true)]].concat());
         assert_eq!(step(&learning), Step::Wait(Obstacle::CatchingUp));
         learning.has_caught_up = true;
         assert_eq!(step(&learning), Step::Change(MemberChange::Promote(NEW)));
-        assert_eq!(
-            step(&seen([voters(&[1, 2]), vec![new(false)]].concat())),
-            Step::Done
-        );
+        assert_eq!(step(&seen([voters(&[1, 2]), vec![new(false)]].concat())), Step::Done);
     }
 
     #[test]
@@ -426,11 +392,7 @@ mod tests {
         };
         let wait = Step::Wait(Obstacle::NoQuorum);
         assert_eq!(step(&[1, 2, 3], &[1]), wait);
-        assert_eq!(
-            step(&[1, 3], &[]),
-            wait,
-            "a cluster of two has no quorum without it"
-        );
+        assert_eq!(step(&[1, 3], &[]), wait, "a cluster of two has no quorum without it");
         assert_eq!(step(&[1, 2, 3, 4, 5], &[1, 2]), wait);
         let remove = Step::Change(MemberChange::Remove(LOST));
         assert_eq!(step(&[1, 2, 3, 4, 5], &[1]), remove);
@@ -442,25 +404,16 @@ mod tests {
         seen.has_caught_up = true;
         seen.responding.remove(&MemberId(4));
         // Of four voters, three have to work.
-        assert_eq!(
-            replacement().next_step(&seen, LIMITS),
-            Step::Wait(Obstacle::NoQuorum)
-        );
+        assert_eq!(replacement().next_step(&seen, LIMITS), Step::Wait(Obstacle::NoQuorum));
     }
 
     #[test]
     fn replacement_waits_for_operators_running_members_and_other_learners() {
         let step = |seen: &Observation| replacement().next_step(seen, LIMITS);
         let usual = seen(voters(&[1, 2, 3]));
-        let early = Observation {
-            waited: Duration::from_secs(29),
-            ..usual.clone()
-        };
+        let early = Observation { waited: Duration::from_secs(29), ..usual.clone() };
         assert_eq!(step(&early), Step::Wait(Obstacle::Delay));
-        let used = Observation {
-            lost_id_is_used: true,
-            ..usual
-        };
+        let used = Observation { lost_id_is_used: true, ..usual };
         assert_eq!(step(&used), Step::Wait(Obstacle::LostIdIsUsed));
         for ids in [&[1, 2, 3][..], &[1, 2]] {
             let with_learner = seen([voters(ids), vec![member(7, true)]].concat());
@@ -471,31 +424,19 @@ mod tests {
     #[test]
     fn replacement_removes_the_old_id_even_if_the_new_one_was_added_before() {
         let both = seen([voters(&[1, 2, 3]), vec![new(true)]].concat());
-        assert_eq!(
-            replacement().next_step(&both, LIMITS),
-            Step::Change(MemberChange::Remove(LOST))
-        );
+        assert_eq!(replacement().next_step(&both, LIMITS), Step::Change(MemberChange::Remove(LOST)));
     }
 
     #[test]
     fn replacement_gives_way_to_a_member_added_by_others() {
-        let other = Member {
-            id: MemberId(8),
-            ..member(3, true)
-        };
+        let other = Member { id: MemberId(8), ..member(3, true) };
         let seen = seen([voters(&[1, 2]), vec![other]].concat());
-        assert_eq!(
-            replacement().next_step(&seen, LIMITS),
-            Step::AddedByOther(MemberId(8))
-        );
+        assert_eq!(replacement().next_step(&seen, LIMITS), Step::AddedByOther(MemberId(8)));
     }
 
     #[test]
     fn replacement_of_a_learner_stays_a_learner() {
-        let learner = Replacement {
-            lost: LOST,
-            new: new(true),
-        };
+        let learner = Replacement { lost: LOST, new: new(true) };
         let seen = seen([voters(&[1, 2]), vec![new(true)]].concat());
         assert_eq!(learner.next_step(&seen, LIMITS), Step::Done);
     }

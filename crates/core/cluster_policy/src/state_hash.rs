@@ -55,11 +55,7 @@ pub struct StateHashes {
 impl StateHashes {
     /// Begins to sum after the entry `applied`.
     pub fn new(applied: Index) -> Self {
-        StateHashes {
-            aligned: VecDeque::new(),
-            recent: VecDeque::from([0]),
-            last: applied,
-        }
+        StateHashes { aligned: VecDeque::new(), recent: VecDeque::from([0]), last: applied }
     }
 
     /// Adds the digest of an entry. If the entry does not follow the last one, as after a snapshot, the sums
@@ -83,10 +79,7 @@ impl StateHashes {
     }
 
     fn newest(&self) -> PartialSum {
-        PartialSum {
-            index: self.last,
-            sum: self.recent.back().copied().unwrap_or_default(),
-        }
+        PartialSum { index: self.last, sum: self.recent.back().copied().unwrap_or_default() }
     }
 
     fn oldest_recent(&self) -> PartialSum {
@@ -111,11 +104,7 @@ impl StateHashes {
     /// `from` if it is still kept, those at multiples of `SPACING`, and the oldest and newest of the recent
     /// ones.
     pub fn marks(&self, from: Index) -> Vec<PartialSum> {
-        let later = self
-            .aligned
-            .iter()
-            .copied()
-            .chain([self.oldest_recent(), self.newest()]);
+        let later = self.aligned.iter().copied().chain([self.oldest_recent(), self.newest()]);
         let mut marks: Vec<PartialSum> = self.mark(from).into_iter().chain(later).collect();
         marks.retain(|mark| mark.index >= from);
         marks.sort_unstable_by_key(|mark| mark.index);
@@ -135,10 +124,7 @@ impl StateHashes {
         let mut differs = None;
         for (index, other) in common {
             if other != offset && differs.is_none() {
-                differs = Some(Window {
-                    after: last,
-                    upto: index,
-                });
+                differs = Some(Window { after: last, upto: index });
             }
             last = index;
         }
@@ -221,10 +207,7 @@ mod tests {
         let (a, b) = (state_hashes(0, 12, None), state_hashes(9, 12, Some(12)));
         let window = Window { after: 9, upto: 12 };
         assert_eq!(a.compare(&b.marks(5)), Some((12, Some(window))));
-        assert_eq!(
-            a.compare(&b.marks(11)),
-            Some((12, Some(Window { after: 11, upto: 12 })))
-        );
+        assert_eq!(a.compare(&b.marks(11)), Some((12, Some(Window { after: 11, upto: 12 }))));
         assert_eq!(a.compare(&state_hashes(20, 22, None).marks(0)), None);
     }
 
@@ -232,23 +215,14 @@ mod tests {
     fn state_hash_starts_anew_after_a_snapshot() {
         let mut hashes = state_hashes(0, 10, None);
         hashes.push(5000, 7);
-        assert_eq!(
-            hashes.marks(0),
-            [
-                PartialSum { index: 4999, sum: 0 },
-                PartialSum { index: 5000, sum: 7 }
-            ]
-        );
+        assert_eq!(hashes.marks(0), [PartialSum { index: 4999, sum: 0 }, PartialSum { index: 5000, sum: 7 }]);
         assert_eq!(hashes.mark(10), None);
     }
 
     #[test]
     fn state_hash_limits_kept_and_sent_marks() {
         let hashes = state_hashes(0, 700 * SPACING, None);
-        assert_eq!(
-            (hashes.aligned.len(), hashes.recent.len()),
-            (ALIGNED_MAX, RECENT_MAX)
-        );
+        assert_eq!((hashes.aligned.len(), hashes.recent.len()), (ALIGNED_MAX, RECENT_MAX));
         assert!(hashes.marks(0).len() <= MARKS_MAX);
     }
 
@@ -261,11 +235,7 @@ mod tests {
             (&[(1, 'a'), (2, 'b'), (3, 'a')], 3, Wrong(ids(&[2]))),
             // The member that compares may be the wrong one.
             (&[(1, 'b'), (2, 'a'), (3, 'a')], 3, Wrong(ids(&[1]))),
-            (
-                &[(1, 'a'), (2, 'b'), (3, 'c'), (4, 'a'), (5, 'a')],
-                5,
-                Wrong(ids(&[2, 3])),
-            ),
+            (&[(1, 'a'), (2, 'b'), (3, 'c'), (4, 'a'), (5, 'a')], 5, Wrong(ids(&[2, 3]))),
             (&[(1, 'a'), (2, 'b')], 3, Undecided),
             (&[(1, 'a'), (2, 'b')], 2, Undecided),
             (&[(1, 'a'), (2, 'a'), (3, 'b'), (4, 'b')], 4, Undecided),
@@ -273,11 +243,7 @@ mod tests {
             (&[], 3, Equal),
         ] {
             let hashes: Vec<_> = hashes.iter().map(|(id, hash)| (MemberId(*id), *hash)).collect();
-            assert_eq!(
-                compare_members(&hashes, members),
-                verdict,
-                "{hashes:?} of {members}"
-            );
+            assert_eq!(compare_members(&hashes, members), verdict, "{hashes:?} of {members}");
         }
     }
 }

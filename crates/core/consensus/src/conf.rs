@@ -60,11 +60,7 @@ impl ConfChange {
             ConfChange::V1(change) => (EntryType::EntryConfChange, change.encode_to_vec()),
             ConfChange::V2(change) => (EntryType::EntryConfChangeV2, change.encode_to_vec()),
         };
-        raftpb::Entry {
-            r#type: kind as i32,
-            data: Some(data.into()),
-            ..raftpb::Entry::default()
-        }
+        raftpb::Entry { r#type: kind as i32, data: Some(data.into()), ..raftpb::Entry::default() }
     }
 }
 
@@ -95,10 +91,7 @@ fn decode_v1(data: Bytes) -> Result<ConfChangeV2, ConfChangeError> {
     let change = raftpb::ConfChange::decode(data).map_err(|_| ConfChangeError::Undecodable)?;
     let change = ConfChangeV2 {
         transition: ConfChangeTransition::Auto as i32,
-        changes: vec![ConfChangeSingle {
-            r#type: change.r#type,
-            node_id: change.node_id,
-        }],
+        changes: vec![ConfChangeSingle { r#type: change.r#type, node_id: change.node_id }],
         context: change.context,
     };
     check_kinds(&change).map(|()| change)
@@ -170,9 +163,7 @@ pub(crate) fn is_valid(conf: &ConfState) -> bool {
     ];
     let joint = !sets.outgoing.is_empty();
     let is_empty = sizes.iter().all(|(set, _)| set.is_empty());
-    sizes
-        .iter()
-        .all(|(set, list)| set.len() == list.len() && !set.contains(&0))
+    sizes.iter().all(|(set, list)| set.len() == list.len() && !set.contains(&0))
         && (is_empty || !sets.voters.is_empty())
         && sets.learners.is_disjoint(&sets.voters)
         && sets.learners.is_disjoint(&sets.outgoing)
@@ -198,11 +189,7 @@ pub(crate) fn to_eraftpb(change: &ConfChangeV2) -> eraftpb::ConfChangeV2 {
             }
             ConfChangeType::ConfChangeUpdateNode => (eraftpb::ConfChangeType::AddNode, 0),
         };
-        eraftpb::ConfChangeSingle {
-            change_type: kind,
-            node_id,
-            ..Default::default()
-        }
+        eraftpb::ConfChangeSingle { change_type: kind, node_id, ..Default::default() }
     };
     out.set_changes(change.changes.iter().map(single).collect());
     out
@@ -312,9 +299,7 @@ mod tests {
                 }
             };
             self.0.apply_conf(conf, changes, 1);
-            Some(crate::convert::conf_state_from_eraftpb(
-                self.0.conf().to_conf_state(),
-            ))
+            Some(crate::convert::conf_state_from_eraftpb(self.0.conf().to_conf_state()))
         }
     }
 
@@ -330,18 +315,10 @@ mod tests {
                     node_id: rng.between(0, 6),
                 });
                 let changes: Vec<_> = changes.collect();
-                let change = ConfChangeV2 {
-                    transition: rng.between(0, 3) as i32,
-                    changes,
-                    context: None,
-                };
+                let change = ConfChangeV2 { transition: rng.between(0, 3) as i32, changes, context: None };
                 let expected = oracle.apply(&change);
                 let got = apply(&conf, &change);
-                assert_eq!(
-                    got.as_ref().ok(),
-                    expected.as_ref(),
-                    "seed {seed} {conf:?} {change:?}"
-                );
+                assert_eq!(got.as_ref().ok(), expected.as_ref(), "seed {seed} {conf:?} {change:?}");
                 if let Ok(next) = got {
                     assert!(is_valid(&next), "{next:?}");
                     conf = next;
@@ -352,11 +329,7 @@ mod tests {
 
     #[test]
     fn conf_change_update_keeps_the_configuration() {
-        let conf = ConfState {
-            voters: vec![1, 2],
-            learners: vec![3],
-            ..Default::default()
-        };
+        let conf = ConfState { voters: vec![1, 2], learners: vec![3], ..Default::default() };
         for node_id in [1, 3, 9] {
             let change = ConfChangeV2 {
                 changes: vec![ConfChangeSingle {
@@ -388,10 +361,7 @@ mod tests {
         assert!(!is_valid(&conf(&[1], &[4], &[1, 4], &[])));
         assert!(!is_valid(&conf(&[1], &[], &[1], &[4])));
         assert!(!is_valid(&conf(&[1, 4], &[], &[1, 4], &[4])));
-        let left_over = ConfState {
-            auto_leave: true,
-            ..conf(&[1], &[], &[], &[])
-        };
+        let left_over = ConfState { auto_leave: true, ..conf(&[1], &[], &[], &[]) };
         assert!(!is_valid(&left_over));
     }
 
@@ -403,18 +373,9 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(change_of(&entry(0, b"anything")), None);
-        assert_eq!(
-            change_of(&entry(1, b"\xff")),
-            Some(Err(ConfChangeError::Undecodable))
-        );
-        assert_eq!(
-            change_of(&entry(1, b"\x10\x07")),
-            Some(Err(ConfChangeError::UnknownKind))
-        );
-        assert_eq!(
-            change_of(&entry(2, b"\x08\x07")),
-            Some(Err(ConfChangeError::UnknownKind))
-        );
+        assert_eq!(change_of(&entry(1, b"\xff")), Some(Err(ConfChangeError::Undecodable)));
+        assert_eq!(change_of(&entry(1, b"\x10\x07")), Some(Err(ConfChangeError::UnknownKind)));
+        assert_eq!(change_of(&entry(2, b"\x08\x07")), Some(Err(ConfChangeError::UnknownKind)));
         assert_eq!(change_of(&entry(9, b"")), Some(Err(ConfChangeError::UnknownKind)));
         let leave = change_of(&entry(2, b"")).expect("a change").expect("that leaves");
         assert_eq!(leave, ConfChangeV2::default());

@@ -115,9 +115,7 @@ impl Consensus {
             skip_bcast_commit: true,
             ..raft::Config::default()
         };
-        raft_config
-            .validate()
-            .map_err(|error| RestoreError::Config(error.to_string()))?;
+        raft_config.validate().map_err(|error| RestoreError::Config(error.to_string()))?;
         let (mut log, hard_state) = restore_log(restored)?;
         log.limit_memory(config.cache_bytes_max, config.served_bytes_max);
         let vote_written = (hard_state.term, hard_state.vote);
@@ -204,21 +202,13 @@ impl Consensus {
 
     /// Reports that the append with this number, and every one before it, is durable.
     pub fn persisted(&mut self, number: u64) {
-        while self
-            .appending
-            .front()
-            .is_some_and(|appending| *appending <= number)
-        {
+        while self.appending.front().is_some_and(|appending| *appending <= number) {
             self.appending.pop_front();
         }
         let durable = self.durable();
         self.node.on_persist_ready(durable);
         self.vote_append = self.vote_append.filter(|append| *append > durable);
-        if self
-            .restoring
-            .as_ref()
-            .is_some_and(|(append, _)| *append <= durable)
-        {
+        if self.restoring.as_ref().is_some_and(|(append, _)| *append <= durable) {
             self.pending_effects.restore = self.restoring.take().map(|(_, snapshot)| snapshot);
         }
         self.release_held();
@@ -287,8 +277,7 @@ impl Consensus {
         }
         let upto = snapshot.index.saturating_sub(catch_up);
         let served = self.served.needed_after(raft).filter(|_| catch_up > 0);
-        raft.mut_store()
-            .compact(convert::metadata_to_eraftpb(snapshot), upto, served);
+        raft.mut_store().compact(convert::metadata_to_eraftpb(snapshot), upto, served);
     }
 
     /// Like [`compact`](Self::compact) at the applied index, if enough was applied since the last time. No snapshot has to
@@ -301,11 +290,7 @@ impl Consensus {
             || bytes > self.config.cache_bytes_max / TRIMS_PER_CACHE)
             && let Ok(term) = log.term(log.applied)
         {
-            let snapshot = SnapshotMetadata {
-                conf_state: Some(self.conf_state()),
-                index: log.applied,
-                term,
-            };
+            let snapshot = SnapshotMetadata { conf_state: Some(self.conf_state()), index: log.applied, term };
             self.compact(snapshot, catch_up);
         }
     }
@@ -368,9 +353,7 @@ impl Consensus {
             }
         }
         // raft-rs draws a random timeout of its own at every change of role.
-        self.node
-            .raft
-            .set_randomized_election_timeout(self.election_timeout);
+        self.node.raft.set_randomized_election_timeout(self.election_timeout);
         if now.role == Role::Leader {
             self.step_early_reads();
             self.step_waiting_change();

@@ -38,11 +38,8 @@ const MESSAGE_TYPES: [MessageType; 19] = [
 ];
 
 /// raft-rs's entry types. The index is the number that both sides use.
-const ENTRY_TYPES: [EntryType; 3] = [
-    EntryType::EntryNormal,
-    EntryType::EntryConfChange,
-    EntryType::EntryConfChangeV2,
-];
+const ENTRY_TYPES: [EntryType; 3] =
+    [EntryType::EntryNormal, EntryType::EntryConfChange, EntryType::EntryConfChangeV2];
 
 pub(crate) fn message_type(number: i32) -> Option<MessageType> {
     MESSAGE_TYPES.get(usize::try_from(number).ok()?).copied()
@@ -92,9 +89,7 @@ pub(crate) fn message_from_eraftpb(mut message: eraftpb::Message) -> raftpb::Mes
         entries: entries.into_iter().map(entry_from_eraftpb).collect(),
         commit: message.commit,
         vote: 0,
-        snapshot: message
-            .has_snapshot()
-            .then(|| snapshot_from_eraftpb(message.take_snapshot())),
+        snapshot: message.has_snapshot().then(|| snapshot_from_eraftpb(message.take_snapshot())),
         reject: message.reject,
         reject_hint: message.reject_hint,
         context: non_empty(message.context),
@@ -130,10 +125,7 @@ pub(crate) fn entry_from_eraftpb(entry: eraftpb::Entry) -> raftpb::Entry {
 }
 
 pub(crate) fn snapshot_to_eraftpb(snapshot: raftpb::Snapshot) -> eraftpb::Snapshot {
-    let mut out = eraftpb::Snapshot {
-        data: snapshot.data.unwrap_or_default(),
-        ..Default::default()
-    };
+    let mut out = eraftpb::Snapshot { data: snapshot.data.unwrap_or_default(), ..Default::default() };
     out.set_metadata(metadata_to_eraftpb(snapshot.metadata.unwrap_or_default()));
     out
 }
@@ -151,30 +143,18 @@ pub(crate) fn snapshot_from_eraftpb(mut snapshot: eraftpb::Snapshot) -> raftpb::
 }
 
 pub(crate) fn metadata_to_eraftpb(metadata: raftpb::SnapshotMetadata) -> eraftpb::SnapshotMetadata {
-    let mut out = eraftpb::SnapshotMetadata {
-        index: metadata.index,
-        term: metadata.term,
-        ..Default::default()
-    };
+    let mut out =
+        eraftpb::SnapshotMetadata { index: metadata.index, term: metadata.term, ..Default::default() };
     out.set_conf_state(conf_state_to_eraftpb(metadata.conf_state.unwrap_or_default()));
     out
 }
 
 pub(crate) fn hard_state_to_eraftpb(state: raftpb::HardState) -> eraftpb::HardState {
-    eraftpb::HardState {
-        term: state.term,
-        vote: state.vote,
-        commit: state.commit,
-        ..Default::default()
-    }
+    eraftpb::HardState { term: state.term, vote: state.vote, commit: state.commit, ..Default::default() }
 }
 
 pub(crate) fn hard_state_from_eraftpb(state: &eraftpb::HardState) -> raftpb::HardState {
-    raftpb::HardState {
-        term: state.term,
-        vote: state.vote,
-        commit: state.commit,
-    }
+    raftpb::HardState { term: state.term, vote: state.vote, commit: state.commit }
 }
 
 pub(crate) fn conf_state_to_eraftpb(state: raftpb::ConfState) -> eraftpb::ConfState {
@@ -222,10 +202,7 @@ mod tests {
         }
         assert_eq!(message_type(19), None);
         assert_eq!(message_type(-1), None);
-        assert_eq!(
-            raftpb::MessageType::MsgPreVoteResp as usize,
-            MESSAGE_TYPES.len() - 1
-        );
+        assert_eq!(raftpb::MessageType::MsgPreVoteResp as usize, MESSAGE_TYPES.len() - 1);
     }
 
     #[test]
@@ -238,12 +215,7 @@ mod tests {
             term: 3,
             log_term: 4,
             index: 5,
-            entries: vec![raftpb::Entry {
-                term: 6,
-                index: 7,
-                r#type: 2,
-                data: Some(data.clone()),
-            }],
+            entries: vec![raftpb::Entry { term: 6, index: 7, r#type: 2, data: Some(data.clone()) }],
             commit: 8,
             vote: 0,
             snapshot: Some(raftpb::Snapshot {

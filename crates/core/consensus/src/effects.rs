@@ -76,10 +76,7 @@ impl Append {
 /// leader that it confirms was elected by a majority that has its term on disk.
 pub(crate) fn promises(message: &Message) -> bool {
     use MessageType::*;
-    matches!(
-        message.r#type(),
-        MsgAppResp | MsgVote | MsgVoteResp | MsgPreVote | MsgPreVoteResp
-    )
+    matches!(message.r#type(), MsgAppResp | MsgVote | MsgVoteResp | MsgPreVote | MsgPreVoteResp)
 }
 
 /// A read index: a state machine that has applied it shows every write that was acknowledged before the

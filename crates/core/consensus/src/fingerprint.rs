@@ -28,11 +28,7 @@ pub(crate) fn of_log(log: &Log, index: Index, term: Term) -> Option<Bytes> {
     let mut entries = (log.first()..=index).rev().map_while(|index| log.entry(index));
     let request = entries.find(|entry| entry.term > BOOTSTRAP_TERM && !data(entry).is_empty())?;
     let crc = crc32c::crc32c(data(request));
-    Some(
-        [&request.index.to_be_bytes()[..], &crc.to_be_bytes()]
-            .concat()
-            .into(),
-    )
+    Some([&request.index.to_be_bytes()[..], &crc.to_be_bytes()].concat().into())
 }
 
 /// Checks that the entries which raft takes to be the same in `log` and in the leader's have the same data.
@@ -55,9 +51,5 @@ pub(crate) fn check(append: &Message, log: &Log) -> Result<(), StepError> {
 
 /// The data as it is sent and stored. See module `convert`.
 fn data(entry: &Entry) -> &[u8] {
-    if convert::is_conf_change(entry) {
-        &entry.context
-    } else {
-        &entry.data
-    }
+    if convert::is_conf_change(entry) { &entry.context } else { &entry.data }
 }

@@ -212,9 +212,7 @@ impl Storage for Log {
             return Err(Error::Store(StorageError::LogTemporarilyUnavailable));
         }
         let (from, to) = ((low - self.first()) as usize, (high - self.first()) as usize);
-        let limit = self
-            .end(low - 1)
-            .saturating_add(max_size.into().unwrap_or(u64::MAX));
+        let limit = self.end(low - 1).saturating_add(max_size.into().unwrap_or(u64::MAX));
         let within = self.ends.range(from..to).take_while(|end| **end <= limit).count();
         let to = from + within.max(1).min(to - from);
         if for_sending && to > from {
@@ -258,21 +256,12 @@ mod tests {
     use super::*;
 
     fn entries(range: std::ops::RangeInclusive<u64>, term: u64) -> Vec<Entry> {
-        let entry = |index| Entry {
-            index,
-            term,
-            data: vec![b'x'; 84].into(),
-            ..Default::default()
-        };
+        let entry = |index| Entry { index, term, data: vec![b'x'; 84].into(), ..Default::default() };
         range.map(entry).collect()
     }
 
     fn meta(index: u64, term: u64) -> SnapshotMetadata {
-        SnapshotMetadata {
-            index,
-            term,
-            ..Default::default()
-        }
+        SnapshotMetadata { index, term, ..Default::default() }
     }
 
     fn log(upto: u64) -> Log {
@@ -328,13 +317,7 @@ mod tests {
         let data = bytes::Bytes::from(vec![0; 1 << 20]);
         let mut log = log(0);
         log.append(
-            entries(1..=1000, 1)
-                .into_iter()
-                .map(|entry| Entry {
-                    data: data.clone(),
-                    ..entry
-                })
-                .collect(),
+            entries(1..=1000, 1).into_iter().map(|entry| Entry { data: data.clone(), ..entry }).collect(),
         );
         log
     }
@@ -378,14 +361,8 @@ mod tests {
         let log = log(10);
         let sending = || GetEntriesContext::empty(true);
         log.burst_left.set(250);
-        assert_eq!(
-            log.entries(1, 11, Some(200), sending()).expect("a burst").len(),
-            2
-        );
-        assert_eq!(
-            log.entries(3, 11, Some(200), sending()).expect("the rest").len(),
-            2
-        );
+        assert_eq!(log.entries(1, 11, Some(200), sending()).expect("a burst").len(), 2);
+        assert_eq!(log.entries(3, 11, Some(200), sending()).expect("the rest").len(), 2);
         assert!(log.entries(5, 11, Some(200), sending()).is_err());
         log.refill_burst();
         assert!(log.entries(5, 11, Some(200), sending()).is_ok());

@@ -72,10 +72,7 @@ pub(crate) fn term_of(id: &[u8]) -> Option<Term> {
 
 fn parse(id: &[u8]) -> Option<(u64, Term)> {
     let (number, term) = id.split_first_chunk()?;
-    Some((
-        u64::from_be_bytes(*number),
-        Term::from_be_bytes(term.try_into().ok()?),
-    ))
+    Some((u64::from_be_bytes(*number), Term::from_be_bytes(term.try_into().ok()?)))
 }
 
 #[cfg(test)]
@@ -101,9 +98,7 @@ mod tests {
     fn read_requests_drop_the_oldest_at_the_limit() {
         let mut reads = ReadRequests::new(0);
         let first = reads.new_id(Origin::Follower(Bytes::new()), 3);
-        let ids: Vec<_> = (0..REQUESTS_MAX as u64)
-            .map(|id| reads.new_id(Origin::Local(id), 3))
-            .collect();
+        let ids: Vec<_> = (0..REQUESTS_MAX as u64).map(|id| reads.new_id(Origin::Local(id), 3)).collect();
         assert!(reads.take_origin(&first).is_none());
         assert!(reads.take_origin(&ids[0]).is_some());
     }

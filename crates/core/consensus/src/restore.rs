@@ -47,18 +47,8 @@ pub enum RestoreError {
 
 /// Builds the log in memory, if the persistent state is consistent.
 pub(crate) fn restore_log(restored: Restored) -> Result<(Log, raftpb::HardState), RestoreError> {
-    let Restored {
-        mut hard_state,
-        snapshot,
-        entries,
-        dropped,
-        applied,
-        conf_state,
-    } = restored;
-    for conf in [Some(&conf_state), snapshot.conf_state.as_ref()]
-        .into_iter()
-        .flatten()
-    {
+    let Restored { mut hard_state, snapshot, entries, dropped, applied, conf_state } = restored;
+    for conf in [Some(&conf_state), snapshot.conf_state.as_ref()].into_iter().flatten() {
         if !conf::is_valid(conf) {
             return Err(RestoreError::Configuration(conf.clone()));
         }
@@ -91,13 +81,11 @@ pub(crate) fn restore_log(restored: Restored) -> Result<(Log, raftpb::HardState)
         return Err(RestoreError::LogTooShort { last, needed });
     }
     let at_applied = log_entries.iter().find(|entry| entry.index == applied);
-    let replacement = at_applied
-        .filter(|_| dropped > snapshot.index)
-        .map(|entry| SnapshotMetadata {
-            conf_state: Some(conf_state.clone()),
-            index: applied,
-            term: entry.term,
-        });
+    let replacement = at_applied.filter(|_| dropped > snapshot.index).map(|entry| SnapshotMetadata {
+        conf_state: Some(conf_state.clone()),
+        index: applied,
+        term: entry.term,
+    });
     let mut log = Log::new(
         convert::hard_state_to_eraftpb(hard_state),
         convert::conf_state_to_eraftpb(conf_state),
@@ -118,19 +106,12 @@ mod tests {
 
     /// Restores the entries 1 to 6, each of its own term, of which 4 are applied.
     fn restore(dropped: Index) -> Result<Log, RestoreError> {
-        let entry = |index| raftpb::Entry {
-            index,
-            term: index,
-            ..raftpb::Entry::default()
-        };
+        let entry = |index| raftpb::Entry { index, term: index, ..raftpb::Entry::default() };
         let restored = Restored {
             entries: (1..=6).map(entry).collect(),
             dropped,
             applied: 4,
-            conf_state: ConfState {
-                voters: vec![1, 2],
-                ..ConfState::default()
-            },
+            conf_state: ConfState { voters: vec![1, 2], ..ConfState::default() },
             ..Restored::default()
         };
         restore_log(restored).map(|(log, _)| log)
@@ -153,9 +134,6 @@ mod tests {
     #[test]
     fn restore_refuses_dropped_data_that_is_not_applied() {
         let (applied, snapshot) = (4, 5);
-        assert_eq!(
-            restore(5).err(),
-            Some(RestoreError::StateTooOld { applied, snapshot })
-        );
+        assert_eq!(restore(5).err(), Some(RestoreError::StateTooOld { applied, snapshot }));
     }
 }

@@ -79,17 +79,8 @@ pub(crate) fn validate(message: &Message, raft: &Raft<Log>) -> Result<(), StepEr
         return Err(StepError::WrongMember(message.to));
     }
     require(message.from != 0 && message.from != raft.id, "no sender")?;
-    let positions = [
-        message.term,
-        message.log_term,
-        message.index,
-        message.commit,
-        message.reject_hint,
-    ];
-    require(
-        positions.iter().all(|position| *position <= POSITION_MAX),
-        "position out of range",
-    )?;
+    let positions = [message.term, message.log_term, message.index, message.commit, message.reject_hint];
+    require(positions.iter().all(|position| *position <= POSITION_MAX), "position out of range")?;
     // Requests that are forwarded to the leader carry no term. All other messages belong to one.
     let for_leader = matches!(kind, MsgProp | MsgReadIndex | MsgTransferLeader);
     require(for_leader || message.term != 0, "no term")?;
@@ -151,11 +142,7 @@ fn matches_committed(entries: impl Iterator<Item = (u64, u64)>, raft: &Raft<Log>
         let ours = log.term(known).unwrap_or_default();
         let fits = theirs == ours || theirs < ours && index < known;
         if ours != 0 && !fits {
-            return Err(StepError::Contradiction {
-                index: known,
-                ours,
-                theirs,
-            });
+            return Err(StepError::Contradiction { index: known, ours, theirs });
         }
     }
     Ok(())
@@ -174,21 +161,12 @@ fn validate_read_index(message: &Message, raft: &Raft<Log>) -> Result<(), StepEr
 }
 
 fn validate_snapshot(message: &Message, raft: &Raft<Log>) -> Result<(), StepError> {
-    let metadata = message
-        .snapshot
-        .as_ref()
-        .and_then(|snapshot| snapshot.metadata.as_ref());
+    let metadata = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
     let Some(metadata) = metadata else {
         return Err(StepError::Malformed("no snapshot"));
     };
-    require(
-        (1..=POSITION_MAX).contains(&metadata.index),
-        "snapshot without an index",
-    )?;
-    require(
-        (1..=message.term).contains(&metadata.term),
-        "snapshot term out of range",
-    )?;
+    require((1..=POSITION_MAX).contains(&metadata.index), "snapshot without an index")?;
+    require((1..=message.term).contains(&metadata.term), "snapshot term out of range")?;
     matches_committed([(metadata.index, metadata.term)].into_iter(), raft)?;
     let conf = metadata.conf_state.clone().unwrap_or_default();
     require(conf::is_valid(&conf), "snapshot with an invalid configuration")
@@ -197,10 +175,7 @@ fn validate_snapshot(message: &Message, raft: &Raft<Log>) -> Result<(), StepErro
 fn validate_proposal(message: &Message) -> Result<(), StepError> {
     require(!message.entries.is_empty(), "empty proposal")?;
     let is_valid = |entry: &raftpb::Entry| !matches!(conf::change_of(entry), Some(Err(_)));
-    require(
-        message.entries.iter().all(is_valid),
-        "proposal of an invalid configuration change",
-    )
+    require(message.entries.iter().all(is_valid), "proposal of an invalid configuration change")
 }
 
 fn leads_in(term: u64, raft: &Raft<Log>) -> bool {
@@ -209,17 +184,9 @@ fn leads_in(term: u64, raft: &Raft<Log>) -> bool {
 
 pub(crate) fn within_log(index: u64, raft: &Raft<Log>) -> Result<(), StepError> {
     let last = raft.raft_log.last_index();
-    if index <= last {
-        Ok(())
-    } else {
-        Err(StepError::BeyondLog { index, last })
-    }
+    if index <= last { Ok(()) } else { Err(StepError::BeyondLog { index, last }) }
 }
 
 fn require(holds: bool, what: &'static str) -> Result<(), StepError> {
-    if holds {
-        Ok(())
-    } else {
-        Err(StepError::Malformed(what))
-    }
+    if holds { Ok(()) } else { Err(StepError::Malformed(what)) }
 }

@@ -130,12 +130,7 @@ fn voters(facts: &Facts) -> impl Iterator<Item = &Member> {
 
 /// A member that responds to the observer, and is connected to this one.
 fn witness<'a>(facts: &'a Facts, member: &Member) -> Option<&'a Member> {
-    facts.members.iter().find(|other| {
-        other
-            .connected
-            .as_ref()
-            .is_some_and(|ids| ids.contains(&member.id))
-    })
+    facts.members.iter().find(|other| other.connected.as_ref().is_some_and(|ids| ids.contains(&member.id)))
 }
 
 /// Whether only the connection of another member shows that `member` runs. That is no evidence for a silent member,
@@ -146,10 +141,7 @@ fn is_only_witnessed(facts: &Facts, member: &Member) -> bool {
 
 /// Whether a member counts as running only because another one reports a connection to it.
 pub fn relies_on_connections(facts: &Facts) -> bool {
-    facts
-        .members
-        .iter()
-        .any(|member| is_only_witnessed(facts, member))
+    facts.members.iter().any(|member| is_only_witnessed(facts, member))
 }
 
 /// Whether the observer's place in the network explains why it cannot reach `member`.
@@ -191,11 +183,7 @@ fn responses(facts: &Facts) -> Vec<Finding> {
     each_member(facts, |member| match &member.failure {
         _ if member.name.is_empty() => Some((
             Warning,
-            Problem::NeverStarted {
-                id: member.id,
-                is_learner: member.is_learner,
-                has_quorum,
-            },
+            Problem::NeverStarted { id: member.id, is_learner: member.is_learner, has_quorum },
         )),
         Some(_) if member.out_of_service.is_some() => {
             let reason = member.out_of_service.clone()?;
@@ -204,28 +192,12 @@ fn responses(facts: &Facts) -> Vec<Finding> {
         Some(why) if is_out_of_reach(facts, member) => {
             let witness = witness(facts, member).map(Member::label);
             // Names that only the members can resolve are usual with containers.
-            let gravity = if member.is_name_unknown && witness.is_some() {
-                Note
-            } else {
-                Warning
-            };
-            Some((
-                gravity,
-                Problem::OutOfReach {
-                    why: why.clone(),
-                    witness,
-                },
-            ))
+            let gravity = if member.is_name_unknown && witness.is_some() { Note } else { Warning };
+            Some((gravity, Problem::OutOfReach { why: why.clone(), witness }))
         }
         Some(why) => Some((
             if member.is_learner { Warning } else { gravity },
-            Problem::NoResponse {
-                why: why.clone(),
-                is_silent: member.is_silent,
-                has_quorum,
-                left,
-                voters,
-            },
+            Problem::NoResponse { why: why.clone(), is_silent: member.is_silent, has_quorum, left, voters },
         )),
         None => None,
     })
@@ -242,25 +214,14 @@ fn leader(facts: &Facts) -> Vec<Finding> {
     if without.is_empty() {
         Vec::new()
     } else {
-        vec![Finding::new(
-            Critical,
-            without,
-            Problem::NoLeader { are_enough_up },
-        )]
+        vec![Finding::new(Critical, without, Problem::NoLeader { are_enough_up })]
     }
 }
 
 fn replacements(facts: &Facts) -> Vec<Finding> {
     each_member(facts, |member| {
-        let ago_secs = facts
-            .now_secs
-            .saturating_sub(member.measurements.replaced_secs?)
-            .max(0);
-        let gravity = if ago_secs < REPLACED_WARNING_SECS {
-            Warning
-        } else {
-            Note
-        };
+        let ago_secs = facts.now_secs.saturating_sub(member.measurements.replaced_secs?).max(0);
+        let gravity = if ago_secs < REPLACED_WARNING_SECS { Warning } else { Note };
         (ago_secs < REPLACED_NOTE_SECS).then_some((gravity, Problem::Replaced { ago_secs }))
     })
 }
@@ -292,11 +253,7 @@ fn quota(facts: &Facts) -> Vec<Finding> {
         let gravity = if share >= ALMOST_FULL { Critical } else { Warning };
         (share >= NEARLY_FULL).then_some((
             gravity,
-            Problem::QuotaNearlyFull {
-                used: status.db_size,
-                in_use: status.db_size_in_use,
-                quota,
-            },
+            Problem::QuotaNearlyFull { used: status.db_size, in_use: status.db_size_in_use, quota },
         ))
     })
 }
@@ -316,13 +273,9 @@ fn quota_for_etcd(facts: &Facts) -> Vec<Finding> {
 
 fn certificates(facts: &Facts) -> Vec<Finding> {
     let of_member = |member: &Member| {
-        let problems = member
-            .certificates
-            .iter()
-            .filter_map(|certificate| validity(certificate, facts.now_secs));
-        problems
-            .map(|(gravity, problem)| about(member, gravity, problem))
-            .collect::<Vec<_>>()
+        let problems =
+            member.certificates.iter().filter_map(|certificate| validity(certificate, facts.now_secs));
+        problems.map(|(gravity, problem)| about(member, gravity, problem)).collect::<Vec<_>>()
     };
     facts.members.iter().flat_map(of_member).collect()
 }
@@ -331,14 +284,7 @@ fn validity(certificate: &Certificate, now: i64) -> Option<(Gravity, Problem)> {
     let (port, subject) = (certificate.port, certificate.subject.clone());
     if certificate.not_before > now {
         let in_secs = certificate.not_before - now;
-        return Some((
-            Critical,
-            Problem::CertificateNotYetValid {
-                port,
-                subject,
-                in_secs,
-            },
-        ));
+        return Some((Critical, Problem::CertificateNotYetValid { port, subject, in_secs }));
     }
     // Certificates that are renewed automatically may be valid for hours only. They are renewed when a third
     // of this time is left.
@@ -349,14 +295,7 @@ fn validity(certificate: &Certificate, now: i64) -> Option<(Gravity, Problem)> {
         left if left < CERTIFICATE_WARNING_SECS.min(lifetime / 4) => Warning,
         _ => return None,
     };
-    Some((
-        gravity,
-        Problem::CertificateEnds {
-            port,
-            subject,
-            left_secs,
-        },
-    ))
+    Some((gravity, Problem::CertificateEnds { port, subject, left_secs }))
 }
 
 fn disks(facts: &Facts) -> Vec<Finding> {
@@ -373,10 +312,7 @@ fn disks(facts: &Facts) -> Vec<Finding> {
 
 fn memory(facts: &Facts) -> Vec<Finding> {
     each_member(facts, |member| {
-        let (used, limit) = (
-            member.measurements.memory_bytes?,
-            member.measurements.memory_limit_bytes?,
-        );
+        let (used, limit) = (member.measurements.memory_bytes?, member.measurements.memory_limit_bytes?);
         let share = used as f64 / limit as f64;
         let gravity = if share >= ALMOST_FULL { Critical } else { Warning };
         (share >= NEARLY_FULL).then_some((gravity, Problem::MemoryNearlyFull { used, limit }))
@@ -385,10 +321,7 @@ fn memory(facts: &Facts) -> Vec<Finding> {
 
 fn open_files(facts: &Facts) -> Vec<Finding> {
     each_member(facts, |member| {
-        let (max, open) = (
-            member.measurements.open_files_max?,
-            member.measurements.open_files,
-        );
+        let (max, open) = (member.measurements.open_files_max?, member.measurements.open_files);
         let gravity = match open {
             Some(open) if open as f64 >= max as f64 * NEARLY_FULL => Critical,
             _ if max < OPEN_FILES_MIN => Warning,
@@ -410,9 +343,7 @@ fn clocks(facts: &Facts) -> Vec<Finding> {
     let clocks: Vec<_> = known.chain(own).collect();
     let pairs = clocks.iter().flat_map(|ahead| {
         let apart = move |behind: &(Option<&Member>, f64, f64)| ahead.1 - behind.2;
-        clocks
-            .iter()
-            .map(move |behind| (apart(behind), ahead.0, behind.0))
+        clocks.iter().map(move |behind| (apart(behind), ahead.0, behind.0))
     });
     let Some((secs, ahead, behind)) = pairs.max_by(|a, b| a.0.total_cmp(&b.0)) else {
         return Vec::new();
@@ -447,10 +378,7 @@ fn learners(facts: &Facts) -> Vec<Finding> {
     each_member(facts, |member| {
         let is_ready = entries_behind(facts, member).is_some_and(|entries| entries <= READY_LAG_MAX);
         let gravity = if is_ready { Warning } else { Note };
-        let problem = Problem::LearnerLeft {
-            id: member.id,
-            is_ready,
-        };
+        let problem = Problem::LearnerLeft { id: member.id, is_ready };
         // A promotion needs a quorum.
         (member.is_learner && member.status.is_some() && has_quorum(facts)).then_some((gravity, problem))
     })
@@ -476,10 +404,7 @@ fn versions(facts: &Facts) -> Vec<Finding> {
     let minors: BTreeSet<_> = versions.iter().map(|(_, version)| minor(version)).collect();
     let gravity = if minors.len() > 1 { Warning } else { Note };
     if exact.len() > 1 {
-        vec![Finding::of_cluster(
-            gravity,
-            Problem::SeveralVersions { versions },
-        )]
+        vec![Finding::of_cluster(gravity, Problem::SeveralVersions { versions })]
     } else {
         Vec::new()
     }
@@ -569,10 +494,7 @@ fn flags(facts: &Facts) -> Vec<Finding> {
             .filter_map(|(member, flags)| Some((member.clone(), flags.get(flag)?.clone())))
             .collect();
         let distinct: BTreeSet<_> = values.iter().map(|(_, value)| value).collect();
-        let problem = Problem::FlagDiffers {
-            flag: flag.clone(),
-            values: values.clone(),
-        };
+        let problem = Problem::FlagDiffers { flag: flag.clone(), values: values.clone() };
         (distinct.len() > 1).then(|| Finding::of_cluster(Warning, problem))
     });
     differing.collect()
@@ -610,11 +532,7 @@ fn directories(facts: &Facts) -> Vec<Finding> {
             _ => continue,
         };
         let free = directory.free_bytes;
-        findings.push(Finding::new(
-            gravity,
-            members,
-            Problem::DiskNearlyFull { path, free },
-        ));
+        findings.push(Finding::new(gravity, members, Problem::DiskNearlyFull { path, free }));
     }
     findings
 }

@@ -333,10 +333,7 @@ impl Clock {
     /// was sent and when the response arrived.
     pub fn from_response(written_secs: i64, sent_secs: f64, received_secs: f64) -> Self {
         let written = written_secs as f64;
-        Self {
-            ahead_min_secs: written - received_secs,
-            ahead_max_secs: written + 1.0 - sent_secs,
-        }
+        Self { ahead_min_secs: written - received_secs, ahead_max_secs: written + 1.0 - sent_secs }
     }
 }
 

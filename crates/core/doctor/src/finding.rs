@@ -198,12 +198,7 @@ pub enum Problem {
 
 impl Finding {
     pub(crate) fn new(gravity: Gravity, members: Vec<String>, problem: Problem) -> Self {
-        Self {
-            id: id(&problem),
-            gravity,
-            members,
-            problem,
-        }
+        Self { id: id(&problem), gravity, members, problem }
     }
 
     /// A finding that is about no member in particular.

@@ -55,9 +55,7 @@ pub fn comparable_flags(command_line: &[String], variables: Option<&[String]>) -
 /// The flags in a spelling that is equal if they mean the same. Flags that have no effect are left out.
 pub fn normalized(flags: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     let mode = flags.get("auto-compaction-mode").map(String::as_str);
-    let retention = flags
-        .get("auto-compaction-retention")
-        .and_then(|text| retention(text, mode));
+    let retention = flags.get("auto-compaction-retention").and_then(|text| retention(text, mode));
     let value = |flag: &str, text: &str| match (flag, text) {
         ("auto-compaction-retention", _) => retention.clone(),
         ("auto-compaction-mode", _) if retention.as_deref() == Some("0") => None,
@@ -72,10 +70,7 @@ pub fn normalized(flags: &BTreeMap<String, String>) -> BTreeMap<String, String> 
         }
         _ => Some(go::parse_int(text).map_or_else(|_| text.to_owned(), |number| number.to_string())),
     };
-    flags
-        .iter()
-        .filter_map(|(flag, text)| Some((flag.clone(), value(flag, text)?)))
-        .collect()
+    flags.iter().filter_map(|(flag, text)| Some((flag.clone(), value(flag, text)?))).collect()
 }
 
 /// `None` if the meaning is unknown: a number is one of hours or of revisions, depending on the mode.
@@ -96,9 +91,7 @@ fn retention(text: &str, mode: Option<&str>) -> Option<String> {
 /// The value of a flag on a command line, or of its variable among `variables`, which have the form `NAME=value`.
 pub fn setting(command_line: &[String], variables: &[String], flag: &str) -> Option<String> {
     let start = format!("ETCD_{}=", flag.to_uppercase().replace('-', "_"));
-    let variable = variables
-        .iter()
-        .find_map(|variable| variable.strip_prefix(&start));
+    let variable = variables.iter().find_map(|variable| variable.strip_prefix(&start));
     flag_value(command_line, flag).or(variable.filter(|value| !value.is_empty()).map(str::to_owned))
 }
 
@@ -161,16 +154,10 @@ mod tests {
             ("--quota-backend-bytes=-1", "--quota-backend-bytes=-2"),
             ("--pre-vote=1 --max-txn-ops=0x80 --tls-min-version=TLS1.2", ""),
             ("--auto-compaction-retention=1", "--auto-compaction-retention=60m"),
-            (
-                "--auto-compaction-mode=revision",
-                "--auto-compaction-retention=0s",
-            ),
+            ("--auto-compaction-mode=revision", "--auto-compaction-retention=0s"),
         ] {
             assert_eq!(read(one), read(other));
         }
-        assert_ne!(
-            read("--auto-compaction-retention=1"),
-            read("--auto-compaction-retention=1m")
-        );
+        assert_ne!(read("--auto-compaction-retention=1"), read("--auto-compaction-retention=1m"));
     }
 }

@@ -23,9 +23,7 @@ pub struct Histogram {
 impl Metrics {
     /// Lines that are not samples are skipped.
     pub fn parse(text: &str) -> Self {
-        Self {
-            samples: text.lines().filter_map(sample).collect(),
-        }
+        Self { samples: text.lines().filter_map(sample).collect() }
     }
 
     pub fn samples(&self) -> &[Sample] {
@@ -68,10 +66,7 @@ impl Sample {
 
     /// The value of a label; empty if there is none.
     pub fn label(&self, name: &str) -> &str {
-        self.labels
-            .iter()
-            .find(|(known, _)| known == name)
-            .map_or("", |(_, value)| value)
+        self.labels.iter().find(|(known, _)| known == name).map_or("", |(_, value)| value)
     }
 }
 
@@ -85,11 +80,7 @@ impl Histogram {
         let is_older = earlier.buckets.len() == self.buckets.len() && earlier.count() <= self.count();
         let buckets = self.buckets.iter().zip(&earlier.buckets);
         if is_older {
-            Histogram {
-                buckets: buckets
-                    .map(|((bound, now), (_, then))| (*bound, now - then))
-                    .collect(),
-            }
+            Histogram { buckets: buckets.map(|((bound, now), (_, then))| (*bound, now - then)).collect() }
         } else {
             self.clone()
         }
@@ -117,9 +108,7 @@ impl Histogram {
 
 /// Parses a line such as `requests{method="Put"} 7`.
 fn sample(line: &str) -> Option<Sample> {
-    let end = line
-        .find(['{', ' '])
-        .filter(|end| *end > 0 && !line.starts_with('#'))?;
+    let end = line.find(['{', ' ']).filter(|end| *end > 0 && !line.starts_with('#'))?;
     let (name, mut rest) = line.split_at(end);
     let mut labels = Vec::new();
     if let Some(inside) = rest.strip_prefix('{') {
@@ -134,11 +123,7 @@ fn sample(line: &str) -> Option<Sample> {
     }
     // A time may follow the value.
     let value = rest.split_whitespace().next()?.parse().ok()?;
-    Some(Sample {
-        name: name.to_owned(),
-        labels,
-        value,
-    })
+    Some(Sample { name: name.to_owned(), labels, value })
 }
 
 /// Reads a value up to its closing quote. Also returns what follows the quote.

@@ -24,11 +24,7 @@ pub struct Text {
 
 impl Text {
     fn new(problem: impl Into<String>, cause: impl Into<String>, cure: impl Into<String>) -> Self {
-        Text {
-            problem: problem.into(),
-            cause: cause.into(),
-            cure: cure.into(),
-        }
+        Text { problem: problem.into(), cause: cause.into(), cure: cure.into() }
     }
 }
 
@@ -65,10 +61,7 @@ fn pairs(values: &[(String, String)]) -> String {
 }
 
 fn sentences(pairs: &[(String, String)], sentence: impl Fn(&str, &str) -> String) -> String {
-    pairs
-        .iter()
-        .map(|(first, second)| sentence(first, second))
-        .collect()
+    pairs.iter().map(|(first, second)| sentence(first, second)).collect()
 }
 
 /// Whether a defragmentation would free more than a fifth of a database.
@@ -80,10 +73,7 @@ fn is_fragmented(used: u64, in_use: u64) -> bool {
 fn span(secs: i64, units: [&str; 4]) -> String {
     // Two units of the larger kind are the smallest amount that is shown in it.
     let lengths = [1, 60, 3600, 86_400];
-    let index = lengths
-        .iter()
-        .rposition(|length| secs >= 2 * length)
-        .unwrap_or_default();
+    let index = lengths.iter().rposition(|length| secs >= 2 * length).unwrap_or_default();
     format!("{} {}", secs / lengths[index], units[index])
 }
 
@@ -94,11 +84,8 @@ mod tests {
     fn chinese_texts_have_one_term_for_leader_learner_and_member() {
         for line in include_str!("texts/chinese.rs").lines() {
             let mut texts = line.split('"').skip(1).step_by(2);
-            let has_other_term = |text: &str| {
-                ["leader", "learner", "節點"]
-                    .iter()
-                    .any(|term| text.contains(term))
-            };
+            let has_other_term =
+                |text: &str| ["leader", "learner", "節點"].iter().any(|term| text.contains(term));
             assert!(!texts.any(has_other_term), "{line}");
         }
     }

@@ -39,11 +39,7 @@ impl Method {
             return Err(Refusal::new(8, "JSON request has more than 1048576 parts"));
         }
         let (text, no_text) = as_text(json);
-        let reader = Reader {
-            bytes: json,
-            text: &text,
-            no_text,
-        };
+        let reader = Reader { bytes: json, text: &text, no_text };
         let value = raw(&text).ok_or_else(|| Refusal::invalid("unexpected EOF"))?;
         Ok(reader.message(&self.request, value, DEPTH_MAX)?.into())
     }
@@ -139,11 +135,7 @@ impl<'a> Reader<'a> {
                 let problem = format!("error parsing {name_text}, oneof {oneof} is already set");
                 return Err(self.wrong(name, &problem));
             }
-            let items = if field.is_list() {
-                self.items(value)?
-            } else {
-                vec![value]
-            };
+            let items = if field.is_list() { self.items(value)? } else { vec![value] };
             let mut values = Vec::new();
             for item in items {
                 if item.get().starts_with('"') {
@@ -156,11 +148,7 @@ impl<'a> Reader<'a> {
                     values.extend(self.scalar(&field, item)?);
                 }
             }
-            let value = if field.is_list() {
-                Some(Value::List(values))
-            } else {
-                values.pop()
-            };
+            let value = if field.is_list() { Some(Value::List(values)) } else { values.pop() };
             if let Some(value) = value {
                 scalars.set_field(&field, value);
             }
@@ -177,9 +165,7 @@ impl<'a> Reader<'a> {
         name: &RawValue,
     ) -> Result<Option<FieldDescriptor>, Refusal> {
         let name: String = self.string(name)?;
-        Ok(descriptor
-            .get_field_by_json_name(&name)
-            .or_else(|| descriptor.get_field_by_name(&name)))
+        Ok(descriptor.get_field_by_json_name(&name).or_else(|| descriptor.get_field_by_name(&name)))
     }
 
     fn items(&self, list: &'a RawValue) -> Result<Vec<&'a RawValue>, Refusal> {
@@ -201,19 +187,13 @@ impl<'a> Reader<'a> {
             Kind::String if text.starts_with('"') => Some(Value::String(self.string(value)?)),
             Kind::Bytes if text.starts_with('"') => bytes(&self.string(value)?).map(Value::Bytes),
             Kind::Bool => serde_json::from_str(text).ok().map(Value::Bool),
-            Kind::Enum(_) => integer(text)
-                .and_then(|number| number.parse().ok())
-                .map(Value::EnumNumber),
+            Kind::Enum(_) => integer(text).and_then(|number| number.parse().ok()).map(Value::EnumNumber),
             kind if text.starts_with('"') => self.string(value).ok().and_then(|text| number(&kind, &text)),
             kind => number(&kind, text),
         };
         let wrong = || {
             let token = token(value);
-            let problem = format!(
-                "invalid value for {} field {}: {token}",
-                kind(field),
-                field.json_name()
-            );
+            let problem = format!("invalid value for {} field {}: {token}", kind(field), field.json_name());
             self.wrong(value, &problem)
         };
         read.map(Some).ok_or_else(wrong)
@@ -270,10 +250,7 @@ impl<'a> Reader<'a> {
         };
         match (first, unit(other)) {
             (..0xdc00, Some(0xdc00..=0xdfff)) => Ok(2 * ESCAPE_BYTES),
-            _ => Err(self.syntax(
-                string,
-                &format!("invalid escape code \"{}\" in string", shown(other)),
-            )),
+            _ => Err(self.syntax(string, &format!("invalid escape code \"{}\" in string", shown(other)))),
         }
     }
 
@@ -325,11 +302,7 @@ fn shown(bytes: &[u8]) -> String {
 /// The part of a value that errors contain. Of an object or a list it is only the bracket.
 fn token(value: &RawValue) -> &str {
     let text = value.get();
-    if text.starts_with(['{', '[']) {
-        &text[..1]
-    } else {
-        text
-    }
+    if text.starts_with(['{', '[']) { &text[..1] } else { text }
 }
 
 /// The name of a field's type in errors.
@@ -376,19 +349,15 @@ fn integer(text: &str) -> Option<String> {
         _ if !fraction.is_empty() => return None,
         _ => {
             let (kept, dropped) = whole.split_at(whole.len().checked_sub(shift)?);
-            dropped
-                .bytes()
-                .all(|digit| digit == b'0')
-                .then(|| kept.to_owned())?
+            dropped.bytes().all(|digit| digit == b'0').then(|| kept.to_owned())?
         }
     };
     Some(format!("{sign}{digits}"))
 }
 
 const fn base64(alphabet: &Alphabet, padding: DecodePaddingMode) -> GeneralPurpose {
-    let config = GeneralPurposeConfig::new()
-        .with_decode_allow_trailing_bits(true)
-        .with_decode_padding_mode(padding);
+    let config =
+        GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true).with_decode_padding_mode(padding);
     GeneralPurpose::new(alphabet, config)
 }
 
@@ -446,10 +415,7 @@ mod tests {
         ] {
             assert_eq!(range(json).as_ref(), Ok(&expected), "{json}");
         }
-        assert_eq!(
-            range(r#"{"KEY":"Zm9v","sort_order":"SIDEWAYS"}"#),
-            Ok(RangeRequest::default())
-        );
+        assert_eq!(range(r#"{"KEY":"Zm9v","sort_order":"SIDEWAYS"}"#), Ok(RangeRequest::default()));
     }
 
     #[test]
@@ -516,14 +482,8 @@ mod tests {
         for (json, message) in [
             ("[]", "proto: syntax error (line 1:1): unexpected token ["),
             ("null", "proto: syntax error (line 1:1): unexpected token null"),
-            (
-                r#"{"key":"","key":""}"#,
-                r#"proto: (line 1:11): duplicate field "key""#,
-            ),
-            (
-                r#"{"keysOnly":true,"keys_only":true}"#,
-                r#"proto: (line 1:18): duplicate field "keys_only""#,
-            ),
+            (r#"{"key":"","key":""}"#, r#"proto: (line 1:11): duplicate field "key""#),
+            (r#"{"keysOnly":true,"keys_only":true}"#, r#"proto: (line 1:18): duplicate field "keys_only""#),
             (
                 "{\n \"x\":\"\u{e4}\", \"count_only\":1}",
                 "proto: (line 2:24): invalid value for bool field countOnly: 1",
@@ -550,10 +510,7 @@ mod tests {
                 br#"{"x":[{"y":"\ud800"}],"key":""}"#,
                 r#"syntax error (line 1:12): invalid escape code "\"}],\"k" in string"#,
             ),
-            (
-                br#"{"\ud800\ud800":1}"#,
-                r#"syntax error (line 1:2): invalid escape code "\\ud800" in string"#,
-            ),
+            (br#"{"\ud800\ud800":1}"#, r#"syntax error (line 1:2): invalid escape code "\\ud800" in string"#),
             (
                 br#"{"limit":"\ud800\u0041"}"#,
                 r#"syntax error (line 1:10): invalid escape code "\\u0041" in string"#,
@@ -562,10 +519,7 @@ mod tests {
                 b"{\"x\":\"\\ud800\xff\",\"a\":1}",
                 r#"syntax error (line 1:6): invalid escape code "\xff\",\"a\"" in string"#,
             ),
-            (
-                b"{\"key\":\"a\xff\"}",
-                "syntax error (line 1:8): invalid UTF-8 in string",
-            ),
+            (b"{\"key\":\"a\xff\"}", "syntax error (line 1:8): invalid UTF-8 in string"),
             (
                 b"{\"limit\":\"x\",\"key\":\"a\xff\"}",
                 "(line 1:10): invalid value for int64 field limit: \"x\"",
@@ -592,12 +546,7 @@ mod tests {
     #[test]
     fn json_oneof_accepts_only_one_field() {
         let json = r#"{"create_request":{"key":"Zm9v"},"cancel_request":null}"#;
-        assert!(
-            read::<WatchRequest>("/v3/watch", json)
-                .unwrap()
-                .request_union
-                .is_some()
-        );
+        assert!(read::<WatchRequest>("/v3/watch", json).unwrap().request_union.is_some());
         let json = r#"{"create_request":{},"cancel_request":{}}"#;
         assert_eq!(
             read::<WatchRequest>("/v3/watch", json),

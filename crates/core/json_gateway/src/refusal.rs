@@ -25,10 +25,7 @@ impl Refusal {
     }
 
     pub fn new(code: i32, message: impl Into<String>) -> Self {
-        Refusal {
-            code,
-            message: message.into(),
-        }
+        Refusal { code, message: message.into() }
     }
 
     /// An error for a request that is not valid.

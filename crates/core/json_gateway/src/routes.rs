@@ -28,17 +28,11 @@ const ROUTES: &[(&str, &str)] = &[
     ("/v3/cluster/member/promote", "etcdserverpb.Cluster/MemberPromote"),
     ("/v3/maintenance/alarm", "etcdserverpb.Maintenance/Alarm"),
     ("/v3/maintenance/status", "etcdserverpb.Maintenance/Status"),
-    (
-        "/v3/maintenance/defragment",
-        "etcdserverpb.Maintenance/Defragment",
-    ),
+    ("/v3/maintenance/defragment", "etcdserverpb.Maintenance/Defragment"),
     ("/v3/maintenance/hash", "etcdserverpb.Maintenance/Hash"),
     ("/v3/maintenance/hashkv", "etcdserverpb.Maintenance/HashKV"),
     ("/v3/maintenance/snapshot", "etcdserverpb.Maintenance/Snapshot"),
-    (
-        "/v3/maintenance/transfer-leadership",
-        "etcdserverpb.Maintenance/MoveLeader",
-    ),
+    ("/v3/maintenance/transfer-leadership", "etcdserverpb.Maintenance/MoveLeader"),
     ("/v3/maintenance/downgrade", "etcdserverpb.Maintenance/Downgrade"),
     ("/v3/auth/enable", "etcdserverpb.Auth/AuthEnable"),
     ("/v3/auth/disable", "etcdserverpb.Auth/AuthDisable"),
@@ -70,10 +64,7 @@ static DESCRIPTORS: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(proto::DESCRIPTORS).expect("made from our own .proto files"));
 
 static METHODS: LazyLock<HashMap<&str, Method>> = LazyLock::new(|| {
-    ROUTES
-        .iter()
-        .map(|&(path, name)| (path, Method::find(name).expect("a test finds all of them")))
-        .collect()
+    ROUTES.iter().map(|&(path, name)| (path, Method::find(name).expect("a test finds all of them"))).collect()
 });
 
 /// A gRPC method that has a route.
@@ -142,9 +133,7 @@ mod tests {
         let all = DESCRIPTORS.services().flat_map(|service| {
             let service_name = service.full_name().to_owned();
             let methods: Vec<_> = service.methods().collect();
-            methods
-                .into_iter()
-                .map(move |method| format!("/{service_name}/{}", method.name()))
+            methods.into_iter().map(move |method| format!("/{service_name}/{}", method.name()))
         });
         let routed: HashSet<_> = METHODS.values().map(|method| method.rpc.clone()).collect();
         for call in all {
@@ -157,10 +146,7 @@ mod tests {
     /// The scripts run against etcd and against this server, and the responses are compared byte for byte.
     #[test]
     fn conformance_scripts_call_every_route() {
-        let folder = concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/../../../testing/conformance/scripts/gateway"
-        );
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../testing/conformance/scripts/gateway");
         let mut called = Vec::new();
         for script in std::fs::read_dir(folder).unwrap() {
             let script = std::fs::read_to_string(script.unwrap().path()).unwrap();
@@ -168,10 +154,8 @@ mod tests {
             let calls = commands.filter(|(name, _)| matches!(*name, "json" | "json_stream"));
             called.extend(calls.filter_map(|(_, call)| Some(call.split('"').nth(1)?.to_owned())));
         }
-        let never: Vec<_> = METHODS
-            .keys()
-            .filter(|path| !called.iter().any(|called| called == *path))
-            .collect();
+        let never: Vec<_> =
+            METHODS.keys().filter(|path| !called.iter().any(|called| called == *path)).collect();
         assert!(never.is_empty(), "{never:?}");
         assert!(called.len() >= 200, "{} calls", called.len());
     }
@@ -180,20 +164,14 @@ mod tests {
     #[test]
     fn routed_messages_have_only_supported_fields() {
         let mut seen = HashSet::new();
-        let mut left: Vec<_> = METHODS
-            .values()
-            .flat_map(|method| [method.request.clone(), method.response.clone()])
-            .collect();
+        let mut left: Vec<_> =
+            METHODS.values().flat_map(|method| [method.request.clone(), method.response.clone()]).collect();
         while let Some(message) = left.pop() {
             if !seen.insert(message.full_name().to_owned()) {
                 continue;
             }
             let declared = &message.descriptor_proto().field;
-            assert!(
-                declared.is_sorted_by_key(|field| field.number()),
-                "{}",
-                message.full_name()
-            );
+            assert!(declared.is_sorted_by_key(|field| field.number()), "{}", message.full_name());
             for field in message.fields() {
                 assert!(!field.is_map(), "{}", field.full_name());
                 match field.kind() {

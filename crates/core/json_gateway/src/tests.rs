@@ -28,11 +28,7 @@ fn sample(kind: &MessageDescriptor, depth: usize, seed: usize) -> DynamicMessage
             Kind::Enum(_) => Value::EnumNumber(seed as i32),
             other => panic!("{other:?}"),
         };
-        let value = if field.is_list() {
-            Value::List(vec![value.clone(), value])
-        } else {
-            value
-        };
+        let value = if field.is_list() { Value::List(vec![value.clone(), value]) } else { value };
         message.set_field(&field, value);
     }
     message
@@ -49,9 +45,7 @@ fn json(message: &DynamicMessage, with_proto_names: bool) -> String {
 #[test]
 fn json_of_every_method_is_that_of_prost_reflect() {
     let pool = DescriptorPool::decode(proto::DESCRIPTORS).unwrap();
-    let methods = pool
-        .services()
-        .flat_map(|service| service.methods().collect::<Vec<_>>());
+    let methods = pool.services().flat_map(|service| service.methods().collect::<Vec<_>>());
     let mut compared = 0;
     for method in methods {
         let rpc = format!("/{}/{}", method.parent_service().full_name(), method.name());
@@ -69,11 +63,7 @@ fn json_of_every_method_is_that_of_prost_reflect() {
             }
             let response = sample(&method.output(), 3, seed);
             let written = ours.write(response.encode_to_vec().into()).unwrap();
-            assert_eq!(
-                String::from_utf8(written).unwrap(),
-                json(&response, true),
-                "{rpc}"
-            );
+            assert_eq!(String::from_utf8(written).unwrap(), json(&response, true), "{rpc}");
             compared += 1;
         }
     }

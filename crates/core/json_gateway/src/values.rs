@@ -30,11 +30,7 @@ struct Scan {
 impl Values {
     /// `bytes_max` is the limit for the size of one value.
     pub fn new(bytes_max: usize) -> Self {
-        Values {
-            buffer: BytesMut::new(),
-            bytes_max,
-            scanned: Scan::default(),
-        }
+        Values { buffer: BytesMut::new(), bytes_max, scanned: Scan::default() }
     }
 
     /// Adds the next piece of the body.
@@ -43,19 +39,12 @@ impl Values {
     /// A value is too large.
     pub fn feed(&mut self, piece: &[u8]) -> Result<(), Refusal> {
         self.buffer.extend_from_slice(piece);
-        if self.buffer.len() > self.bytes_max {
-            Err(self.too_large())
-        } else {
-            Ok(())
-        }
+        if self.buffer.len() > self.bytes_max { Err(self.too_large()) } else { Ok(()) }
     }
 
     fn too_large(&self) -> Refusal {
         let (size, max) = (self.buffer.len(), self.bytes_max);
-        Refusal::new(
-            8,
-            format!("grpc: received message larger than max ({size} vs. {max})"),
-        )
+        Refusal::new(8, format!("grpc: received message larger than max ({size} vs. {max})"))
     }
 
     /// Returns the next complete value. Returns `None` if more of it has to arrive, or if the body has
@@ -85,11 +74,7 @@ impl Values {
             Some(_) => {
                 let is_first_look = self.scanned.bytes == 0;
                 let is_whole = self.scanned.end(&self.buffer).is_some();
-                if is_first_look || is_whole || ended {
-                    self.other(ended)
-                } else {
-                    Ok(None)
-                }
+                if is_first_look || is_whole || ended { self.other(ended) } else { Ok(None) }
             }
         }
     }
@@ -193,10 +178,7 @@ fn go_syntax_error(error: &serde_json::Error, whole: &[u8]) -> String {
     let (before, rest) = whole.split_at(position(error, whole));
     let text = error.to_string();
     let is_control = text.starts_with("control character");
-    let escape = text
-        .starts_with("invalid escape")
-        .then(|| hex_escape(before))
-        .flatten();
+    let escape = text.starts_with("invalid escape").then(|| hex_escape(before)).flatten();
     let culprit = match escape {
         // serde_json reports the position of the byte before it.
         _ if is_control => rest.get(1),
@@ -229,11 +211,7 @@ fn hex_escape(before: &[u8]) -> Option<usize> {
 
 /// Describes a misspelled literal, with the letter that was expected.
 fn in_literal(before: &[u8]) -> String {
-    let count = before
-        .iter()
-        .rev()
-        .take_while(|byte| byte.is_ascii_alphabetic())
-        .count();
+    let count = before.iter().rev().take_while(|byte| byte.is_ascii_alphabetic()).count();
     let first = before.get(before.len() - count).copied().unwrap_or_default();
     let literal = match first {
         b't' => "true",
@@ -380,70 +358,31 @@ mod tests {
             ("x", "invalid character 'x' looking for beginning of value"),
             ("{", "unexpected EOF"),
             (r#"{"a":"b"#, "unexpected EOF"),
-            (
-                r#"{"a":1,}"#,
-                "invalid character '}' looking for beginning of object key string",
-            ),
-            (
-                r#"{a:1}"#,
-                "invalid character 'a' looking for beginning of object key string",
-            ),
+            (r#"{"a":1,}"#, "invalid character '}' looking for beginning of object key string"),
+            (r#"{a:1}"#, "invalid character 'a' looking for beginning of object key string"),
             (r#"{"a" "b"}"#, "invalid character '\"' after object key"),
-            (
-                r#"{"a":1 "b"}"#,
-                "invalid character '\"' after object key:value pair",
-            ),
-            (
-                r#"{"a":truex}"#,
-                "invalid character 'x' after object key:value pair",
-            ),
-            (
-                r#"{"a":tru}"#,
-                "invalid character '}' in literal true (expecting 'e')",
-            ),
-            (
-                r#"{"a":nil}"#,
-                "invalid character 'i' in literal null (expecting 'u')",
-            ),
+            (r#"{"a":1 "b"}"#, "invalid character '\"' after object key:value pair"),
+            (r#"{"a":truex}"#, "invalid character 'x' after object key:value pair"),
+            (r#"{"a":tru}"#, "invalid character '}' in literal true (expecting 'e')"),
+            (r#"{"a":nil}"#, "invalid character 'i' in literal null (expecting 'u')"),
             (r#"{"a":"\x"}"#, "invalid character 'x' in string escape code"),
-            (
-                r#"{"a":"\u00zz"}"#,
-                "invalid character 'z' in \\u hexadecimal character escape",
-            ),
-            (
-                r#"{"a":"\u12"}"#,
-                "invalid character '\"' in \\u hexadecimal character escape",
-            ),
+            (r#"{"a":"\u00zz"}"#, "invalid character 'z' in \\u hexadecimal character escape"),
+            (r#"{"a":"\u12"}"#, "invalid character '\"' in \\u hexadecimal character escape"),
             ("-", "unexpected EOF"),
             ("5e", "unexpected EOF"),
             (r#"{"a":-"#, "unexpected EOF"),
             ("--", "invalid character '-' in numeric literal"),
             (r#"{"a":01}"#, "invalid character '1' after object key:value pair"),
-            (
-                r#"{"a":1.}"#,
-                "invalid character '}' after decimal point in numeric literal",
-            ),
-            (
-                r#"{"a":1e}"#,
-                "invalid character '}' in exponent of numeric literal",
-            ),
+            (r#"{"a":1.}"#, "invalid character '}' after decimal point in numeric literal"),
+            (r#"{"a":1e}"#, "invalid character '}' in exponent of numeric literal"),
             (r#"{"a":-}"#, "invalid character '}' in numeric literal"),
             ("{\"a\":\"\t\"}", "invalid character '\\t' in string literal"),
             ("[1,]", "invalid character ']' looking for beginning of value"),
             ("[1 2]", "invalid character '2' after array element"),
-            (
-                "{\"a\":tru\n}",
-                "invalid character '\\n' in literal true (expecting 'e')",
-            ),
+            ("{\"a\":tru\n}", "invalid character '\\n' in literal true (expecting 'e')"),
             ("\u{7}", "invalid character '\\a' looking for beginning of value"),
-            (
-                "{\u{80}}",
-                "invalid character '\u{c2}' looking for beginning of object key string",
-            ),
-            (
-                "{\n \"a\": b}",
-                "invalid character 'b' looking for beginning of value",
-            ),
+            ("{\u{80}}", "invalid character '\u{c2}' looking for beginning of object key string"),
+            ("{\n \"a\": b}", "invalid character 'b' looking for beginning of value"),
         ] {
             assert_eq!(refused(text), message, "{text}");
         }

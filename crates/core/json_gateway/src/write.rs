@@ -120,9 +120,7 @@ fn write_list<'a>(
             // The numbers of a list follow each other without keys.
             Encoded::Bytes(mut numbers) if has_numbers => {
                 while !numbers.is_empty() {
-                    write(Encoded::Number(
-                        decode_varint(&mut numbers).map_err(|_| Malformed)?,
-                    ))?;
+                    write(Encoded::Number(decode_varint(&mut numbers).map_err(|_| Malformed)?))?;
                 }
             }
             value => write(value)?,
@@ -204,15 +202,8 @@ mod tests {
     fn response_json_omits_defaults_and_quotes_64_bit_numbers() {
         assert_eq!(json("/v3/kv/range", &RangeResponse::default()), "{}");
         let range = RangeResponse {
-            header: Some(ResponseHeader {
-                cluster_id: u64::MAX,
-                revision: -2,
-                ..Default::default()
-            }),
-            kvs: vec![KeyValue {
-                key: "foo".into(),
-                ..Default::default()
-            }],
+            header: Some(ResponseHeader { cluster_id: u64::MAX, revision: -2, ..Default::default() }),
+            kvs: vec![KeyValue { key: "foo".into(), ..Default::default() }],
             more: true,
             count: 3,
         };
@@ -225,16 +216,7 @@ mod tests {
     #[test]
     fn response_json_uses_enum_names_and_proto_field_names() {
         let alarms = AlarmResponse {
-            alarms: vec![
-                AlarmMember {
-                    member_id: 5,
-                    alarm: 1,
-                },
-                AlarmMember {
-                    member_id: 6,
-                    alarm: 77,
-                },
-            ],
+            alarms: vec![AlarmMember { member_id: 5, alarm: 1 }, AlarmMember { member_id: 6, alarm: 77 }],
             ..Default::default()
         };
         assert_eq!(
@@ -259,10 +241,7 @@ mod tests {
     #[test]
     fn stream_lines_hold_a_result_or_error_and_escape_html() {
         let method = Method::at("/v3/watch").unwrap();
-        let response = WatchResponse {
-            cancel_reason: "a<b>&\"c\"".into(),
-            ..Default::default()
-        };
+        let response = WatchResponse { cancel_reason: "a<b>&\"c\"".into(), ..Default::default() };
         let line = method.write_line(response.encode_to_vec().into()).unwrap();
         assert_eq!(
             String::from_utf8(line).unwrap(),

@@ -22,25 +22,16 @@ struct Times {
 
 impl Clock {
     pub fn new(deadlines: Vec<(u64, LeaseId)>) -> Self {
-        let at = |deadline_ms| Times {
-            deadline_ms,
-            due_ms: deadline_ms,
-        };
+        let at = |deadline_ms| Times { deadline_ms, due_ms: deadline_ms };
         Clock {
-            times: deadlines
-                .iter()
-                .map(|&(deadline_ms, id)| (id, at(deadline_ms)))
-                .collect(),
+            times: deadlines.iter().map(|&(deadline_ms, id)| (id, at(deadline_ms))).collect(),
             queue: deadlines.into_iter().collect(),
         }
     }
 
     /// Sets or replaces the deadline of a lease.
     pub fn set(&mut self, id: LeaseId, deadline_ms: u64) {
-        let times = Times {
-            deadline_ms,
-            due_ms: deadline_ms,
-        };
+        let times = Times { deadline_ms, due_ms: deadline_ms };
         if let Some(old) = self.times.insert(id, times) {
             self.queue.remove(&(old.due_ms, id));
         }
@@ -85,11 +76,7 @@ impl Clock {
     }
 
     pub fn by_deadline(&self) -> Vec<LeaseId> {
-        let mut ids: Vec<_> = self
-            .times
-            .iter()
-            .map(|(id, times)| (times.deadline_ms, *id))
-            .collect();
+        let mut ids: Vec<_> = self.times.iter().map(|(id, times)| (times.deadline_ms, *id)).collect();
         ids.sort_unstable();
         ids.into_iter().map(|(_, id)| id).collect()
     }

@@ -39,10 +39,7 @@ impl Facts {
 
     /// Returns false if the id is in use.
     pub fn insert(&mut self, lease: Lease) -> bool {
-        let ttl = Ttl {
-            granted_secs: lease.ttl_secs,
-            remaining_secs: lease.remaining_secs,
-        };
+        let ttl = Ttl { granted_secs: lease.ttl_secs, remaining_secs: lease.remaining_secs };
         match self.leases.entry(lease.id) {
             Entry::Vacant(vacant) => {
                 vacant.insert(ttl);
@@ -110,9 +107,7 @@ impl Facts {
     /// The leases with a greater id than this one, or all leases.
     pub fn after(&self, id: Option<LeaseId>) -> impl Iterator<Item = Lease> {
         let from = id.map_or(Bound::Unbounded, Bound::Excluded);
-        self.leases
-            .range((from, Bound::Unbounded))
-            .map(|(id, ttl)| ttl.of(*id))
+        self.leases.range((from, Bound::Unbounded)).map(|(id, ttl)| ttl.of(*id))
     }
 
     pub fn len(&self) -> usize {
@@ -144,10 +139,6 @@ impl Facts {
 
 impl Ttl {
     fn of(self, id: LeaseId) -> Lease {
-        Lease {
-            id,
-            ttl_secs: self.granted_secs,
-            remaining_secs: self.remaining_secs,
-        }
+        Lease { id, ttl_secs: self.granted_secs, remaining_secs: self.remaining_secs }
     }
 }

@@ -85,11 +85,7 @@ pub struct Lease {
 impl Lease {
     /// The TTL a new leader starts this lease with, in seconds.
     fn restart_secs(&self) -> i64 {
-        if self.remaining_secs > 0 {
-            self.remaining_secs
-        } else {
-            self.ttl_secs
-        }
+        if self.remaining_secs > 0 { self.remaining_secs } else { self.ttl_secs }
     }
 }
 
@@ -145,11 +141,7 @@ pub struct Lessor {
 impl Lessor {
     /// A lessor without leases, not primary.
     pub fn new(config: Config) -> Self {
-        Lessor {
-            config,
-            facts: Facts::default(),
-            clock: None,
-        }
+        Lessor { config, facts: Facts::default(), clock: None }
     }
 
     /// Replaces all leases with these, which have no keys yet, and stops the clock.
@@ -166,11 +158,7 @@ impl Lessor {
         if ttl_secs > TTL_SECS_MAX {
             return Err(ErrorKind::LeaseTTLTooLarge);
         }
-        let lease = Lease {
-            id,
-            ttl_secs: ttl_secs.max(self.config.min_ttl_secs),
-            remaining_secs: 0,
-        };
+        let lease = Lease { id, ttl_secs: ttl_secs.max(self.config.min_ttl_secs), remaining_secs: 0 };
         if !self.facts.insert(lease) {
             return Err(ErrorKind::LeaseExist);
         }
@@ -269,12 +257,7 @@ impl Lessor {
         let mut deadlines: Vec<(u64, LeaseId)> = self
             .facts
             .iter()
-            .map(|lease| {
-                (
-                    deadline_ms(now_ms, lease.restart_secs()).saturating_add(extend_ms),
-                    lease.id,
-                )
-            })
+            .map(|lease| (deadline_ms(now_ms, lease.restart_secs()).saturating_add(extend_ms), lease.id))
             .collect();
         deadlines.sort_unstable();
         if deadlines.len() >= SPREAD_FROM {
@@ -297,10 +280,7 @@ impl Lessor {
             return Err(RenewError::Expired);
         }
         clock.set(id, deadline_ms(now_ms, lease.ttl_secs));
-        Ok(Renewed {
-            ttl_secs: lease.ttl_secs,
-            clear_checkpoint: lease.remaining_secs > 0,
-        })
+        Ok(Renewed { ttl_secs: lease.ttl_secs, clear_checkpoint: lease.remaining_secs > 0 })
     }
 
     /// How long a lease still lives. Errors: `NotPrimary`, `LeaseNotFound`.
@@ -310,10 +290,7 @@ impl Lessor {
         let deadline = clock.deadline_ms(id).ok_or(ErrorKind::LeaseNotFound)?;
         let remaining_ms = i128::from(deadline) - i128::from(now_ms);
         let remaining_secs = i64::try_from(remaining_ms / 1000).unwrap_or(TTL_SECS_MAX);
-        Ok(TimeToLive {
-            granted_secs: lease.ttl_secs,
-            remaining_secs,
-        })
+        Ok(TimeToLive { granted_secs: lease.ttl_secs, remaining_secs })
     }
 
     /// Up to `max` leases whose deadline has passed, longest overdue first. Each is returned again only after
@@ -348,10 +325,7 @@ impl Lessor {
             has_news.then_some((lease.id, left_secs))
         };
         let leases = || self.facts.after(after).take(max);
-        (
-            leases().filter_map(left).collect(),
-            leases().last().map(|lease| lease.id),
-        )
+        (leases().filter_map(left).collect(), leases().last().map(|lease| lease.id))
     }
 
     /// When [`expired`](Self::expired) will next return a lease.
@@ -397,10 +371,7 @@ mod tests {
     const RETRY_MS: u64 = 7000;
 
     fn lessor() -> Lessor {
-        Lessor::new(Config {
-            min_ttl_secs: 2,
-            revoke_retry_ms: RETRY_MS,
-        })
+        Lessor::new(Config { min_ttl_secs: 2, revoke_retry_ms: RETRY_MS })
     }
 
     fn id(n: usize) -> LeaseId {
@@ -420,14 +391,8 @@ mod tests {
         let mut lessor = lessor();
         assert_eq!(lessor.grant(id(1), i64::MIN, 0).unwrap().ttl_secs, 2);
         assert_eq!(lessor.grant(id(2), 3, 0).unwrap().ttl_secs, 3);
-        assert_eq!(
-            lessor.grant(id(3), TTL_SECS_MAX, 0).unwrap().ttl_secs,
-            TTL_SECS_MAX
-        );
-        assert_eq!(
-            lessor.grant(id(4), TTL_SECS_MAX + 1, 0),
-            Err(ErrorKind::LeaseTTLTooLarge)
-        );
+        assert_eq!(lessor.grant(id(3), TTL_SECS_MAX, 0).unwrap().ttl_secs, TTL_SECS_MAX);
+        assert_eq!(lessor.grant(id(4), TTL_SECS_MAX + 1, 0), Err(ErrorKind::LeaseTTLTooLarge));
     }
 
     #[test]
@@ -475,13 +440,7 @@ mod tests {
         lessor.promote(0, 1000);
         assert_eq!(lessor.renew(id(9), 0), Err(RenewError::NotFound));
         let ttl = lessor.time_to_live(id(1), 500).unwrap();
-        assert_eq!(
-            ttl,
-            TimeToLive {
-                granted_secs: 5,
-                remaining_secs: 5
-            }
-        );
+        assert_eq!(ttl, TimeToLive { granted_secs: 5, remaining_secs: 5 });
         assert_eq!(lessor.renew(id(1), 500).unwrap().ttl_secs, 5);
         assert_eq!(lessor.time_to_live(id(1), 1000).unwrap().remaining_secs, 4);
 
@@ -513,13 +472,7 @@ mod tests {
         assert_eq!(lessor.checkpoint(id(2), 200), None);
         lessor.promote(0, 1000);
         assert_eq!(lessor.time_to_live(id(1), 0).unwrap().remaining_secs, 201);
-        assert_eq!(
-            lessor.renew(id(1), 0),
-            Ok(Renewed {
-                ttl_secs: 600,
-                clear_checkpoint: true
-            })
-        );
+        assert_eq!(lessor.renew(id(1), 0), Ok(Renewed { ttl_secs: 600, clear_checkpoint: true }));
         assert_eq!(lessor.time_to_live(id(1), 0).unwrap().remaining_secs, 600);
     }
 

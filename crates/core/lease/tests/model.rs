@@ -80,24 +80,13 @@ impl Model {
             return Err(ErrorKind::LeaseExist);
         }
         let ttl_secs = ttl_secs.max(MIN_TTL_SECS);
-        self.rows.push(Row {
-            id,
-            ttl_secs,
-            remaining_secs: 0,
-            keys: vec![],
-            deadline_ms: 0,
-            due_ms: 0,
-        });
+        self.rows.push(Row { id, ttl_secs, remaining_secs: 0, keys: vec![], deadline_ms: 0, due_ms: 0 });
         self.start(id, ttl_secs, 0);
         Ok(ttl_secs)
     }
 
     fn revoke(&mut self, id: i64) -> Result<Vec<u8>, ErrorKind> {
-        let at = self
-            .rows
-            .iter()
-            .position(|row| row.id == id)
-            .ok_or(ErrorKind::LeaseNotFound)?;
+        let at = self.rows.iter().position(|row| row.id == id).ok_or(ErrorKind::LeaseNotFound)?;
         let mut keys = self.rows.remove(at).keys;
         keys.sort();
         Ok(keys)
@@ -146,11 +135,7 @@ impl Model {
     fn promote(&mut self) {
         self.primary = true;
         for row in self.rows.clone() {
-            let secs = if row.remaining_secs > 0 {
-                row.remaining_secs
-            } else {
-                row.ttl_secs
-            };
+            let secs = if row.remaining_secs > 0 { row.remaining_secs } else { row.ttl_secs };
             self.start(row.id, secs, EXTEND_MS);
         }
     }

@@ -95,10 +95,7 @@ enum State {
 
 impl State {
     fn joining(value: Option<Bytes>) -> Self {
-        State::Writing {
-            value,
-            is_joining: true,
-        }
+        State::Writing { value, is_joining: true }
     }
 }
 
@@ -123,22 +120,16 @@ impl Contender {
         match &self.state {
             State::Entering => txn(TxnRequest {
                 compare: vec![is_created_at(key(), 0)],
-                success: vec![
-                    put(key(), self.value.clone(), self.lease),
-                    range(self.queue.first()),
-                ],
+                success: vec![put(key(), self.value.clone(), self.lease), range(self.queue.first())],
                 failure: vec![range(get(key())), range(self.queue.first())],
             }),
             State::ReadingHistory => txn(TxnRequest {
                 compare: vec![is_created_at(key(), self.created)],
-                ..read([RangeRequest {
-                    revision: self.created,
-                    ..self.queue.last_before(self.created)
-                }])
+                ..read([RangeRequest { revision: self.created, ..self.queue.last_before(self.created) }])
             }),
-            State::Writing {
-                value: Some(value), ..
-            } => txn(self.write(put(key(), value.clone(), self.lease))),
+            State::Writing { value: Some(value), .. } => {
+                txn(self.write(put(key(), value.clone(), self.lease)))
+            }
             State::Writing { value: None, .. } | State::TakingOver => txn(self.write(touch(key()))),
             State::ReadingOlder => txn(read([get(key()), self.queue.last_before(self.created)])),
             State::ReadingOwn => txn(read([get(key()), self.queue.first()])),
@@ -147,10 +138,7 @@ impl Contender {
                 success: vec![delete(key())],
                 failure: Vec::new(),
             }),
-            State::Waiting { older, from } => Step::Wait {
-                keys: [older.clone(), key()],
-                from: *from,
-            },
+            State::Waiting { older, from } => Step::Wait { keys: [older.clone(), key()], from: *from },
             State::Granted(header) => Step::Granted(Grant {
                 key: key(),
                 created: self.created,
@@ -186,9 +174,7 @@ impl Contender {
             State::ReadingOwn => self.read_own(one, two),
             State::TakingOver => {
                 if succeeded && !self.is_own(two.as_ref()) {
-                    State::Removing {
-                        written: header.revision,
-                    }
+                    State::Removing { written: header.revision }
                 } else {
                     State::GaveUp
                 }
@@ -268,15 +254,9 @@ impl Contender {
             return State::Lost;
         };
         match older {
-            Some(older) => State::Waiting {
-                older: older.key,
-                from: header.revision + 1,
-            },
+            Some(older) => State::Waiting { older: older.key, from: header.revision + 1 },
             None if self.removable == Some(own.mod_revision) => State::Granted(header),
-            None => State::Writing {
-                value: None,
-                is_joining: false,
-            },
+            None => State::Writing { value: None, is_joining: false },
         }
     }
 
@@ -307,8 +287,5 @@ impl Contender {
 
 /// A transaction that only reads. All its reads are of one revision.
 fn read<const N: usize>(ranges: [RangeRequest; N]) -> TxnRequest {
-    TxnRequest {
-        success: ranges.map(range).into(),
-        ..Default::default()
-    }
+    TxnRequest { success: ranges.map(range).into(), ..Default::default() }
 }

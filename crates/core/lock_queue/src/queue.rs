@@ -15,9 +15,7 @@ pub struct Queue {
 impl Queue {
     /// The queue of the lock or the election with this name.
     pub fn of(name: &[u8]) -> Self {
-        Queue {
-            prefix: [name, b"/"].concat().into(),
-        }
+        Queue { prefix: [name, b"/"].concat().into() }
     }
 
     pub fn prefix(&self) -> &Bytes {
@@ -44,10 +42,7 @@ impl Queue {
 
     /// Reads the newest key that is older than the one created at `revision`.
     pub(crate) fn last_before(&self, revision: i64) -> RangeRequest {
-        RangeRequest {
-            max_create_revision: revision - 1,
-            ..self.one(SortOrder::Descend)
-        }
+        RangeRequest { max_create_revision: revision - 1, ..self.one(SortOrder::Descend) }
     }
 
     fn one(&self, order: SortOrder) -> RangeRequest {
@@ -102,36 +97,20 @@ pub fn resign(key: Bytes, created: i64) -> TxnRequest {
 }
 
 pub(crate) fn get(key: Bytes) -> RangeRequest {
-    RangeRequest {
-        key,
-        ..Default::default()
-    }
+    RangeRequest { key, ..Default::default() }
 }
 
 pub(crate) fn put(key: Bytes, value: Bytes, lease: i64) -> RequestOp {
-    op(Request::RequestPut(PutRequest {
-        key,
-        value,
-        lease,
-        ..Default::default()
-    }))
+    op(Request::RequestPut(PutRequest { key, value, lease, ..Default::default() }))
 }
 
 /// Writes a key without changing its value and its lease.
 pub(crate) fn touch(key: Bytes) -> RequestOp {
-    op(Request::RequestPut(PutRequest {
-        key,
-        ignore_value: true,
-        ignore_lease: true,
-        ..Default::default()
-    }))
+    op(Request::RequestPut(PutRequest { key, ignore_value: true, ignore_lease: true, ..Default::default() }))
 }
 
 pub(crate) fn delete(key: Bytes) -> RequestOp {
-    op(Request::RequestDeleteRange(DeleteRangeRequest {
-        key,
-        ..Default::default()
-    }))
+    op(Request::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() }))
 }
 
 pub(crate) fn range(range: RangeRequest) -> RequestOp {
@@ -139,9 +118,7 @@ pub(crate) fn range(range: RangeRequest) -> RequestOp {
 }
 
 fn op(request: Request) -> RequestOp {
-    RequestOp {
-        request: Some(request),
-    }
+    RequestOp { request: Some(request) }
 }
 
 #[cfg(test)]
@@ -153,9 +130,6 @@ mod tests {
         let queue = Queue::of(b"jobs");
         assert_eq!(queue.key(0x1f), "jobs/1f");
         assert_eq!(queue.key(-31), "jobs/-1f");
-        assert_eq!(
-            (&queue.prefix()[..], &queue.end()[..]),
-            (&b"jobs/"[..], &b"jobs0"[..])
-        );
+        assert_eq!((&queue.prefix()[..], &queue.end()[..]), (&b"jobs/"[..], &b"jobs0"[..]));
     }
 }

@@ -19,15 +19,9 @@ use types::{KeyRange, LeaseId, Revision};
 type KeyOf = fn(u64) -> Vec<u8>;
 
 fn main() {
-    let keys = std::env::args()
-        .nth(1)
-        .map_or(1_000_000, |n| n.parse().expect("a number of keys"));
-    let names: [(&str, KeyOf); 4] = [
-        ("dense", dense),
-        ("random", random),
-        ("pods", pod),
-        ("etcd-bench", etcd_bench),
-    ];
+    let keys = std::env::args().nth(1).map_or(1_000_000, |n| n.parse().expect("a number of keys"));
+    let names: [(&str, KeyOf); 4] =
+        [("dense", dense), ("random", random), ("pods", pod), ("etcd-bench", etcd_bench)];
     println!("{keys} keys; nanoseconds, unless said otherwise\n");
     print!("{:<34}", "");
     names.iter().for_each(|(name, _)| print!("{name:>12}"));
@@ -35,9 +29,7 @@ fn main() {
     let columns = names.map(|(_, key)| column(key, keys));
     for (row, (what, _)) in columns[0].iter().enumerate() {
         print!("{what:<34}");
-        columns
-            .iter()
-            .for_each(|column| print!("{:>12.1}", column[row].1));
+        columns.iter().for_each(|column| print!("{:>12.1}", column[row].1));
         println!();
     }
 }
@@ -56,11 +48,8 @@ fn random(n: u64) -> Vec<u8> {
 fn pod(n: u64) -> Vec<u8> {
     let deployment = mix(n) % 4096;
     let (set, pod) = (mix(deployment) >> 28 & 0xfff_ffff, mix(n ^ 5) & 0xf_ffff);
-    format!(
-        "/registry/pods/ns-{:03}/service-{deployment:04}-{set:07x}-{pod:05x}{n:x}",
-        deployment % 100
-    )
-    .into_bytes()
+    format!("/registry/pods/ns-{:03}/service-{deployment:04}-{set:07x}-{pod:05x}{n:x}", deployment % 100)
+        .into_bytes()
 }
 
 /// Keys of etcd's own benchmark: eight raw bytes of a number, then zeros.
@@ -87,27 +76,15 @@ fn column(key: KeyOf, keys: u64) -> Vec<(&'static str, f64)> {
     let at = |n: usize| &mixed[n];
 
     let mut map = BTreeMap::new();
-    rows.push((
-        "(BTreeMap: insert at random)",
-        timed(keys, |n| map.insert(at(n).clone(), n)),
-    ));
+    rows.push(("(BTreeMap: insert at random)", timed(keys, |n| map.insert(at(n).clone(), n))));
     rows.push(("(BTreeMap: get at random)", timed(keys, |n| map.get(at(n)))));
     drop(map);
 
     let mut index = KeyIndex::new();
-    rows.push((
-        "put, new keys in order",
-        timed(keys, |n| index.put(&key(n as u64), next())),
-    ));
+    rows.push(("put, new keys in order", timed(keys, |n| index.put(&key(n as u64), next()))));
     let mut index = KeyIndex::new();
-    rows.push((
-        "put, new keys at random",
-        timed(keys, |n| index.put(at(n), next())),
-    ));
-    rows.push((
-        "bytes per key",
-        index.allocated_bytes() as f64 / index.len() as f64,
-    ));
+    rows.push(("put, new keys at random", timed(keys, |n| index.put(at(n), next()))));
+    rows.push(("bytes per key", index.allocated_bytes() as f64 / index.len() as f64));
     rows.push(("get at random", timed(keys, |n| index.get(at(n), i64::MAX))));
     rows.push(("get, absent", timed(keys, |n| index.get(&absent[n], i64::MAX))));
     let old = next().main;
@@ -129,25 +106,14 @@ fn column(key: KeyOf, keys: u64) -> Vec<(&'static str, f64)> {
     while !cursor.is_done() {
         black_box(index.count(&KeyRange::All, current, &mut cursor, 1024));
     }
-    rows.push((
-        "count of all, per key",
-        start.elapsed().as_nanos() as f64 / keys as f64,
-    ));
-    let ranges: Vec<_> = mixed
-        .iter()
-        .step_by(100)
-        .map(|key| KeyRange::From(key.clone().into()))
-        .collect();
+    rows.push(("count of all, per key", start.elapsed().as_nanos() as f64 / keys as f64));
+    let ranges: Vec<_> = mixed.iter().step_by(100).map(|key| KeyRange::From(key.clone().into())).collect();
     let range = timed(ranges.len() as u64, |n| {
         let mut left = 100;
         index.walk(&ranges[n], current, &mut Cursor::default(), 1024, |_, meta| {
             black_box(meta);
             left -= 1;
-            if left > 0 {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            }
+            if left > 0 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
     });
     rows.push(("range of 100 keys", range));
@@ -179,13 +145,8 @@ fn column(key: KeyOf, keys: u64) -> Vec<(&'static str, f64)> {
     let batch = head.seal(1, 1, None);
     values.append(&batch);
     mvcc.publish(batch.commit.revision, -1);
-    let ones: Vec<_> = mixed[..puts as usize]
-        .iter()
-        .map(|key| KeyRange::One(key.clone().into()))
-        .collect();
-    let get = timed(puts, |n| {
-        mvcc.range(&RangeOptions::new(ones[n].clone()), Wait::No)
-    });
+    let ones: Vec<_> = mixed[..puts as usize].iter().map(|key| KeyRange::One(key.clone().into())).collect();
+    let get = timed(puts, |n| mvcc.range(&RangeOptions::new(ones[n].clone()), Wait::No));
     rows.push(("view: get of one key", get));
     rows
 }

@@ -110,9 +110,7 @@ impl Batch {
     /// Appends a change whose `KeyValue` is already encoded. Revisions must ascend from change to change.
     pub fn copy(&mut self, rev: Revision, tombstone: bool, kv: &[u8]) {
         self.may_name_leases = true;
-        self.change(rev, tombstone, |arena| {
-            record::encode_encoded(arena, rev, tombstone, kv)
-        });
+        self.change(rev, tombstone, |arena| record::encode_encoded(arena, rev, tombstone, kv));
     }
 
     /// Appends a change of a small table. `None` deletes the key.
@@ -132,10 +130,7 @@ impl Batch {
 
     /// `KeyValue` bytes of a change that is not sealed yet.
     pub fn get(&self, rev: Revision) -> Option<&[u8]> {
-        let at = self
-            .changes
-            .binary_search_by_key(&rev, |change| change.rev)
-            .ok()?;
+        let at = self.changes.binary_search_by_key(&rev, |change| change.rev).ok()?;
         let Pending { start, end, .. } = self.changes[at];
         Some(&self.arena[start + HEADER_LEN..end])
     }
@@ -193,17 +188,9 @@ impl Batch {
         let start = self.arena.len();
         encode(&mut self.arena);
         // The record's checksum covers revision, kind and content.
-        let crc = self.arena[start..]
-            .first_chunk()
-            .map_or(0, |crc| u32::from_le_bytes(*crc));
-        self.digest
-            .add((self.arena.len() - start) as u64 ^ u64::from(crc) << 32);
-        self.changes.push(Pending {
-            rev,
-            tombstone,
-            start,
-            end: self.arena.len(),
-        });
+        let crc = self.arena[start..].first_chunk().map_or(0, |crc| u32::from_le_bytes(*crc));
+        self.digest.add((self.arena.len() - start) as u64 ^ u64::from(crc) << 32);
+        self.changes.push(Pending { rev, tombstone, start, end: self.arena.len() });
     }
 }
 
@@ -246,12 +233,8 @@ mod tests {
             let pending = batch.get(Revision::new(round, 0)).map(KvFields::parse);
             assert_eq!(pending, Some(Ok(kv)));
             assert_eq!(batch.get(Revision::new(round, 2)), None);
-            let commit = Commit {
-                applied_index: 7,
-                revision: round,
-                compact_revision: -1,
-                ..Default::default()
-            };
+            let commit =
+                Commit { applied_index: 7, revision: round, compact_revision: -1, ..Default::default() };
 
             let sealed = batch.seal(commit.clone());
 

@@ -37,11 +37,7 @@ impl Reader<'_> {
         let found = gathered.found.len();
         let sample = gathered.found.iter().step_by(found / SAMPLE_KEYS + 1);
         let revs: Vec<_> = sample.map(|found| found.meta.mod_rev).collect();
-        let bytes = self
-            .mvcc
-            .values
-            .memory_bytes(&revs)
-            .map_err(|err| self.explain(err))?;
+        let bytes = self.mvcc.values.memory_bytes(&revs).map_err(|err| self.explain(err))?;
         let values = bytes * values_read(options, found as u64) / revs.len().max(1) as u64;
         Ok(gathered.overhead() + values)
     }

@@ -90,11 +90,7 @@ struct Sums {
 
 impl Sums {
     fn new(bump_row: Option<Revision>) -> Self {
-        Sums {
-            bump_row,
-            plain: crc32c::crc32c(BUCKET),
-            after_bump_row: None,
-        }
+        Sums { bump_row, plain: crc32c::crc32c(BUCKET), after_bump_row: None }
     }
 
     fn add(&mut self, change: &Change) {
@@ -126,11 +122,7 @@ pub(crate) struct CompactionHashes(Mutex<Vec<HashKv>>);
 
 impl CompactionHashes {
     fn of(&self, revision: i64) -> Option<HashKv> {
-        self.0
-            .lock()
-            .iter()
-            .copied()
-            .find(|hash| hash.revision == revision)
+        self.0.lock().iter().copied().find(|hash| hash.revision == revision)
     }
 
     /// Removes all hashes, because another history replaces the current one.
@@ -223,11 +215,8 @@ impl Mvcc {
         let sums = hashes(dead)?;
         let alternative = is_ambiguous.then(|| hashes(!dead)).transpose()?;
         // With the row, etcd always finds a key.
-        let with_bump_row = if dead && bump_row.is_some() {
-            hashes(false)?.with_bump_row()
-        } else {
-            sums.with_bump_row()
-        };
+        let with_bump_row =
+            if dead && bump_row.is_some() { hashes(false)?.with_bump_row() } else { sums.with_bump_row() };
         Ok(HashKv {
             hash: with_bump_row,
             revision,
@@ -257,9 +246,7 @@ impl Mvcc {
             Ok(if dead {
                 index.retains(kv.key(), change.rev, compacted)
             } else {
-                index
-                    .get(kv.key(), revision)
-                    .is_some_and(|live| live.mod_rev == change.rev)
+                index.get(kv.key(), revision).is_some_and(|live| live.mod_rev == change.rev)
             })
         };
         let mut sums = Sums::new(bump_row);
@@ -272,9 +259,7 @@ impl Mvcc {
             for run in changes.chunks(CHANGES_PER_LOCK) {
                 let counted = {
                     let index = self.index.read();
-                    run.iter()
-                        .map(|change| counts(&index, change))
-                        .collect::<Result<Vec<_>, _>>()?
+                    run.iter().map(|change| counts(&index, change)).collect::<Result<Vec<_>, _>>()?
                 };
                 for (change, _) in run.iter().zip(counted).filter(|(_, counts)| *counts) {
                     sums.add(change);
@@ -333,19 +318,13 @@ mod tests {
         fn new(lazy: bool) -> Self {
             let values = Arc::new(MemoryValues::default());
             let mvcc = Mvcc::new(KeyIndex::default(), values.clone(), Revision::FIRST, -1);
-            Store {
-                head: Head::new(mvcc.clone()),
-                values,
-                mvcc,
-                lazy,
-            }
+            Store { head: Head::new(mvcc.clone()), values, mvcc, lazy }
         }
 
         fn publish(&mut self) {
             let batch = self.head.seal(1, 1, None);
             self.values.append(&batch);
-            self.mvcc
-                .publish(batch.commit.revision, batch.commit.compact_revision);
+            self.mvcc.publish(batch.commit.revision, batch.commit.compact_revision);
         }
 
         fn put(&mut self, key: &[u8], value: &[u8]) {
@@ -394,19 +373,11 @@ mod tests {
             assert_eq!(store.hash(3), (2143169314, -1), "the hash of the compaction");
             assert_eq!(store.hash(4), (2393049859, 3));
             store.put(b"b", b"2");
-            assert_eq!(
-                store.hash(5),
-                (683967142, 3),
-                "b at 3 is kept, but not current at 5"
-            );
+            assert_eq!(store.hash(5), (683967142, 3), "b at 3 is kept, but not current at 5");
             store.delete(b"a");
             assert_eq!(store.hash(6), (2933450585, 3));
             store.delete(b"b");
-            assert_eq!(
-                store.hash(7),
-                (2634889157, 3),
-                "nothing lives: b at 3 counts again"
-            );
+            assert_eq!(store.hash(7), (2634889157, 3), "nothing lives: b at 3 counts again");
             store.compact(6);
             assert_eq!(store.hash(6), (2933450585, 3));
             assert_eq!(store.hash(7), (297942889, 6));
@@ -447,21 +418,15 @@ mod tests {
                 let key: &'static [u8] = [&b"a"[..], b"b"][roll(2) as usize];
                 let is_deletion = roll(2) == 0;
                 for store in [&mut ahead, &mut behind] {
-                    if is_deletion {
-                        store.delete(key)
-                    } else {
-                        store.put(key, b"v")
-                    }
+                    if is_deletion { store.delete(key) } else { store.put(key, b"v") }
                 }
                 let revision = ahead.mvcc.current();
                 if roll(2) == 0 || revision <= ahead.head.compacted() {
                     continue;
                 }
                 ahead.compact(revision);
-                let (leaders, followers) = (
-                    ahead.mvcc.hash_kv(revision).unwrap(),
-                    behind.mvcc.hash_kv(revision).unwrap(),
-                );
+                let (leaders, followers) =
+                    (ahead.mvcc.hash_kv(revision).unwrap(), behind.mvcc.hash_kv(revision).unwrap());
                 assert_eq!(leaders.compact_revision, followers.compact_revision);
                 assert!(leaders.agrees_with(followers.hash), "seed {seed}, round {round}");
                 assert!(followers.agrees_with(leaders.hash), "seed {seed}, round {round}");
@@ -492,12 +457,7 @@ mod tests {
         assert_eq!(store.mvcc.hash_kv(20), Err(RangeError::FutureRev));
         assert_eq!(store.mvcc.hash_kv(9), Err(RangeError::Compacted));
         assert_eq!(store.mvcc.hash_kv(10).unwrap().compact_revision, 9);
-        let kept: Vec<_> = store
-            .mvcc
-            .compaction_hashes()
-            .iter()
-            .map(|hash| hash.revision)
-            .collect();
+        let kept: Vec<_> = store.mvcc.compaction_hashes().iter().map(|hash| hash.revision).collect();
         assert_eq!(kept, (10..20).rev().collect::<Vec<_>>());
     }
 

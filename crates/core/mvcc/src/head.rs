@@ -48,13 +48,7 @@ impl Head {
     /// Continues at the current state of `mvcc`.
     pub fn new(mvcc: Arc<Mvcc>) -> Self {
         let (current, compacted) = (mvcc.current(), mvcc.compacted());
-        Head {
-            mvcc,
-            batch: Batch::default(),
-            current,
-            compacted,
-            sub: 0,
-        }
+        Head { mvcc, batch: Batch::default(), current, compacted, sub: 0 }
     }
 
     /// Main revision after everything applied so far.
@@ -117,11 +111,7 @@ impl Head {
             return Err(ErrorKind::FutureRev);
         }
         self.compacted = rev;
-        self.table_put(
-            Table::Meta,
-            Self::SCHEDULED_COMPACT,
-            &Revision::new(rev, 0).to_bolt_key(),
-        );
+        self.table_put(Table::Meta, Self::SCHEDULED_COMPACT, &Revision::new(rev, 0).to_bolt_key());
         Ok(())
     }
 
@@ -166,17 +156,8 @@ impl WriteTxn<'_> {
     pub fn put(&mut self, key: &[u8], value: &[u8], lease: LeaseId) -> Put {
         let rev = self.next_revision();
         let (new, prev) = self.head.mvcc.index.write().put(key, rev);
-        let KeyMeta {
-            create_rev, version, ..
-        } = new;
-        let kv = KvFields {
-            key,
-            create_rev,
-            mod_rev: rev.main,
-            version,
-            value,
-            lease: lease.0,
-        };
+        let KeyMeta { create_rev, version, .. } = new;
+        let kv = KvFields { key, create_rev, mod_rev: rev.main, version, value, lease: lease.0 };
         self.head.batch.put(rev, &kv);
         Put { new, prev }
     }
@@ -216,8 +197,7 @@ impl WriteTxn<'_> {
 
     /// Number of keys in the range.
     pub fn count(&self, range: &KeyRange) -> Result<i64, RangeError> {
-        self.reader(self.revision())
-            .count(range, &mut Cursor::default(), &mut Slices::new(Wait::Yes))
+        self.reader(self.revision()).count(range, &mut Cursor::default(), &mut Slices::new(Wait::Yes))
     }
 
     /// Reads a range with all of etcd's rules.
@@ -258,29 +238,18 @@ impl WriteTxn<'_> {
     fn live_keys(&self, range: &KeyRange, cursor: &mut Cursor) -> Vec<(Key, KeyMeta)> {
         let mut arena = BytesMut::new();
         let mut found = vec![];
-        self.head
-            .mvcc
-            .index
-            .read()
-            .walk(range, self.revision(), cursor, SLICE_KEYS, |key, meta| {
-                let start = arena.len();
-                key.write_to(&mut arena);
-                found.push((start..arena.len(), meta));
-                std::ops::ControlFlow::Continue(())
-            });
+        self.head.mvcc.index.read().walk(range, self.revision(), cursor, SLICE_KEYS, |key, meta| {
+            let start = arena.len();
+            key.write_to(&mut arena);
+            found.push((start..arena.len(), meta));
+            std::ops::ControlFlow::Continue(())
+        });
         let keys = arena.freeze();
-        found
-            .into_iter()
-            .map(|(at, meta)| (keys.slice(at), meta))
-            .collect()
+        found.into_iter().map(|(at, meta)| (keys.slice(at), meta)).collect()
     }
 
     fn reader(&self, at: i64) -> Reader<'_> {
-        Reader {
-            mvcc: &self.head.mvcc,
-            pending: Some(&self.head.batch),
-            at,
-        }
+        Reader { mvcc: &self.head.mvcc, pending: Some(&self.head.batch), at }
     }
 }
 

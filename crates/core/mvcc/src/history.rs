@@ -82,11 +82,7 @@ impl Mvcc {
     /// `KeyValue` bytes of `key` before main revision `main`; `None` if the key did not exist, or if that
     /// state is compacted.
     pub fn previous(&self, key: &[u8], main: i64, wait: Wait) -> Result<Option<Bytes>, ReadError> {
-        let reader = Reader {
-            mvcc: self,
-            pending: None,
-            at: main - 1,
-        };
+        let reader = Reader { mvcc: self, pending: None, at: main - 1 };
         let read = || {
             let Some(meta) = reader.get(key)? else {
                 return Ok(None);

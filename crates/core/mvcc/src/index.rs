@@ -119,10 +119,7 @@ struct Place {
 
 impl Default for KeyIndex {
     fn default() -> Self {
-        let branch = Branch {
-            fences: Fences::default(),
-            leaves: vec![Box::default()],
-        };
+        let branch = Branch { fences: Fences::default(), leaves: vec![Box::default()] };
         KeyIndex {
             top: Fences::default(),
             branches: vec![branch],
@@ -159,17 +156,9 @@ impl KeyIndex {
                 None
             }
         };
-        let (create_rev, version) = prev.map_or((rev.main, 1), |prev| {
-            (prev.create_rev, prev.version.saturating_add(1))
-        });
-        (
-            KeyMeta {
-                mod_rev: rev,
-                create_rev,
-                version,
-            },
-            prev,
-        )
+        let (create_rev, version) =
+            prev.map_or((rev.main, 1), |prev| (prev.create_rev, prev.version.saturating_add(1)));
+        (KeyMeta { mod_rev: rev, create_rev, version }, prev)
     }
 
     /// Records the deletion of a key at `rev`, which must be above all revisions of the key. Returns the
@@ -273,17 +262,8 @@ impl KeyIndex {
     /// tombstone may be missing only if the puts that it deleted are missing too, or the key would exist
     /// again. The revisions of those that are not missing are appended to `dropped`.
     pub fn restore(&mut self, key: &[u8], change: Restored, compacted: i64, dropped: &mut Vec<Revision>) {
-        let Restored {
-            rev,
-            create_rev,
-            version,
-            tombstone,
-        } = change;
-        let (create_rev, version) = if tombstone {
-            (rev.main, 0)
-        } else {
-            (create_rev, version.max(1))
-        };
+        let Restored { rev, create_rev, version, tombstone } = change;
+        let (create_rev, version) = if tombstone { (rev.main, 0) } else { (create_rev, version.max(1)) };
         let dead = tombstone && rev.main < compacted;
         let place = self.locate(key);
         let leaf = &mut self.branches[place.branch].leaves[place.leaf];
@@ -367,9 +347,8 @@ impl KeyIndex {
                 let mut gone = KeySet::default();
                 for at in 0..leaf.len() {
                     if leaf.slot(at).is_aged()
-                        && !leaf.update(at, |slot| {
-                            slot.compact(compacted, &mut self.older_revisions, dropped)
-                        })
+                        && !leaf
+                            .update(at, |slot| slot.compact(compacted, &mut self.older_revisions, dropped))
                     {
                         gone |= 1 << at;
                     }
@@ -398,11 +377,7 @@ impl KeyIndex {
         let branches = self.branches.iter().map(|branch| {
             branch.fences.allocated_bytes()
                 + branch.leaves.capacity() * size_of::<Box<Leaf>>()
-                + branch
-                    .leaves
-                    .iter()
-                    .map(|leaf| leaf.allocated_bytes())
-                    .sum::<usize>()
+                + branch.leaves.iter().map(|leaf| leaf.allocated_bytes()).sum::<usize>()
         });
         branches.sum::<usize>()
             + self.branches.capacity() * size_of::<Branch>()
@@ -413,10 +388,7 @@ impl KeyIndex {
     /// Returns the only leaf that may contain the key.
     fn locate(&self, key: &[u8]) -> Place {
         let branch = self.top.find(key);
-        Place {
-            branch,
-            leaf: self.branches[branch].fences.find(key),
-        }
+        Place { branch, leaf: self.branches[branch].fences.find(key) }
     }
 
     fn slot(&self, key: &[u8]) -> Option<Slot> {
@@ -484,20 +456,13 @@ impl KeyIndex {
     }
 
     fn leaves_from(&self, place: Place) -> impl Iterator<Item = &Box<Leaf>> {
-        let rest = self.branches[place.branch + 1..]
-            .iter()
-            .flat_map(|branch| &branch.leaves);
-        self.branches[place.branch].leaves[place.leaf..]
-            .iter()
-            .chain(rest)
+        let rest = self.branches[place.branch + 1..].iter().flat_map(|branch| &branch.leaves);
+        self.branches[place.branch].leaves[place.leaf..].iter().chain(rest)
     }
 
     /// The fence on the right of a leaf, which is the lowest key that may be in the next one.
     fn right_of(&self, place: Place) -> Option<&[u8]> {
-        self.branches[place.branch]
-            .fences
-            .right_of(place.leaf)
-            .or(self.top.right_of(place.branch))
+        self.branches[place.branch].fences.right_of(place.leaf).or(self.top.right_of(place.branch))
     }
 
     fn insert(&mut self, place: Place, at: usize, key: &[u8], slot: Slot) {
@@ -512,11 +477,7 @@ impl KeyIndex {
         all.extend(leaf, at..leaf.len());
         // Keys that arrive in order leave full leaves behind. Otherwise keys are expected on both sides of
         // the split.
-        let near = if at == leaf.len() {
-            all.len() - 1 - all.len() / 8
-        } else {
-            all.len() / 2
-        };
+        let near = if at == leaf.len() { all.len() - 1 - all.len() / 8 } else { all.len() / 2 };
         let middle = all.split_point(near);
         let mut pieces = vec![];
         pack(&all, 0..all.len(), middle, &mut pieces);
@@ -528,9 +489,7 @@ impl KeyIndex {
         let branch = &mut self.branches[place.branch];
         for (at, pair) in pieces.windows(2).enumerate() {
             let (left, right) = (pair[0].key_to_vec(pair[0].len() - 1), pair[1].key_to_vec(0));
-            branch
-                .fences
-                .insert(place.leaf + at, fence_between(&left, &right));
+            branch.fences.insert(place.leaf + at, fence_between(&left, &right));
         }
         branch.leaves.splice(place.leaf..=place.leaf, pieces);
         if branch.leaves.len() > LEAVES_MAX {

@@ -56,20 +56,13 @@ const VARINT_LEN_MAX: usize = 10;
 impl<'a> KvFields<'a> {
     /// A tombstone, which has only a key.
     pub fn tombstone(key: &'a [u8]) -> Self {
-        KvFields {
-            key,
-            ..Default::default()
-        }
+        KvFields { key, ..Default::default() }
     }
 
     /// Length of the encoded message in bytes.
     pub fn encoded_len(&self) -> usize {
         let bytes = |b: &[u8]| {
-            if b.is_empty() {
-                0
-            } else {
-                1 + varint_len(b.len() as u64) + b.len()
-            }
+            if b.is_empty() { 0 } else { 1 + varint_len(b.len() as u64) + b.len() }
         };
         let int = |n: i64| if n == 0 { 0 } else { 1 + varint_len(n as u64) };
         bytes(self.key)
@@ -129,10 +122,7 @@ pub struct KvRef<'a> {
 impl<'a> KvRef<'a> {
     /// Decodes the fields without copying them.
     pub fn parse(raw: &'a Bytes) -> Result<Self, Malformed> {
-        Ok(KvRef {
-            raw,
-            fields: KvFields::parse(raw)?,
-        })
+        Ok(KvRef { raw, fields: KvFields::parse(raw)? })
     }
 
     pub fn key(&self) -> &'a [u8] {
@@ -216,11 +206,7 @@ fn take_varint(raw: &mut &[u8]) -> Result<u64, Malformed> {
         n |= u64::from(byte & 0x7f) << shift;
         if byte < 0x80 {
             // Only one bit of the tenth byte fits.
-            return if shift == 63 && byte > 1 {
-                Err(Malformed)
-            } else {
-                Ok(n)
-            };
+            return if shift == 63 && byte > 1 { Err(Malformed) } else { Ok(n) };
         }
     }
     Err(Malformed)
@@ -235,15 +221,7 @@ mod tests {
     use super::*;
 
     fn number() -> impl Strategy<Value = i64> {
-        prop_oneof![
-            Just(0),
-            Just(1),
-            Just(127),
-            Just(128),
-            Just(i64::MAX),
-            Just(-1),
-            any::<i64>()
-        ]
+        prop_oneof![Just(0), Just(1), Just(127), Just(128), Just(i64::MAX), Just(-1), any::<i64>()]
     }
 
     proptest! {
@@ -295,12 +273,7 @@ mod tests {
     #[test]
     fn key_value_slices_share_the_stored_bytes() {
         let mut out = BytesMut::new();
-        KvFields {
-            key: b"key",
-            value: b"value",
-            ..Default::default()
-        }
-        .encode(&mut out);
+        KvFields { key: b"key", value: b"value", ..Default::default() }.encode(&mut out);
         let stored = out.freeze();
         let kv = KvRef::parse(&stored).unwrap();
         assert!(stored.as_ptr_range().contains(&kv.value_bytes().as_ptr()));

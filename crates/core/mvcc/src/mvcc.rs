@@ -114,10 +114,7 @@ impl Mvcc {
 
     /// A view of the current revision.
     pub fn view(self: &Arc<Self>) -> View {
-        View {
-            mvcc: Arc::clone(self),
-            rev: self.current(),
-        }
+        View { mvcc: Arc::clone(self), rev: self.current() }
     }
 
     /// A view of an older revision. Returns `FutureRev` or `Compacted` if it cannot be read. Unlike with
@@ -129,10 +126,7 @@ impl Mvcc {
         if rev < self.compacted() {
             return Err(ErrorKind::Compacted);
         }
-        Ok(View {
-            mvcc: Arc::clone(self),
-            rev,
-        })
+        Ok(View { mvcc: Arc::clone(self), rev })
     }
 
     /// Reads a range at the newest revision, or at the one in the options.
@@ -163,8 +157,7 @@ impl Mvcc {
     pub fn memory_bytes(self: &Arc<Self>, options: &RangeOptions) -> u64 {
         let view = self.view();
         let at = options.at(view.rev, self.compacted());
-        at.and_then(|at| view.reader(at).memory_bytes(options))
-            .unwrap_or(0)
+        at.and_then(|at| view.reader(at).memory_bytes(options)).unwrap_or(0)
     }
 
     /// Whether the change of `key` at `rev` still belongs to the history. If not, the store may drop it,
@@ -197,15 +190,8 @@ impl Mvcc {
     /// index is locked. Start with a new cursor after each published compaction, and repeat until it is done.
     pub fn compact_step(&self, cursor: &mut Cursor, budget: usize) -> CompactStep {
         let mut dropped = vec![];
-        let passed = self
-            .index
-            .write()
-            .compact(self.compacted(), cursor, budget, &mut dropped);
-        CompactStep {
-            dropped,
-            passed,
-            done: cursor.is_done(),
-        }
+        let passed = self.index.write().compact(self.compacted(), cursor, budget, &mut dropped);
+        CompactStep { dropped, passed, done: cursor.is_done() }
     }
 }
 
@@ -251,16 +237,12 @@ impl View {
         reserve: &mut dyn FnMut(u64) -> bool,
     ) -> Result<RangeResult, RangeError> {
         let at = options.at(self.rev, self.mvcc.compacted())?;
-        Ok(RangeResult {
-            revision: self.rev,
-            ..self.reader(at).range(options, wait, reserve)?
-        })
+        Ok(RangeResult { revision: self.rev, ..self.reader(at).range(options, wait, reserve)? })
     }
 
     /// Number of keys in the range. With [`Wait::No`], this fails with `WouldBlock` if the range is very large.
     pub fn count(&self, range: &KeyRange, wait: Wait) -> Result<i64, RangeError> {
-        self.reader(self.rev)
-            .count(range, &mut Cursor::default(), &mut Slices::new(wait))
+        self.reader(self.rev).count(range, &mut Cursor::default(), &mut Slices::new(wait))
     }
 
     /// Returns the next `limit` keys of a range in key order, and moves `cursor` after them. This splits a
@@ -286,20 +268,12 @@ impl View {
         mut limit: usize,
         max_bytes: u64,
     ) -> Result<usize, RangeError> {
-        let options = RangeOptions {
-            keys_only,
-            ..RangeOptions::new(range.clone())
-        };
+        let options = RangeOptions { keys_only, ..RangeOptions::new(range.clone()) };
         let reader = self.reader(self.rev);
         while limit > 1 {
             let mut gathered = Gathered::new(&options);
             gathered.limit = limit;
-            reader.gather(
-                &options,
-                &mut cursor.clone(),
-                &mut Slices::new(Wait::Yes),
-                &mut gathered,
-            )?;
+            reader.gather(&options, &mut cursor.clone(), &mut Slices::new(Wait::Yes), &mut gathered)?;
             if reader.result_bytes(&gathered)? <= max_bytes {
                 break;
             }
@@ -309,10 +283,6 @@ impl View {
     }
 
     fn reader(&self, at: i64) -> Reader<'_> {
-        Reader {
-            mvcc: &self.mvcc,
-            pending: None,
-            at,
-        }
+        Reader { mvcc: &self.mvcc, pending: None, at }
     }
 }

@@ -63,9 +63,7 @@ impl Pieces {
         let (mut start, mut slices) = (Cursor::default(), Slices::new(Wait::Yes));
         Ok(RangeResult {
             kvs: Vec::new(),
-            count: self
-                .reader()
-                .count(&self.options.range, &mut start, &mut slices)?,
+            count: self.reader().count(&self.options.range, &mut start, &mut slices)?,
             more: !self.options.count_only && !self.gather(1)?.0.found.is_empty(),
             revision: self.current,
         })
@@ -76,16 +74,11 @@ impl Pieces {
         let (mut gathered, mut cursor) = (Gathered::new(&self.options), self.cursor.clone());
         gathered.limit = keys;
         let mut slices = Slices::new(Wait::Yes);
-        self.reader()
-            .gather(&self.options, &mut cursor, &mut slices, &mut gathered)?;
+        self.reader().gather(&self.options, &mut cursor, &mut slices, &mut gathered)?;
         Ok((gathered, cursor))
     }
 
     fn reader(&self) -> Reader<'_> {
-        Reader {
-            mvcc: &self.mvcc,
-            pending: None,
-            at: self.at,
-        }
+        Reader { mvcc: &self.mvcc, pending: None, at: self.at }
     }
 }

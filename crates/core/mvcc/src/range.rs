@@ -92,11 +92,7 @@ impl RangeOptions {
 
     /// Returns the revision to read at, if it can be read.
     pub(crate) fn at(&self, current: i64, compacted: i64) -> Result<i64, RangeError> {
-        let at = if self.revision <= 0 {
-            current
-        } else {
-            self.revision
-        };
+        let at = if self.revision <= 0 { current } else { self.revision };
         if at > current {
             return Err(RangeError::FutureRev);
         }
@@ -337,11 +333,7 @@ impl Reader<'_> {
         }
         for slice in gathered.found.chunks(SLICE_KEYS) {
             let revs: Vec<_> = slice.iter().map(|found| found.meta.mod_rev).collect();
-            bytes += self
-                .mvcc
-                .values
-                .memory_bytes(&revs)
-                .map_err(|err| self.explain(err))?;
+            bytes += self.mvcc.values.memory_bytes(&revs).map_err(|err| self.explain(err))?;
         }
         Ok(bytes)
     }
@@ -355,14 +347,8 @@ impl Reader<'_> {
         limit: usize,
         wait: Wait,
     ) -> Result<Vec<Bytes>, RangeError> {
-        let options = RangeOptions {
-            keys_only,
-            ..RangeOptions::new(range.clone())
-        };
-        let mut gathered = Gathered {
-            limit,
-            ..Gathered::new(&options)
-        };
+        let options = RangeOptions { keys_only, ..RangeOptions::new(range.clone()) };
+        let mut gathered = Gathered { limit, ..Gathered::new(&options) };
         let mut after = cursor.clone();
         self.gather(&options, &mut after, &mut Slices::new(wait), &mut gathered)?;
         let kvs = self.fetch(&gathered, wait)?;
@@ -403,11 +389,7 @@ impl Reader<'_> {
                 if !has_filters || options.passes(&meta) {
                     gathered.push(key, meta);
                 }
-                if gathered.is_full() {
-                    ControlFlow::Break(())
-                } else {
-                    ControlFlow::Continue(())
-                }
+                if gathered.is_full() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             });
         })?;
         Ok(live)
@@ -436,9 +418,7 @@ impl Reader<'_> {
         for run in revs.chunk_by(|a, b| pending(a).is_some() == pending(b).is_some()) {
             match pending(&run[0]) {
                 Some(_) => out.extend(run.iter().filter_map(pending).map(Bytes::copy_from_slice)),
-                None => self
-                    .stored_values(run, wait, out)
-                    .map_err(|err| self.explain(err))?,
+                None => self.stored_values(run, wait, out).map_err(|err| self.explain(err))?,
             }
         }
         Ok(())
@@ -461,11 +441,7 @@ impl Reader<'_> {
     /// result may then be incomplete.
     pub fn look<T>(&self, look: impl FnOnce(&KeyIndex) -> T) -> Result<T, RangeError> {
         let seen = look(&self.mvcc.index.read());
-        if self.at < self.mvcc.compacted() {
-            Err(RangeError::Compacted)
-        } else {
-            Ok(seen)
-        }
+        if self.at < self.mvcc.compacted() { Err(RangeError::Compacted) } else { Ok(seen) }
     }
 
     /// After a compaction, a revision may be dropped between the lookup in the index and the read.
@@ -502,10 +478,7 @@ impl Gathered {
         if self.wants_keys {
             key.write_to(&mut self.keys);
         }
-        self.found.push(Found {
-            meta,
-            key: start..self.keys.len(),
-        });
+        self.found.push(Found { meta, key: start..self.keys.len() });
     }
 
     /// Sorts by everything except the value. Equal elements stay in key order.
@@ -536,21 +509,10 @@ impl Gathered {
     fn key_values(&self) -> Vec<Bytes> {
         let mut arena = BytesMut::with_capacity(self.keys.len() + 24 * self.found.len());
         let encode = |found: &Found| {
-            let KeyMeta {
-                mod_rev,
-                create_rev,
-                version,
-            } = found.meta;
+            let KeyMeta { mod_rev, create_rev, version } = found.meta;
             let key = &self.keys[found.key.clone()];
-            KvFields {
-                key,
-                create_rev,
-                mod_rev: mod_rev.main,
-                version,
-                value: &[],
-                lease: 0,
-            }
-            .encode(&mut arena);
+            KvFields { key, create_rev, mod_rev: mod_rev.main, version, value: &[], lease: 0 }
+                .encode(&mut arena);
             arena.split().freeze()
         };
         self.found.iter().map(encode).collect()
@@ -592,10 +554,7 @@ pub fn sort_piece(kvs: &mut [Bytes], target: SortTarget, keys_only: bool) -> Res
 
 fn strip_values(kvs: &mut [Bytes]) -> Result<(), ReadError> {
     for kv in kvs {
-        let fields = KvFields {
-            value: &[],
-            ..parse(kv)?.fields
-        };
+        let fields = KvFields { value: &[], ..parse(kv)?.fields };
         let mut out = BytesMut::with_capacity(fields.encoded_len());
         fields.encode(&mut out);
         *kv = out.freeze();

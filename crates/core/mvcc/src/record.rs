@@ -83,17 +83,13 @@ impl<'a> Frame<'a> {
     /// Decodes the record at the start of `buf`, and ignores what follows it.
     pub fn decode(buf: &'a [u8]) -> Result<Self, DecodeError> {
         let Some((header, rest)) = buf.split_first_chunk::<HEADER_LEN>() else {
-            return Err(DecodeError::Incomplete {
-                needed: HEADER_LEN as u64,
-            });
+            return Err(DecodeError::Incomplete { needed: HEADER_LEN as u64 });
         };
         let u32_at =
             |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
         let length = u32_at(4) as usize;
         let Some(body) = rest.get(..length) else {
-            return Err(DecodeError::Incomplete {
-                needed: (HEADER_LEN + length) as u64,
-            });
+            return Err(DecodeError::Incomplete { needed: (HEADER_LEN + length) as u64 });
         };
         if crc32c::crc32c(&buf[4..HEADER_LEN + length]) != u32_at(0) {
             return Err(DecodeError::BadCrc);
@@ -106,12 +102,7 @@ impl<'a> Frame<'a> {
             return Err(DecodeError::Unknown);
         }
         let main = i64::from(u32_at(16)) | i64::from(u32_at(20)) << 32;
-        Ok(Frame {
-            kind,
-            rev: Revision::new(main, u32_at(12)),
-            body,
-            is_compressed,
-        })
+        Ok(Frame { kind, rev: Revision::new(main, u32_at(12)), body, is_compressed })
     }
 
     /// Size of the whole record.
@@ -167,11 +158,7 @@ fn read_table(kind: Kind, body: &Bytes) -> Option<TableChange> {
         _ if value.is_empty() => None,
         _ => return None,
     };
-    Some(TableChange {
-        table: Table::from_number(table)?,
-        key: body.slice_ref(key),
-        value,
-    })
+    Some(TableChange { table: Table::from_number(table)?, key: body.slice_ref(key), value })
 }
 
 /// Appends a put or tombstone record.
@@ -198,18 +185,12 @@ pub fn encode_compressed(out: &mut BytesMut, rev: Revision, tombstone: bool, kv_
 /// Appends a dictionary record.
 pub fn encode_dictionary(out: &mut BytesMut, dictionary: &[u8]) {
     let rev = Revision::default();
-    encode(out, Kind::Dictionary, 0, rev, dictionary.len(), |out| {
-        out.put_slice(dictionary)
-    });
+    encode(out, Kind::Dictionary, 0, rev, dictionary.len(), |out| out.put_slice(dictionary));
 }
 
 /// Appends a table record. `None` deletes the key.
 pub fn encode_table(out: &mut BytesMut, rev: Revision, table: Table, key: &[u8], value: Option<&[u8]>) {
-    let kind = if value.is_some() {
-        Kind::TablePut
-    } else {
-        Kind::TableDelete
-    };
+    let kind = if value.is_some() { Kind::TablePut } else { Kind::TableDelete };
     let value = value.unwrap_or_default();
     encode(out, kind, 0, rev, 5 + key.len() + value.len(), |out| {
         out.put_u8(table as u8);
@@ -267,25 +248,13 @@ mod tests {
             starts.push(out.len());
             write(&mut out);
         };
-        let kv = KvFields {
-            key: b"a",
-            value: b"1",
-            create_rev: 2,
-            mod_rev: 2,
-            version: 1,
-            lease: 7,
-        };
+        let kv = KvFields { key: b"a", value: b"1", create_rev: 2, mod_rev: 2, version: 1, lease: 7 };
         record(&mut |out| encode_change(out, Revision::new(2, 0), false, &kv));
         record(&mut |out| encode_change(out, Revision::new(3, 1), true, &KvFields::tombstone(b"a")));
         record(&mut |out| encode_table(out, Revision::new(3, 0), Table::Meta, b"k", Some(b"v")));
         record(&mut |out| encode_table(out, Revision::new(3, 0), Table::Alarm, b"k", None));
-        let commit = Commit {
-            applied_index: 9,
-            term: 2,
-            revision: 3,
-            compact_revision: -1,
-            conf_state: None,
-        };
+        let commit =
+            Commit { applied_index: 9, term: 2, revision: 3, compact_revision: -1, conf_state: None };
         record(&mut |out| encode_commit(out, &commit));
         (out.freeze(), starts)
     }
@@ -296,14 +265,8 @@ mod tests {
         let tombstone = &buf[starts[1]..starts[2]];
         assert_eq!(
             tombstone[4..],
-            [
-                &[3, 0, 0, 0][..],
-                &[2, 0, 0, 0],
-                &[1, 0, 0, 0],
-                &[3, 0, 0, 0, 0, 0, 0, 0],
-                &[0x0a, 1, b'a']
-            ]
-            .concat()
+            [&[3, 0, 0, 0][..], &[2, 0, 0, 0], &[1, 0, 0, 0], &[3, 0, 0, 0, 0, 0, 0, 0], &[0x0a, 1, b'a']]
+                .concat()
         );
         assert_eq!(tombstone[..4], crc32c::crc32c(&tombstone[4..]).to_le_bytes());
     }
@@ -319,27 +282,14 @@ mod tests {
             read.push(content);
             at = next;
         }
-        let Content::Change(put) = &read[0] else {
-            panic!("a put came first")
-        };
-        assert_eq!(
-            (put.rev, put.tombstone, put.len() as usize),
-            (Revision::new(2, 0), false, starts[1])
-        );
-        let Content::Change(tombstone) = &read[1] else {
-            panic!("then a tombstone")
-        };
+        let Content::Change(put) = &read[0] else { panic!("a put came first") };
+        assert_eq!((put.rev, put.tombstone, put.len() as usize), (Revision::new(2, 0), false, starts[1]));
+        let Content::Change(tombstone) = &read[1] else { panic!("then a tombstone") };
         assert!(tombstone.tombstone && tombstone.offset == starts[1] as u64);
-        let table = |table, value| TableChange {
-            table,
-            key: "k".into(),
-            value,
-        };
+        let table = |table, value| TableChange { table, key: "k".into(), value };
         assert_eq!(read[2], Content::Table(table(Table::Meta, Some("v".into()))));
         assert_eq!(read[3], Content::Table(table(Table::Alarm, None)));
-        let Content::Commit(commit) = &read[4] else {
-            panic!("a commit came last")
-        };
+        let Content::Commit(commit) = &read[4] else { panic!("a commit came last") };
         assert_eq!((commit.applied_index, commit.compact_revision), (9, -1));
     }
 
@@ -352,11 +302,7 @@ mod tests {
                 let Err(DecodeError::Incomplete { needed }) = Frame::decode(&record[..cut]) else {
                     panic!("cut at {cut}")
                 };
-                let known = if cut < HEADER_LEN {
-                    HEADER_LEN
-                } else {
-                    record.len()
-                };
+                let known = if cut < HEADER_LEN { HEADER_LEN } else { record.len() };
                 assert_eq!(needed, known as u64);
             }
             for bit in 0..record.len() * 8 {
@@ -383,27 +329,11 @@ mod tests {
         };
         assert_eq!(forged(8, 3), Ok(()));
         assert_eq!(forged(8, 7), Err(DecodeError::Unknown), "a kind to come");
-        assert_eq!(
-            forged(9, 1),
-            Err(DecodeError::Unknown),
-            "a compressed table record"
-        );
+        assert_eq!(forged(9, 1), Err(DecodeError::Unknown), "a compressed table record");
         assert_eq!(forged(9, 2), Err(DecodeError::Unknown), "a flag to come");
-        assert_eq!(
-            forged(10, 1),
-            Err(DecodeError::Unknown),
-            "padding that is not zero"
-        );
-        assert_eq!(
-            forged(HEADER_LEN, 99),
-            Err(DecodeError::Unknown),
-            "a table to come"
-        );
-        assert_eq!(
-            forged(HEADER_LEN + 1, 99),
-            Err(DecodeError::Unknown),
-            "a key longer than the body"
-        );
+        assert_eq!(forged(10, 1), Err(DecodeError::Unknown), "padding that is not zero");
+        assert_eq!(forged(HEADER_LEN, 99), Err(DecodeError::Unknown), "a table to come");
+        assert_eq!(forged(HEADER_LEN + 1, 99), Err(DecodeError::Unknown), "a key longer than the body");
         assert_eq!(forged(8, 4), Err(DecodeError::Unknown), "a delete with a value");
     }
 

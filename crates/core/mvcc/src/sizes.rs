@@ -32,18 +32,16 @@ impl Mvcc {
         let mut groups = Vec::<(Vec<u8>, Vec<Revision>)>::new();
         let (mut key, mut next) = (Vec::new(), cursor.clone());
         let at = self.current();
-        self.index
-            .read()
-            .walk(&KeyRange::All, at, &mut next, STEP_KEYS, |parts, meta| {
-                key.clear();
-                parts.write_to(&mut key);
-                let group = group_of(&key);
-                match groups.last_mut() {
-                    Some((last, revisions)) if last == group => revisions.push(meta.mod_rev),
-                    _ => groups.push((group.to_vec(), vec![meta.mod_rev])),
-                }
-                ControlFlow::Continue(())
-            });
+        self.index.read().walk(&KeyRange::All, at, &mut next, STEP_KEYS, |parts, meta| {
+            key.clear();
+            parts.write_to(&mut key);
+            let group = group_of(&key);
+            match groups.last_mut() {
+                Some((last, revisions)) if last == group => revisions.push(meta.mod_rev),
+                _ => groups.push((group.to_vec(), vec![meta.mod_rev])),
+            }
+            ControlFlow::Continue(())
+        });
         let size = |(group, revisions): (_, Vec<_>)| {
             Ok(GroupSize {
                 group,

@@ -105,11 +105,7 @@ impl Values for MemoryValues {
         out: &mut Vec<Change>,
     ) -> Result<Option<Revision>, ReadError> {
         let mut bytes = 0;
-        for (rev, change) in self
-            .changes
-            .read()
-            .range(from..=Revision::new(upto_main, u32::MAX))
-        {
+        for (rev, change) in self.changes.read().range(from..=Revision::new(upto_main, u32::MAX)) {
             if bytes > 0 && bytes + change.len() as usize > max_bytes {
                 return Ok(Some(*rev));
             }

@@ -15,10 +15,7 @@ const KEY_WEIGHT: u64 = 256;
 /// The directory of a key: everything up to its last `/`. It is empty for a key without one.
 pub fn directory(key: &[u8]) -> &[u8] {
     let start = &key[..key.len().min(DIRECTORY_BYTES_MAX)];
-    let end = start
-        .iter()
-        .rposition(|byte| *byte == b'/')
-        .map_or(0, |at| at + 1);
+    let end = start.iter().rposition(|byte| *byte == b'/').map_or(0, |at| at + 1);
     &start[..end]
 }
 

@@ -43,17 +43,8 @@ impl Prefixes {
         let (first, last) = (names.get(1), names.last());
         let shared = first.into_iter().flatten().zip(last.into_iter().flatten());
         let shared_len = shared.take_while(|(a, b)| a == b).count();
-        let heads = names
-            .iter()
-            .skip(1)
-            .map(|name| head(&name[shared_len..]))
-            .collect();
-        Prefixes {
-            names,
-            above,
-            shared_len,
-            heads,
-        }
+        let heads = names.iter().skip(1).map(|name| head(&name[shared_len..])).collect();
+        Prefixes { names, above, shared_len, heads }
     }
 
     /// Selects the prefixes that matter in this census.
@@ -117,10 +108,7 @@ impl Prefixes {
         };
         let head = head(rest);
         let lower = self.heads.partition_point(|known| *known < head);
-        let equal = self.heads[lower..]
-            .iter()
-            .take_while(|known| **known == head)
-            .count();
+        let equal = self.heads[lower..].iter().take_while(|known| **known == head).count();
         let equal = self.names[1 + lower..][..equal].partition_point(|name| &name[..] <= key);
         // All prefixes of the key that are listed are also prefixes of the name before it.
         let mut at = lower + equal;
@@ -174,10 +162,7 @@ mod tests {
     fn census(keys: &[(&str, u64)]) -> Census {
         let mut census = Census::default();
         for (key, bytes) in keys {
-            let size = Size {
-                keys: 1,
-                bytes: *bytes,
-            };
+            let size = Size { keys: 1, bytes: *bytes };
             census.add(directory(key.as_bytes()), size);
         }
         census
@@ -218,14 +203,7 @@ mod tests {
             ("/prod/eu/users/fr/1", 10),
             ("/prod/us/users/us/1", 10),
         ];
-        let expected = [
-            "",
-            "/prod/",
-            "/prod/eu/",
-            "/prod/eu/payments/",
-            "/prod/eu/users/",
-            "/prod/us/",
-        ];
+        let expected = ["", "/prod/", "/prod/eu/", "/prod/eu/payments/", "/prod/eu/users/", "/prod/us/"];
         assert_eq!(selected(&keys), expected);
     }
 

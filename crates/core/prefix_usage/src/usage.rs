@@ -106,11 +106,7 @@ impl Usage {
             self.censuses.push_back((now_ms, census));
         }
         // The first one stays until the second one is an hour old.
-        while self
-            .censuses
-            .get(1)
-            .is_some_and(|(at_ms, _)| at_ms + HOUR_MS <= now_ms)
-        {
+        while self.censuses.get(1).is_some_and(|(at_ms, _)| at_ms + HOUR_MS <= now_ms) {
             self.censuses.pop_front();
         }
     }
@@ -164,23 +160,13 @@ impl Usage {
     pub fn add_activity(&mut self, now_ms: u64, prefixes: &Prefixes, activity: &[Activity]) {
         let mut by_prefix = self.prefixes.reassign(prefixes, activity);
         if let Some(last) = self.totals.back() {
-            by_prefix
-                .iter_mut()
-                .zip(&last.by_prefix)
-                .for_each(|(sum, last)| *sum += *last);
+            by_prefix.iter_mut().zip(&last.by_prefix).for_each(|(sum, last)| *sum += *last);
         }
         match self.totals.back_mut() {
             Some(last) if last.at_ms == now_ms => last.by_prefix = by_prefix,
-            _ => self.totals.push_back(Totals {
-                at_ms: now_ms,
-                by_prefix,
-            }),
+            _ => self.totals.push_back(Totals { at_ms: now_ms, by_prefix }),
         }
-        while self
-            .totals
-            .get(1)
-            .is_some_and(|totals| totals.at_ms + RATE_MS <= now_ms)
-        {
+        while self.totals.get(1).is_some_and(|totals| totals.at_ms + RATE_MS <= now_ms) {
             self.totals.pop_front();
         }
     }
@@ -193,14 +179,8 @@ impl Usage {
     /// The figures of all prefixes that have any, the largest ones first.
     pub fn report(&self, now_ms: u64) -> Vec<PrefixUsage> {
         let mut usages: Vec<_> = self.prefixes.names().map(PrefixUsage::new).collect();
-        usages
-            .iter_mut()
-            .zip(&self.sizes)
-            .for_each(|(usage, size)| usage.size = *size);
-        usages
-            .iter_mut()
-            .zip(&self.watchers)
-            .for_each(|(usage, watchers)| usage.watchers = *watchers);
+        usages.iter_mut().zip(&self.sizes).for_each(|(usage, size)| usage.size = *size);
+        usages.iter_mut().zip(&self.watchers).for_each(|(usage, watchers)| usage.watchers = *watchers);
         if let (Some(before), Some(now)) = (self.totals.front(), self.totals.back()) {
             let secs = ((now.at_ms - before.at_ms) as f64 / 1e3).max(1e-3);
             let activity = before.by_prefix.iter().zip(&now.by_prefix);
@@ -216,10 +196,8 @@ impl Usage {
         {
             let period_ms = now_ms - at_ms;
             for (usage, before) in usages.iter_mut().zip(self.prefixes.sizes(census)) {
-                usage.growth = Some(Growth {
-                    bytes: usage.size.bytes as i64 - before.bytes as i64,
-                    period_ms,
-                });
+                usage.growth =
+                    Some(Growth { bytes: usage.size.bytes as i64 - before.bytes as i64, period_ms });
             }
         }
         usages.retain(|usage| {
@@ -232,16 +210,11 @@ impl Usage {
     /// The part of the report that becomes metrics: the first prefixes, and later ones that had keys five minutes
     /// ago too. Otherwise each lock that is named by an ID would leave a time series in the monitoring system.
     pub fn lasting(&self, now_ms: u64) -> Vec<PrefixUsage> {
-        let earlier = self
-            .censuses
-            .iter()
-            .rfind(|(at_ms, _)| at_ms + KEPT_EVERY_MS <= now_ms);
+        let earlier = self.censuses.iter().rfind(|(at_ms, _)| at_ms + KEPT_EVERY_MS <= now_ms);
         let sizes = earlier.map(|(_, census)| self.prefixes.sizes(census));
         let is_lasting = |PrefixUsage { prefix, .. }: &PrefixUsage| {
             self.first_prefixes.contains(prefix)
-                || sizes
-                    .as_ref()
-                    .is_some_and(|it| it[self.prefixes.find(prefix)].keys > 0)
+                || sizes.as_ref().is_some_and(|it| it[self.prefixes.find(prefix)].keys > 0)
         };
         self.report(now_ms).into_iter().filter(is_lasting).collect()
     }
@@ -249,19 +222,13 @@ impl Usage {
     /// The prefix whose keys have grown most in the last hour. `None` if none has grown, or in the first minute.
     pub fn grew_most(&self, now_ms: u64) -> Option<PrefixUsage> {
         let grown = |usage: &PrefixUsage| usage.growth.map_or(0, |growth| growth.bytes);
-        self.report(now_ms)
-            .into_iter()
-            .max_by_key(grown)
-            .filter(|usage| grown(usage) > 0)
+        self.report(now_ms).into_iter().max_by_key(grown).filter(|usage| grown(usage) > 0)
     }
 }
 
 impl PrefixUsage {
     fn new(prefix: &[u8]) -> Self {
-        PrefixUsage {
-            prefix: prefix.to_vec(),
-            ..PrefixUsage::default()
-        }
+        PrefixUsage { prefix: prefix.to_vec(), ..PrefixUsage::default() }
     }
 }
 
@@ -302,17 +269,8 @@ mod tests {
         // The prefixes change, and what was counted stays.
         usage.add_census(600_000, census(&[("/a/b/", 2, 4000), ("/a/c/", 2, 400)]));
         let report = usage.report(600_000);
-        let found = |at: usize| {
-            (
-                &report[at].prefix[..],
-                report[at].writes_per_sec,
-                report[at].size.keys,
-            )
-        };
-        assert_eq!(
-            (report.len(), found(0), found(1)),
-            (2, (&b"/a/b/"[..], 3.0, 2), (&b"/a/c/"[..], 0.0, 2))
-        );
+        let found = |at: usize| (&report[at].prefix[..], report[at].writes_per_sec, report[at].size.keys);
+        assert_eq!((report.len(), found(0), found(1)), (2, (&b"/a/b/"[..], 3.0, 2), (&b"/a/c/"[..], 0.0, 2)));
         let grown = usage.grew_most(600_000).unwrap();
         assert_eq!(grown.prefix, b"/a/b/");
         assert_eq!(grown.growth.unwrap().bytes, 3000);
@@ -321,10 +279,7 @@ mod tests {
     #[test]
     fn prefix_metrics_have_a_bounded_number_of_short_lived_prefixes_over_time() {
         let (mut usage, mut exported) = (Usage::default(), BTreeSet::new());
-        let written = Activity {
-            writes: 1,
-            ..Activity::default()
-        };
+        let written = Activity { writes: 1, ..Activity::default() };
         for second in 0..3600 {
             let (now_ms, lock) = (second * 1000, format!("/locks/order-{second}/"));
             usage.add_unlisted(now_ms, &[(lock.clone().into_bytes(), written)].into());
@@ -345,20 +300,13 @@ mod tests {
         let writes = |usage: &Usage| {
             let report = usage.report(0).into_iter();
             let row = |usage: PrefixUsage| {
-                (
-                    String::from_utf8(usage.prefix).unwrap(),
-                    usage.total.writes,
-                    usage.size.keys,
-                )
+                (String::from_utf8(usage.prefix).unwrap(), usage.total.writes, usage.size.keys)
             };
             report.map(row).collect::<Vec<_>>()
         };
         usage.add_census(0, stored());
         idle(&mut usage, 0);
-        let written = Activity {
-            writes: 7,
-            ..Activity::default()
-        };
+        let written = Activity { writes: 7, ..Activity::default() };
         usage.add_unlisted(2000, &[(b"/locks/".to_vec(), written)].into());
         let expected = [("/a/b/".to_owned(), 0, 1), ("/locks/".to_owned(), 7, 0)];
         assert_eq!(writes(&usage), expected);

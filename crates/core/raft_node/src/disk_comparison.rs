@@ -89,12 +89,7 @@ impl DiskComparison {
     pub fn appending(&mut self, number: u64, last_index: Index, now_ms: u64) {
         if self.probe.is_none() && now_ms >= self.next_probe_ms {
             self.next_probe_ms = now_ms + self.config.period_ms / SAMPLES_PER_PERIOD;
-            self.probe = Some(Probe {
-                number,
-                last_index,
-                began_ms: now_ms,
-                acknowledged_by: Vec::new(),
-            });
+            self.probe = Some(Probe { number, last_index, began_ms: now_ms, acknowledged_by: Vec::new() });
         }
     }
 
@@ -129,9 +124,8 @@ impl DiskComparison {
         let own_ms = median(&mut std::mem::take(&mut self.own_ms));
         let mut voters_ms = std::mem::take(&mut self.voters_ms);
         // A voter that has acknowledged less than half of the appends in time was no faster.
-        let voters = voters_ms
-            .iter_mut()
-            .filter(|(id, times)| candidates.contains(id) && times.len() * 2 >= samples);
+        let voters =
+            voters_ms.iter_mut().filter(|(id, times)| candidates.contains(id) && times.len() * 2 >= samples);
         let fastest = voters.map(|(id, times)| (median(times), *id)).min();
         let faster = fastest.filter(|(other_ms, _)| {
             own_ms >= SLOW_FACTOR * other_ms && own_ms >= SLOW_DIFFERENCE_MS + other_ms
@@ -141,11 +135,7 @@ impl DiskComparison {
             return None;
         };
         self.slow_periods += 1;
-        while self
-            .handovers_ms
-            .front()
-            .is_some_and(|at_ms| now_ms - at_ms >= HOUR_MS)
-        {
+        while self.handovers_ms.front().is_some_and(|at_ms| now_ms - at_ms >= HOUR_MS) {
             self.handovers_ms.pop_front();
         }
         if self.slow_periods < SLOW_PERIODS || self.handovers_ms.len() >= HANDOVERS_PER_HOUR {
@@ -153,10 +143,7 @@ impl DiskComparison {
         }
         self.slow_periods = 0;
         self.handovers_ms.push_back(now_ms);
-        Some(Handover {
-            to,
-            medians_ms: Some((own_ms, other_ms)),
-        })
+        Some(Handover { to, medians_ms: Some((own_ms, other_ms)) })
     }
 }
 
@@ -181,15 +168,8 @@ mod tests {
 
     impl Leader {
         fn new() -> Self {
-            let config = DiskComparisonConfig {
-                period_ms: PERIOD_MS,
-                samples_min: 10,
-            };
-            Leader {
-                disks: DiskComparison::new(config),
-                now_ms: 0,
-                appends: 0,
-            }
+            let config = DiskComparisonConfig { period_ms: PERIOD_MS, samples_min: 10 };
+            Leader { disks: DiskComparison::new(config), now_ms: 0, appends: 0 }
         }
 
         /// Writes during one period. Returns the successor, if there is a hand-over.
@@ -219,9 +199,7 @@ mod tests {
 
         /// The periods in which the leadership was handed over, of this many with the same times.
         fn periods(&mut self, count: usize, own_ms: u64, voters_ms: &[(u64, u64)]) -> Vec<usize> {
-            (1..=count)
-                .filter(|_| self.period(own_ms, voters_ms).is_some())
-                .collect()
+            (1..=count).filter(|_| self.period(own_ms, voters_ms).is_some()).collect()
         }
     }
 
@@ -261,10 +239,7 @@ mod tests {
 
     #[test]
     fn slow_disk_is_not_judged_by_too_few_writes() {
-        let mut disks = DiskComparison::new(DiskComparisonConfig {
-            period_ms: PERIOD_MS,
-            samples_min: 10,
-        });
+        let mut disks = DiskComparison::new(DiskComparisonConfig { period_ms: PERIOD_MS, samples_min: 10 });
         for number in 1..=29 {
             let now_ms = number * 10_000;
             disks.appending(number, number, now_ms);

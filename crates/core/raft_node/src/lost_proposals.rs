@@ -39,31 +39,20 @@ impl LeaderProposals {
     pub fn leader_known(&mut self, term: Term, now_ms: u64) {
         if term > self.term {
             self.term = term;
-            self.earlier = Some(LostProposals {
-                began_until_ms: now_ms,
-                received: BTreeSet::new(),
-            });
+            self.earlier = Some(LostProposals { began_until_ms: now_ms, received: BTreeSet::new() });
         }
     }
 
     /// The current leader gets this proposal, which may have waited for it.
     pub fn proposed(&mut self, id: u64, began_ms: u64) {
-        if let Some(earlier) = self
-            .earlier
-            .as_mut()
-            .filter(|earlier| began_ms <= earlier.began_until_ms)
-        {
+        if let Some(earlier) = self.earlier.as_mut().filter(|earlier| began_ms <= earlier.began_until_ms) {
             earlier.received.insert(id);
         }
     }
 
     /// An entry of this term is applied. Returns the lost proposals if it is the first one.
     pub fn applied_in_term(&mut self, term: Term) -> Option<LostProposals> {
-        if term == self.term {
-            self.earlier.take()
-        } else {
-            None
-        }
+        if term == self.term { self.earlier.take() } else { None }
     }
 }
 

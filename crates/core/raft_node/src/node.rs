@@ -222,8 +222,7 @@ impl RaftNode {
             self.leadership_changed(leadership);
         }
         for state in raft.read_states {
-            self.reads
-                .confirm(state.id, state.index, &mut self.pending_effects.reads);
+            self.reads.confirm(state.id, state.index, &mut self.pending_effects.reads);
         }
         if raft.committed.iter().any(|entry| self.is_first_of_term(entry)) {
             // The leader may have dropped a read-index request that came before this entry. Now it would
@@ -245,11 +244,9 @@ impl RaftNode {
                 last: self.published.last,
             });
             self.raft.set_batching(Batching::RequestsAndCommits);
-            if let (Some(disks), Some(last), Role::Leader) = (
-                &mut self.disk_comparison,
-                append.entries.last(),
-                self.leadership.role,
-            ) {
+            if let (Some(disks), Some(last), Role::Leader) =
+                (&mut self.disk_comparison, append.entries.last(), self.leadership.role)
+            {
                 disks.appending(append.number, last.index, self.now_ms);
             }
         }
@@ -309,24 +306,14 @@ impl RaftNode {
         self.hand_over_if_disk_is_slow();
         self.detect_stall();
         let now_ms = self.now_ms;
-        self.reads
-            .tick(&mut self.raft, now_ms, &mut self.pending_effects.reads);
-        let expired = self
-            .proposals
-            .partition_point(|waiting| waiting.deadline_ms <= now_ms);
+        self.reads.tick(&mut self.raft, now_ms, &mut self.pending_effects.reads);
+        let expired = self.proposals.partition_point(|waiting| waiting.deadline_ms <= now_ms);
         for QueuedProposal { proposal, .. } in self.proposals.drain(..expired) {
             self.proposal_bytes -= proposal.bytes();
-            self.pending_effects
-                .refused
-                .push((proposal.id, ErrorKind::ContextDeadlineExceeded));
+            self.pending_effects.refused.push((proposal.id, ErrorKind::ContextDeadlineExceeded));
         }
-        for transfer in self
-            .transfers
-            .extract_if(.., |transfer| transfer.deadline_ms <= now_ms)
-        {
-            self.pending_effects
-                .transfers
-                .push((transfer.id, Err(ErrorKind::LeaderTransferTimeout)));
+        for transfer in self.transfers.extract_if(.., |transfer| transfer.deadline_ms <= now_ms) {
+            self.pending_effects.transfers.push((transfer.id, Err(ErrorKind::LeaderTransferTimeout)));
         }
     }
 
@@ -337,18 +324,13 @@ impl RaftNode {
             appending_since_ms: self.appending.front().map(|append| append.since_ms),
             committing_after: is_committing.then_some(raft.committed),
         };
-        self.stalls
-            .tick(self.now_ms, self.config.request_timeout_ms, waits);
+        self.stalls.tick(self.now_ms, self.config.request_timeout_ms, waits);
     }
 
     /// Queues a proposal for the next batch, or refuses it.
     fn queue_proposal(&mut self, proposal: Proposal) {
         let status = self.raft.status();
-        let backlog_max = if proposal.urgent {
-            URGENT_BACKLOG_MAX
-        } else {
-            BACKLOG_MAX
-        };
+        let backlog_max = if proposal.urgent { URGENT_BACKLOG_MAX } else { BACKLOG_MAX };
         let leaderless = self.raft.can_propose().is_err();
         let bytes = self.proposal_bytes + proposal.bytes();
         let refusal = if self.stopped {
@@ -365,10 +347,7 @@ impl RaftNode {
             None => {
                 self.proposal_bytes = bytes;
                 let deadline_ms = self.deadline_ms();
-                self.proposals.push_back(QueuedProposal {
-                    proposal,
-                    deadline_ms,
-                });
+                self.proposals.push_back(QueuedProposal { proposal, deadline_ms });
             }
         }
     }
@@ -387,9 +366,7 @@ impl RaftNode {
         let leads_in = (leadership.role == Role::Leader).then_some(leadership.term);
         for QueuedProposal { proposal, .. } in mem::take(&mut self.proposals) {
             if proposal.only_in.is_some() && proposal.only_in != leads_in {
-                self.pending_effects
-                    .refused
-                    .push((proposal.id, ErrorKind::NotPrimary));
+                self.pending_effects.refused.push((proposal.id, ErrorKind::NotPrimary));
                 continue;
             }
             self.leader_proposals.proposed(proposal.id, proposal.began_ms);
@@ -397,10 +374,7 @@ impl RaftNode {
                 Payload::Request(request) => requests.push(request),
                 Payload::ConfChange(change) => {
                     let before = mem::take(&mut requests);
-                    let proposed = self
-                        .raft
-                        .propose(before)
-                        .and(self.raft.propose_conf_change(&change));
+                    let proposed = self.raft.propose(before).and(self.raft.propose_conf_change(&change));
                     debug_assert!(
                         proposed.is_ok(),
                         "raft accepts proposals as long as can_propose() returns Ok"
@@ -409,10 +383,7 @@ impl RaftNode {
             }
         }
         let proposed = self.raft.propose(requests);
-        debug_assert!(
-            proposed.is_ok(),
-            "raft accepts proposals as long as can_propose() returns Ok"
-        );
+        debug_assert!(proposed.is_ok(), "raft accepts proposals as long as can_propose() returns Ok");
     }
 
     fn add_read(&mut self, id: ReadId, waits_for_apply: bool) {
@@ -433,15 +404,12 @@ impl RaftNode {
                 let removed = change.changes.iter().filter(|single| {
                     single.r#type() == ConfChangeType::ConfChangeRemoveNode && single.node_id != 0
                 });
-                self.config
-                    .removed
-                    .extend(removed.map(|single| MemberId(single.node_id)));
+                self.config.removed.extend(removed.map(|single| MemberId(single.node_id)));
             }
         }
         self.raft.applied(index);
         self.raft.trim_log(self.config.snapshot_catchup_entries);
-        self.reads
-            .release(self.raft.status().applied, &mut self.pending_effects.reads);
+        self.reads.release(self.raft.status().applied, &mut self.pending_effects.reads);
         if self.raft.has_applied_in_term() {
             let term = self.raft.status().leadership.term;
             let lost = self.leader_proposals.applied_in_term(term);
@@ -484,11 +452,7 @@ impl RaftNode {
             **id != own && !progress.learner && progress.recently_active && !progress.awaits_snapshot
         });
         let (appends, now_ms) = (&self.appending, self.now_ms);
-        let older_than = |age_ms| {
-            appends
-                .iter()
-                .take_while(move |it| now_ms - it.since_ms >= age_ms)
-        };
+        let older_than = |age_ms| appends.iter().take_while(move |it| now_ms - it.since_ms >= age_ms);
         let store_hangs = now_ms - self.applying.1 >= self.config.request_timeout_ms;
         let hangs = store_hangs || older_than(self.config.disk_timeout_ms).next().is_some();
         // A member whose own disk hangs too responds to heartbeats, but acknowledges no entries.
@@ -499,10 +463,7 @@ impl RaftNode {
                 .filter(|(_, progress)| progress.matched >= overdue)
                 // The leadership goes round, because the store of the successor may hang too.
                 .max_by_key(|(id, _)| id.0.wrapping_sub(own.0))
-                .map(|(successor, _)| Handover {
-                    to: *successor,
-                    medians_ms: None,
-                }),
+                .map(|(successor, _)| Handover { to: *successor, medians_ms: None }),
             Some(disks) => {
                 let candidates: Vec<_> = candidates.map(|(id, _)| *id).collect();
                 disks.decide(self.now_ms, &candidates)
@@ -518,19 +479,14 @@ impl RaftNode {
     fn stop(&mut self) {
         self.stopped = true;
         self.raft.write_commit();
-        self.reads
-            .fail(ErrorKind::Stopped, &mut self.pending_effects.reads);
+        self.reads.fail(ErrorKind::Stopped, &mut self.pending_effects.reads);
         self.proposal_bytes = 0;
         let proposals = mem::take(&mut self.proposals);
-        self.pending_effects.refused.extend(
-            proposals
-                .iter()
-                .map(|waiting| (waiting.proposal.id, ErrorKind::Stopped)),
-        );
-        let transfers = mem::take(&mut self.transfers);
         self.pending_effects
-            .transfers
-            .extend(transfers.iter().map(|it| (it.id, Err(ErrorKind::Stopped))));
+            .refused
+            .extend(proposals.iter().map(|waiting| (waiting.proposal.id, ErrorKind::Stopped)));
+        let transfers = mem::take(&mut self.transfers);
+        self.pending_effects.transfers.extend(transfers.iter().map(|it| (it.id, Err(ErrorKind::Stopped))));
     }
 
     fn leadership_changed(&mut self, now: Leadership) {
@@ -541,21 +497,13 @@ impl RaftNode {
         if now.leader.is_some() && now.leader != before.leader {
             self.leader_since_ms = Some(self.now_ms);
         }
-        if self
-            .promoted_in
-            .take_if(|term| *term != now.term || now.role != Role::Leader)
-            .is_some()
-        {
+        if self.promoted_in.take_if(|term| *term != now.term || now.role != Role::Leader).is_some() {
             self.pending_effects.lessor = Some(Lessor::Demote);
         }
-        for transfer in self
-            .transfers
-            .extract_if(.., |transfer| now.leader == Some(transfer.to))
-        {
+        for transfer in self.transfers.extract_if(.., |transfer| now.leader == Some(transfer.to)) {
             self.pending_effects.transfers.push((transfer.id, Ok(())));
         }
-        self.reads
-            .leader_changed(now, &mut self.raft, self.now_ms, &mut self.pending_effects.reads);
+        self.reads.leader_changed(now, &mut self.raft, self.now_ms, &mut self.pending_effects.reads);
     }
 
     /// Whether this member leads and has applied everything from before its term, but its lessor is not

@@ -69,11 +69,7 @@ impl Reads {
         if self.waiting.len() + requested + self.confirmed.len() >= PENDING_READS_MAX {
             return Err(ErrorKind::TooManyRequests);
         }
-        self.waiting.push_back(PendingRead {
-            id,
-            waits_for_apply,
-            deadline_ms,
-        });
+        self.waiting.push_back(PendingRead { id, waits_for_apply, deadline_ms });
         Ok(())
     }
 
@@ -107,11 +103,7 @@ impl Reads {
 
     /// Repeats the request if that is due, and fails the reads whose deadline has passed.
     pub(crate) fn tick(&mut self, raft: &mut Consensus, now_ms: u64, outcomes: &mut Vec<ReadOutcome>) {
-        if self
-            .request
-            .as_ref()
-            .is_some_and(|request| request.retry_at_ms <= now_ms)
-        {
+        if self.request.as_ref().is_some_and(|request| request.retry_at_ms <= now_ms) {
             self.repeat_request(raft, now_ms);
         }
         let is_expired = |read: &PendingRead| read.deadline_ms <= now_ms;

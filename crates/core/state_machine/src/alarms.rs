@@ -21,9 +21,7 @@ pub struct Alarms {
 impl<'a> FromIterator<&'a AlarmMember> for Alarms {
     fn from_iter<I: IntoIterator<Item = &'a AlarmMember>>(alarms: I) -> Self {
         let active = alarms.into_iter().map(|alarm| (alarm.alarm, alarm.member_id));
-        Alarms {
-            active: active.collect(),
-        }
+        Alarms { active: active.collect() }
     }
 }
 

@@ -94,20 +94,12 @@ impl Caller<'_> {
     fn may_put(&self, request: &PutRequest) -> Check {
         self.may_touch(Access::Write, &request.key, &Bytes::new())?;
         self.may_write_keys_of(LeaseId(request.lease))?;
-        if request.prev_kv {
-            self.may_touch(Access::Read, &request.key, &Bytes::new())
-        } else {
-            Ok(())
-        }
+        if request.prev_kv { self.may_touch(Access::Read, &request.key, &Bytes::new()) } else { Ok(()) }
     }
 
     fn may_delete(&self, request: &DeleteRangeRequest) -> Check {
         self.may_touch(Access::Write, &request.key, &request.range_end)?;
-        if request.prev_kv {
-            self.may_touch(Access::Read, &request.key, &request.range_end)
-        } else {
-            Ok(())
-        }
+        if request.prev_kv { self.may_touch(Access::Read, &request.key, &request.range_end) } else { Ok(()) }
     }
 
     fn may_touch(&self, access: Access, key: &Bytes, range_end: &Bytes) -> Check {

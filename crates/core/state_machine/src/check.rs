@@ -69,14 +69,8 @@ pub fn range_stream(request: &RangeRequest) -> Check {
 /// Checks a put: it has a key, and does not both keep and replace the value or the lease.
 pub fn put(request: &PutRequest) -> Check {
     refuse_if(request.key.is_empty(), ErrorKind::EmptyKey)?;
-    refuse_if(
-        request.ignore_value && !request.value.is_empty(),
-        ErrorKind::ValueProvided,
-    )?;
-    refuse_if(
-        request.ignore_lease && request.lease != 0,
-        ErrorKind::LeaseProvided,
-    )
+    refuse_if(request.ignore_value && !request.value.is_empty(), ErrorKind::ValueProvided)?;
+    refuse_if(request.ignore_lease && request.lease != 0, ErrorKind::LeaseProvided)
 }
 
 /// Checks a deletion: it has a key.
@@ -93,10 +87,7 @@ pub fn name(name: &str) -> Check {
 /// Checks an alarm request: an alarm that is raised has a known type. etcd 3.5 crashes at any other.
 pub fn alarm(request: &AlarmRequest) -> Check {
     let is_raised = request.action == AlarmAction::Activate as i32;
-    refuse_if(
-        is_raised && AlarmType::try_from(request.alarm).is_err(),
-        ErrorKind::UnknownAlarm,
-    )
+    refuse_if(is_raised && AlarmType::try_from(request.alarm).is_err(), ErrorKind::UnknownAlarm)
 }
 
 /// Checks a transaction: it has no more than `ops_max` operations, each of them is valid, and no branch puts
@@ -106,10 +97,7 @@ pub fn alarm(request: &AlarmRequest) -> Check {
 /// and a nested transaction that deletes what another one has put. A later compaction to that revision then
 /// loses the key, or watchers miss the put.
 pub fn txn(request: &TxnRequest, ops_max: usize) -> Check {
-    refuse_if(
-        depth(request, TXN_DEPTH_MAX) > TXN_DEPTH_MAX,
-        ErrorKind::TooManyOps,
-    )?;
+    refuse_if(depth(request, TXN_DEPTH_MAX) > TXN_DEPTH_MAX, ErrorKind::TooManyOps)?;
     fields(request, ops_max)?;
     for branch in [&request.success, &request.failure] {
         if !has_only_few_distinct_puts(branch) {
@@ -192,11 +180,7 @@ fn depth(request: &TxnRequest, max: usize) -> usize {
 /// Checks the number of operations and their fields. A nested transaction may use only what the longest list
 /// of its parent leaves over, which limits the depth as well.
 fn fields(request: &TxnRequest, ops_max: usize) -> Check {
-    let longest = request
-        .compare
-        .len()
-        .max(request.success.len())
-        .max(request.failure.len());
+    let longest = request.compare.len().max(request.success.len()).max(request.failure.len());
     let budget = ops_max.checked_sub(longest).ok_or(ErrorKind::TooManyOps)?;
     let keyless = request.compare.iter().any(|compare| compare.key.is_empty());
     refuse_if(keyless, ErrorKind::EmptyKey)?;
@@ -342,18 +326,11 @@ mod tests {
     #[test]
     fn operations_of_a_large_txn_are_counted_alike_before_and_after_decoding() {
         let of = |request, count| TxnRequest {
-            failure: vec![
-                RequestOp {
-                    request: Some(request)
-                };
-                count
-            ],
+            failure: vec![RequestOp { request: Some(request) }; count],
             ..TxnRequest::default()
         };
-        let read = Op::RequestRange(RangeRequest {
-            key: vec![b'k'; 4 << 10].into(),
-            ..RangeRequest::default()
-        });
+        let read =
+            Op::RequestRange(RangeRequest { key: vec![b'k'; 4 << 10].into(), ..RangeRequest::default() });
         let nested = |count| of(Op::RequestTxn(of(read.clone(), count)), 2);
         let too_many = Err(ErrorKind::TooManyOps);
         for (request, expected) in [

@@ -41,10 +41,8 @@ fn holds(state: &impl State, compare: &Compare) -> Result<bool, RangeError> {
         return Ok(holds_for(compare, &kv));
     }
     let reads_values_later = !keys_only && !matches!(range, KeyRange::One(_));
-    let found = state.range(&RangeOptions {
-        keys_only: keys_only || reads_values_later,
-        ..RangeOptions::new(range)
-    })?;
+    let found = state
+        .range(&RangeOptions { keys_only: keys_only || reads_values_later, ..RangeOptions::new(range) })?;
     if found.kvs.is_empty() {
         return Ok(target(compare) != Some(CompareTarget::Value) && holds_for(compare, &KvFields::default()));
     }

@@ -12,11 +12,7 @@ pub(crate) fn to_go_json(value: &impl Serialize) -> String {
     }
     let mut escaped = String::with_capacity(json.len() + 16);
     for c in json.chars() {
-        if special(c) {
-            escaped.push_str(&format!("\\u{:04x}", c as u32))
-        } else {
-            escaped.push(c)
-        }
+        if special(c) { escaped.push_str(&format!("\\u{:04x}", c as u32)) } else { escaped.push(c) }
     }
     escaped
 }

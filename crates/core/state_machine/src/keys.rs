@@ -39,22 +39,13 @@ mod tests {
     use crate::{Proposable, wrapped};
 
     fn put(key: &'static str) -> PutRequest {
-        PutRequest {
-            key: key.into(),
-            value: "value".into(),
-            ..Default::default()
-        }
+        PutRequest { key: key.into(), value: "value".into(), ..Default::default() }
     }
 
     fn txn() -> TxnRequest {
-        let op = |key| RequestOp {
-            request: Some(Op::RequestPut(put(key))),
-        };
+        let op = |key| RequestOp { request: Some(Op::RequestPut(put(key))) };
         TxnRequest {
-            compare: vec![Compare {
-                key: "compared".into(),
-                ..Default::default()
-            }],
+            compare: vec![Compare { key: "compared".into(), ..Default::default() }],
             success: vec![op("a"), op("b")],
             failure: vec![op("c")],
         }
@@ -67,16 +58,10 @@ mod tests {
     #[test]
     fn the_first_key_of_an_entry_is_that_of_its_request() {
         let deletion = InternalRaftRequest {
-            delete_range: Some(DeleteRangeRequest {
-                key: "deleted".into(),
-                ..Default::default()
-            }),
+            delete_range: Some(DeleteRangeRequest { key: "deleted".into(), ..Default::default() }),
             ..Default::default()
         };
-        let unconditional = TxnRequest {
-            compare: vec![],
-            ..txn()
-        };
+        let unconditional = TxnRequest { compare: vec![], ..txn() };
         assert_eq!(first_of_entry(&entry(put("key"))), "key");
         assert_eq!(first_of_entry(&entry(deletion)), "deleted");
         assert_eq!(first_of_entry(&entry(txn())), "compared");

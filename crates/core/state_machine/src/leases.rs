@@ -18,25 +18,13 @@ pub(crate) fn parse_row(key: &Bytes, value: &Bytes) -> Result<Lease, RestoreErro
     let row =
         leasepb::Lease::decode(value.clone()).map_err(|error| RestoreError::new(Table::Lease, key, error))?;
     if key[..] != row.id.to_be_bytes() {
-        return Err(RestoreError::new(
-            Table::Lease,
-            key,
-            "the row describes another lease",
-        ));
+        return Err(RestoreError::new(Table::Lease, key, "the row describes another lease"));
     }
-    Ok(Lease {
-        id: LeaseId(row.id),
-        ttl_secs: row.ttl,
-        remaining_secs: row.remaining_ttl,
-    })
+    Ok(Lease { id: LeaseId(row.id), ttl_secs: row.ttl, remaining_secs: row.remaining_ttl })
 }
 
 fn put_row(head: &mut Head, lease: &Lease) {
-    let row = leasepb::Lease {
-        id: lease.id.0,
-        ttl: lease.ttl_secs,
-        remaining_ttl: lease.remaining_secs,
-    };
+    let row = leasepb::Lease { id: lease.id.0, ttl: lease.ttl_secs, remaining_ttl: lease.remaining_secs };
     head.table_put(Table::Lease, &row.id.to_be_bytes(), &row.encode_to_vec());
 }
 

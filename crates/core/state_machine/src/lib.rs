@@ -93,11 +93,7 @@ pub struct RestoreError {
 
 impl RestoreError {
     fn new(table: Table, key: &[u8], reason: impl Display) -> Self {
-        RestoreError {
-            table,
-            key: key.to_vec(),
-            reason: reason.to_string(),
-        }
+        RestoreError { table, key: key.to_vec(), reason: reason.to_string() }
     }
 }
 

@@ -239,30 +239,16 @@ impl Machine {
         is_awaited: &(dyn Fn(u64) -> bool + Sync),
     ) -> Result<Applied, Fatal> {
         let data = entry.data.clone().unwrap_or_default();
-        let not_understood = |reason| Fatal::NotUnderstood {
-            index: entry.index,
-            reason,
-        };
+        let not_understood = |reason| Fatal::NotUnderstood { index: entry.index, reason };
         let mut kind = None;
         let (request_id, outcome, effect) = match EntryType::try_from(entry.r#type) {
             Ok(EntryType::EntryNormal) if data.is_empty() => (0, Ok(Outcome::Done), Effect::FirstOfTerm),
             Ok(EntryType::EntryNormal) => {
-                let DecodedRequest {
-                    id,
-                    identity,
-                    mut request,
-                } = Request::decode(&data).map_err(not_understood)?;
+                let DecodedRequest { id, identity, mut request } =
+                    Request::decode(&data).map_err(not_understood)?;
                 kind = Some(request.kind());
                 let auth = &self.auth;
-                let admitted = admit(
-                    &self.alarms,
-                    &Caller {
-                        auth,
-                        identity: &identity,
-                        lessor,
-                    },
-                    &request,
-                );
+                let admitted = admit(&self.alarms, &Caller { auth, identity: &identity, lessor }, &request);
                 // Results that no caller awaits are dropped only after the admission, because requesting
                 // previous values needs a permission.
                 match &mut request {
@@ -312,11 +298,8 @@ impl Machine {
         index: Index,
     ) -> Result<(Outcome, Effect), Stop> {
         let (response, rows, tokens) = self.auth.execute(identity, request, index)?;
-        let effect = if rows.is_empty() && tokens == TokenEffect::None {
-            Effect::None
-        } else {
-            Effect::Auth(tokens)
-        };
+        let effect =
+            if rows.is_empty() && tokens == TokenEffect::None { Effect::None } else { Effect::Auth(tokens) };
         for row in rows {
             match row {
                 Row::Setting(key, value) => head.table_put(Table::Auth, key, &value),
@@ -377,10 +360,7 @@ impl Machine {
                 effect = Effect::Published(id);
                 Outcome::Done
             }
-            Request::DowngradeInfoSet {
-                enabled,
-                target_version,
-            } => {
+            Request::DowngradeInfoSet { enabled, target_version } => {
                 self.cluster.set_downgrade(head, enabled, &target_version);
                 effect = Effect::Downgrade;
                 Outcome::Done
@@ -424,9 +404,7 @@ impl Machine {
 /// Runs `work` on a thread with a stack of this size, and waits for it.
 fn with_stack<T: Send>(bytes: usize, work: impl FnOnce() -> T + Send) -> std::io::Result<T> {
     thread::scope(|scope| {
-        let worker = thread::Builder::new()
-            .stack_size(bytes)
-            .spawn_scoped(scope, work)?;
+        let worker = thread::Builder::new().stack_size(bytes).spawn_scoped(scope, work)?;
         Ok(worker.join().unwrap_or_else(|panic| resume_unwind(panic)))
     })
 }
@@ -453,14 +431,8 @@ pub fn admits(
     lessor: &Mutex<Lessor>,
 ) -> Result<(), ErrorKind> {
     match Request::decode(data) {
-        Ok(DecodedRequest {
-            identity, request, ..
-        }) => {
-            let caller = Caller {
-                auth,
-                identity: &identity,
-                lessor,
-            };
+        Ok(DecodedRequest { identity, request, .. }) => {
+            let caller = Caller { auth, identity: &identity, lessor };
             admit(&alarms.iter().collect(), &caller, &request)
         }
         // A request that can't be decoded passes here. The error is reported when the entry is applied.
@@ -483,10 +455,7 @@ fn write(head: &mut Head, table: Table, key: &[u8], value: Option<Bytes>) {
 fn to_v2(change: ConfChange) -> ConfChangeV2 {
     ConfChangeV2 {
         transition: 0,
-        changes: vec![ConfChangeSingle {
-            r#type: change.r#type,
-            node_id: change.node_id,
-        }],
+        changes: vec![ConfChangeSingle { r#type: change.r#type, node_id: change.node_id }],
         context: change.context,
     }
 }
@@ -496,13 +465,8 @@ mod tests {
     use super::*;
 
     fn done(operations: impl IntoIterator<Item = Response>) -> raw::TxnResponse {
-        let operation = |response| raw::ResponseOp {
-            response: Some(response),
-        };
-        raw::TxnResponse {
-            responses: operations.into_iter().map(operation).collect(),
-            ..Default::default()
-        }
+        let operation = |response| raw::ResponseOp { response: Some(response) };
+        raw::TxnResponse { responses: operations.into_iter().map(operation).collect(), ..Default::default() }
     }
 
     #[test]
@@ -511,14 +475,7 @@ mod tests {
         let range = || Response::ResponseRange(raw::RangeResponse::default());
         let nested = done([put(), Response::ResponseTxn(done([range()]))]);
         let all = Operations::of(&done([put(), Response::ResponseTxn(nested)]));
-        assert_eq!(
-            all,
-            Operations {
-                ranges: 1,
-                puts: 2,
-                deletes: 0
-            }
-        );
+        assert_eq!(all, Operations { ranges: 1, puts: 2, deletes: 0 });
         assert!(all.count_as_txn());
         assert!(!Operations::of(&done([range()])).count_as_txn());
     }

@@ -42,11 +42,7 @@ pub struct Member {
     #[serde(rename = "isLearner", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_learner: bool,
     /// Whether this learner becomes a voter as soon as it has caught up. etcd members do not store this.
-    #[serde(
-        rename = "promoteWhenReady",
-        default,
-        skip_serializing_if = "std::ops::Not::not"
-    )]
+    #[serde(rename = "promoteWhenReady", default, skip_serializing_if = "std::ops::Not::not")]
     pub promote_when_ready: bool,
     /// Empty until the member has started and published it.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -126,25 +122,12 @@ impl MemberChange {
             }
             MemberChange::Add(member) => (ConfChangeAddNode, Some(to_go_json(member))),
             MemberChange::Promote(id) => {
-                let member = Member {
-                    id: *id,
-                    ..Member::default()
-                };
-                (
-                    ConfChangeAddNode,
-                    Some(to_go_json(&Context {
-                        member,
-                        is_promote: true,
-                    })),
-                )
+                let member = Member { id: *id, ..Member::default() };
+                (ConfChangeAddNode, Some(to_go_json(&Context { member, is_promote: true })))
             }
             MemberChange::Remove(_) => (ConfChangeRemoveNode, None),
             MemberChange::Update { id, peer_urls } => {
-                let member = Member {
-                    id: *id,
-                    peer_urls: peer_urls.clone(),
-                    ..Member::default()
-                };
+                let member = Member { id: *id, peer_urls: peer_urls.clone(), ..Member::default() };
                 (ConfChangeUpdateNode, Some(to_go_json(&member)))
             }
         };
@@ -170,16 +153,10 @@ impl MemberChange {
         // changes of node 0.
         let is_new = kind != ConfChangeUpdateNode && !is_promote;
         if member.id != id || is_new && id == MemberId(0) {
-            return Err(format!(
-                "the change of node {id} has the data of member {}",
-                member.id
-            ));
+            return Err(format!("the change of node {id} has the data of member {}", member.id));
         }
         Ok(match kind {
-            ConfChangeUpdateNode => MemberChange::Update {
-                id,
-                peer_urls: member.peer_urls,
-            },
+            ConfChangeUpdateNode => MemberChange::Update { id, peer_urls: member.peer_urls },
             _ if is_promote => MemberChange::Promote(id),
             // The type of the raft change decides whether the member votes, not the JSON.
             kind => MemberChange::Add(Member {
@@ -201,10 +178,7 @@ pub struct Membership {
 
 impl Membership {
     pub(crate) fn new(learners_max: usize) -> Self {
-        Membership {
-            learners_max,
-            ..Membership::default()
-        }
+        Membership { learners_max, ..Membership::default() }
     }
 
     /// Loads a row of the table `members`.
@@ -213,11 +187,7 @@ impl Membership {
         let member: Member =
             serde_json::from_slice(json).map_err(|error| RestoreError::new(Table::Members, key, error))?;
         if member.id != id {
-            return Err(RestoreError::new(
-                Table::Members,
-                key,
-                "the row describes another member",
-            ));
+            return Err(RestoreError::new(Table::Members, key, "the row describes another member"));
         }
         self.members.insert(id, member);
         Ok(())
@@ -321,23 +291,12 @@ impl Membership {
     }
 
     fn urls_are_free(&self, id: MemberId, urls: &[String]) -> Result<(), ErrorKind> {
-        let taken = |url| {
-            self.members()
-                .any(|member| member.id != id && member.peer_urls.contains(url))
-        };
-        if urls.iter().any(taken) {
-            Err(ErrorKind::PeerURLExist)
-        } else {
-            Ok(())
-        }
+        let taken = |url| self.members().any(|member| member.id != id && member.peer_urls.contains(url));
+        if urls.iter().any(taken) { Err(ErrorKind::PeerURLExist) } else { Ok(()) }
     }
 
     fn put(&mut self, head: &mut Head, member: Member) {
-        head.table_put(
-            Table::Members,
-            member.id.to_string().as_bytes(),
-            to_go_json(&member).as_bytes(),
-        );
+        head.table_put(Table::Members, member.id.to_string().as_bytes(), to_go_json(&member).as_bytes());
         self.members.insert(member.id, member);
     }
 
@@ -351,23 +310,14 @@ impl Membership {
     /// Checks that the members and learners here are those of the raft group.
     pub fn check(&self, conf_state: &raftpb::ConfState) -> Result<(), String> {
         let ids = |learners: bool| -> BTreeSet<u64> {
-            self.members()
-                .filter(|member| member.is_learner == learners)
-                .map(|member| member.id.0)
-                .collect()
+            self.members().filter(|member| member.is_learner == learners).map(|member| member.id.0).collect()
         };
         let raft_learners = conf_state.learners.iter().chain(&conf_state.learners_next);
-        let raft = (
-            conf_state.voters.iter().copied().collect(),
-            raft_learners.copied().collect(),
-        );
+        let raft = (conf_state.voters.iter().copied().collect(), raft_learners.copied().collect());
         if (ids(false), ids(true)) == raft {
             Ok(())
         } else {
-            Err(format!(
-                "members {:x?} differ from the raft configuration {raft:x?}",
-                self.members
-            ))
+            Err(format!("members {:x?} differ from the raft configuration {raft:x?}", self.members))
         }
     }
 }
@@ -403,19 +353,12 @@ impl Membership {
     /// Returns the number of voters, and of those that have started, not counting the member `without`.
     fn count_voters(&self, without: Option<MemberId>) -> (usize, usize) {
         let voters = || self.voters().filter(|member| Some(member.id) != without);
-        (
-            voters().count(),
-            voters().filter(|member| member.is_started()).count(),
-        )
+        (voters().count(), voters().filter(|member| member.is_started()).count())
     }
 }
 
 fn enough_started(started: usize, voters: usize) -> Result<(), ErrorKind> {
-    if started > voters / 2 {
-        Ok(())
-    } else {
-        Err(ErrorKind::NotEnoughStarted)
-    }
+    if started > voters / 2 { Ok(()) } else { Err(ErrorKind::NotEnoughStarted) }
 }
 
 /// The id of a member whose first peer URLs are `peer_urls`. For the members of a new cluster, `token` is the

@@ -94,40 +94,19 @@ mod tests {
     use super::*;
 
     fn propose(request: impl Proposable) -> (&'static str, bool, Bytes) {
-        let header = RequestHeader {
-            id: u64::MAX,
-            username: "root".into(),
-            auth_revision: 7,
-        };
-        (
-            request.kind(),
-            request.adds_data(),
-            request.into_entry_data(header, &mut Arena::default()),
-        )
+        let header = RequestHeader { id: u64::MAX, username: "root".into(), auth_revision: 7 };
+        (request.kind(), request.adds_data(), request.into_entry_data(header, &mut Arena::default()))
     }
 
     #[test]
     fn puts_and_txns_are_proposed_like_an_internal_raft_request() {
-        let put = PutRequest {
-            key: "key".into(),
-            value: vec![b'v'; 300].into(),
-            lease: 5,
-            ..Default::default()
-        };
-        let whole = InternalRaftRequest {
-            put: Some(put.clone()),
-            ..Default::default()
-        };
+        let put =
+            PutRequest { key: "key".into(), value: vec![b'v'; 300].into(), lease: 5, ..Default::default() };
+        let whole = InternalRaftRequest { put: Some(put.clone()), ..Default::default() };
         assert_eq!(propose(put.clone()), propose(whole));
         for request in [None, Some(Op::RequestPut(put))] {
-            let txn = TxnRequest {
-                failure: vec![RequestOp { request }],
-                ..Default::default()
-            };
-            let whole = InternalRaftRequest {
-                txn: Some(txn.clone()),
-                ..Default::default()
-            };
+            let txn = TxnRequest { failure: vec![RequestOp { request }], ..Default::default() };
+            let whole = InternalRaftRequest { txn: Some(txn.clone()), ..Default::default() };
             assert_eq!(propose(txn), propose(whole));
         }
     }

@@ -50,16 +50,12 @@ pub fn txn_bytes_min(mvcc: &Arc<Mvcc>, request: &TxnRequest) -> u64 {
 
 /// Whether the changes of a transaction can be much larger than the request.
 pub fn may_change_much(request: &TxnRequest) -> bool {
-    request
-        .success
-        .iter()
-        .chain(&request.failure)
-        .any(|op| match &op.request {
-            Some(Op::RequestPut(put)) => put.ignore_value,
-            Some(Op::RequestDeleteRange(delete)) => !delete.range_end.is_empty(),
-            Some(Op::RequestTxn(nested)) => may_change_much(nested),
-            _ => false,
-        })
+    request.success.iter().chain(&request.failure).any(|op| match &op.request {
+        Some(Op::RequestPut(put)) => put.ignore_value,
+        Some(Op::RequestDeleteRange(delete)) => !delete.range_end.is_empty(),
+        Some(Op::RequestTxn(nested)) => may_change_much(nested),
+        _ => false,
+    })
 }
 
 /// Whether the changes of a transaction would take more than `bytes_max` of memory if it ran now. Their bytes
@@ -74,10 +70,7 @@ pub fn changes_exceed(mvcc: &Arc<Mvcc>, request: &TxnRequest, bytes_max: u64) ->
                 if kvs.is_empty() {
                     break;
                 }
-                bytes += kvs
-                    .iter()
-                    .map(|kv| CHANGE_BYTES + 2 * kv.len() as u64)
-                    .sum::<u64>();
+                bytes += kvs.iter().map(|kv| CHANGE_BYTES + 2 * kv.len() as u64).sum::<u64>();
             }
         }
         Ok(bytes > bytes_max)
@@ -97,11 +90,7 @@ fn op_bytes(mvcc: &Arc<Mvcc>, op: &RequestOp) -> u64 {
 /// Memory that the response to a deletion would take if it ran now, in bytes.
 pub fn delete_bytes(mvcc: &Arc<Mvcc>, request: &DeleteRangeRequest) -> u64 {
     let range = || KeyRange::from_wire(request.key.clone(), request.range_end.clone());
-    if request.prev_kv {
-        mvcc.memory_bytes(&RangeOptions::new(range()))
-    } else {
-        0
-    }
+    if request.prev_kv { mvcc.memory_bytes(&RangeOptions::new(range())) } else { 0 }
 }
 
 /// Reads from the newest revision. If a compaction runs in the meantime, the read is repeated, because the

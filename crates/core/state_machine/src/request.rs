@@ -122,15 +122,10 @@ impl Request {
             });
         }
         let header = message.header.unwrap_or_default();
-        let kind = message
-            .kind
-            .ok_or("this version does not know the type of the request")?;
+        let kind = message.kind.ok_or("this version does not know the type of the request")?;
         Ok(DecodedRequest {
             id: if message.id == 0 { header.id } else { message.id },
-            identity: Principal {
-                user: header.username,
-                revision: header.auth_revision,
-            },
+            identity: Principal { user: header.username, revision: header.auth_revision },
             request: Request::from_kind(&kind)?,
         })
     }
@@ -190,18 +185,13 @@ impl Request {
             Kind::ClusterMemberAttrSet(data) => {
                 let set: ClusterMemberAttrSetRequest = read(data)?;
                 let attributes = set.member_attributes.unwrap_or_default();
-                let attributes = Attributes {
-                    name: go_text(&attributes.name),
-                    client_urls: attributes.client_urls,
-                };
+                let attributes =
+                    Attributes { name: go_text(&attributes.name), client_urls: attributes.client_urls };
                 Request::MemberAttributesSet(MemberId(set.member_id), attributes)
             }
             Kind::DowngradeInfoSet(data) => {
                 let set: DowngradeInfoSetRequest = read(data)?;
-                Request::DowngradeInfoSet {
-                    enabled: set.enabled,
-                    target_version: set.ver,
-                }
+                Request::DowngradeInfoSet { enabled: set.enabled, target_version: set.ver }
             }
             Kind::Range(_) | Kind::DowngradeVersionTest(_) => Request::NoEffect,
         })
@@ -253,10 +243,7 @@ impl Request {
 /// Whether applying this entry may create a key, a lease, a user or a role. Only the request's kind is
 /// decoded, because this runs for every append to the log.
 pub fn may_create_data(entry: &Entry) -> bool {
-    let data = entry
-        .data
-        .as_ref()
-        .filter(|_| entry.r#type() == EntryType::EntryNormal);
+    let data = entry.data.as_ref().filter(|_| entry.r#type() == EntryType::EntryNormal);
     let request = data.and_then(|data| read::<entry::Request>(data).ok());
     matches!(
         request.and_then(|request| request.kind),
@@ -307,51 +294,22 @@ mod tests {
     #[test]
     fn only_keys_leases_users_and_roles_may_create_data() {
         let entry = |kind, r#type: EntryType| {
-            let request = entry::Request {
-                kind: Some(kind),
-                ..Default::default()
-            };
-            Entry {
-                r#type: r#type.into(),
-                data: Some(request.encode_to_vec().into()),
-                ..Entry::default()
-            }
+            let request = entry::Request { kind: Some(kind), ..Default::default() };
+            Entry { r#type: r#type.into(), data: Some(request.encode_to_vec().into()), ..Entry::default() }
         };
-        for adds in [
-            Kind::Put,
-            Kind::Txn,
-            Kind::LeaseGrant,
-            Kind::AuthUserAdd,
-            Kind::AuthRoleAdd,
-        ] {
-            assert!(may_create_data(&entry(
-                adds(Bytes::new()),
-                EntryType::EntryNormal
-            )));
-            assert!(!may_create_data(&entry(
-                adds(Bytes::new()),
-                EntryType::EntryConfChange
-            )));
+        for adds in [Kind::Put, Kind::Txn, Kind::LeaseGrant, Kind::AuthUserAdd, Kind::AuthRoleAdd] {
+            assert!(may_create_data(&entry(adds(Bytes::new()), EntryType::EntryNormal)));
+            assert!(!may_create_data(&entry(adds(Bytes::new()), EntryType::EntryConfChange)));
         }
-        for other in [
-            Kind::DeleteRange,
-            Kind::ClusterMemberAttrSet,
-            Kind::ClusterVersionSet,
-        ] {
-            assert!(!may_create_data(&entry(
-                other(Bytes::new()),
-                EntryType::EntryNormal
-            )));
+        for other in [Kind::DeleteRange, Kind::ClusterMemberAttrSet, Kind::ClusterVersionSet] {
+            assert!(!may_create_data(&entry(other(Bytes::new()), EntryType::EntryNormal)));
         }
         assert!(!may_create_data(&Entry::default()));
     }
 
     #[test]
     fn request_kind_is_the_same_before_and_after_the_log() {
-        let put = InternalRaftRequest {
-            put: Some(PutRequest::default()),
-            ..Default::default()
-        };
+        let put = InternalRaftRequest { put: Some(PutRequest::default()), ..Default::default() };
         let list = InternalRaftRequest {
             auth_user_list: Some(AuthUserListRequest::default()),
             ..Default::default()
@@ -367,25 +325,16 @@ mod tests {
     #[test]
     fn request_id_is_taken_from_the_header_if_missing() {
         let put = Some(PutRequest::default());
-        let header = Some(RequestHeader {
-            id: 9,
-            ..Default::default()
-        });
-        let message = InternalRaftRequest {
-            header,
-            put,
-            ..Default::default()
-        };
+        let header = Some(RequestHeader { id: 9, ..Default::default() });
+        let message = InternalRaftRequest { header, put, ..Default::default() };
         assert_eq!(decode(&message).unwrap().id, 9);
         assert_eq!(decode(&InternalRaftRequest { id: 5, ..message }).unwrap().id, 5);
     }
 
     #[test]
     fn v2_request_publishes_member_attributes() {
-        let attributes = membershippb::Attributes {
-            name: "m1".into(),
-            client_urls: vec!["http://127.0.0.1:2379".into()],
-        };
+        let attributes =
+            membershippb::Attributes { name: "m1".into(), client_urls: vec!["http://127.0.0.1:2379".into()] };
         let newer = InternalRaftRequest {
             id: 7,
             cluster_member_attr_set: Some(ClusterMemberAttrSetRequest {
@@ -404,25 +353,15 @@ mod tests {
 
     #[test]
     fn v2_request_sets_the_cluster_version() {
-        let version = Version {
-            major: 3,
-            minor: 5,
-            patch: 0,
-        };
+        let version = Version { major: 3, minor: 5, patch: 0 };
         let asked = decode(&v2("PUT", "/0/version", "3.5.0")).unwrap();
-        assert_eq!(
-            (asked.id, asked.request),
-            (7, Request::ClusterVersionSet(version))
-        );
+        assert_eq!((asked.id, asked.request), (7, Request::ClusterVersionSet(version)));
     }
 
     #[test]
     fn request_for_a_newer_cluster_version_is_refused() {
         let error = decode(&v2("PUT", "/0/version", "3.9.0")).unwrap_err();
-        assert!(
-            error.contains("server version is lower than determined cluster version"),
-            "{error}"
-        );
+        assert!(error.contains("server version is lower than determined cluster version"), "{error}");
     }
 
     #[test]
@@ -436,48 +375,26 @@ mod tests {
             ("SYNC", ""),
         ] {
             let asked = decode(&v2(method, path, "\u{ff}")).unwrap();
-            assert_eq!(
-                (asked.id, asked.request),
-                (7, Request::NoEffect),
-                "{method} {path}"
-            );
+            assert_eq!((asked.id, asked.request), (7, Request::NoEffect), "{method} {path}");
         }
     }
 
     #[test]
     fn request_header_identifies_the_user() {
         let message = InternalRaftRequest {
-            header: Some(RequestHeader {
-                id: 3,
-                username: "alice".into(),
-                auth_revision: 7,
-            }),
+            header: Some(RequestHeader { id: 3, username: "alice".into(), auth_revision: 7 }),
             auth_user_list: Some(AuthUserListRequest::default()),
             ..Default::default()
         };
-        let identity = Principal {
-            user: "alice".into(),
-            revision: 7,
-        };
+        let identity = Principal { user: "alice".into(), revision: 7 };
         let request = Request::Auth(auth::Request::UserList);
-        assert_eq!(
-            decode(&message),
-            Ok(DecodedRequest {
-                id: 3,
-                identity,
-                request
-            })
-        );
+        assert_eq!(decode(&message), Ok(DecodedRequest { id: 3, identity, request }));
     }
 
     #[test]
     fn a_request_of_an_unknown_kind_is_refused() {
         for unknown in [&b"\x12\x00"[..], b"\x82\xfa\x01\x00", b""] {
-            assert!(
-                Request::decode(&Bytes::copy_from_slice(unknown))
-                    .unwrap_err()
-                    .contains("does not know")
-            );
+            assert!(Request::decode(&Bytes::copy_from_slice(unknown)).unwrap_err().contains("does not know"));
         }
     }
 }

@@ -24,11 +24,7 @@ pub(crate) struct Published {
 impl Published {
     /// The newest published revision. Reads from it fail if it is compacted in the meantime.
     pub(crate) fn newest(mvcc: &Arc<Mvcc>, wait: Wait) -> Self {
-        Published {
-            compacted: mvcc.compacted(),
-            view: mvcc.view(),
-            wait,
-        }
+        Published { compacted: mvcc.compacted(), view: mvcc.view(), wait }
     }
 }
 
@@ -58,10 +54,7 @@ pub(crate) struct Applying<'a> {
 
 impl<'a> Applying<'a> {
     pub(crate) fn begin(head: &'a mut Head) -> Self {
-        Applying {
-            compacted: head.compacted(),
-            txn: head.begin(),
-        }
+        Applying { compacted: head.compacted(), txn: head.begin() }
     }
 }
 

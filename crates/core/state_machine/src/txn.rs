@@ -52,11 +52,7 @@ impl<'r> Plan<'r> {
     /// Evaluates the compares, and chooses the branches accordingly.
     pub(crate) fn resolve(state: &impl State, request: &'r TxnRequest) -> Result<Self, RangeError> {
         let succeeded = compare::all_hold(state, &request.compare)?;
-        let branch = if succeeded {
-            &request.success
-        } else {
-            &request.failure
-        };
+        let branch = if succeeded { &request.success } else { &request.failure };
         let step = |op: &'r RequestOp| {
             Ok(match &op.request {
                 Some(Op::RequestRange(request)) => Step::Range(request),
@@ -66,20 +62,16 @@ impl<'r> Plan<'r> {
                 None => Step::Nothing,
             })
         };
-        Ok(Plan {
-            succeeded,
-            steps: branch.iter().map(step).collect::<Result<_, RangeError>>()?,
-        })
+        Ok(Plan { succeeded, steps: branch.iter().map(step).collect::<Result<_, RangeError>>()? })
     }
 
     /// The stored data that the operations write again: deleted keys, and values that a put keeps.
     pub(crate) fn rewritten(&self) -> Vec<RangeOptions> {
         let of_step = |step: &Step<'_>| match step {
             Step::Put(put) if put.ignore_value => vec![RangeOptions::new(KeyRange::One(put.key.clone()))],
-            Step::DeleteRange(delete) => vec![RangeOptions {
-                keys_only: true,
-                ..RangeOptions::new(key_range(delete))
-            }],
+            Step::DeleteRange(delete) => {
+                vec![RangeOptions { keys_only: true, ..RangeOptions::new(key_range(delete)) }]
+            }
             Step::Txn(plan) => plan.rewritten(),
             _ => vec![],
         };
@@ -96,10 +88,7 @@ impl<'r> Plan<'r> {
             if changed.iter().any(overlaps) {
                 return 0;
             }
-            match state.range(&RangeOptions {
-                max_bytes: 0,
-                ..options
-            }) {
+            match state.range(&RangeOptions { max_bytes: 0, ..options }) {
                 Err(RangeError::TooLarge(bytes)) => bytes,
                 _ => 0,
             }
@@ -131,11 +120,7 @@ pub(crate) fn txn(
 ) -> Result<raw::TxnResponse, Stop> {
     let state = Applying::begin(head);
     let plan = Plan::resolve(&state, request)?;
-    let mut validation = Validation {
-        state: &state,
-        lessor,
-        deleted: vec![],
-    };
+    let mut validation = Validation { state: &state, lessor, deleted: vec![] };
     validation.plan(&plan)?;
     let mut execution = Execution { state, lessor };
     let responses = execution.plan(&plan)?;
@@ -181,11 +166,7 @@ pub(crate) fn delete_range(
     lessor: &Mutex<Lessor>,
     request: &DeleteRangeRequest,
 ) -> Result<raw::DeleteRangeResponse, Fatal> {
-    Execution {
-        state: Applying::begin(head),
-        lessor,
-    }
-    .delete_range(request)
+    Execution { state: Applying::begin(head), lessor }.delete_range(request)
 }
 
 pub(crate) fn range(state: &impl State, request: &RangeRequest) -> Result<raw::RangeResponse, RangeError> {
@@ -325,25 +306,14 @@ impl Execution<'_> {
     }
 
     fn put(&mut self, request: &PutRequest) -> Result<raw::PutResponse, Fatal> {
-        let previous = if keeps_previous(request) || request.prev_kv {
-            self.value(&request.key)?
-        } else {
-            None
-        };
+        let previous =
+            if keeps_previous(request) || request.prev_kv { self.value(&request.key)? } else { None };
         let kept = match &previous {
             Some(kv) => KvFields::parse(kv).map_err(|error| ReadError::Damaged(error.to_string()))?,
             None => KvFields::default(),
         };
-        let value = if request.ignore_value {
-            kept.value
-        } else {
-            &request.value
-        };
-        let lease = LeaseId(if request.ignore_lease {
-            kept.lease
-        } else {
-            request.lease
-        });
+        let value = if request.ignore_value { kept.value } else { &request.value };
+        let lease = LeaseId(if request.ignore_lease { kept.lease } else { request.lease });
         self.state.txn.put(&request.key, value, lease);
         attach(&mut self.lessor.lock(), &request.key, lease);
         Ok(raw::PutResponse {
@@ -354,11 +324,8 @@ impl Execution<'_> {
 
     fn delete_range(&mut self, request: &DeleteRangeRequest) -> Result<raw::DeleteRangeResponse, Fatal> {
         let range = key_range(request);
-        let prev_kvs = if request.prev_kv {
-            self.state.range(&RangeOptions::new(range.clone()))?.kvs
-        } else {
-            vec![]
-        };
+        let prev_kvs =
+            if request.prev_kv { self.state.range(&RangeOptions::new(range.clone()))?.kvs } else { vec![] };
         let (lessor, mut deleted) = (self.lessor, 0);
         self.state.txn.delete_in_slices(&range, |keys| {
             deleted += keys.len() as i64;
@@ -367,19 +334,11 @@ impl Execution<'_> {
                 lessor.detach(key);
             }
         });
-        Ok(raw::DeleteRangeResponse {
-            header: header(self.state.revision()),
-            deleted,
-            prev_kvs,
-        })
+        Ok(raw::DeleteRangeResponse { header: header(self.state.revision()), deleted, prev_kvs })
     }
 
     fn value(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
-        self.state
-            .txn
-            .get(key)
-            .map(|meta| self.state.txn.value(meta.mod_rev))
-            .transpose()
+        self.state.txn.get(key).map(|meta| self.state.txn.value(meta.mod_rev)).transpose()
     }
 }
 
@@ -401,21 +360,11 @@ fn response(
     header: Option<ResponseHeader>,
     responses: Vec<Option<Response>>,
 ) -> raw::TxnResponse {
-    let responses = responses
-        .into_iter()
-        .map(|response| raw::ResponseOp { response })
-        .collect();
-    raw::TxnResponse {
-        header,
-        succeeded,
-        responses,
-    }
+    let responses = responses.into_iter().map(|response| raw::ResponseOp { response }).collect();
+    raw::TxnResponse { header, succeeded, responses }
 }
 
 /// A header that holds only the revision. The member that sends the response fills in the rest.
 pub(crate) fn header(revision: i64) -> Option<ResponseHeader> {
-    Some(ResponseHeader {
-        revision,
-        ..ResponseHeader::default()
-    })
+    Some(ResponseHeader { revision, ..ResponseHeader::default() })
 }

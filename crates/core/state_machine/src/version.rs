@@ -60,11 +60,7 @@ pub struct Version {
 
 impl Version {
     const fn minor(major: u64, minor: u64) -> Self {
-        Version {
-            major,
-            minor,
-            patch: 0,
-        }
+        Version { major, minor, patch: 0 }
     }
 
     /// Reads `X.Y` or `X.Y.Z`; a pre-release or build suffix is dropped.
@@ -214,11 +210,7 @@ impl ClusterVersion {
         match Version::parse(&self.downgrade.target_version) {
             Some(target) if target == cluster => Ok(None),
             Some(target) if cluster.below() == Some(target) && target <= lowest => Ok(Some(target)),
-            _ => Err(BadTarget {
-                cluster,
-                lowest,
-                target: self.downgrade.target_version.clone(),
-            }),
+            _ => Err(BadTarget { cluster, lowest, target: self.downgrade.target_version.clone() }),
         }
     }
 
@@ -236,11 +228,7 @@ impl ClusterVersion {
         if version.below() != Some(target) || target < OLDEST {
             return Err(ErrorKind::InvalidDowngradeTargetVersion);
         }
-        if self.downgrade.enabled {
-            Err(ErrorKind::DowngradeInProcess)
-        } else {
-            Ok(())
-        }
+        if self.downgrade.enabled { Err(ErrorKind::DowngradeInProcess) } else { Ok(()) }
     }
 
     /// Whether the cluster version has reached the target of the downgrade in progress. Then another
@@ -264,15 +252,8 @@ impl ClusterVersion {
     }
 
     pub(crate) fn set_downgrade(&mut self, head: &mut Head, enabled: bool, target_version: &str) {
-        let target_version = if enabled {
-            target_version.to_owned()
-        } else {
-            String::new()
-        };
-        self.downgrade = Downgrade {
-            target_version,
-            enabled,
-        };
+        let target_version = if enabled { target_version.to_owned() } else { String::new() };
+        self.downgrade = Downgrade { target_version, enabled };
         head.table_put(Table::Cluster, DOWNGRADE, to_go_json(&self.downgrade).as_bytes());
     }
 }
@@ -287,16 +268,7 @@ mod tests {
         assert_eq!(Version::parse("3.7"), version(3, 7, 0));
         assert_eq!(Version::parse("3.5.30"), version(3, 5, 30));
         assert_eq!(Version::parse("3.7.0-rc.0"), version(3, 7, 0));
-        for bad in [
-            "",
-            "3",
-            "3.",
-            "a.b",
-            "3.7.x",
-            "3.7.1.1",
-            "-3.7",
-            "99999999999999999999.0",
-        ] {
+        for bad in ["", "3", "3.", "a.b", "3.7.x", "3.7.1.1", "-3.7", "99999999999999999999.0"] {
             assert_eq!(Version::parse(bad), None, "{bad}");
         }
     }
@@ -362,11 +334,7 @@ mod tests {
             (Some("x"), "?", false),
             (None, "3.6.4", false),
         ] {
-            assert_eq!(
-                at("3.6.0", target).is_downgraded(servers(members)),
-                over,
-                "{members}"
-            );
+            assert_eq!(at("3.6.0", target).is_downgraded(servers(members)), over, "{members}");
         }
     }
 
@@ -387,11 +355,7 @@ mod tests {
             ("", None, "3.6", Err(ClusterVersionUnavailable)),
         ] {
             let target = Version::parse(target).unwrap();
-            assert_eq!(
-                at(cluster, under_way).check_downgrade(target),
-                answer,
-                "{cluster} to {target}"
-            );
+            assert_eq!(at(cluster, under_way).check_downgrade(target), answer, "{cluster} to {target}");
         }
     }
 
@@ -403,11 +367,7 @@ mod tests {
             ("3.6.0", None, false),
             ("", Some("x"), false),
         ] {
-            assert_eq!(
-                at(cluster, under_way).is_at_target(),
-                may,
-                "{cluster} {under_way:?}"
-            );
+            assert_eq!(at(cluster, under_way).is_at_target(), may, "{cluster} {under_way:?}");
         }
     }
 
@@ -420,35 +380,16 @@ mod tests {
             assert!(load(Table::Cluster, CLUSTER_VERSION, version).is_ok());
             assert!(load(Table::Meta, STORAGE_VERSION, version).is_ok());
         }
-        let cluster = load(Table::Cluster, CLUSTER_VERSION, "3.9.0")
-            .unwrap_err()
-            .to_string();
-        assert!(
-            cluster.contains("invalid downgrade; server version is lower"),
-            "{cluster}"
-        );
-        let storage = load(Table::Meta, STORAGE_VERSION, "3.9.0")
-            .unwrap_err()
-            .to_string();
-        assert!(
-            storage.contains("version \"3.9.0\" is not supported"),
-            "{storage}"
-        );
+        let cluster = load(Table::Cluster, CLUSTER_VERSION, "3.9.0").unwrap_err().to_string();
+        assert!(cluster.contains("invalid downgrade; server version is lower"), "{cluster}");
+        let storage = load(Table::Meta, STORAGE_VERSION, "3.9.0").unwrap_err().to_string();
+        assert!(storage.contains("version \"3.9.0\" is not supported"), "{storage}");
     }
 
     #[test]
     fn downgrade_is_stored_in_gos_json() {
-        let downgrade = Downgrade {
-            target_version: "3.6.0".into(),
-            enabled: true,
-        };
-        assert_eq!(
-            to_go_json(&downgrade),
-            r#"{"target-version":"3.6.0","enabled":true}"#
-        );
-        assert_eq!(
-            to_go_json(&Downgrade::default()),
-            r#"{"target-version":"","enabled":false}"#
-        );
+        let downgrade = Downgrade { target_version: "3.6.0".into(), enabled: true };
+        assert_eq!(to_go_json(&downgrade), r#"{"target-version":"3.6.0","enabled":true}"#);
+        assert_eq!(to_go_json(&Downgrade::default()), r#"{"target-version":"","enabled":false}"#);
     }
 }

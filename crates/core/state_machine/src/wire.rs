@@ -182,11 +182,7 @@ impl<'a> Iterator for Fields<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        if self.0.is_empty() {
-            None
-        } else {
-            Some(self.split_first())
-        }
+        if self.0.is_empty() { None } else { Some(self.split_first()) }
     }
 }
 

@@ -30,15 +30,8 @@ pub fn is_needed(request: &TxnRequest, identity: &Principal) -> bool {
 /// Returns a transaction whose only operation is `request`.
 pub fn wrap(request: TxnRequest) -> TxnRequest {
     // The put uses a key that the transaction writes anyway, so that no further permission is needed.
-    let never = first_put(&request).map(|put| PutRequest {
-        key: put.key.clone(),
-        ..PutRequest::default()
-    });
-    let operation = |request| {
-        vec![RequestOp {
-            request: Some(request),
-        }]
-    };
+    let never = first_put(&request).map(|put| PutRequest { key: put.key.clone(), ..PutRequest::default() });
+    let operation = |request| vec![RequestOp { request: Some(request) }];
     TxnRequest {
         compare: vec![],
         success: operation(Op::RequestTxn(request)),
@@ -49,10 +42,7 @@ pub fn wrap(request: TxnRequest) -> TxnRequest {
 /// Extracts the response to the inner transaction.
 pub fn unwrap(mut response: TxnResponse) -> TxnResponse {
     match response.responses.pop().and_then(|op| op.response) {
-        Some(Response::ResponseTxn(inner)) => TxnResponse {
-            header: response.header,
-            ..inner
-        },
+        Some(Response::ResponseTxn(inner)) => TxnResponse { header: response.header, ..inner },
         other => unreachable!("a wrapped transaction is the only operation, not {other:?}"),
     }
 }

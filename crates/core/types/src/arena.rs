@@ -52,9 +52,7 @@ mod tests {
         let mut arena = Arena::default();
         let lengths = [0, 1, 300, SHARED_BYTES_MAX, SHARED_BYTES_MAX + 1, 3 * CHUNK_BYTES].repeat(20);
         let numbered = || (0..).zip(lengths.iter().copied());
-        let strings: Vec<_> = numbered()
-            .map(|(byte, length)| add(&mut arena, byte, length))
-            .collect();
+        let strings: Vec<_> = numbered().map(|(byte, length)| add(&mut arena, byte, length)).collect();
         for ((byte, length), string) in numbered().zip(strings) {
             assert_eq!(string, vec![byte; length]);
         }

@@ -119,11 +119,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         nanos = sum.filter(|sum| *sum <= i64::MAX as u64).ok_or_else(invalid)?;
         rest = tail;
     }
-    if negative && nanos > 0 {
-        Err(invalid())
-    } else {
-        Ok(Duration::from_nanos(nanos))
-    }
+    if negative && nanos > 0 { Err(invalid()) } else { Ok(Duration::from_nanos(nanos)) }
 }
 
 /// The part of a unit that the digits after a decimal point stand for, with Go's rounding. Digits that do not
@@ -230,27 +226,15 @@ mod tests {
         }
         assert_eq!(parse_duration("1h15m30.5s"), Ok(Duration::from_millis(4_530_500)));
         assert_eq!(parse_duration(".5s1.s"), Ok(Duration::from_millis(1_500)));
-        assert_eq!(
-            parse_duration("0.99999999999999999999999s"),
-            Ok(Duration::from_secs(1))
-        );
+        assert_eq!(parse_duration("0.99999999999999999999999s"), Ok(Duration::from_secs(1)));
         assert_eq!(parse_duration("0"), Ok(Duration::ZERO));
     }
 
     #[test]
     fn invalid_durations_are_refused_with_gos_errors() {
-        assert_eq!(
-            parse_duration("5").unwrap_err(),
-            "time: missing unit in duration \"5\""
-        );
-        assert_eq!(
-            parse_duration("foo").unwrap_err(),
-            "time: invalid duration \"foo\""
-        );
-        assert_eq!(
-            parse_duration("5d").unwrap_err(),
-            "time: unknown unit \"d\" in duration \"5d\""
-        );
+        assert_eq!(parse_duration("5").unwrap_err(), "time: missing unit in duration \"5\"");
+        assert_eq!(parse_duration("foo").unwrap_err(), "time: invalid duration \"foo\"");
+        assert_eq!(parse_duration("5d").unwrap_err(), "time: unknown unit \"d\" in duration \"5d\"");
         for text in [
             "",
             "-",
@@ -277,9 +261,7 @@ mod tests {
         assert_eq!(parse_int("-9223372036854775808"), Ok(i64::MIN));
         assert_eq!(parse_int("9223372036854775808"), Err(NumberError::Range));
         assert_eq!(parse_uint("99999999999999999999"), Err(NumberError::Range));
-        for text in [
-            "", "-1", "x", "0x", "_1", "1_", "1__0", "0_", "--1", "09", "+1", "é",
-        ] {
+        for text in ["", "-1", "x", "0x", "_1", "1_", "1__0", "0_", "--1", "09", "+1", "é"] {
             assert_eq!(parse_uint(text), Err(NumberError::Syntax), "{text}");
         }
     }

@@ -18,10 +18,7 @@ pub fn without_user(urls: &str) -> String {
 pub fn quoted(bytes: &[u8]) -> String {
     let mut text = String::from("\"");
     for chunk in bytes.utf8_chunks() {
-        chunk
-            .valid()
-            .chars()
-            .for_each(|character| quote(&mut text, character));
+        chunk.valid().chars().for_each(|character| quote(&mut text, character));
         for byte in chunk.invalid() {
             text.push_str(&format!("\\x{byte:02x}"));
         }
@@ -80,10 +77,7 @@ mod tests {
         for (urls, shown) in [
             ("http://root:secret@host:1", "http://host:1"),
             ("root:secret@host:1", "host:1"),
-            (
-                "https://a:s3/c@r,et@h:1/,http://b:secret@[::1]:2",
-                "https://h:1/,http://[::1]:2",
-            ),
+            ("https://a:s3/c@r,et@h:1/,http://b:secret@[::1]:2", "https://h:1/,http://[::1]:2"),
             ("a=http://u@h:1,b=http://h:2", "a=http://h:1,b=http://h:2"),
             ("unix:///run/etcd@1.sock", "unix:///run/etcd@1.sock"),
             ("http://host:1", "http://host:1"),
@@ -95,19 +89,8 @@ mod tests {
 
     #[test]
     fn sizes_are_rounded_as_in_etcdctl() {
-        let sizes = [
-            (0, "0 B"),
-            (9, "9 B"),
-            (10, "10 B"),
-            (999, "999 B"),
-            (1000, "1.0 kB"),
-        ];
-        let larger = [
-            (20_480, "20 kB"),
-            (9_949, "9.9 kB"),
-            (9_950, "10 kB"),
-            (2_147_483_648, "2.1 GB"),
-        ];
+        let sizes = [(0, "0 B"), (9, "9 B"), (10, "10 B"), (999, "999 B"), (1000, "1.0 kB")];
+        let larger = [(20_480, "20 kB"), (9_949, "9.9 kB"), (9_950, "10 kB"), (2_147_483_648, "2.1 GB")];
         for (bytes, text) in sizes.into_iter().chain(larger) {
             assert_eq!(size(bytes), text, "{bytes}");
         }

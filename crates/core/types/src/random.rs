@@ -28,11 +28,7 @@ mod tests {
 
     #[test]
     fn random_numbers_are_those_of_splitmix64() {
-        let expected = [
-            0xe220_a839_7b1d_cdaf,
-            0x6e78_9e6a_a1b9_65f4,
-            0x06c4_5d18_8009_454f,
-        ];
+        let expected = [0xe220_a839_7b1d_cdaf, 0x6e78_9e6a_a1b9_65f4, 0x06c4_5d18_8009_454f];
         let mut state = 0;
         assert_eq!([(); 3].map(|()| next(&mut state)), expected);
         assert_eq!([0, 1, 2].map(|position| nth(0, position)), expected);

@@ -11,11 +11,7 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
     let text = match utf16(bytes) {
         Some((letters, is_whole)) => {
             let valid = letters.iter().map_while(|letter| *letter).collect();
-            if is_whole && !letters.contains(&None) {
-                Ok(valid)
-            } else {
-                Err(valid)
-            }
+            if is_whole && !letters.contains(&None) { Ok(valid) } else { Err(valid) }
         }
         None => str::from_utf8(bytes)
             .map(|text| text.trim_start_matches('\u{feff}').to_owned())
@@ -31,10 +27,9 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
 /// Decodes the contents of a file, and replaces invalid characters by U+FFFD. The byte-order mark of UTF-8 stays.
 pub fn decode_lossy(bytes: &[u8]) -> String {
     match utf16(bytes) {
-        Some((letters, _)) => letters
-            .iter()
-            .map(|letter| letter.unwrap_or(char::REPLACEMENT_CHARACTER))
-            .collect(),
+        Some((letters, _)) => {
+            letters.iter().map(|letter| letter.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
+        }
         None => String::from_utf8_lossy(bytes).into_owned(),
     }
 }
@@ -82,15 +77,9 @@ mod tests {
     #[test]
     fn text_decoding_errors_name_the_line() {
         let latin = decode(b"a: 1\nb: b\xe4r\n").unwrap_err();
-        assert_eq!(
-            latin.to_string(),
-            "line 2 is not valid UTF-8; save the file as UTF-8"
-        );
+        assert_eq!(latin.to_string(), "line 2 is not valid UTF-8; save the file as UTF-8");
         for cut in [&b"\xff\xfea\0\n\0b"[..], b"\xff\xfea\0\n\0\x00\xd8"] {
-            assert!(
-                decode(cut).unwrap_err().to_string().starts_with("line 2 "),
-                "{cut:x?}"
-            );
+            assert!(decode(cut).unwrap_err().to_string().starts_with("line 2 "), "{cut:x?}");
         }
     }
 }

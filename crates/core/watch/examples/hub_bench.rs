@@ -22,13 +22,7 @@ struct Bench {
 
 impl Bench {
     fn new(streams: usize) -> Self {
-        let mut hub = Hub::new(
-            HeaderFields::default(),
-            1,
-            0,
-            Options::default(),
-            Waker::noop().clone(),
-        );
+        let mut hub = Hub::new(HeaderFields::default(), 1, 0, Options::default(), Waker::noop().clone());
         let streams = (0..streams)
             .map(|_| {
                 let (outbox, frames) = hub.opener().open();
@@ -123,61 +117,38 @@ fn main() {
         bench.watch((0..watchers).map(|i| KeyRange::One(key(i))));
         bench.publish(scattered(20_000, watchers));
         let each = bench.publish(scattered(200_000, watchers));
-        println!(
-            "  {watchers:>6} watchers of distinct keys {:>21} ns",
-            each.as_nanos()
-        );
+        println!("  {watchers:>6} watchers of distinct keys {:>21} ns", each.as_nanos());
     }
     for watchers in [100, 100_000] {
         let mut bench = Bench::new(100);
         bench.watch((0..watchers).map(|i| KeyRange::Span(key(i), key(i + 1))));
         bench.publish(scattered(20_000, watchers));
         let each = bench.publish(scattered(200_000, watchers));
-        println!(
-            "  {watchers:>6} watchers of distinct ranges {:>19} ns",
-            each.as_nanos()
-        );
+        println!("  {watchers:>6} watchers of distinct ranges {:>19} ns", each.as_nanos());
     }
 
     let mut bench = Bench::new(10_000);
     bench.watch((0..10_000).map(|_| KeyRange::One(key(0))));
     let first = bench.hub.revision() + 1;
-    let events: Vec<_> = (first..first + 1000)
-        .map(|revision| event(&key(0), revision))
-        .collect();
+    let events: Vec<_> = (first..first + 1000).map(|revision| event(&key(0), revision)).collect();
     let last = first + 999;
     bench.hub.overflow(last);
     let start = Instant::now();
     let mut reads = 0;
     while let Some(job) = bench.hub.next_job() {
-        let history = MissedEvents {
-            events: &events,
-            reached: last,
-            compacted: 0,
-        };
+        let history = MissedEvents { events: &events, reached: last, compacted: 0 };
         bench.hub.history(job, history, &mut |_, _| Ok(None));
         reads += 1;
     }
-    println!(
-        "10000 watchers catch up on 1000 events: {:?} in {reads} reads",
-        start.elapsed()
-    );
+    println!("10000 watchers catch up on 1000 events: {:?} in {reads} reads", start.elapsed());
 
     let start = Instant::now();
     let responses = bench.drain();
-    println!(
-        "a reader takes and encodes a response of 64 kB: {:?}",
-        start.elapsed() / responses
-    );
+    println!("a reader takes and encodes a response of 64 kB: {:?}", start.elapsed() / responses);
     bench.publish(std::iter::repeat_n(key(0), 20));
     let revision = bench.hub.revision() + 1;
-    bench
-        .hub
-        .publish(revision, &[event(&key(0), revision)], &mut |_, _| Ok(None));
+    bench.hub.publish(revision, &[event(&key(0), revision)], &mut |_, _| Ok(None));
     let start = Instant::now();
     let responses = bench.drain();
-    println!(
-        "a reader takes and encodes a response of one event: {:?}",
-        start.elapsed() / responses
-    );
+    println!("a reader takes and encodes a response of one event: {:?}", start.elapsed() / responses);
 }

@@ -47,9 +47,7 @@ impl Deferred {
     /// Queues as many parts as the outbox and the memory allow.
     pub fn advance(&mut self, limits: &Limits, prev: Lookup<'_>) -> Result<Progress, Unreadable> {
         let bytes_max = limits.revision_bytes / self.outbox.weight();
-        let target = limits
-            .response_bytes
-            .min(limits.memory_bytes / self.outbox.weight());
+        let target = limits.response_bytes.min(limits.memory_bytes / self.outbox.weight());
         while !self.rest.is_empty() && self.outbox.is_in_parts() {
             if !self.outbox.has_room_for_part() {
                 return Ok(Progress::Waiting);
@@ -72,13 +70,8 @@ impl Deferred {
                 events.extend_from_slice(&self.encode(nth, prev)?);
             }
             self.rest.drain(..part.events);
-            let events = if is_counted {
-                self.outbox.count(events)
-            } else {
-                Bytes::from(events)
-            };
-            self.outbox
-                .push_part(Frame::new(self.head(), events, part.events as u32));
+            let events = if is_counted { self.outbox.count(events) } else { Bytes::from(events) };
+            self.outbox.push_part(Frame::new(self.head(), events, part.events as u32));
         }
         Ok(Progress::Done)
     }
@@ -120,10 +113,7 @@ impl Deferred {
         let next = self.rest.front().map(|&event| self.events[event].revision);
         let revision = next.map_or(self.header.revision, |next| next - 1);
         WatchResponse {
-            header: Some(ResponseHeader {
-                revision,
-                ..self.header
-            }),
+            header: Some(ResponseHeader { revision, ..self.header }),
             watch_id: self.watch_id,
             fragment: self.options.fragment && next.is_some(),
             ..Default::default()

@@ -71,12 +71,7 @@ impl Event {
             (false, true) => Kind::Create,
             (false, false) => Kind::Update,
         };
-        Ok(Event {
-            revision: main,
-            kind,
-            key,
-            kv,
-        })
+        Ok(Event { revision: main, kind, key, kv })
     }
 
     /// The revision (main) of the change.
@@ -96,11 +91,7 @@ impl Event {
 
     /// The `KeyValue` before the event, if there is one and the watcher wants it.
     pub(crate) fn previous(&self, is_wanted: bool, prev: Lookup<'_>) -> Result<Option<Bytes>, Unreadable> {
-        if is_wanted && self.kind != Kind::Create {
-            prev(&self.key, self.revision - 1)
-        } else {
-            Ok(None)
-        }
+        if is_wanted && self.kind != Kind::Create { prev(&self.key, self.revision - 1) } else { Ok(None) }
     }
 
     /// The event as one entry of `WatchResponse.events`, including its tag and length.
@@ -173,20 +164,10 @@ mod tests {
     fn event_of_a_put_contains_the_stored_bytes() {
         let event = Event::parse(7, false, stored(4).encode_to_vec().into()).unwrap();
         assert_eq!((event.key.as_ref(), event.kind), (&b"k"[..], Kind::Update));
-        let expected = mvccpb::Event {
-            r#type: EventType::Put.into(),
-            kv: Some(stored(4)),
-            prev_kv: None,
-        };
+        let expected = mvccpb::Event { r#type: EventType::Put.into(), kv: Some(stored(4)), prev_kv: None };
         assert_eq!(on_the_wire(&event, None), expected);
-        let prev = KeyValue {
-            mod_revision: 6,
-            ..stored(4)
-        };
-        let expected = mvccpb::Event {
-            prev_kv: Some(prev.clone()),
-            ..expected
-        };
+        let prev = KeyValue { mod_revision: 6, ..stored(4) };
+        let expected = mvccpb::Event { prev_kv: Some(prev.clone()), ..expected };
         assert_eq!(on_the_wire(&event, Some(&prev.encode_to_vec())), expected);
     }
 
@@ -198,20 +179,10 @@ mod tests {
 
     #[test]
     fn event_of_a_deletion_has_only_key_and_mod_revision() {
-        let tombstone = KeyValue {
-            key: "k".into(),
-            ..Default::default()
-        };
+        let tombstone = KeyValue { key: "k".into(), ..Default::default() };
         let event = Event::parse(1 << 40, true, tombstone.encode_to_vec().into()).unwrap();
-        let kv = KeyValue {
-            mod_revision: 1 << 40,
-            ..tombstone
-        };
-        let expected = mvccpb::Event {
-            r#type: EventType::Delete.into(),
-            kv: Some(kv),
-            prev_kv: None,
-        };
+        let kv = KeyValue { mod_revision: 1 << 40, ..tombstone };
+        let expected = mvccpb::Event { r#type: EventType::Delete.into(), kv: Some(kv), prev_kv: None };
         assert_eq!(on_the_wire(&event, None), expected);
     }
 

@@ -43,9 +43,7 @@ pub(crate) fn fan_out(
     let (mut queued, mut refused, mut unreadable) = (0, Vec::new(), Vec::new());
     let mut deferred = Vec::new();
     for range in responses(events, limits.response_bytes) {
-        let revision = events
-            .get(range.end)
-            .map_or(header.revision, |next| next.revision - 1);
+        let revision = events.get(range.end).map_or(header.revision, |next| next.revision - 1);
         let header = ResponseHeader { revision, ..header };
         let mut bodies = Bodies::new(&events[range], limits.fan_out_bytes(), prev);
         let first_refused = refused.len();
@@ -89,12 +87,7 @@ pub(crate) fn fan_out(
             remove_from_index(index, watchers, key);
         }
     }
-    FannedOut {
-        responses: queued,
-        refused,
-        unreadable,
-        deferred,
-    }
+    FannedOut { responses: queued, refused, unreadable, deferred }
 }
 
 /// Removes a watcher from the index that it is in.
@@ -109,11 +102,7 @@ pub(crate) fn remove_from_index(index: &mut Index, watchers: &mut Slab<Watcher>,
 impl Watcher {
     /// Queues one response, in pieces if it is large; `false` when the outbox is full.
     fn send(&self, header: ResponseHeader, events: Bytes, count: u32, limits: &Limits) -> bool {
-        let head = WatchResponse {
-            header: Some(header),
-            watch_id: self.id,
-            ..Default::default()
-        };
+        let head = WatchResponse { header: Some(header), watch_id: self.id, ..Default::default() };
         let frame = Frame::new(head, events, count);
         if self.options.fragment {
             self.outbox.push(frame.fragments(limits.fragment_bytes))
@@ -203,10 +192,7 @@ impl<'a, 'p> Bodies<'a, 'p> {
     fn list(&self, hits: &[Hit], watcher: &Watcher) -> Vec<usize> {
         let concerns =
             |event: &Event| event.revision >= watcher.next_revision && watcher.options.wants(event.kind);
-        hits.iter()
-            .map(|hit| hit.event)
-            .filter(|&event| concerns(&self.events[event]))
-            .collect()
+        hits.iter().map(|hit| hit.event).filter(|&event| concerns(&self.events[event])).collect()
     }
 
     fn defer(&mut self, hits: &[Hit], key: usize, watcher: &Watcher, header: ResponseHeader) -> Deferred {
@@ -239,12 +225,7 @@ impl<'a, 'p> Bodies<'a, 'p> {
             [event] => self.encode(event, with_prev),
             _ => self.join(list, with_prev),
         };
-        Some(Body {
-            events,
-            count,
-            first_revision,
-            last_revision,
-        })
+        Some(Body { events, count, first_revision, last_revision })
     }
 
     fn join(&mut self, list: Vec<usize>, with_prev: bool) -> Result<Bytes, NotEncoded> {
@@ -292,8 +273,6 @@ impl Memo {
         if watcher.next_revision > bodies.events[hits[0].event].revision {
             return bodies.body(hits, watcher);
         }
-        self.0[watcher.options.body_kind()]
-            .get_or_insert_with(|| bodies.body(hits, watcher))
-            .clone()
+        self.0[watcher.options.body_kind()].get_or_insert_with(|| bodies.body(hits, watcher)).clone()
     }
 }

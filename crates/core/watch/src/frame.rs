@@ -25,10 +25,7 @@ pub struct Frame {
 impl Frame {
     /// A response without events.
     pub(crate) fn control(head: WatchResponse) -> Self {
-        Frame {
-            head,
-            ..Frame::default()
-        }
+        Frame { head, ..Frame::default() }
     }
 
     /// A response with `count` encoded events.
@@ -67,10 +64,7 @@ impl Frame {
         if self.encoded_len() < max_bytes {
             return vec![self];
         }
-        let head = WatchResponse {
-            fragment: true,
-            ..self.head
-        };
+        let head = WatchResponse { fragment: true, ..self.head };
         let room = max_bytes.saturating_sub(head.encoded_len());
         let mut frames = Vec::new();
         let mut rest = self.events;
@@ -80,27 +74,13 @@ impl Frame {
                 let events = rest.split_to(end);
                 let revision = first_revision(rest.slice(..len)) - 1;
                 let header = head.header.map(|header| ResponseHeader { revision, ..header });
-                frames.push(Frame::new(
-                    WatchResponse {
-                        header,
-                        ..head.clone()
-                    },
-                    events,
-                    count,
-                ));
+                frames.push(Frame::new(WatchResponse { header, ..head.clone() }, events, count));
                 (end, count) = (0, 0);
             }
             end += len;
             count += 1;
         }
-        frames.push(Frame::new(
-            WatchResponse {
-                fragment: false,
-                ..head
-            },
-            rest,
-            count,
-        ));
+        frames.push(Frame::new(WatchResponse { fragment: false, ..head }, rest, count));
         frames
     }
 }
@@ -175,10 +155,7 @@ mod tests {
             ..Default::default()
         };
         WatchResponse {
-            header: Some(ResponseHeader {
-                revision: 9,
-                ..Default::default()
-            }),
+            header: Some(ResponseHeader { revision: 9, ..Default::default() }),
             watch_id: 300,
             events: sizes.iter().map(event).collect(),
             ..Default::default()

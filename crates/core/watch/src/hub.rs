@@ -60,10 +60,7 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Options {
-            limits: Limits::default(),
-            progress_interval_ms: 10 * 60 * 1000,
-        }
+        Options { limits: Limits::default(), progress_interval_ms: 10 * 60 * 1000 }
     }
 }
 
@@ -72,10 +69,7 @@ impl Options {
     /// that the members of a cluster do not send notifications at the same time.
     pub fn with_progress_interval(self, interval_ms: u64, chance: u64) -> Self {
         let jitter_ms = chance % (interval_ms / 10).max(1);
-        Options {
-            progress_interval_ms: interval_ms.saturating_add(jitter_ms),
-            ..self
-        }
+        Options { progress_interval_ms: interval_ms.saturating_add(jitter_ms), ..self }
     }
 }
 
@@ -123,20 +117,11 @@ impl Hub {
     /// A hub for a store at `revision`, compacted at `compacted`. `waker` is woken when
     /// [`collect`](Self::collect) has something to do.
     pub fn new(header: HeaderFields, revision: i64, compacted: i64, options: Options, waker: Waker) -> Self {
-        let HeaderFields {
-            cluster_id,
-            member_id,
-            raft_term,
-        } = header;
+        let HeaderFields { cluster_id, member_id, raft_term } = header;
         Hub {
             options,
             opener: Opener::new(options.limits, waker),
-            header: ResponseHeader {
-                cluster_id,
-                member_id,
-                revision,
-                raft_term,
-            },
+            header: ResponseHeader { cluster_id, member_id, revision, raft_term },
             compacted,
             streams: BTreeMap::new(),
             watchers: Slab::new(),
@@ -182,9 +167,7 @@ impl Hub {
 
     /// The ranges of the watchers in these slots, as `key` and `range_end` of a request. Some slots are free.
     pub fn ranges(&self, slots: Range<usize>) -> impl Iterator<Item = (&[u8], &[u8])> {
-        slots
-            .filter_map(|slot| self.watchers.get(slot))
-            .map(|watcher| watcher.range.to_wire())
+        slots.filter_map(|slot| self.watchers.get(slot)).map(|watcher| watcher.range.to_wire())
     }
 
     /// Number of slots for watchers.
@@ -210,10 +193,7 @@ impl Hub {
     /// hub's, and "from now on" must not include changes that the client has already seen.
     pub fn create(&mut self, stream: StreamId, request: Create, current: i64) {
         let now = current.max(self.revision());
-        let header = ResponseHeader {
-            revision: now,
-            ..self.header
-        };
+        let header = ResponseHeader { revision: now, ..self.header };
         let Some(to) = self.streams.get_mut(&stream) else {
             return;
         };
@@ -259,11 +239,7 @@ impl Hub {
     pub fn refuse(&mut self, stream: StreamId, error: ErrorKind) {
         if let Some(to) = self.streams.get(&stream) {
             // This is how Go formats a status, and etcd sends the formatted text here.
-            let reason = format!(
-                "rpc error: code = {} desc = {}",
-                error.code().name(),
-                error.text()
-            );
+            let reason = format!("rpc error: code = {} desc = {}", error.code().name(), error.text());
             to.outbox.push_unbounded(refusal(self.header, reason));
         }
     }
@@ -277,12 +253,8 @@ impl Hub {
         if key.is_none() && !from.lost.remove(&watch_id) {
             return;
         }
-        let head = WatchResponse {
-            header: Some(self.header),
-            watch_id,
-            canceled: true,
-            ..Default::default()
-        };
+        let head =
+            WatchResponse { header: Some(self.header), watch_id, canceled: true, ..Default::default() };
         from.outbox.push_unbounded(Frame::control(head));
         if let Some(key) = key {
             self.drop_watcher(key);
@@ -347,12 +319,7 @@ impl Hub {
         }
         let seen = events.partition_point(|event| event.revision <= self.header.revision);
         self.header.revision = revision;
-        let FannedOut {
-            responses,
-            refused,
-            unreadable,
-            deferred,
-        } = fan_out(
+        let FannedOut { responses, refused, unreadable, deferred } = fan_out(
             &mut self.index,
             &mut self.watchers,
             &events[seen..],
@@ -476,14 +443,8 @@ impl Hub {
     pub fn next_job(&self) -> Option<CatchUp> {
         let from = self.ready.next()?;
         let limits = &self.options.limits;
-        let upto = self
-            .revision()
-            .min(from.saturating_add(limits.catch_up_revisions - 1));
-        Some(CatchUp {
-            from,
-            upto,
-            max_bytes: limits.catch_up_bytes,
-        })
+        let upto = self.revision().min(from.saturating_add(limits.catch_up_revisions - 1));
+        Some(CatchUp { from, upto, max_bytes: limits.catch_up_bytes })
     }
 
     /// Delivers history to all watchers that need it.
@@ -499,19 +460,11 @@ impl Hub {
             let watcher = &mut self.watchers[key];
             watcher.place = index.insert(&watcher.range, key);
         }
-        let FannedOut {
-            refused,
-            unreadable,
-            deferred,
-            ..
-        } = fan_out(
+        let FannedOut { refused, unreadable, deferred, .. } = fan_out(
             &mut index,
             &mut self.watchers,
             &history.events[..end],
-            ResponseHeader {
-                revision: reached,
-                ..self.header
-            },
+            ResponseHeader { revision: reached, ..self.header },
             &self.options.limits,
             prev_kv,
         );
@@ -600,10 +553,7 @@ impl Hub {
     fn cancel_compacted(&mut self, key: usize) {
         let watcher = self.remove_watcher(key);
         watcher.outbox.push_unbounded(Frame::control(WatchResponse {
-            header: Some(ResponseHeader {
-                revision: 0,
-                ..self.header
-            }),
+            header: Some(ResponseHeader { revision: 0, ..self.header }),
             watch_id: watcher.id,
             canceled: true,
             compact_revision: self.compacted,
@@ -642,11 +592,7 @@ impl Hub {
     /// Cancels the watchers of a stream whose next revision is compacted.
     fn cancel_all_compacted(&mut self, id: StreamId) {
         while let Some(stream) = self.streams.get_mut(&id) {
-            let lost = stream
-                .behind
-                .first()
-                .copied()
-                .filter(|&(next, _)| next < self.compacted);
+            let lost = stream.behind.first().copied().filter(|&(next, _)| next < self.compacted);
             let Some((next, key)) = lost else {
                 return stream.rank(&mut self.ready);
             };
@@ -706,11 +652,7 @@ fn refusal(header: ResponseHeader, cancel_reason: String) -> Frame {
 }
 
 fn progress(header: ResponseHeader, watch_id: i64) -> Frame {
-    Frame::control(WatchResponse {
-        header: Some(header),
-        watch_id,
-        ..Default::default()
-    })
+    Frame::control(WatchResponse { header: Some(header), watch_id, ..Default::default() })
 }
 
 /// Ends all streams, so that their readers do not wait for a hub that no longer exists.
@@ -731,21 +673,12 @@ impl Hub {
         let ensure = |holds: bool, what: &str| if holds { Ok(()) } else { Err(what.to_owned()) };
         let mut listed = 0;
         for (&id, stream) in &self.streams {
-            ensure(
-                self.ticks.contains(&(stream.next_tick_ms, id)),
-                "every stream has a scheduled tick",
-            )?;
-            ensure(
-                stream.ranked == stream.extent(),
-                "the rank of a stream matches its watchers",
-            )?;
+            ensure(self.ticks.contains(&(stream.next_tick_ms, id)), "every stream has a scheduled tick")?;
+            ensure(stream.ranked == stream.extent(), "the rank of a stream matches its watchers")?;
             let in_order = stream
                 .ranked
                 .is_none_or(|extent| self.ready.has(id, extent) && extent.lowest >= self.compacted);
-            ensure(
-                in_order,
-                "a ranked stream is in the ready queue and needs no compacted revision",
-            )?;
+            ensure(in_order, "a ranked stream is in the ready queue and needs no compacted revision")?;
             let mut behind = 0;
             for (watch_id, &key) in &stream.watchers {
                 let watcher = self.watchers.get(key).ok_or("a listed watcher exists")?;
@@ -765,40 +698,23 @@ impl Hub {
                     )?;
                     behind += 1;
                 }
-                ensure(
-                    !stream.lost.contains(watch_id),
-                    "the id of a lost watcher is not in use",
-                )?;
+                ensure(!stream.lost.contains(watch_id), "the id of a lost watcher is not in use")?;
             }
-            ensure(
-                behind == stream.behind.len(),
-                "only a stream's own watchers are listed as catching up",
-            )?;
+            ensure(behind == stream.behind.len(), "only a stream's own watchers are listed as catching up")?;
             ensure(
                 stream.notified.iter().all(|&key| self.watchers.contains(key)),
                 "notified watchers exist",
             )?;
             listed += stream.watchers.len();
         }
-        let synced = self
-            .watchers
-            .iter()
-            .filter(|(_, watcher)| watcher.is_synced)
-            .count();
+        let synced = self.watchers.iter().filter(|(_, watcher)| watcher.is_synced).count();
         ensure(listed == self.watchers.len(), "every watcher belongs to a stream")?;
         ensure(
             self.future.iter().all(|&(_, key)| self.watchers.contains(key)),
             "watchers with a start in the future exist",
         )?;
-        ensure(
-            synced == self.index.len(),
-            "the index contains exactly the synced watchers",
-        )?;
-        let ranked = self
-            .streams
-            .values()
-            .filter(|stream| stream.ranked.is_some())
-            .count();
+        ensure(synced == self.index.len(), "the index contains exactly the synced watchers")?;
+        let ranked = self.streams.values().filter(|stream| stream.ranked.is_some()).count();
         ensure(self.ready.len() == Some(ranked), "only ranked streams are ready")
     }
 }

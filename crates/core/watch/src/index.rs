@@ -51,10 +51,7 @@ impl Index {
         let members = &mut self.groups[group];
         members.push(member);
         self.len += 1;
-        Place {
-            group,
-            slot: members.len() - 1,
-        }
+        Place { group, slot: members.len() - 1 }
     }
 
     /// Removes the watcher of `range` at `place`. Returns the watcher that has moved there, if any.

@@ -103,11 +103,7 @@ fn balance(mut node: Box<Node>) -> Box<Node> {
         if height(&node.children[side]) > height(&node.children[1 - side]) + 1 {
             node.children[side] = node.children[side].take().map(|tall| {
                 let leans_inward = height(&tall.children[1 - side]) > height(&tall.children[side]);
-                if leans_inward {
-                    rotate(tall, 1 - side)
-                } else {
-                    tall
-                }
+                if leans_inward { rotate(tall, 1 - side) } else { tall }
             });
             return rotate(node, side);
         }
@@ -117,11 +113,7 @@ fn balance(mut node: Box<Node>) -> Box<Node> {
 
 fn insert(link: Link, new: Box<Node>) -> Box<Node> {
     let Some(mut node) = link else { return new };
-    let side = if node.compare(&new.range) == Ordering::Less {
-        LEFT
-    } else {
-        RIGHT
-    };
+    let side = if node.compare(&new.range) == Ordering::Less { LEFT } else { RIGHT };
     node.children[side] = Some(insert(node.children[side].take(), new));
     balance(node)
 }

@@ -84,9 +84,6 @@ impl Limits {
 
     /// Derives the size from which responses are fragmented from the server's `--max-request-bytes`.
     pub fn with_max_request_bytes(self, max_request_bytes: usize) -> Self {
-        Limits {
-            fragment_bytes: max_request_bytes.saturating_add(FRAGMENT_SLACK_BYTES),
-            ..self
-        }
+        Limits { fragment_bytes: max_request_bytes.saturating_add(FRAGMENT_SLACK_BYTES), ..self }
     }
 }

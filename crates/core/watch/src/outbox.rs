@@ -62,29 +62,18 @@ impl Opener {
             sent_events: AtomicU64::new(0),
             counted_bytes: AtomicUsize::new(0),
         };
-        Opener {
-            limits,
-            signals: Arc::new(signals),
-            runtime_waker: None,
-        }
+        Opener { limits, signals: Arc::new(signals), runtime_waker: None }
     }
 
     /// An opener for streams that are read on the runtime of `runtime_waker`.
     pub fn on(self, runtime_waker: RuntimeWaker) -> Self {
-        Opener {
-            runtime_waker: Some(runtime_waker),
-            ..self
-        }
+        Opener { runtime_waker: Some(runtime_waker), ..self }
     }
 
     /// The two ends of a new stream.
     pub fn open(&self) -> (Outbox, Frames) {
         let id = StreamId(self.signals.next_id.fetch_add(1, Relaxed));
-        let Opener {
-            limits,
-            signals,
-            runtime_waker,
-        } = self.clone();
+        let Opener { limits, signals, runtime_waker } = self.clone();
         let outbox = Outbox(Arc::new(Shared {
             id,
             limits,
@@ -224,19 +213,13 @@ impl Queue {
     }
 
     fn add(&mut self, frame: Frame, signals: &Signals) {
-        signals
-            .pending_events
-            .fetch_add(frame.event_count().into(), Relaxed);
+        signals.pending_events.fetch_add(frame.event_count().into(), Relaxed);
         self.bytes += cost(&frame);
         self.frames.push_back(frame);
     }
 
     fn clear(&mut self, signals: &Signals) {
-        let events: u64 = self
-            .frames
-            .drain(..)
-            .map(|frame| u64::from(frame.event_count()))
-            .sum();
+        let events: u64 = self.frames.drain(..).map(|frame| u64::from(frame.event_count())).sum();
         signals.pending_events.fetch_sub(events, Relaxed);
         (self.frames, self.bytes) = (VecDeque::new(), 0);
         (self.after_parts, self.converting) = (None, None);
@@ -304,11 +287,7 @@ impl Outbox {
     pub(crate) fn count(&self, events: Vec<u8>) -> Bytes {
         let (bytes, signals) = (events.len() * self.weight(), self.0.signals.clone());
         signals.counted_bytes.fetch_add(bytes, SeqCst);
-        Bytes::from_owner(Counted {
-            events,
-            bytes,
-            signals,
-        })
+        Bytes::from_owner(Counted { events, bytes, signals })
     }
 
     /// Like [`push`](Self::push), for a response whose parts follow. The queue is full until [`end_parts`](Self::end_parts).
@@ -428,13 +407,7 @@ pub struct Frames(Outbox);
 impl Frames {
     /// The next response. An error is always the last item.
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame, ErrorKind>>> {
-        let Shared {
-            id,
-            limits,
-            signals,
-            queue,
-            ..
-        } = &*self.0.0;
+        let Shared { id, limits, signals, queue, .. } = &*self.0.0;
         let mut queue = lock(queue);
         queue.converting = None;
         let Some(frame) = queue.frames.pop_front() else {
@@ -484,9 +457,7 @@ impl futures_core::Stream for Frames {
 
 impl Drop for Frames {
     fn drop(&mut self) {
-        let Shared {
-            id, signals, queue, ..
-        } = &*self.0.0;
+        let Shared { id, signals, queue, .. } = &*self.0.0;
         let mut queue = lock(queue);
         queue.clear(signals);
         queue.end = Some(End::Gone);

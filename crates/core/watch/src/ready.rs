@@ -63,18 +63,12 @@ impl Ready {
 
     /// A stream with a watcher whose next revision is below `revision`.
     pub fn below(&self, revision: i64) -> Option<StreamId> {
-        self.by_lowest
-            .first()
-            .filter(|&&(lowest, _)| lowest < revision)
-            .map(|&(_, id)| id)
+        self.by_lowest.first().filter(|&&(lowest, _)| lowest < revision).map(|&(_, id)| id)
     }
 
     /// The streams with a watcher whose next revision is at most `revision`.
     pub fn upto(&self, revision: i64) -> Vec<StreamId> {
-        self.by_lowest
-            .range(..=(revision, StreamId::MAX))
-            .map(|&(_, id)| id)
-            .collect()
+        self.by_lowest.range(..=(revision, StreamId::MAX)).map(|&(_, id)| id).collect()
     }
 
     /// Whether stream `id` is registered with `extent`.

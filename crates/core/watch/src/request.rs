@@ -74,9 +74,7 @@ impl EventOptions {
     /// A number below eight for each combination of options that affects which bytes a watcher gets.
     pub fn body_kind(self) -> usize {
         let options = [self.no_put, self.no_delete, self.prev_kv];
-        options
-            .into_iter()
-            .fold(0, |bits, option| bits << 1 | usize::from(option))
+        options.into_iter().fold(0, |bits, option| bits << 1 | usize::from(option))
     }
 }
 
@@ -86,11 +84,7 @@ impl From<WatchCreateRequest> for Create {
     fn from(request: WatchCreateRequest) -> Self {
         let filters = |wanted: FilterType| request.filters().any(|filter| filter == wanted);
         let (no_put, no_delete) = (filters(FilterType::Noput), filters(FilterType::Nodelete));
-        let key = if request.key.is_empty() {
-            b"\0"
-        } else {
-            request.key.as_ref()
-        };
+        let key = if request.key.is_empty() { b"\0" } else { request.key.as_ref() };
         // The bytes are copied, because a watcher may live for months and must not keep the request's buffer
         // in memory.
         let own = |bytes: &[u8]| Bytes::copy_from_slice(bytes);
@@ -113,27 +107,15 @@ mod tests {
 
     fn parse(key: &'static [u8], range_end: &'static [u8], filters: Vec<i32>) -> Create {
         let (key, range_end) = (key.into(), range_end.into());
-        WatchCreateRequest {
-            key,
-            range_end,
-            filters,
-            ..Default::default()
-        }
-        .into()
+        WatchCreateRequest { key, range_end, filters, ..Default::default() }.into()
     }
 
     #[test]
     fn watch_range_is_parsed_from_the_wire_form() {
-        assert_eq!(
-            parse(b"", b"", vec![]).range,
-            KeyRange::One(Bytes::from_static(b"\0"))
-        );
+        assert_eq!(parse(b"", b"", vec![]).range, KeyRange::One(Bytes::from_static(b"\0")));
         assert_eq!(parse(b"", b"\0", vec![]).range, KeyRange::All);
         assert_eq!(parse(b"a", b"\0", vec![]).range, KeyRange::From("a".into()));
-        assert_eq!(
-            parse(b"a", b"b", vec![]).range,
-            KeyRange::Span("a".into(), "b".into())
-        );
+        assert_eq!(parse(b"a", b"b", vec![]).range, KeyRange::Span("a".into(), "b".into()));
     }
 
     #[test]

@@ -120,12 +120,7 @@ mod tests {
         let waker = Waker::from(runtime.clone());
         let mut waker_task = pin!(runtime_waker.clone().run());
         for (wakers, while_held, in_all) in [(0, 0, 0), (1, 0, 1), (HELD_MAX - 1, 0, 1), (HELD_MAX, 1, 1)] {
-            assert!(
-                waker_task
-                    .as_mut()
-                    .poll(&mut Context::from_waker(&waker))
-                    .is_pending()
-            );
+            assert!(waker_task.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
             runtime_waker.hold();
             (0..wakers).for_each(|_| runtime_waker.wake(tasks.clone().into()));
             assert_eq!(runtime.0.load(Ordering::Relaxed), while_held);
@@ -140,12 +135,7 @@ mod tests {
         let runtime_waker = RuntimeWaker::default();
         runtime_waker.wake(task.clone().into());
         let mut waker_task = pin!(runtime_waker.run());
-        assert!(
-            waker_task
-                .as_mut()
-                .poll(&mut Context::from_waker(Waker::noop()))
-                .is_pending()
-        );
+        assert!(waker_task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         assert_eq!(task.0.load(Ordering::Relaxed), 1);
     }
 }

@@ -101,10 +101,8 @@ impl Archiver {
     /// Starts the threads. The member must have caught up.
     pub fn start(self: &Arc<Self>) {
         self.state.lock().is_uploading = true;
-        for (name, work) in [
-            ("archive-upload", Self::upload as fn(&Self)),
-            ("archive-upkeep", Self::keep_up),
-        ] {
+        for (name, work) in [("archive-upload", Self::upload as fn(&Self)), ("archive-upkeep", Self::keep_up)]
+        {
             let archiver = self.clone();
             let run = move || archiver.state.run(|| work(&archiver));
             match std::thread::Builder::new().name(name.to_owned()).spawn(run) {
@@ -137,10 +135,7 @@ impl Archiver {
         request: &ArchiveReadRequest,
         send: &mut dyn FnMut(ArchiveReadResponse) -> bool,
     ) -> Result<(), Error> {
-        let history = self
-            .state
-            .retry(READY_WAIT, || self.state.lock().archived())?
-            .history;
+        let history = self.state.retry(READY_WAIT, || self.state.lock().archived())?.history;
         // A revision that was just compacted may not be uploaded yet, so the read waits for it. Retrying is
         // harmless, because a missing revision is refused before any message is sent. That is not true of a
         // time.
@@ -213,9 +208,8 @@ impl Archiver {
         if let Some(opened) = self.opened.get() {
             return Ok(opened);
         }
-        let attempt = pending
-            .take()
-            .unwrap_or_else(|| storage::open(self.config.url.clone(), &self.replica.config));
+        let attempt =
+            pending.take().unwrap_or_else(|| storage::open(self.config.url.clone(), &self.replica.config));
         let result = storage::wait(&attempt, storage::OPEN_WAIT);
         *pending = matches!(result, Err(Error::NoResponse)).then_some(attempt);
         let ((bucket, is_in_data_dir), settings) = (result?, self.settings());
@@ -276,9 +270,7 @@ impl Archiver {
                 upkeep.step(member, uploader)
             });
             let mut state = self.state.lock();
-            let is_due = state
-                .computed_at
-                .is_none_or(|at| at.elapsed() >= state.status_pause);
+            let is_due = state.computed_at.is_none_or(|at| at.elapsed() >= state.status_pause);
             // A round of upkeep outdates the status. After a repair, though, the status waits for its pause
             // to end, so that a repair that does not help is not repeated at once.
             let is_outdated = result == Ok(true) && repair == Repair::None;
@@ -335,10 +327,7 @@ impl Archiver {
             is_connected: &|id| replica.peers.active_since(MemberId(id)).is_some(),
             records: &|| self.ask_peers(),
             proceed: &proceed,
-            clock: &|| Now {
-                secs: moment::secs(SystemTime::now()),
-                uptime: replica.started.elapsed(),
-            },
+            clock: &|| Now { secs: moment::secs(SystemTime::now()), uptime: replica.started.elapsed() },
         };
         work(&member)
     }
@@ -361,10 +350,7 @@ pub async fn limit_hold(archiver: Arc<Archiver>) {
             continue;
         };
         let is_full = is_disk_full
-            || replica
-                .config
-                .quota_backend_bytes
-                .is_some_and(|quota| replica.store.size() > quota / 4 * 3);
+            || replica.config.quota_backend_bytes.is_some_and(|quota| replica.store.size() > quota / 4 * 3);
         full_since = is_full.then(|| full_since.unwrap_or_else(Instant::now));
         if bytes > HELD_BYTES_MAX
             || full_since.is_some_and(|since: Instant| since.elapsed() >= HOLD_WHILE_FULL)

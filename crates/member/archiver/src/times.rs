@@ -57,11 +57,7 @@ impl Times {
         let marks = marks.unwrap_or_default();
         let last = marks.last().copied().unwrap_or_default();
         Times {
-            file: Mutex::new(file.map(|file| MarkFile {
-                file,
-                records: marks.len(),
-                last,
-            })),
+            file: Mutex::new(file.map(|file| MarkFile { file, records: marks.len(), last })),
             timeline: Mutex::new(marks.into_iter().collect()),
         }
     }
@@ -83,10 +79,7 @@ impl Times {
         drop(timeline);
         let end = start + marks.len();
         let written = file.write_at(&[IoSlice::new(&encode(&marks))], (start * RECORD_BYTES) as u64);
-        if written
-            .and_then(|()| file.set_len((end * RECORD_BYTES) as u64))
-            .is_ok()
-        {
+        if written.and_then(|()| file.set_len((end * RECORD_BYTES) as u64)).is_ok() {
             (*records, *last) = (end, marks.last().copied().unwrap_or(*last));
         }
     }
@@ -106,20 +99,10 @@ pub struct Timekeeper {
 fn add_mark(keeper: &Timekeeper, secs: i64) -> bool {
     let mut timeline = keeper.times.timeline.lock();
     let commit = keeper.replica.store.appended();
-    let mark = Mark {
-        secs,
-        revision: commit.revision,
-        index: commit.applied_index,
-    };
-    let has_changed = timeline
-        .marks()
-        .next_back()
-        .is_none_or(|last| Mark { secs, ..last } != mark);
+    let mark = Mark { secs, revision: commit.revision, index: commit.applied_index };
+    let has_changed = timeline.marks().next_back().is_none_or(|last| Mark { secs, ..last } != mark);
     timeline.push(mark);
-    let archived = keeper
-        .archiver
-        .as_ref()
-        .map_or(i64::MAX, |archiver| archiver.revision());
+    let archived = keeper.archiver.as_ref().map_or(i64::MAX, |archiver| archiver.revision());
     timeline.forget_before(commit.compact_revision.min(archived));
     has_changed
 }
@@ -204,33 +187,18 @@ mod tests {
         assert_eq!(second(7001, 7020, None).await, None, "the member lags");
         assert_eq!(second(7001, 7020, Some(Err(ErrorKind::Timeout))).await, None);
         assert_eq!(second(7600, 7601, Some(Ok(()))).await, None, "the timer was late");
-        assert_eq!(
-            second(7001, 9001, Some(Ok(()))).await,
-            None,
-            "the process was paused"
-        );
-        assert_eq!(
-            second(7001, 3001, Some(Ok(()))).await,
-            None,
-            "the clock was set back"
-        );
+        assert_eq!(second(7001, 9001, Some(Ok(()))).await, None, "the process was paused");
+        assert_eq!(second(7001, 3001, Some(Ok(()))).await, None, "the clock was set back");
     }
 
     #[test]
     fn times_survive_a_restart_also_after_the_clock_was_set_back() {
         let dir = tempfile::tempdir().unwrap();
-        let config = Config {
-            data_dir: dir.path().into(),
-            ..Config::default()
-        };
+        let config = Config { data_dir: dir.path().into(), ..Config::default() };
         std::fs::create_dir_all(config.member_dir().join("kv")).unwrap();
         let times = Times::open(&config);
         for (secs, revision) in [(10, 1), (11, 2), (900, 3), (12, 4), (13, 5)] {
-            times.timeline.lock().push(Mark {
-                secs,
-                revision,
-                index: 0,
-            });
+            times.timeline.lock().push(Mark { secs, revision, index: 0 });
             times.save();
             assert_eq!(*Times::open(&config).timeline.lock(), *times.timeline.lock());
         }

@@ -67,9 +67,7 @@ pub fn token_in(headers: &HeaderMap) -> Option<&str> {
 /// Whether the client wants an error instead of a response from a member without a leader.
 #[inline]
 pub fn requires_leader(head: &Head) -> bool {
-    head.metadata()
-        .get("hasleader")
-        .is_some_and(|value| value == "true")
+    head.metadata().get("hasleader").is_some_and(|value| value == "true")
 }
 
 /// The client's IP address. `None` for calls that did not arrive over the network.
@@ -167,11 +165,7 @@ impl Access {
     pub fn new(replica: Arc<Replica>, tokens: TokenProvider) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let passwords = Passwords::new(replica.config.bcrypt_cost, cores);
-        Access {
-            replica,
-            tokens,
-            passwords,
-        }
+        Access { replica, tokens, passwords }
     }
 
     /// Checks a call that learners reject. It also fails if the client requires a leader and there is none.
@@ -193,11 +187,7 @@ impl Access {
 
     #[inline]
     pub fn refuse_learner(&self) -> Result<(), Status> {
-        if self.replica.is_learner() {
-            Err(status(ErrorKind::NotSupportedForLearner))
-        } else {
-            Ok(())
-        }
+        if self.replica.is_learner() { Err(status(ErrorKind::NotSupportedForLearner)) } else { Ok(()) }
     }
 
     /// Verifies a password and returns the auth revision at which it was the user's.
@@ -285,9 +275,7 @@ impl Access {
         let (_, index) = token.split_once('.')?;
         let number: Index = index.parse().ok()?;
         let known = self.replica.status.wait_applied(number.saturating_add(1));
-        tokio::time::timeout(self.replica.request_timeout(), known)
-            .await
-            .ok()?;
+        tokio::time::timeout(self.replica.request_timeout(), known).await.ok()?;
         // Take the auth state before the token is resolved. Any later change that invalidates the token also
         // makes this auth revision outdated.
         let auth = self.replica.status.auth();
@@ -335,10 +323,7 @@ impl Access {
     #[inline]
     pub fn may_read(&self, identity: &Principal, range: &KeyRange) -> Result<(), ErrorKind> {
         if self.replica.status.auth_enabled() {
-            self.replica
-                .status
-                .auth()
-                .permit(identity, auth::Access::Read, range)
+            self.replica.status.auth().permit(identity, auth::Access::Read, range)
         } else {
             Ok(())
         }
@@ -358,10 +343,6 @@ impl Access {
     /// Combines a user with the state needed to check requests that affect more than one range.
     #[inline]
     pub fn caller<'a>(&'a self, auth: &'a Auth, identity: &'a Principal) -> Caller<'a> {
-        Caller {
-            auth,
-            identity,
-            lessor: &self.replica.lessor,
-        }
+        Caller { auth, identity, lessor: &self.replica.lessor }
     }
 }

@@ -146,10 +146,7 @@ impl Record {
             // A login ignores any token, because its user is the one whose password was right.
             _ if method == "Authenticate" => None,
             Some(token) => Some(Credential::Token(token.to_owned())),
-            None => certificate
-                .clone()
-                .filter(|_| may_name_user)
-                .map(Credential::Certificate),
+            None => certificate.clone().filter(|_| may_name_user).map(Credential::Certificate),
         };
         Some(Record(Arc::new(Shared {
             log: log.clone(),
@@ -262,28 +259,17 @@ impl Shared {
         let mut line = Line::default();
         let since_epoch = self.began.duration_since(UNIX_EPOCH).unwrap_or_default();
         line.add("time", logging::timestamp(since_epoch));
-        line.add_name(
-            "user",
-            &state.user.or_else(|| self.claimed_user()).unwrap_or_default(),
-        );
-        line.add_name(
-            "certificate",
-            self.certificate.as_deref().unwrap_or_default().as_bytes(),
-        );
+        line.add_name("user", &state.user.or_else(|| self.claimed_user()).unwrap_or_default());
+        line.add_name("certificate", self.certificate.as_deref().unwrap_or_default().as_bytes());
         let address = self.address.map(|address| address.to_canonical().to_string());
         line.add("address", address.unwrap_or_default());
         line.add("via", format!("{:?}", self.via).to_lowercase());
         line.add("method", self.method);
-        state
-            .details
-            .name_login(|name| self.log.access.replica.status.auth().has_user(name));
+        state.details.name_login(|name| self.log.access.replica.status.auth().has_user(name));
         state.details.write(&mut line);
         let response = state.response.unwrap_or_else(|| Status::cancelled(""));
         let is_abandoned = matches!(response.code(), Code::Cancelled | Code::DeadlineExceeded);
-        let result = state
-            .proposal
-            .filter(|_| is_abandoned && self.kind == Kind::Single)
-            .unwrap_or(response);
+        let result = state.proposal.filter(|_| is_abandoned && self.kind == Kind::Single).unwrap_or(response);
         line.add("result", types::CODE_NAMES[result.code() as usize]);
         // The text of an internal error is left out, because it may quote parts of a message, such as a
         // value.
@@ -297,11 +283,7 @@ impl Shared {
     }
 
     fn claimed_user(&self) -> Option<Bytes> {
-        match self
-            .credential
-            .as_ref()
-            .filter(|_| self.log.access.replica.status.auth_enabled())?
-        {
+        match self.credential.as_ref().filter(|_| self.log.access.replica.status.auth_enabled())? {
             Credential::Token(token) => self.log.access.known_user(token),
             Credential::Certificate(name) => Some(Bytes::copy_from_slice(name.as_bytes())),
         }
@@ -347,11 +329,7 @@ pub fn expiries(audit: Audit) -> impl Fn(LeaseId, &ProposalResult) + Sync {
         if let Some(record) = Record::of_member(&audit, "LeaseExpire") {
             record.describe(&LeaseRevokeRequest { id: lease.0 });
             record.completed(result);
-            record.end(
-                &result
-                    .as_ref()
-                    .map_or_else(|error| status(*error), |_| Status::ok("")),
-            );
+            record.end(&result.as_ref().map_or_else(|error| status(*error), |_| Status::ok("")));
         }
     }
 }
@@ -361,11 +339,7 @@ pub fn write_metrics(audit: &Audit, out: &mut Text) {
     let Some(AuditLog { output: log, .. }) = audit.0.as_deref() else {
         return;
     };
-    out.family(
-        "keelson_audit_lines_total",
-        "counter",
-        "Calls that were written to the audit log.",
-    );
+    out.family("keelson_audit_lines_total", "counter", "Calls that were written to the audit log.");
     out.sample(log.written() as f64);
     let help = "Calls that are missing in the audit log, because its output was too slow or has failed.";
     out.family("keelson_audit_dropped_total", "counter", help);

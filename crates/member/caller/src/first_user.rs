@@ -134,18 +134,9 @@ async fn attempt(first: &FirstUser, password: &Password) -> Result<(), ErrorKind
     }
     let role = AuthRoleAddRequest { name: ROOT.into() };
     propose(first, "RoleAdd", role, |entry| &mut entry.auth_role_add).await?;
-    let grant = AuthUserGrantRoleRequest {
-        user: ROOT.into(),
-        role: ROOT.into(),
-    };
-    propose(first, "UserGrantRole", grant, |entry| {
-        &mut entry.auth_user_grant_role
-    })
-    .await?;
-    propose(first, "AuthEnable", AuthEnableRequest {}, |entry| {
-        &mut entry.auth_enable
-    })
-    .await?;
+    let grant = AuthUserGrantRoleRequest { user: ROOT.into(), role: ROOT.into() };
+    propose(first, "UserGrantRole", grant, |entry| &mut entry.auth_user_grant_role).await?;
+    propose(first, "AuthEnable", AuthEnableRequest {}, |entry| &mut entry.auth_enable).await?;
     tracing::info!("created user root and enabled authentication");
     Ok(())
 }
@@ -173,11 +164,8 @@ async fn propose<R: Subject>(
     let mut entry = InternalRaftRequest::default();
     *field(&mut entry) = Some(request);
     let witness = record.as_ref().map(|record| record as &dyn Witness);
-    let result = first
-        .replica
-        .propose_as(Proposer::user(Principal::default(), witness), entry)
-        .await
-        .map(drop);
+    let result =
+        first.replica.propose_as(Proposer::user(Principal::default(), witness), entry).await.map(drop);
     if let Some(record) = &record {
         record.end_with(&result.map_err(status));
     }

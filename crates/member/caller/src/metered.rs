@@ -37,11 +37,7 @@ pub struct Telemetry {
 
 impl From<Arc<Metrics>> for Telemetry {
     fn from(metrics: Arc<Metrics>) -> Self {
-        Telemetry {
-            metrics,
-            tracer: None,
-            audit: Audit::default(),
-        }
+        Telemetry { metrics, tracer: None, audit: Audit::default() }
     }
 }
 
@@ -138,11 +134,8 @@ impl Metered {
                 &mut stale.insert((version.map(<[u8]>::to_vec), clients)).1
             }
         };
-        let (kind, calls) = if method.is_unary() {
-            ("unary", &clients.unary)
-        } else {
-            ("stream", &clients.stream)
-        };
+        let (kind, calls) =
+            if method.is_unary() { ("unary", &clients.unary) } else { ("stream", &clients.stream) };
         let family = &self.telemetry.metrics.server_client_requests_total;
         calls.get_or_init(|| family.with(&[kind, clients.version])).inc();
     }
@@ -169,10 +162,7 @@ fn client_label(version: Option<&[u8]>) -> &'static str {
         Some([b'.', patch @ ..]) => !patch.is_empty() && patch.iter().all(u8::is_ascii_digit),
         _ => false,
     };
-    CLIENT_VERSIONS
-        .into_iter()
-        .find(|known| is_of(known))
-        .unwrap_or(OTHER_VERSION)
+    CLIENT_VERSIONS.into_iter().find(|known| is_of(known)).unwrap_or(OTHER_VERSION)
 }
 
 impl Clone for Metered {
@@ -222,11 +212,7 @@ impl DirectCalls for Metered {
 
     fn call_stream(&self, method: DirectMethod, head: Head, body: RequestBody) -> DirectCall {
         let counts = self.telemetry.metrics.grpc.find(method.path());
-        self.direct().call_stream(
-            method,
-            head,
-            MeteredBody::request(counts, CallBody::Network(body)),
-        )
+        self.direct().call_stream(method, head, MeteredBody::request(counts, CallBody::Network(body)))
     }
 }
 
@@ -268,9 +254,7 @@ mod tests {
             let frames = self.0().into_iter().map(Ok::<_, Infallible>);
             Box::pin(async move {
                 request.into_body().collect().await.unwrap();
-                Ok(Response::new(Body::new(StreamBody::new(
-                    futures_util::stream::iter(frames),
-                ))))
+                Ok(Response::new(Body::new(StreamBody::new(futures_util::stream::iter(frames)))))
             })
         }
     }
@@ -282,29 +266,18 @@ mod tests {
             .header("client-api-version", version)
             .body(CallBody::Local(Body::new(Full::new(Bytes::from(message(10))))))
             .unwrap();
-        let response = Metered::new(Arc::new(Responder(frames)), metrics.clone().into())
-            .call(request)
-            .await
-            .unwrap();
+        let response =
+            Metered::new(Arc::new(Responder(frames)), metrics.clone().into()).call(request).await.unwrap();
         response.into_body().collect().await.unwrap();
     }
 
     #[tokio::test(flavor = "current_thread")]
     async fn rpc_metrics_count_calls_messages_and_status() {
-        let config = Config {
-            extensive_metrics: true,
-            ..Config::default()
-        };
+        let config = Config { extensive_metrics: true, ..Config::default() };
         let metrics = Arc::new(Metrics::new(&config));
-        call(&metrics, "/etcdserverpb.KV/Put", "3.7", || {
-            vec![data(), trailers("0")]
-        })
-        .await;
+        call(&metrics, "/etcdserverpb.KV/Put", "3.7", || vec![data(), trailers("0")]).await;
         call(&metrics, "/etcdserverpb.KV/Put", "3.7", || vec![trailers("14")]).await;
-        call(&metrics, "/v3lockpb.Lock/Lock", "3.7", || {
-            vec![data(), trailers("0")]
-        })
-        .await;
+        call(&metrics, "/v3lockpb.Lock/Lock", "3.7", || vec![data(), trailers("0")]).await;
         call(&metrics, "/nobody/Knows", "3.7", || vec![trailers("12")]).await;
         let text = metrics.encode();
         let put = "grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"}";
@@ -361,13 +334,7 @@ mod tests {
         let metrics = Arc::new(Metrics::new(&Config::default()));
         let response = || vec![trailers("0")];
         for i in 0..1000 {
-            call(
-                &metrics,
-                "/etcdserverpb.KV/Put",
-                &format!("made-up-{i}"),
-                response,
-            )
-            .await;
+            call(&metrics, "/etcdserverpb.KV/Put", &format!("made-up-{i}"), response).await;
         }
         call(&metrics, "/etcdserverpb.KV/Put", "3.7", response).await;
         let requests = &metrics.server_client_requests_total;

@@ -77,21 +77,12 @@ mod tests {
         let at = |secs| SystemTime::UNIX_EPOCH + Duration::from_secs(secs);
         slow.add(at(0), "Put", b"old", Duration::from_secs(100), None);
         for secs in 1..=100 {
-            slow.add(
-                at(3000 + secs),
-                "Range",
-                b"/\xff",
-                Duration::from_secs(secs),
-                None,
-            );
+            slow.add(at(3000 + secs), "Range", b"/\xff", Duration::from_secs(secs), None);
         }
         let report = slow.report(at(4000));
         // The old request has had a place until it was dropped.
         let last = report.last().unwrap();
-        assert_eq!(
-            (report.len(), report[0].took_secs, last.took_secs),
-            (KEPT_MAX - 1, 100.0, 52.0)
-        );
+        assert_eq!((report.len(), report[0].took_secs, last.took_secs), (KEPT_MAX - 1, 100.0, 52.0));
         assert!(report.iter().all(|request| request.key == "/\\xff"));
         let json = serde_json::to_value(&report[0]).unwrap();
         assert_eq!(json["time"], "1970-01-01T00:51:40Z");

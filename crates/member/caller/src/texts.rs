@@ -12,10 +12,7 @@ pub fn status(error: ErrorKind) -> Status {
         "request",
         "have the client send smaller ones, or raise --max-request-bytes or --max-txn-ops",
     );
-    if matches!(
-        error,
-        ErrorKind::RequestTooLarge | ErrorKind::TooManyOps | ErrorKind::NameTooLong
-    ) {
+    if matches!(error, ErrorKind::RequestTooLarge | ErrorKind::TooManyOps | ErrorKind::NameTooLong) {
         REQUEST.reached(None);
     }
     let (code, text) = error.parts();

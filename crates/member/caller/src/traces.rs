@@ -117,11 +117,7 @@ impl Tracer {
     fn begin(self: &Arc<Self>, trace_id: u128, name: &str, kind: SpanKind) -> ActiveSpan {
         let span_id = self.next_random().max(1);
         ActiveSpan {
-            context: TraceContext {
-                tracer: self.clone(),
-                trace_id,
-                span_id,
-            },
+            context: TraceContext { tracer: self.clone(), trace_id, span_id },
             started: Instant::now(),
             span: Box::new(Span {
                 trace_id: id(&trace_id.to_be_bytes()),
@@ -172,10 +168,7 @@ impl ActiveSpan {
     }
 
     pub fn event(&mut self, name: &str) {
-        self.span.events.push(Event {
-            time_unix_nano: self.now(),
-            name: name.to_owned(),
-        });
+        self.span.events.push(Event { time_unix_nano: self.now(), name: name.to_owned() });
     }
 
     pub fn attribute(&mut self, name: &str, value: Value) {
@@ -184,10 +177,7 @@ impl ActiveSpan {
 
     /// Marks the span as failed.
     pub fn fail(&mut self, message: &str) {
-        self.span.status = Some(Status {
-            message: message.to_owned(),
-            code: StatusCode::Error.into(),
-        });
+        self.span.status = Some(Status { message: message.to_owned(), code: StatusCode::Error.into() });
     }
 
     fn now(&self) -> u64 {
@@ -245,10 +235,7 @@ pub fn text(bytes: &[u8]) -> Value {
 }
 
 fn attribute(name: &str, value: Value) -> KeyValue {
-    KeyValue {
-        key: name.to_owned(),
-        value: Some(AnyValue { value: Some(value) }),
-    }
+    KeyValue { key: name.to_owned(), value: Some(AnyValue { value: Some(value) }) }
 }
 
 #[cfg(test)]
@@ -258,10 +245,7 @@ mod tests {
     const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-";
 
     fn tracer(sampling_per_million: u32) -> Arc<Tracer> {
-        let settings = Tracing {
-            sampling_per_million,
-            ..Tracing::default()
-        };
+        let settings = Tracing { sampling_per_million, ..Tracing::default() };
         Tracer::new(&settings, 7).0
     }
 
@@ -277,9 +261,7 @@ mod tests {
             let tracer = tracer(rate);
             assert!(tracer.begin_call(&headers("01"), "x").is_some());
             assert!(tracer.begin_call(&headers("00"), "x").is_none());
-            let kept = (0..10_000)
-                .filter(|_| tracer.begin_call(&HeaderMap::new(), "x").is_some())
-                .count();
+            let kept = (0..10_000).filter(|_| tracer.begin_call(&HeaderMap::new(), "x").is_some()).count();
             let expected = rate as usize / 100;
             assert!(kept.abs_diff(expected) < 300, "{kept} of 10000 at {rate}");
         }
@@ -289,10 +271,7 @@ mod tests {
     fn span_has_trace_and_parent_of_its_call() {
         let tracer = tracer(0);
         let call = tracer.begin_call(&headers("01"), "etcdserverpb.KV/Put").unwrap();
-        assert_eq!(
-            call.span.parent_span_id[..],
-            0xb7ad_6b71_6920_3331_u64.to_be_bytes()
-        );
+        assert_eq!(call.span.parent_span_id[..], 0xb7ad_6b71_6920_3331_u64.to_be_bytes());
         let mut head = Head::new(());
         head.extensions_mut().insert(call.context());
         let HandlerSpan(Some(mut put)) = begin_span(&head, "put", || [("key", text(&[b'k'; 5000]))]) else {

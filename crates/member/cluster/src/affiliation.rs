@@ -30,10 +30,7 @@ struct File {
 /// member remembers.
 fn flags(config: &Config) -> String {
     // With discovery, the list of members is known only during a start, so it is left out.
-    let listed = config
-        .discovery
-        .is_none()
-        .then(|| show_cluster(&config.initial_cluster));
+    let listed = config.discovery.is_none().then(|| show_cluster(&config.initial_cluster));
     let (state, token) = (config.initial_cluster_state, &config.initial_cluster_token);
     format!("{state:?} {token} {}", listed.unwrap_or_default())
 }

@@ -162,9 +162,7 @@ enum Contact {
 /// responds.
 pub fn begin(context: &Context) -> LocalBoxFuture<'_, Result<Bootstrap, BootstrapError>> {
     Box::pin(async move {
-        context
-            .waiting
-            .set("this member has no data, and looks for the other members");
+        context.waiting.set("this member has no data, and looks for the other members");
         let mut context = context.clone();
         if let Some(Discovery::Srv { domain, service_name }) = &context.config.discovery {
             let members = look_up_members(&context.config, domain, service_name).await?;
@@ -253,10 +251,7 @@ pub fn warn_if_flags_are_ignored(replica: &Replica) {
 
 /// Whether the cluster lists this member with other peer URLs than `--initial-advertise-peer-urls` gives.
 pub fn is_listed_with_other_urls(replica: &Replica) -> bool {
-    let (membership, advertised) = (
-        &replica.status.replicated().membership,
-        replica.config.peer_urls(),
-    );
+    let (membership, advertised) = (&replica.status.replicated().membership, replica.config.peer_urls());
     let own = membership.get(replica.id);
     own.is_some_and(|own| BTreeSet::from_iter(&own.peer_urls) != BTreeSet::from_iter(&advertised))
 }
@@ -280,21 +275,14 @@ async fn look_up_members(
         domain: domain.to_owned(),
         service_name: service_name.to_owned(),
         name: config.name.clone(),
-        advertised: config
-            .initial_advertise_peer_urls
-            .iter()
-            .filter_map(address)
-            .collect(),
+        advertised: config.initial_advertise_peer_urls.iter().filter_map(address).collect(),
     };
     let cluster = srv::initial_cluster(&Dns::system(), &query).await?;
     parse_initial_cluster(&cluster).map_err(BootstrapError::DiscoveredUrl)
 }
 
 fn with_members(config: &Config, initial_cluster: InitialCluster) -> Config {
-    Config {
-        initial_cluster,
-        ..config.clone()
-    }
+    Config { initial_cluster, ..config.clone() }
 }
 
 /// Combines the entries that the members have registered with the discovery service. They are untrusted
@@ -304,10 +292,7 @@ fn parse_registrations(members: &[String]) -> Result<InitialCluster, BootstrapEr
     for member in members {
         for (name, urls) in parse_initial_cluster(member).map_err(BootstrapError::DiscoveredUrl)? {
             if cluster.insert(name.clone(), urls).is_some() {
-                return Err(BootstrapError::DiscoveredNameTwice {
-                    name,
-                    cluster: members.join(","),
-                });
+                return Err(BootstrapError::DiscoveredNameTwice { name, cluster: members.join(",") });
             }
         }
     }
@@ -338,24 +323,13 @@ async fn finds_cluster(context: &Context, config: &Config, founder: &Bootstrap) 
     if config.join_timeout.is_none() {
         return false;
     }
-    let query = ReportQuery {
-        wants_all: true,
-        ..ReportQuery::before_start(context, RUNNING_TIMEOUT, false)
-    };
+    let query = ReportQuery { wants_all: true, ..ReportQuery::before_start(context, RUNNING_TIMEOUT, false) };
     let (urls, mut reminder) = (other_peer_urls(&context.config), Reminder::new(Instant::now()));
     loop {
         let received = query.send(&urls).await;
-        let reports = || {
-            received
-                .reports
-                .iter()
-                .filter(|it| it.has_replayed != Some(false))
-        };
+        let reports = || received.reports.iter().filter(|it| it.has_replayed != Some(false));
         let is_restored = |it: &PeerReport| {
-            matches!(
-                it.lineage.and_then(LineageIdentity::origin),
-                Some(Origin::Backup { .. })
-            )
+            matches!(it.lineage.and_then(LineageIdentity::origin), Some(Origin::Backup { .. }))
         };
         if let Some(report) = reports().find(|it| it.has_served()) {
             let lacks_id = report.members.iter().all(|member| member.id != founder.id);
@@ -411,9 +385,7 @@ async fn found_cluster(context: &Context, founder: Bootstrap) -> Result<Contact,
     // Usually no other member runs yet. Module `id_check` requests reports again before this member takes
     // part in raft.
     let urls = other_peer_urls(config);
-    let received = ReportQuery::before_start(context, STARTING_TIMEOUT, false)
-        .send(&urls)
-        .await;
+    let received = ReportQuery::before_start(context, STARTING_TIMEOUT, false).send(&urls).await;
     if let Err(refusal) = confirm_id(config, founder.id, founder.cluster_id, &received.reports) {
         return Ok(Contact::Rejoin(affiliate_refused(&refusal, urls)));
     }
@@ -436,30 +408,17 @@ fn confirm_id(
     cluster: ClusterId,
     reports: &[PeerReport],
 ) -> Result<bool, Refusal> {
-    confirm(
-        &unconfirmed_member(config, id, cluster, LocalData::Empty),
-        reports,
-    )
+    confirm(&unconfirmed_member(config, id, cluster, LocalData::Empty), reports)
 }
 
 /// The peer URLs of the other members in `--initial-cluster`.
 pub fn other_peer_urls(config: &Config) -> Vec<String> {
-    let others = config
-        .initial_cluster
-        .iter()
-        .filter(|(name, _)| **name != config.name);
-    others
-        .flat_map(|(_, urls)| urls)
-        .map(ToString::to_string)
-        .collect()
+    let others = config.initial_cluster.iter().filter(|(name, _)| **name != config.name);
+    others.flat_map(|(_, urls)| urls).map(ToString::to_string).collect()
 }
 
 pub fn founder_bootstrap(config: &Config) -> Bootstrap {
-    Bootstrap::of_new_cluster(
-        &config.name,
-        &config.initial_cluster,
-        &config.initial_cluster_token,
-    )
+    Bootstrap::of_new_cluster(&config.name, &config.initial_cluster, &config.initial_cluster_token)
 }
 
 /// Returns the IDs and members that follow from the flags, or `None` with `--initial-cluster-state=existing`.
@@ -498,9 +457,7 @@ async fn join_cluster(context: &Context) -> Result<Contact, BootstrapError> {
             Ok(contact) => return Ok(contact),
             Err(error) => error,
         };
-        let may_wait = config
-            .join_timeout
-            .is_some_and(|timeout| began.elapsed() < timeout);
+        let may_wait = config.join_timeout.is_some_and(|timeout| began.elapsed() < timeout);
         let Some(reason) = error.reason_to_wait().filter(|_| may_wait) else {
             return Err(error);
         };
@@ -570,9 +527,7 @@ fn find_added_member<'a>(
     config: &Config,
     reports: &'a [PeerReport],
 ) -> Result<(MemberId, &'a PeerReport), BootstrapError> {
-    let matches = reports
-        .iter()
-        .map(|it| Ok((match_members(config, &it.members)?, it)));
+    let matches = reports.iter().map(|it| Ok((match_members(config, &it.members)?, it)));
     let (found, mut failures): (Vec<_>, Vec<_>) = matches.partition(Result::is_ok);
     let mut found: BTreeMap<_, _> = found.into_iter().flatten().collect();
     if found.len() > 1 {
@@ -586,10 +541,7 @@ fn find_added_member<'a>(
 fn match_members(config: &Config, members: &[Member]) -> Result<MemberId, BootstrapError> {
     let listed = &config.initial_cluster;
     if members.len() != listed.len() {
-        return Err(BootstrapError::UnequalCount {
-            listed: listed.len(),
-            running: members.len(),
-        });
+        return Err(BootstrapError::UnequalCount { listed: listed.len(), running: members.len() });
     }
     let mut own = None;
     for member in members {
@@ -620,21 +572,14 @@ mod tests {
     }
 
     fn member(id: u64, url: &str) -> Member {
-        Member {
-            id: MemberId(id),
-            peer_urls: vec![url.into()],
-            ..Member::default()
-        }
+        Member { id: MemberId(id), peer_urls: vec![url.into()], ..Member::default() }
     }
 
     #[test]
     fn bootstrap_founders_compute_the_same_ids() {
         let cluster = "m1=http://127.0.0.1:1,m2=http://127.0.0.1:2,m3=http://127.0.0.1:3";
         let first = founder_bootstrap(&config_of(cluster));
-        let third = founder_bootstrap(&Config {
-            name: "m3".into(),
-            ..config_of(cluster)
-        });
+        let third = founder_bootstrap(&Config { name: "m3".into(), ..config_of(cluster) });
         assert_eq!(first.cluster_id, third.cluster_id);
         assert_eq!(first.members, third.members);
         assert_ne!(first.id, third.id);
@@ -643,20 +588,14 @@ mod tests {
     #[test]
     fn bootstrap_by_dns_begins_with_the_same_entries_on_all_founders() {
         let seen_by = |name: &str, cluster: &str| {
-            let config = Config {
-                name: name.into(),
-                ..config_of(cluster)
-            };
+            let config = Config { name: name.into(), ..config_of(cluster) };
             without_names(founder_bootstrap(&config))
         };
         let first = seen_by("m1", "m1=http://a:1,0=http://b:1,1=http://c:1");
         let third = seen_by("m3", "0=http://a:1,1=http://b:1,m3=http://c:1");
         assert_ne!(first.id, third.id);
         assert_eq!(first.cluster_id, third.cluster_id);
-        assert_eq!(
-            bootstrap_entries(&first.members),
-            bootstrap_entries(&third.members)
-        );
+        assert_eq!(bootstrap_entries(&first.members), bootstrap_entries(&third.members));
     }
 
     #[test]
@@ -689,13 +628,7 @@ mod tests {
         assert_eq!(match_members(&config, &running).unwrap(), MemberId(9));
 
         let unequal = match_members(&config, &running[..1]);
-        assert!(matches!(
-            unequal,
-            Err(BootstrapError::UnequalCount {
-                listed: 2,
-                running: 1
-            })
-        ));
+        assert!(matches!(unequal, Err(BootstrapError::UnequalCount { listed: 2, running: 1 })));
         let strangers = [member(7, "http://127.0.0.1:2"), member(9, "http://127.0.0.1:3")];
         let unknown = match_members(&config, &strangers);
         assert!(matches!(unknown, Err(BootstrapError::NoMatch(_))));
@@ -704,17 +637,9 @@ mod tests {
     #[test]
     fn bootstrap_ignores_reports_without_the_joining_member() {
         let config = config_of("m1=http://127.0.0.1:1,m2=http://127.0.0.1:2");
-        let report = |members: Vec<Member>| PeerReport {
-            cluster_id: ClusterId(5),
-            members,
-            ..PeerReport::default()
-        };
-        let added = |id| {
-            report(vec![
-                member(7, "http://127.0.0.1:2"),
-                member(id, "http://127.0.0.1:1"),
-            ])
-        };
+        let report =
+            |members: Vec<Member>| PeerReport { cluster_id: ClusterId(5), members, ..PeerReport::default() };
+        let added = |id| report(vec![member(7, "http://127.0.0.1:2"), member(id, "http://127.0.0.1:1")]);
         let behind = report(vec![member(7, "http://127.0.0.1:2")]);
         let id = |reports: &[PeerReport]| find_added_member(&config, reports).map(|(id, _)| id);
         assert_eq!(id(&[behind.clone(), added(9)]).unwrap(), MemberId(9));

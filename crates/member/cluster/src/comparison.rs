@@ -69,13 +69,9 @@ enum Reply {
 pub async fn run(replica: Arc<Replica>) {
     let now = || replica.started.elapsed();
     let mut schedule = Schedule::new(now(), random_seed());
-    let stored = RealDisk
-        .open(&difference_file(&replica))
-        .and_then(|file| disk::read_file(&*file));
-    if let Some(text) = stored
-        .ok()
-        .and_then(|bytes| String::from_utf8(bytes).ok())
-        .filter(|it| !it.is_empty())
+    let stored = RealDisk.open(&difference_file(&replica)).and_then(|file| disk::read_file(&*file));
+    if let Some(text) =
+        stored.ok().and_then(|bytes| String::from_utf8(bytes).ok()).filter(|it| !it.is_empty())
     {
         publish(&replica, Some(text));
         schedule.on_install(now());
@@ -119,10 +115,7 @@ async fn compare(replica: &Arc<Replica>, requested: Requested) -> bool {
         }
     };
     if !own.is_index_consistent {
-        tracing::error!(
-            "applied-index" = index,
-            "the key index of this member does not match its records"
-        );
+        tracing::error!("applied-index" = index, "the key index of this member does not match its records");
     }
     let own = to_digests(own);
     let replies = collect_replies(replica, own, index).await;
@@ -145,10 +138,7 @@ async fn compare(replica: &Arc<Replica>, requested: Requested) -> bool {
         return false;
     }
     match digests.iter().filter(|(id, _)| *id != replica.id).count() {
-        0 => tracing::info!(
-            "applied-index" = index,
-            "found no member to compare the contents with"
-        ),
+        0 => tracing::info!("applied-index" = index, "found no member to compare the contents with"),
         others => tracing::info!(
             "applied-index" = index,
             "number-of-peers-checked" = others,
@@ -159,10 +149,7 @@ async fn compare(replica: &Arc<Replica>, requested: Requested) -> bool {
     if is_confirmed && replica.comparisons.difference().is_some() {
         record(replica, None);
     }
-    is_confirmed
-        || !replies
-            .iter()
-            .any(|(_, it)| matches!(it, Reply::Pending | Reply::Unavailable))
+    is_confirmed || !replies.iter().any(|(_, it)| matches!(it, Reply::Pending | Reply::Unavailable))
 }
 
 /// Polls all voters until a majority agrees with this member, or none is still computing its digests.
@@ -203,10 +190,7 @@ fn describe(index: Index, verdicts: &[(Part, Verdict)]) -> Option<String> {
     };
     let parts: Vec<String> = verdicts.iter().filter_map(describe_part).collect();
     (!parts.is_empty()).then(|| {
-        let details = format!(
-            "at entry {index}, this member had {}. {CURE}",
-            parts.join(", and ")
-        );
+        let details = format!("at entry {index}, this member had {}. {CURE}", parts.join(", and "));
         doctor::Notice::ContentsDiffer.with_details(&details)
     })
 }
@@ -251,9 +235,8 @@ async fn read_contents(replica: &Arc<Replica>, requested: Requested) -> Result<C
 
 async fn request_digests(replica: &Replica, member: &Member, index: Index) -> Reply {
     let body = Bytes::from(index.to_string());
-    let response = MemberClient::of(replica)
-        .fetch(&member.peer_urls, CONTENTS_PATH, body, RESPONSE_TIMEOUT)
-        .await;
+    let response =
+        MemberClient::of(replica).fetch(&member.peer_urls, CONTENTS_PATH, body, RESPONSE_TIMEOUT).await;
     let Ok(response) = response else {
         return Reply::Unavailable;
     };

@@ -90,14 +90,8 @@ pub async fn hash_kv(replica: &Replica, headers: &HeaderMap, body: &[u8]) -> Res
     match own_hash(replica, request.revision).await {
         Ok(hash) => {
             let response = HashResponse {
-                header: HashHeader {
-                    revision: replica.mvcc.current(),
-                },
-                hash: if headers.contains_key(USER_AGENT) {
-                    hash.hash
-                } else {
-                    hash.without_bump_row
-                },
+                header: HashHeader { revision: replica.mvcc.current() },
+                hash: if headers.contains_key(USER_AGENT) { hash.hash } else { hash.without_bump_row },
                 compact_revision: hash.compact_revision,
                 hash_revision: hash.revision,
             };
@@ -122,10 +116,7 @@ pub fn own_hash(replica: &Replica, revision: i64) -> BoxFuture<'_, Result<HashKv
         let began = Instant::now();
         let mvcc = replica.mvcc.clone();
         let hash = tasks::run_blocking(move || mvcc.hash_kv(revision)).await;
-        replica
-            .metrics
-            .mvcc_hash_rev_duration_seconds
-            .observe_duration(began.elapsed());
+        replica.metrics.mvcc_hash_rev_duration_seconds.observe_duration(began.elapsed());
         hash.unwrap_or_else(|error| Err(mvcc::ReadError::Damaged(error.to_string()).into()))
     })
 }
@@ -244,18 +235,12 @@ async fn compare_with_peers(replica: &Replica, own: HashKv, mismatch: &str) -> b
         }
         let (revision, compacted) = (replica.mvcc.current(), replica.mvcc.compacted());
         let is_ahead = |it: &HashResponse| it.header.revision > revision || it.compact_revision > compacted;
-        let (hashes, members) = (
-            comparable_hashes((replica.id, own), &peers, is_ahead),
-            peers.len() + 1,
-        );
+        let (hashes, members) = (comparable_hashes((replica.id, own), &peers, is_ahead), peers.len() + 1);
         let verdict = compare_members(&hashes, members);
         if !is_undecided(&verdict, hashes.len(), members, round) {
             let is_final = verdict != Verdict::Equal || hashes.len() == members;
             raise_alarm(replica, mismatch, verdict).await;
-            tracing::info!(
-                "number-of-peers-checked" = hashes.len() - 1,
-                "finished peer corruption check"
-            );
+            tracing::info!("number-of-peers-checked" = hashes.len() - 1, "finished peer corruption check");
             return is_final;
         }
         tokio::time::sleep(UNDECIDED_PAUSE).await;
@@ -283,10 +268,7 @@ pub async fn check_compactions(replica: Arc<Replica>) {
                 break;
             }
         }
-        tracing::info!(
-            "number-of-hashes-checked" = compared,
-            "finished compaction hash check"
-        );
+        tracing::info!("number-of-hashes-checked" = compared, "finished compaction hash check");
     }
 }
 
@@ -294,20 +276,16 @@ pub async fn check_compactions(replica: Arc<Replica>) {
 async fn raise_alarm(replica: &Replica, what: &str, verdict: Verdict) {
     let (wrong, cure) = match verdict {
         Verdict::Equal => return,
-        Verdict::Wrong(wrong) => (
-            wrong,
-            "replace the member whose data differs, then run `etcdctl alarm disarm`",
-        ),
+        Verdict::Wrong(wrong) => {
+            (wrong, "replace the member whose data differs, then run `etcdctl alarm disarm`")
+        }
         Verdict::Undecided => (
             vec![MemberId(0)],
             "no quorum of members agrees: stop all, and compare their data with `etcdutl recover`",
         ),
     };
     for member in wrong {
-        let raised = AlarmMember {
-            member_id: member.0,
-            alarm: AlarmType::Corrupt.into(),
-        };
+        let raised = AlarmMember { member_id: member.0, alarm: AlarmType::Corrupt.into() };
         if replica.alarms().contains(&raised) {
             continue;
         }
@@ -316,10 +294,7 @@ async fn raise_alarm(replica: &Replica, what: &str, verdict: Verdict) {
             cure,
             "{what}; raising alarm CORRUPT"
         );
-        if let Err(error) = replica
-            .propose(alarm_request(AlarmAction::Activate, raised))
-            .await
-        {
+        if let Err(error) = replica.propose(alarm_request(AlarmAction::Activate, raised)).await {
             tracing::warn!(error = %error, "failed to raise alarm CORRUPT");
         }
     }
@@ -369,11 +344,7 @@ pub async fn check_state_hashes(replica: Arc<Replica>) {
 
 /// Logs the cure for an alarm CORRUPT that was raised before this process started.
 pub fn warn_about_alarm(replica: &Replica) {
-    for alarm in replica
-        .alarms()
-        .iter()
-        .filter(|it| it.alarm() == AlarmType::Corrupt)
-    {
+    for alarm in replica.alarms().iter().filter(|it| it.alarm() == AlarmType::Corrupt) {
         tracing::error!(
             "corrupt-member-id" = %MemberId(alarm.member_id),
             cure = "replace that member if the cluster still has it, then run `etcdctl alarm disarm`",
@@ -399,40 +370,24 @@ mod tests {
         let older: HashResponse =
             serde_json::from_str(r#"{"header":{"revision":9},"compact_revision":-1}"#).unwrap();
         assert_eq!((older.hash, older.hash_revision), (0, 0));
-        assert_eq!(
-            serde_json::to_string(&HashRequest { revision: 7 }).unwrap(),
-            r#"{"revision":7}"#
-        );
+        assert_eq!(serde_json::to_string(&HashRequest { revision: 7 }).unwrap(), r#"{"revision":7}"#);
     }
 
     #[test]
     fn corruption_check_repeats_undecided_rounds_up_to_a_limit() {
         assert!(is_undecided(&Verdict::Undecided, 2, 3, 0));
         assert!(!is_undecided(&Verdict::Undecided, 2, 3, UNDECIDED_ROUNDS_MAX));
-        assert!(
-            !is_undecided(&Verdict::Undecided, 2, 2, 0),
-            "nobody else can decide"
-        );
+        assert!(!is_undecided(&Verdict::Undecided, 2, 2, 0), "nobody else can decide");
         assert!(!is_undecided(&Verdict::Wrong(vec![MemberId(3)]), 2, 3, 0));
         assert!(!is_undecided(&Verdict::Equal, 1, 3, 0));
     }
 
     #[test]
     fn corruption_check_compares_only_hashes_of_the_same_history() {
-        let own = HashKv {
-            hash: 1,
-            revision: 9,
-            compact_revision: 5,
-            alternative: Some(7),
-            without_bump_row: 8,
-        };
-        let response = |hash, compact_revision| {
-            Some(HashResponse {
-                hash,
-                compact_revision,
-                ..Default::default()
-            })
-        };
+        let own =
+            HashKv { hash: 1, revision: 9, compact_revision: 5, alternative: Some(7), without_bump_row: 8 };
+        let response =
+            |hash, compact_revision| Some(HashResponse { hash, compact_revision, ..Default::default() });
         let peers = [
             (MemberId(2), response(2, 5)),
             (MemberId(3), response(3, 4)),

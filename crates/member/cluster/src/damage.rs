@@ -24,10 +24,7 @@ const DETAILS: &str = "this member has found damaged records, and returns errors
 
 /// Describes the damage for `/health` and `endpoint status`.
 pub fn notice(replica: &Replica) -> Option<String> {
-    replica
-        .store
-        .has_known_damage()
-        .then(|| Notice::DamagedStore.with_details(DETAILS))
+    replica.store.has_known_damage().then(|| Notice::DamagedStore.with_details(DETAILS))
 }
 
 /// Keeps the metric up to date, and transfers the leadership while the store is damaged.
@@ -82,27 +79,9 @@ mod tests {
         };
         let mut progress = BTreeMap::from([
             (MemberId(1), at(9)),
-            (
-                MemberId(2),
-                Progress {
-                    learner: true,
-                    ..at(9)
-                },
-            ),
-            (
-                MemberId(3),
-                Progress {
-                    recently_active: false,
-                    ..at(9)
-                },
-            ),
-            (
-                MemberId(4),
-                Progress {
-                    awaits_snapshot: true,
-                    ..at(1)
-                },
-            ),
+            (MemberId(2), Progress { learner: true, ..at(9) }),
+            (MemberId(3), Progress { recently_active: false, ..at(9) }),
+            (MemberId(4), Progress { awaits_snapshot: true, ..at(1) }),
         ]);
         assert_eq!(successor(MemberId(1), &progress), None);
         progress.extend([(MemberId(5), at(8)), (MemberId(6), at(7))]);

@@ -37,10 +37,7 @@ type Refusal = (StatusCode, String);
 
 /// Serves [`RECORDS_PATH`].
 pub async fn records(replica: &Arc<Replica>, headers: &HeaderMap, body: Bytes) -> HttpResponse {
-    respond(replica, headers, |replica| {
-        read_records(&replica.store, body).map_err(invalid)
-    })
-    .await
+    respond(replica, headers, |replica| read_records(&replica.store, body).map_err(invalid)).await
 }
 
 /// Serves [`STATE_PATH`].
@@ -52,16 +49,10 @@ pub async fn state(replica: &Arc<Replica>, headers: &HeaderMap, body: Bytes) -> 
     let is_current = is_same_lineage && replica.read_barrier().await.is_ok();
     respond(replica, headers, move |replica| {
         if !is_same_lineage {
-            return Err((
-                StatusCode::FORBIDDEN,
-                "the history is not known to be the same".to_owned(),
-            ));
+            return Err((StatusCode::FORBIDDEN, "the history is not known to be the same".to_owned()));
         }
         if !is_current {
-            return Err((
-                StatusCode::SERVICE_UNAVAILABLE,
-                "this member has no quorum".to_owned(),
-            ));
+            return Err((StatusCode::SERVICE_UNAVAILABLE, "this member has no quorum".to_owned()));
         }
         let recipient = decode_position(body).map_err(invalid)?;
         let finished = replica.compactions.finished();
@@ -113,10 +104,7 @@ fn admit(replica: &Replica, headers: &HeaderMap) -> Result<(), Refusal> {
     let replicated = replica.status.replicated();
     let is_member = peer::sender(headers).is_some_and(|id| replicated.membership.get(id).is_some());
     if cluster_id != Some(&replica.cluster_id.to_string()) || !is_member {
-        return Err((
-            StatusCode::FORBIDDEN,
-            "the sender is not a member of this cluster".to_owned(),
-        ));
+        return Err((StatusCode::FORBIDDEN, "the sender is not a member of this cluster".to_owned()));
     }
     let mut alarms = replicated.alarms.iter();
     if alarms.any(|it| it.alarm() == AlarmType::Corrupt && it.member_id == replica.id.0) {
@@ -133,8 +121,5 @@ fn invalid(error: impl ToString) -> Refusal {
 /// The error may contain file names, so it is logged but not sent to the caller.
 fn failed(error: impl std::fmt::Display) -> Refusal {
     tracing::warn!(%error, "cannot read the state for another member");
-    (
-        StatusCode::INTERNAL_SERVER_ERROR,
-        "cannot read the store".to_owned(),
-    )
+    (StatusCode::INTERNAL_SERVER_ERROR, "cannot read the store".to_owned())
 }

@@ -78,9 +78,7 @@ pub async fn ask_voters(replica: &Replica) -> QuorumSpace {
 }
 
 pub(crate) async fn store_size_of(replica: &Replica, member: &Member) -> Result<StoreSize, Unanswered> {
-    MemberClient::of(replica)
-        .get_json(member, STORE_SIZE_PATH, Bytes::new())
-        .await
+    MemberClient::of(replica).get_json(member, STORE_SIZE_PATH, Bytes::new()).await
 }
 
 /// Returns `None` if the member does not respond. etcd members do not report their disk, and count as having

@@ -57,12 +57,7 @@ impl<'a> IdCheck<'a> {
             }
             _ => Vec::new(),
         };
-        IdCheck {
-            replica,
-            waiting,
-            member,
-            urls: urls.into_iter().collect(),
-        }
+        IdCheck { replica, waiting, member, urls: urls.into_iter().collect() }
     }
 
     pub fn urls(&self) -> Vec<String> {
@@ -183,8 +178,7 @@ impl<'a> IdCheck<'a> {
         let (replica, member) = (self.replica, &self.member);
         let (own, others): (Vec<_>, Vec<_>) =
             replica.members().into_iter().partition(|it| it.id == member.id);
-        self.urls
-            .extend(others.into_iter().flat_map(|other| other.peer_urls));
+        self.urls.extend(others.into_iter().flat_map(|other| other.peer_urls));
         let has_moved = member.data == LocalData::UrlsChanged;
         let recorded = own.first().filter(|_| has_moved);
         let recorded_urls = recorded.map_or(&[][..], |recorded| &recorded.peer_urls);
@@ -196,11 +190,7 @@ impl<'a> IdCheck<'a> {
         let urls: Vec<String> = self.urls.iter().chain(recorded_urls).cloned().collect();
         let received = query.send(&urls).await;
         let of_founders = |report: &&PeerReport| !has_moved && report.cluster_id == member.cluster_id;
-        let listed = received
-            .reports
-            .iter()
-            .filter(of_founders)
-            .flat_map(PeerReport::other_urls);
+        let listed = received.reports.iter().filter(of_founders).flat_map(PeerReport::other_urls);
         self.urls.extend(listed.cloned());
         received
     }
@@ -213,9 +203,7 @@ pub fn wait_for_stalled_founding(replica: &Replica) -> LocalBoxFuture<'_, ()> {
     Box::pin(async move {
         while replica.lineages.identity().is_founding() {
             let leaderless = replica.status.wait_leaderless(replica.request_timeout());
-            let is_leaderless = tokio::time::timeout(2 * replica.request_timeout(), leaderless)
-                .await
-                .is_ok();
+            let is_leaderless = tokio::time::timeout(2 * replica.request_timeout(), leaderless).await.is_ok();
             let has_published = replica.may_have_published.load(Ordering::SeqCst);
             if is_leaderless && has_published && replica.lineages.identity().is_founding() {
                 tracing::info!(

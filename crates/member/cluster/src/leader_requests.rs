@@ -69,8 +69,7 @@ pub async fn renew_here(node: &Replica, id: LeaseId) -> Result<i64, ErrorKind> {
                 if renewed.clear_checkpoint {
                     // Before the client gets the response, because the next leader would use the checkpoint.
                     let term = node.status.raft().term;
-                    node.propose_as(Proposer::Leader(term), lease_checkpoints([(id, 0)]))
-                        .await?;
+                    node.propose_as(Proposer::Leader(term), lease_checkpoints([(id, 0)])).await?;
                 }
                 if node.lessor.lock().get(id).is_none() {
                     // It was revoked in the meantime.
@@ -101,11 +100,9 @@ pub fn time_to_live(
 ) -> BoxFuture<'_, Result<LeaseTimeToLiveResponse, ErrorKind>> {
     Box::pin(async move {
         match retry(node, || try_time_to_live(node, request)).await {
-            Err(ErrorKind::LeaseNotFound) => Ok(LeaseTimeToLiveResponse {
-                id: request.id,
-                ttl: -1,
-                ..Default::default()
-            }),
+            Err(ErrorKind::LeaseNotFound) => {
+                Ok(LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..Default::default() })
+            }
             response => response,
         }
     })
@@ -117,20 +114,14 @@ async fn try_time_to_live(
 ) -> Result<LeaseTimeToLiveResponse, AttemptError> {
     if node.status.raft().leads {
         failpoint::hit_async("beforeLookupWhenLeaseTimeToLive").await;
-        return time_to_live_here(node, request)
-            .await
-            .map_err(|error| match error {
-                ErrorKind::NotPrimary => AttemptError::Temporary,
-                error => AttemptError::Final(error),
-            });
+        return time_to_live_here(node, request).await.map_err(|error| match error {
+            ErrorKind::NotPrimary => AttemptError::Temporary,
+            error => AttemptError::Final(error),
+        });
     }
-    let request = LeaseInternalRequest {
-        lease_time_to_live_request: Some(request),
-    };
+    let request = LeaseInternalRequest { lease_time_to_live_request: Some(request) };
     let response: LeaseInternalResponse = post_lease_request(node, "/leases/internal", &request).await?;
-    response
-        .lease_time_to_live_response
-        .ok_or(AttemptError::Temporary)
+    response.lease_time_to_live_response.ok_or(AttemptError::Temporary)
 }
 
 /// Like [`time_to_live`], on this member, which must be the leader.
@@ -147,11 +138,8 @@ pub async fn time_to_live_here(
     }
     let lessor = node.lessor.lock();
     let lease = lessor.time_to_live(LeaseId(id), node.now_ms())?;
-    let keys = if keys {
-        lessor.keys(LeaseId(id)).map(|key| key.to_vec().into()).collect()
-    } else {
-        Vec::new()
-    };
+    let keys =
+        if keys { lessor.keys(LeaseId(id)).map(|key| key.to_vec().into()).collect() } else { Vec::new() };
     Ok(LeaseTimeToLiveResponse {
         header: Some(node.header(0)),
         id,
@@ -183,14 +171,8 @@ async fn try_promote(node: &Replica, token: Option<&str>, id: MemberId) -> Resul
         return Ok(members.iter().map(Member::from).collect());
     }
     let text = String::from_utf8_lossy(&body);
-    let known = [
-        ErrorKind::MemberNotFound,
-        ErrorKind::MemberNotLearner,
-        ErrorKind::LearnerNotReady,
-    ];
-    let refusal = known
-        .into_iter()
-        .find(|error| text.contains(promotion_text(*error)));
+    let known = [ErrorKind::MemberNotFound, ErrorKind::MemberNotLearner, ErrorKind::LearnerNotReady];
+    let refusal = known.into_iter().find(|error| text.contains(promotion_text(*error)));
     Err(refusal.map_or(AttemptError::Temporary, AttemptError::Final))
 }
 
@@ -267,13 +249,7 @@ async fn post_to_leader(
         request = request.header(AUTHORIZATION, token);
     }
     let response = MemberClient::of(node)
-        .call(
-            &leader.peer_urls,
-            request,
-            body,
-            node.request_timeout(),
-            RESPONSE_BYTES_MAX,
-        )
+        .call(&leader.peer_urls, request, body, node.request_timeout(), RESPONSE_BYTES_MAX)
         .await
         .map_err(|_| AttemptError::Temporary)?;
     Ok((response.status(), response.into_body()))
@@ -292,21 +268,12 @@ mod tests {
 
     /// The only member of a cluster, with a lease of ten minutes.
     async fn member_with_lease(dir: &std::path::Path) -> Running {
-        let config = Config {
-            data_dir: dir.join("data"),
-            ..Config::default()
-        };
+        let config = Config { data_dir: dir.join("data"), ..Config::default() };
         let running = crate::test_member::start(config);
         let replica = &running.replica;
         replica.status.wait_leader().await;
-        let lease_grant = Some(LeaseGrantRequest {
-            ttl: 600,
-            id: LEASE.0,
-        });
-        let request = InternalRaftRequest {
-            lease_grant,
-            ..Default::default()
-        };
+        let lease_grant = Some(LeaseGrantRequest { ttl: 600, id: LEASE.0 });
+        let request = InternalRaftRequest { lease_grant, ..Default::default() };
         replica.propose(request).await.unwrap();
         running
     }

@@ -26,10 +26,7 @@ pub async fn promote_when_ready(replica: Arc<Replica>, context: Context) {
     loop {
         tasks::next_period(INTERVAL).await;
         let replicated = replica.status.replicated();
-        let mut learners = replicated
-            .membership
-            .members()
-            .filter(|member| member.promote_when_ready);
+        let mut learners = replicated.membership.members().filter(|member| member.promote_when_ready);
         let Some(learner) = learners.next().map(|learner| learner.id) else {
             continue;
         };

@@ -85,11 +85,7 @@ pub fn notices(replica: &Replica) -> Vec<String> {
         replica.leader().is_none() && bootstrap::is_listed_with_other_urls(replica);
     let texts = [
         has_no_leader_for_its_urls.then(|| OTHER_URLS.to_owned()),
-        replica
-            .status
-            .raft()
-            .contradicted
-            .then(|| CONTRADICTED.to_owned()),
+        replica.status.raft().contradicted.then(|| CONTRADICTED.to_owned()),
         meetings::notice(replica),
         damage::notice(replica),
         replica.comparisons.difference(),

@@ -36,14 +36,8 @@ async fn ask_members(replica: &Arc<Replica>) {
     }
     let began = replica.lineages.begin_asking();
     let others = replica.other_members();
-    let urls: Vec<String> = others
-        .iter()
-        .flat_map(|member| member.peer_urls.clone())
-        .collect();
-    let mut reports = ReportQuery::of(replica, RUNNING_TIMEOUT, true)
-        .send(&urls)
-        .await
-        .reports;
+    let urls: Vec<String> = others.iter().flat_map(|member| member.peer_urls.clone()).collect();
+    let mut reports = ReportQuery::of(replica, RUNNING_TIMEOUT, true).send(&urls).await.reports;
     let lists_this = |report: &PeerReport| report.members.iter().any(|member| member.id == replica.id);
     reports
         .retain(|report| report.is_current && report.cluster_id == replica.cluster_id && lists_this(report));

@@ -89,10 +89,7 @@ async fn judge_callers(replica: &Replica) -> Option<PeerReport> {
         }
     };
     let (meetings, reports): (Vec<Meeting>, Vec<_>) = judged.into_iter().flatten().unzip();
-    let yields_to = meetings
-        .iter()
-        .zip(reports)
-        .find(|(it, _)| it.reaction == Reaction::Yield);
+    let yields_to = meetings.iter().zip(reports).find(|(it, _)| it.reaction == Reaction::Yield);
     let yields_to = yields_to.and_then(|(_, report)| report);
     set_meetings(replica, meetings);
     yields_to
@@ -131,52 +128,33 @@ async fn judge(replica: &Replica, other: Contact) -> Option<(Meeting, Option<Pee
         let has_url = member.peer_urls.iter().any(|url| other.urls.contains(url));
         member.id != replica.id && (member.id == other.id || has_url)
     });
-    let reaction = report.as_ref().map_or(Reaction::Report, |it| {
-        called.reaction(it, is_other_written, is_member)
-    });
+    let reaction =
+        report.as_ref().map_or(Reaction::Report, |it| called.reaction(it, is_other_written, is_member));
     if reaction != Reaction::Report {
         replica.status.set_halted(true);
     }
     if let Some(report) = report.as_ref().filter(|_| reaction == Reaction::Halt) {
         // A sole voter calls no other member, so without this call the other cluster would never learn of the
         // conflict.
-        replica
-            .peers
-            .transport()
-            .introduce(&report.url, STARTING_TIMEOUT)
-            .await;
+        replica.peers.transport().introduce(&report.url, STARTING_TIMEOUT).await;
     }
-    let is_gone = report
-        .as_ref()
-        .is_some_and(|report| called.is_of_own_member(report));
+    let is_gone = report.as_ref().is_some_and(|report| called.is_of_own_member(report));
     let listed = report.as_ref().and_then(PeerReport::at_own_urls);
     let lists_this = listed.is_some_and(|it| it.id == replica.id || it.name == called.name);
     let matters =
         !other.is_of_other_cluster || (is_member || lists_this) && !is_gone || reaction != Reaction::Report;
     let listed_id = listed.map(|it| it.id).filter(|_| called.is_sole_voter);
-    matters.then_some((
-        Meeting {
-            other,
-            reaction,
-            listed_id,
-        },
-        report,
-    ))
+    matters.then_some((Meeting { other, reaction, listed_id }, report))
 }
 
 fn set_meetings(replica: &Replica, meetings: Vec<Meeting>) {
-    let halts = meetings
-        .iter()
-        .any(|meeting| meeting.reaction != Reaction::Report);
+    let halts = meetings.iter().any(|meeting| meeting.reaction != Reaction::Report);
     if replica.status.is_halted() && !halts {
         // No client could renew a lease during the halt. So all leases get their full time again, as after a
         // lost quorum.
         let mut lessor = replica.lessor.lock();
         if lessor.is_primary() {
-            lessor.promote(
-                replica.now_ms(),
-                replica.config.election_timeout.as_millis() as u64,
-            );
+            lessor.promote(replica.now_ms(), replica.config.election_timeout.as_millis() as u64);
         }
     }
     replica.status.set_halted(halts);
@@ -223,27 +201,16 @@ fn cure(meeting: &Meeting) -> String {
     let removal = meeting.listed_id.map(|id| {
         format!("If this member is a cluster of its own, run `etcdctl member remove {id}` in the other one. If not: ")
     });
-    format!(
-        "{} {}{CHOICES}",
-        doctor::CHOOSE_HISTORY,
-        removal.unwrap_or_default()
-    )
+    format!("{} {}{CHOICES}", doctor::CHOOSE_HISTORY, removal.unwrap_or_default())
 }
 
 fn describe(summary: Option<&Summary>) -> String {
-    let Some(Summary {
-        identity,
-        revision,
-        keys,
-        ..
-    }) = summary
-    else {
+    let Some(Summary { identity, revision, keys, .. }) = summary else {
         return "a history of etcd or of an older release".to_owned();
     };
     let time = |lineage: &Lineage| {
-        let time = i64::try_from(lineage.founded_secs)
-            .ok()
-            .and_then(|secs| jiff::Timestamp::from_second(secs).ok());
+        let time =
+            i64::try_from(lineage.founded_secs).ok().and_then(|secs| jiff::Timestamp::from_second(secs).ok());
         time.unwrap_or_default()
     };
     let founded = match identity {
@@ -270,10 +237,8 @@ mod tests {
     #[tokio::test]
     async fn raft_messages_of_a_member_whose_state_was_refused_are_dropped() {
         let dir = tempfile::tempdir().unwrap();
-        let running = crate::test_member::start(Config {
-            data_dir: dir.path().join("data"),
-            ..Config::default()
-        });
+        let running =
+            crate::test_member::start(Config { data_dir: dir.path().join("data"), ..Config::default() });
         let (lineages, leader) = (&running.replica.lineages, MemberId(7));
         lineages.admit(leader, vec!["http://127.0.0.1:1".into()], None);
         lineages.confirmers().add(leader, true);

@@ -44,11 +44,7 @@ pub enum Unanswered {
 
 impl MemberClient {
     pub fn new(cluster_id: ClusterId, client: Client) -> Self {
-        MemberClient {
-            cluster_id,
-            client,
-            sender: None,
-        }
+        MemberClient { cluster_id, client, sender: None }
     }
 
     /// The client of a running member, which shows its lineage as it is now. Members of another one refuse
@@ -64,17 +60,9 @@ impl MemberClient {
     /// The client of a member that has a log, but cannot start.
     pub fn of_stopped(cluster_id: ClusterId, id: MemberId, lineage: Lineage, client: Client) -> Self {
         // Only the identity is known without a store.
-        let summary = Summary {
-            identity: LineageIdentity::Known(lineage),
-            revision: 0,
-            keys: 0,
-            is_written: true,
-        };
-        MemberClient {
-            cluster_id,
-            client,
-            sender: Some((id, summary)),
-        }
+        let summary =
+            Summary { identity: LineageIdentity::Known(lineage), revision: 0, keys: 0, is_written: true };
+        MemberClient { cluster_id, client, sender: Some((id, summary)) }
     }
 
     /// Sends a GET request to the member with these peer URLs. Tries them in order until one returns a
@@ -83,16 +71,8 @@ impl MemberClient {
     /// Responses of another cluster count as failures. A server has a member's URL but not its data if an
     /// operator has confused their directories, and the corruption checks would raise an alarm.
     pub async fn get(&self, urls: &[String], path: &str, body: Bytes) -> Result<(StatusCode, Bytes), String> {
-        let response = self.call(
-            urls,
-            json_request(path),
-            body,
-            RESPONSE_TIMEOUT,
-            RESPONSE_BYTES_MAX,
-        );
-        response
-            .await
-            .map(|response| (response.status(), response.into_body()))
+        let response = self.call(urls, json_request(path), body, RESPONSE_TIMEOUT, RESPONSE_BYTES_MAX);
+        response.await.map(|response| (response.status(), response.into_body()))
     }
 
     /// Like [`get`](Self::get), for a path that only Keelson has and that returns JSON.
@@ -118,8 +98,7 @@ impl MemberClient {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Response<Bytes>, String> {
-        self.call(urls, json_request(path), body, timeout, DATA_BYTES_MAX)
-            .await
+        self.call(urls, json_request(path), body, timeout, DATA_BYTES_MAX).await
     }
 
     /// Like [`get`](Self::get), for any request.
@@ -134,9 +113,7 @@ impl MemberClient {
         let mut request = request.header(CLUSTER_ID, self.cluster_id.to_string());
         if let Some((id, summary)) = self.sender {
             let summary = serde_json::to_string(&summary).unwrap_or_default();
-            request = request
-                .header(LINEAGE_HEADER, summary)
-                .header(SERVER_FROM, id.to_string());
+            request = request.header(LINEAGE_HEADER, summary).header(SERVER_FROM, id.to_string());
         }
         let request = request.body(body).map_err(|error| error.to_string())?;
         let mut failure = "the member has no peer URL".to_owned();

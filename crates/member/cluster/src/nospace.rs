@@ -46,9 +46,7 @@ pub async fn clear_when_all_have_room(replica: Arc<Replica>) {
         let alarms = replica.alarms();
         // etcd 3.5 forgets alarm CORRUPT when NOSPACE is cleared, so nothing is cleared while both are
         // active.
-        let is_corrupt = alarms
-            .iter()
-            .any(|alarm| alarm.alarm != AlarmType::Nospace as i32);
+        let is_corrupt = alarms.iter().any(|alarm| alarm.alarm != AlarmType::Nospace as i32);
         if !raft.leads || alarms.is_empty() || is_corrupt {
             timer = RoomTimer::default();
             reported.clear();
@@ -57,9 +55,7 @@ pub async fn clear_when_all_have_room(replica: Arc<Replica>) {
         }
         let stores = store_sizes(&replica, &alarms).await;
         report_members_without_room(&stores, &mut reported);
-        let is_any_disk_full = stores
-            .iter()
-            .any(|(_, store)| store.is_some_and(|store| store.is_disk_full));
+        let is_any_disk_full = stores.iter().any(|(_, store)| store.is_some_and(|store| store.is_disk_full));
         let lacks_disk_space = is_any_disk_full && ask_voters(&replica).await != QuorumSpace::Enough;
         if lacks_disk_space && !lacked_disk_space {
             tracing::info!("alarm NOSPACE stays until a quorum has free disk space");
@@ -89,9 +85,7 @@ async fn clear(replica: &Replica, term: Term, alarms: Vec<AlarmMember>) -> Resul
 
 /// Logs which members keep the alarm active, whenever that has changed.
 fn report_members_without_room(stores: &[(MemberId, Option<StoreSize>)], reported: &mut Vec<MemberId>) {
-    let blocking = stores
-        .iter()
-        .filter(|(_, store)| !store.is_some_and(|store| store.has_room()));
+    let blocking = stores.iter().filter(|(_, store)| !store.is_some_and(|store| store.has_room()));
     let members: Vec<MemberId> = blocking.clone().map(|(id, _)| *id).collect();
     if members == *reported {
         return;
@@ -122,10 +116,9 @@ async fn store_sizes(replica: &Replica, alarms: &[AlarmMember]) -> Vec<(MemberId
         let has_raised = alarms.iter().any(|alarm| alarm.member_id == member.id.0);
         match store_size_of(replica, member).await {
             Err(Unanswered::Unreachable) if !has_raised => None,
-            Err(Unanswered::NoSuchPath) => Some((
-                member.id,
-                size_from_metrics(&MemberClient::of(replica), member).await,
-            )),
+            Err(Unanswered::NoSuchPath) => {
+                Some((member.id, size_from_metrics(&MemberClient::of(replica), member).await))
+            }
             size => Some((member.id, size.ok())),
         }
     });
@@ -172,10 +165,7 @@ mod tests {
         };
         let quota = |text| parse_metrics(&metrics(text)).map(|store| (store.bytes, store.quota_bytes));
         let size = 16_384_000;
-        assert_eq!(
-            quota("etcd_server_quota_backend_bytes 2.147483648e+09\n"),
-            Some((size, Some(2 << 30)))
-        );
+        assert_eq!(quota("etcd_server_quota_backend_bytes 2.147483648e+09\n"), Some((size, Some(2 << 30))));
         assert_eq!(quota("etcd_server_quota_backend_bytes -1\n"), Some((size, None)));
         // The member has not set its quota yet.
         assert_eq!(quota("etcd_server_quota_backend_bytes 0\n"), None);

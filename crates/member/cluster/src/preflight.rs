@@ -45,10 +45,7 @@ pub fn check(context: &Context) -> LocalBoxFuture<'_, Result<(), String>> {
 pub async fn make_room_for_successor(context: &Context) -> Result<(), StartError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let dir = data_dir_of(&context.config);
-    let (Some(timeout), true) = (
-        context.config.join_timeout,
-        Storage::is_initialized(&*disk, &dir)?,
-    ) else {
+    let (Some(timeout), true) = (context.config.join_timeout, Storage::is_initialized(&*disk, &dir)?) else {
         return Ok(());
     };
     let (began, logged) = (Instant::now(), LazyCell::new(|| LoggedCluster::read(&disk, &dir)));
@@ -64,16 +61,11 @@ pub async fn make_room_for_successor(context: &Context) -> Result<(), StartError
     loop {
         let query = ReportQuery::before_start(context, SUCCESSOR_TIMEOUT, wants_current);
         let reports = query.send(&other_peer_urls(&context.config)).await.reports;
-        match reports
-            .iter()
-            .find(|it| it.is_current == wants_current && has_removed(it))
-        {
+        match reports.iter().find(|it| it.is_current == wants_current && has_removed(it)) {
             Some(_) if !wants_current => wants_current = true,
             Some(report) if report.at_own_urls().is_some() => break,
             Some(_) if began.elapsed() < timeout => {
-                context
-                    .waiting
-                    .set("this member was removed, and waits for its peer URLs to be added again");
+                context.waiting.set("this member was removed, and waits for its peer URLs to be added again");
                 tokio::time::sleep(JOIN_PAUSE).await;
             }
             _ => return Ok(()),
@@ -81,12 +73,7 @@ pub async fn make_room_for_successor(context: &Context) -> Result<(), StartError
     }
     const REASON: &str = "this member was removed, and the cluster has added a new one at its peer URLs";
     removal::check_room_aside(&*disk, &dir)?;
-    Ok(removal::move_member_aside(
-        &*disk,
-        &dir,
-        REASON,
-        SystemTime::now(),
-    )?)
+    Ok(removal::move_member_aside(&*disk, &dir, REASON, SystemTime::now())?)
 }
 
 /// Refuses `--force-new-cluster` while the other members have a quorum. A flag that was left in place by
@@ -104,10 +91,7 @@ async fn check_force(context: &Context, logged: &LoggedCluster) -> Result<(), St
         let responding = voters().filter(|voter| reports.iter().any(|it| it.reporter() == Some(voter.id)));
         responding.count() > voters().count() / 2
     };
-    match reports
-        .iter()
-        .find(|report| report.is_current || is_quorum(report))
-    {
+    match reports.iter().find(|report| report.is_current || is_quorum(report)) {
         None => Ok(()),
         Some(report) => Err(format!(
             "--force-new-cluster would remove the other members, but they have a quorum, as {} reports; nothing was \
@@ -131,10 +115,7 @@ async fn check_conversion(context: &Context, logged: &LoggedCluster) -> Result<(
         None => return Ok(()),
     };
     let urls = [logged.other_peer_urls(), recorded_urls.to_vec()].concat();
-    let query = ReportQuery {
-        recorded_urls,
-        ..ReportQuery::before_start(context, STARTING_TIMEOUT, false)
-    };
+    let query = ReportQuery { recorded_urls, ..ReportQuery::before_start(context, STARTING_TIMEOUT, false) };
     let member = unconfirmed_member(config, logged.id, logged.cluster_id, data);
     match confirm(&member, &query.send(&urls).await.reports) {
         Err(refusal) if logged.members.len() > 1 => Err(refusal.to_string()),

@@ -56,14 +56,8 @@ pub fn order(replica: &Replica, donor: MemberId) -> BoxFuture<'_, Result<FetchSt
     Box::pin(async move {
         let replicated = replica.status.replicated();
         let listed = replicated.membership.get(donor).filter(|_| donor != replica.id);
-        let urls = listed
-            .ok_or(format!("{donor} is not another member of this cluster"))?
-            .peer_urls
-            .clone();
-        let reports = ReportQuery::of(replica, RUNNING_TIMEOUT, true)
-            .send(&urls)
-            .await
-            .reports;
+        let urls = listed.ok_or(format!("{donor} is not another member of this cluster"))?.peer_urls.clone();
+        let reports = ReportQuery::of(replica, RUNNING_TIMEOUT, true).send(&urls).await.reports;
         let own = replica.lineages.identity();
         let can_provide =
             |report: &PeerReport| report.is_current && own.lineage().is_some() && report.lineage == Some(own);
@@ -134,17 +128,10 @@ pub fn fetch_store<'a>(context: &'a Context, why: &'a FetchStore) -> LocalBoxFut
             return rebuild_or(reason.to_owned());
         }
         removal::check_room_aside(&RealDisk, &dir).map_err(failed)?;
-        tracing::warn!(
-            error = reason,
-            "cannot use the store; fetching the state of another member"
-        );
+        tracing::warn!(error = reason, "cannot use the store; fetching the state of another member");
         context.waiting.set(FETCHING);
-        let client = MemberClient::of_stopped(
-            refetch.cluster_id,
-            refetch.id,
-            refetch.lineage,
-            context.client.clone(),
-        );
+        let client =
+            MemberClient::of_stopped(refetch.cluster_id, refetch.id, refetch.lineage, context.client.clone());
         let fetching = refetch.begin().map_err(failed)?;
         match receive_state(&fetching, &client, &mut donors, patience).await {
             Ok(snapshot) => {
@@ -155,10 +142,7 @@ pub fn fetch_store<'a>(context: &'a Context, why: &'a FetchStore) -> LocalBoxFut
                 );
                 finished.map_err(failed)?;
                 let index = snapshot.metadata.map_or(0, |state| state.index);
-                tracing::info!(
-                    "applied-index" = index,
-                    "replaced the store by the state of another member"
-                );
+                tracing::info!("applied-index" = index, "replaced the store by the state of another member");
                 Ok(())
             }
             Err(error) => {
@@ -187,20 +171,11 @@ async fn receive_state(
     let (mut deadline, mut not_asked) = (Instant::now() + patience, donors.len());
     loop {
         let request = fetching.request().map_err(|error| error.to_string())?;
-        let response = client
-            .fetch(&donors[..1], STATE_PATH, request, STATE_TIMEOUT)
-            .await;
-        let lacks_path = response
-            .as_ref()
-            .is_ok_and(|it| it.status() == StatusCode::NOT_FOUND);
+        let response = client.fetch(&donors[..1], STATE_PATH, request, STATE_TIMEOUT).await;
+        let lacks_path = response.as_ref().is_ok_and(|it| it.status() == StatusCode::NOT_FOUND);
         let fetched = response.and_then(|response| match response.status() {
-            StatusCode::OK => fetching
-                .receive(response.into_body())
-                .map_err(|error| error.to_string()),
-            status => Err(format!(
-                "{status}: {}",
-                String::from_utf8_lossy(response.body()).trim()
-            )),
+            StatusCode::OK => fetching.receive(response.into_body()).map_err(|error| error.to_string()),
+            status => Err(format!("{status}: {}", String::from_utf8_lossy(response.body()).trim())),
         });
         match fetched {
             Ok(Fetched::All(snapshot)) => return Ok(snapshot),

@@ -79,9 +79,7 @@ pub async fn rejoin(
         let without_data = received.without_data();
         is_second &= !without_data.is_empty();
         let own_url = context.config.peer_urls().into_iter().min();
-        let gives_way = without_data
-            .first()
-            .is_some_and(|url| Some(url) < own_url.as_ref());
+        let gives_way = without_data.first().is_some_and(|url| Some(url) < own_url.as_ref());
         let step = match driver.affiliation.standing(reports, &without_data) {
             Standing::ClusterIsGone => {
                 tracing::info!("no member has the data of this member's former cluster any more");
@@ -113,18 +111,10 @@ pub async fn rejoin(
             // need to wait for one before the exit.
             let is_certain = is_second && !reports.is_empty() && driver.affiliation.proposed().is_none();
             let exits = replaceable_at.elapsed()
-                > if is_certain {
-                    join_timeout
-                } else {
-                    join_timeout.max(EXIT_AFTER)
-                };
+                > if is_certain { join_timeout } else { join_timeout.max(EXIT_AFTER) };
             if exits || obstacle != Obstacle::Delay && reminder.is_due(Instant::now()) {
                 let error = received.describe_failures();
-                tracing::warn!(
-                    error,
-                    cure,
-                    "this member has lost its data, and cannot be replaced yet"
-                );
+                tracing::warn!(error, cure, "this member has lost its data, and cannot be replaced yet");
             }
             if exits {
                 return Err(BootstrapError::CannotBeReplaced(cure));
@@ -239,10 +229,7 @@ impl Driver<'_> {
     /// it waits for an operator to add one.
     async fn add(&mut self, report: &PeerReport, reports: &[PeerReport]) -> Result<Step, BootstrapError> {
         self.learn(report, None)?;
-        let proposed = self
-            .affiliation
-            .proposed()
-            .filter(|_| self.additions < ADDITIONS_MAX);
+        let proposed = self.affiliation.proposed().filter(|_| self.additions < ADDITIONS_MAX);
         let Some(replacement) = proposed.cloned() else {
             let since = *self.removed_since.get_or_insert_with(Instant::now);
             if since.elapsed() < OPERATOR_ADDS_WITHIN {
@@ -281,11 +268,7 @@ impl Driver<'_> {
             known.lost = lost.map(|id| id.0).or(known.lost);
         }
         known.urls.extend(report.other_urls().cloned());
-        if known == self.affiliation {
-            Ok(())
-        } else {
-            self.save(known)
-        }
+        if known == self.affiliation { Ok(()) } else { self.save(known) }
     }
 
     fn save(&mut self, affiliation: Affiliation) -> Result<(), BootstrapError> {
@@ -345,11 +328,7 @@ impl Driver<'_> {
         let Step::Change(change) = step else {
             return;
         };
-        let proposer = Proposer {
-            id: replacement.new.id,
-            cluster_id: current.cluster_id,
-            version: VERSION,
-        };
+        let proposer = Proposer { id: replacement.new.id, cluster_id: current.cluster_id, version: VERSION };
         // No member waits for the result, so the request ID does not matter.
         let change = change.to_conf_change(0);
         for report in reports {
@@ -358,10 +337,7 @@ impl Driver<'_> {
                 continue;
             };
             let to = (to.id, report.url.as_str());
-            match proposer
-                .propose(&self.context.client, to, &change, REQUEST_TIMEOUT)
-                .await
-            {
+            match proposer.propose(&self.context.client, to, &change, REQUEST_TIMEOUT).await {
                 Ok(()) => return,
                 Err(error) => tracing::warn!(
                     "remote-peer-url" = report.url,
@@ -474,10 +450,7 @@ async fn become_voter(replica: &Replica, context: &Context, replacement: &Replac
 
 /// Returns the replacement that has added this member, unless it is known to be complete.
 fn unfinished(replica: &Replica) -> Option<Replacement> {
-    let stored = affiliation::load(&replica.config)
-        .ok()
-        .flatten()
-        .and_then(|it| it.replacement);
+    let stored = affiliation::load(&replica.config).ok().flatten().and_then(|it| it.replacement);
     if let Some(replacement) = stored.filter(|replacement| replacement.new.id == replica.id) {
         return Some(replacement);
     }
@@ -486,13 +459,8 @@ fn unfinished(replica: &Replica) -> Option<Replacement> {
     let replicated = replica.status.replicated();
     let own = replicated.membership.get(replica.id)?;
     let stamp = Stamp::of(own)?;
-    (own.is_learner && !stamp.stays_learner).then(|| Replacement {
-        lost: UNKNOWN_ID,
-        new: Member {
-            is_learner: false,
-            ..own.clone()
-        },
-    })
+    (own.is_learner && !stamp.stays_learner)
+        .then(|| Replacement { lost: UNKNOWN_ID, new: Member { is_learner: false, ..own.clone() } })
 }
 
 /// Describes the cluster from this member's own state. The member must have caught up.

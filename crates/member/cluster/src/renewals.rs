@@ -98,9 +98,7 @@ async fn send_batches(
             }
             let (members, body) = (replica.status.replicated(), serde_json::to_vec(&ids).ok()?);
             let leader = members.membership.get(raft.leader?)?;
-            let ttls = MemberClient::of(&replica)
-                .get_json(leader, RENEWALS_PATH, body.into())
-                .await;
+            let ttls = MemberClient::of(&replica).get_json(leader, RENEWALS_PATH, body.into()).await;
             if ttls == Err(Unanswered::NoSuchPath) {
                 term_without_batches = Some(raft.term);
             }
@@ -142,10 +140,7 @@ async fn renew_batch_here(replica: &Replica, ids: Vec<i64>) -> Option<Vec<Option
     let (mut lessor, now_ms) = (replica.lessor.lock(), replica.now_ms());
     let renew = |id| {
         // A checkpoint has to be cleared through the log first.
-        let renewed = lessor
-            .renew(LeaseId(id), now_ms)
-            .ok()
-            .filter(|renewed| !renewed.clear_checkpoint)?;
+        let renewed = lessor.renew(LeaseId(id), now_ms).ok().filter(|renewed| !renewed.clear_checkpoint)?;
         replica.metrics.debugging_lease_renewed_total.inc();
         Some(renewed.ttl_secs)
     };

@@ -115,11 +115,7 @@ fn log_lost(replica: &Replica, repair: &Repair, path: &Path) {
     let lost = repair.lost(&replica.mvcc);
     let describe = |change: &LostChange| {
         let age = if change.is_current { "current" } else { "old" };
-        format!(
-            "{} ({age}, revision {})",
-            print::quoted(&change.key),
-            change.rev.main
-        )
+        format!("{} ({age}, revision {})", print::quoted(&change.key), change.rev.main)
     };
     let keys: Vec<String> = lost.iter().take(LOGGED_KEYS_MAX).map(describe).collect();
     tracing::error!(

@@ -105,10 +105,7 @@ impl From<String> for ReportError {
 impl Reports {
     /// The URLs of the members that have responded with [`NO_DATA`].
     pub fn without_data(&self) -> BTreeSet<String> {
-        let waiting = self
-            .failures
-            .iter()
-            .filter(|(_, error)| *error == ReportError::NoData);
+        let waiting = self.failures.iter().filter(|(_, error)| *error == ReportError::NoData);
         waiting.map(|(url, _)| url.clone()).collect()
     }
 
@@ -222,9 +219,7 @@ pub fn contacts(replica: &Replica) -> Response<Bytes> {
         process: replica.process,
         id: Some(replica.id.0),
         promised_by: replica.peers.promised_by().iter().map(|id| id.0).collect(),
-        connected: members
-            .filter(|id| replica.peers.active_since(MemberId(*id)).is_some())
-            .collect(),
+        connected: members.filter(|id| replica.peers.active_since(MemberId(*id)).is_some()).collect(),
         lineage: Some(replica.lineages.identity()),
         has_replayed: Some(replica.status.applied() >= replica.commit_at_start),
     };

@@ -101,23 +101,12 @@ async fn update_cluster_version(replica: &Replica, term: Term) -> Result<(), Err
             );
         }
     }
-    let set = ClusterVersionSetRequest {
-        ver: version.to_string(),
-    };
-    let request = InternalRaftRequest {
-        cluster_version_set: Some(set),
-        ..Default::default()
-    };
+    let set = ClusterVersionSetRequest { ver: version.to_string() };
+    let request = InternalRaftRequest { cluster_version_set: Some(set), ..Default::default() };
     // A later leader may have decided otherwise since, so the request must not be forwarded to it.
-    let outcome = replica
-        .propose_as(Proposer::Leader(term), request)
-        .await
-        .map(|_| ());
+    let outcome = replica.propose_as(Proposer::Leader(term), request).await.map(|_| ());
     match &outcome {
-        Ok(()) => tracing::info!(
-            "cluster-version" = version.major_minor(),
-            "cluster version is updated"
-        ),
+        Ok(()) => tracing::info!("cluster-version" = version.major_minor(), "cluster version is updated"),
         Err(error) => tracing::warn!(error = %error, "failed to update cluster version"),
     }
     outcome
@@ -131,20 +120,14 @@ pub async fn end_downgrade(replica: Arc<Replica>) {
     }
     loop {
         tasks::next_period(interval).await;
-        let (raft, versions) = (
-            replica.status.raft(),
-            replica.status.replicated().versions.clone(),
-        );
+        let (raft, versions) = (replica.status.raft(), replica.status.replicated().versions.clone());
         if !raft.leads || !versions.downgrade().enabled {
             continue;
         }
         if versions.is_downgraded(server_versions(&replica).await) {
             let target = &versions.downgrade().target_version;
             tracing::info!("cluster-version" = target, "the cluster has been downgraded");
-            if let Err(error) = replica
-                .propose_as(Proposer::Leader(raft.term), set_downgrade(None))
-                .await
-            {
+            if let Err(error) = replica.propose_as(Proposer::Leader(raft.term), set_downgrade(None)).await {
                 tracing::warn!(error = %error, "failed to cancel downgrade");
             }
         }
@@ -159,11 +142,7 @@ async fn server_versions(replica: &Replica) -> Vec<Option<Version>> {
         if member.id == replica.id {
             return own;
         }
-        let server = Version::parse(
-            &fetch_versions(&MemberClient::of(replica), member)
-                .await?
-                .etcdserver,
-        );
+        let server = Version::parse(&fetch_versions(&MemberClient::of(replica), member).await?.etcdserver);
         if server > own {
             tracing::warn!(
                 "local-member-version" = VERSION,
@@ -210,9 +189,7 @@ pub fn check_other_members(replica: &Replica) -> LocalBoxFuture<'_, Result<(), S
 }
 
 pub(crate) async fn check_none_is_too_old(client: &MemberClient, others: &[Member]) -> Result<(), String> {
-    let versions = others
-        .iter()
-        .map(async |member| (member.id, fetch_versions(client, member).await));
+    let versions = others.iter().map(async |member| (member.id, fetch_versions(client, member).await));
     for (id, versions) in join_all(versions).await {
         if let Some(versions) = versions.filter(MemberVersions::is_too_old) {
             return Err(format!(
@@ -242,23 +219,14 @@ pub async fn may_join(client: &MemberClient, others: &[Member]) -> bool {
 /// leader has no version yet. The releases of its members are returned instead, because its version can't
 /// exceed them.
 fn cluster_versions(reported: &[&MemberVersions]) -> Vec<Version> {
-    let decided: Vec<Version> = reported
-        .iter()
-        .filter_map(|it| Version::parse(&it.etcdcluster))
-        .collect();
+    let decided: Vec<Version> = reported.iter().filter_map(|it| Version::parse(&it.etcdcluster)).collect();
     let servers = reported.iter().filter_map(|it| Version::parse(&it.etcdserver));
-    if decided.is_empty() {
-        servers.map(Version::minor_version).collect()
-    } else {
-        decided
-    }
+    if decided.is_empty() { servers.map(Version::minor_version).collect() } else { decided }
 }
 
 fn are_supported(clusters: &[Version], downgrading: bool) -> bool {
-    let newest = Version {
-        minor: state_machine::NEWEST.minor + u64::from(downgrading),
-        ..state_machine::NEWEST
-    };
+    let newest =
+        Version { minor: state_machine::NEWEST.minor + u64::from(downgrading), ..state_machine::NEWEST };
     let is_supported = |cluster: &Version| cluster.major == newest.major && *cluster <= newest;
     !clusters.is_empty() && clusters.iter().all(is_supported)
 }
@@ -266,10 +234,7 @@ fn are_supported(clusters: &[Version], downgrading: bool) -> bool {
 /// Whether a downgrade is enabled, according to the first member that knows.
 async fn is_downgrading(client: &MemberClient, members: &[Member]) -> bool {
     for member in members {
-        match client
-            .get(&member.peer_urls, DOWNGRADE_ENABLED, Bytes::new())
-            .await
-        {
+        match client.get(&member.peer_urls, DOWNGRADE_ENABLED, Bytes::new()).await {
             Ok((StatusCode::OK, body)) if body == "true" => return true,
             Ok((StatusCode::OK, body)) if body == "false" => return false,
             _ => {}
@@ -379,10 +344,7 @@ fn set_downgrade(target: Option<Version>) -> InternalRaftRequest {
         enabled: target.is_some(),
         ver: target.map_or(String::new(), |target| target.to_string()),
     };
-    InternalRaftRequest {
-        downgrade_info_set: Some(set),
-        ..Default::default()
-    }
+    InternalRaftRequest { downgrade_info_set: Some(set), ..Default::default() }
 }
 
 #[cfg(test)]
@@ -404,21 +366,15 @@ mod tests {
             ("", None),
             ("3.6.0.1", None),
         ] {
-            assert_eq!(
-                parse_target(text).map(|target| target.to_string()).as_deref(),
-                read,
-                "{text}"
-            );
+            assert_eq!(parse_target(text).map(|target| target.to_string()).as_deref(), read, "{text}");
         }
     }
 
     #[test]
     fn member_may_join_a_cluster_whose_version_is_not_decided() {
         let may_join = |etcdserver: &str, etcdcluster: &str| {
-            let versions = MemberVersions {
-                etcdserver: etcdserver.to_owned(),
-                etcdcluster: etcdcluster.to_owned(),
-            };
+            let versions =
+                MemberVersions { etcdserver: etcdserver.to_owned(), etcdcluster: etcdcluster.to_owned() };
             are_supported(&cluster_versions(&[&versions]), false)
         };
         assert!(may_join("3.7.1", "not_decided") && may_join("3.9.0", "3.7.0"));
@@ -428,10 +384,7 @@ mod tests {
     #[test]
     fn cluster_version_rejects_members_older_than_3_5() {
         for (etcdserver, too_old) in [("3.4.45", true), ("3.5.0", false), ("3.7.1", false), ("?", false)] {
-            let versions = MemberVersions {
-                etcdserver: etcdserver.to_owned(),
-                etcdcluster: String::new(),
-            };
+            let versions = MemberVersions { etcdserver: etcdserver.to_owned(), etcdcluster: String::new() };
             assert_eq!(versions.is_too_old(), too_old, "{etcdserver}");
         }
     }
@@ -451,11 +404,7 @@ mod tests {
             ("3.9.0", true, false),
             ("3.6.0 3.7.0", true, true),
         ] {
-            assert_eq!(
-                are_supported(&cluster(clusters), downgrading),
-                joins,
-                "{clusters} {downgrading}"
-            );
+            assert_eq!(are_supported(&cluster(clusters), downgrading), joins, "{clusters} {downgrading}");
         }
     }
 }

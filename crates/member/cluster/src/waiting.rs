@@ -29,9 +29,7 @@ impl Waiting {
     /// Sets the reason, and returns whether it has changed. It has no effect after [`end`](Self::end).
     pub fn set(&self, reason: &str) -> bool {
         let mut current = self.0.lock();
-        current
-            .as_mut()
-            .is_some_and(|current| std::mem::replace(current, reason.to_owned()) != reason)
+        current.as_mut().is_some_and(|current| std::mem::replace(current, reason.to_owned()) != reason)
     }
 
     pub fn end(&self) {

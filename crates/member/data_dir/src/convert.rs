@@ -44,11 +44,7 @@ pub enum ConvertError {
          does, start this member once",
         data_dir = data_dir.display(), target = target.major_minor(), cluster = cluster.major_minor()
     )]
-    ClusterVersionTooHigh {
-        data_dir: PathBuf,
-        cluster: Version,
-        target: Version,
-    },
+    ClusterVersionTooHigh { data_dir: PathBuf, cluster: Version, target: Version },
     #[error("cannot read the store: {0}")]
     Read(#[from] mvcc::ReadError),
     #[error(transparent)]
@@ -80,11 +76,7 @@ impl fmt::Display for Report {
                 self.database.display(),
                 old.display()
             )?,
-            None => write!(
-                f,
-                "Nothing to convert: the database is already {}",
-                self.database.display()
-            )?,
+            None => write!(f, "Nothing to convert: the database is already {}", self.database.display())?,
         }
         if let Some(bytes) = self.etcd_bytes {
             write!(
@@ -116,19 +108,12 @@ pub fn to_bolt(dir: &DataDir, target: Option<Version>, now: SystemTime) -> Resul
     // If the directory also has a database of etcd, opening judges it as a start would, so that it is never
     // overwritten.
     let (mut storage, _) = Storage::open_existing(disk.clone(), dir, &Options::default(), now)?;
-    let export = Export::new(
-        storage.store.snapshot()?,
-        storage.recovered.commit.compact_revision,
-    );
+    let export = Export::new(storage.store.snapshot()?, storage.recovered.commit.compact_revision);
     let cluster_version = cluster_version(&export);
     if let (Some(cluster), Some(target)) = (cluster_version, target)
         && cluster.minor_version() > target.minor_version()
     {
-        return Err(ConvertError::ClusterVersionTooHigh {
-            data_dir: dir.path.clone(),
-            cluster,
-            target,
-        });
+        return Err(ConvertError::ClusterVersionTooHigh { data_dir: dir.path.clone(), cluster, target });
     }
     if storage.restored.applied > 0 {
         storage.begin_log_after_store()?;
@@ -138,12 +123,7 @@ pub fn to_bolt(dir: &DataDir, target: Option<Version>, now: SystemTime) -> Resul
     // Only the store is closed. The log stays locked until the conversion is complete.
     drop((storage.store, storage.recovered));
     let old = removal::keep_original(&*disk, &dir.store(), CONVERTED, now)?;
-    Ok(Report {
-        database: db,
-        old_database: Some(old),
-        cluster_version,
-        etcd_bytes,
-    })
+    Ok(Report { database: db, old_database: Some(old), cluster_version, etcd_bytes })
 }
 
 fn cluster_version(export: &Export) -> Option<Version> {
@@ -159,12 +139,7 @@ pub fn to_native(dir: &DataDir, now: SystemTime) -> Result<Report, ConvertError>
         return nothing_to_do(&*disk, dir, dir.store());
     }
     let (_, old_database) = Storage::open_existing(disk, dir, &Options::default(), now)?;
-    Ok(Report {
-        database: dir.store(),
-        old_database,
-        cluster_version: None,
-        etcd_bytes: None,
-    })
+    Ok(Report { database: dir.store(), old_database, cluster_version: None, etcd_bytes: None })
 }
 
 /// Converts a directory to the first version of Keelson's layout, for releases that do not know compressed
@@ -173,10 +148,7 @@ pub fn to_first_native(dir: &DataDir, now: SystemTime) -> Result<PathBuf, Conver
     let Report { database, .. } = to_native(dir, now)?;
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let _locked = lock_log(&disk, dir)?;
-    let options = store::Options {
-        compression: false,
-        ..store::Options::default()
-    };
+    let options = store::Options { compression: false, ..store::Options::default() };
     let (store, _) = Store::open(disk, &database, options).map_err(StorageError::Store)?;
     store.rewrite_all(|_, _| {})?;
     store.close()?;

@@ -62,10 +62,7 @@ pub enum StorageError {
         "cannot check that {} still has no data: {error}. If a volume was mounted there, start the member again",
         data_dir.display()
     )]
-    Unchecked {
-        data_dir: PathBuf,
-        error: Box<StorageError>,
-    },
+    Unchecked { data_dir: PathBuf, error: Box<StorageError> },
     #[error(transparent)]
     Log(#[from] wal::OpenError),
     /// The log does not contain a member ID.
@@ -163,19 +160,13 @@ impl StorageError {
     /// Returns a function for `map_err`, which wraps an error that occurred while checking that a directory
     /// still has no data.
     pub(crate) fn unchecked(dir: &DataDir) -> impl FnOnce(StorageError) -> Self {
-        move |error| StorageError::Unchecked {
-            data_dir: dir.path.clone(),
-            error: Box::new(error),
-        }
+        move |error| StorageError::Unchecked { data_dir: dir.path.clone(), error: Box::new(error) }
     }
 
     /// Returns a function for `map_err`, which adds the path to an I/O error.
     pub(crate) fn at(path: &Path) -> impl Fn(std::io::Error) -> Self + use<> {
         let path = path.to_owned();
-        move |error| StorageError::Directory {
-            path: path.clone(),
-            error,
-        }
+        move |error| StorageError::Directory { path: path.clone(), error }
     }
 }
 

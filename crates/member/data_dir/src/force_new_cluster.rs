@@ -20,18 +20,11 @@ pub fn remove_other_members(id: MemberId, restored: &mut Restored) -> Result<Vec
     let kept = later.take_while(|entry| change_of(entry).is_none()).last();
     let committed = kept.map_or(known, |entry| entry.index);
     restored.entries.retain(|entry| entry.index <= committed);
-    let term = restored
-        .entries
-        .last()
-        .map_or(restored.snapshot.term, |entry| entry.term);
+    let term = restored.entries.last().map_or(restored.snapshot.term, |entry| entry.term);
     restored.hard_state.term = restored.hard_state.term.max(term);
 
     let mut conf = restored.conf_state.clone();
-    for entry in restored
-        .entries
-        .iter()
-        .filter(|entry| entry.index > restored.applied)
-    {
+    for entry in restored.entries.iter().filter(|entry| entry.index > restored.applied) {
         if let Some(Ok(change)) = change_of(entry) {
             conf = apply_conf_change(&conf, &change)?;
         }
@@ -64,54 +57,28 @@ mod tests {
     use super::*;
 
     fn member(id: u64, url: &str) -> Member {
-        Member {
-            id: MemberId(id),
-            peer_urls: vec![url.into()],
-            ..Member::default()
-        }
+        Member { id: MemberId(id), peer_urls: vec![url.into()], ..Member::default() }
     }
 
     #[test]
     fn force_new_cluster_keeps_entries_up_to_a_pending_member_change_and_removes_others() {
-        let members = [
-            member(1, "http://a:1"),
-            member(2, "http://b:1"),
-            member(3, "http://c:1"),
-        ];
+        let members = [member(1, "http://a:1"), member(2, "http://b:1"), member(3, "http://c:1")];
         let mut entries = bootstrap_entries(&members);
         for index in 4..=6 {
-            entries.push(Entry {
-                term: 2,
-                index,
-                ..Entry::default()
-            });
+            entries.push(Entry { term: 2, index, ..Entry::default() });
         }
         entries[5].r#type = EntryType::EntryConfChange as i32;
-        entries[5].data = Some(
-            MemberChange::Remove(MemberId(2))
-                .to_conf_change(0)
-                .encode_to_vec()
-                .into(),
-        );
+        entries[5].data = Some(MemberChange::Remove(MemberId(2)).to_conf_change(0).encode_to_vec().into());
         let mut restored = Restored {
-            hard_state: HardState {
-                term: 3,
-                vote: 2,
-                commit: 4,
-            },
+            hard_state: HardState { term: 3, vote: 2, commit: 4 },
             entries,
             applied: 2,
-            conf_state: ConfState {
-                voters: vec![1, 2],
-                ..ConfState::default()
-            },
+            conf_state: ConfState { voters: vec![1, 2], ..ConfState::default() },
             ..Restored::default()
         };
         let added = remove_other_members(MemberId(2), &mut restored).unwrap();
-        let removed: Vec<_> = added
-            .iter()
-            .map(|entry| change_of(entry).unwrap().unwrap().changes[0].node_id)
-            .collect();
+        let removed: Vec<_> =
+            added.iter().map(|entry| change_of(entry).unwrap().unwrap().changes[0].node_id).collect();
         assert_eq!(removed, [1, 3]);
         assert_eq!(added[0].index, 6, "in place of the pending change");
         assert_eq!(restored.hard_state.commit, 7);

@@ -35,11 +35,7 @@ pub fn import(
     let position = LogPosition {
         index: Some(index),
         term: found.term.or(Some(term)),
-        conf_state: Some(raft_group::replay(
-            &before,
-            changes,
-            &snapshot_db::tables(&**disk, &db)?,
-        )),
+        conf_state: Some(raft_group::replay(&before, changes, &snapshot_db::tables(&**disk, &db)?)),
         v2_members: v2store::members(snapshot.data.as_deref().unwrap_or_default()),
     };
     tracing::info!(path = %db.display(), "importing etcd's database");

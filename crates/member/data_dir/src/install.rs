@@ -43,11 +43,7 @@ pub enum InstallError {
 
 /// The position of a snapshot in the log, and its members.
 pub fn log_position(snapshot: &Snapshot) -> LogPosition {
-    let SnapshotMetadata {
-        conf_state,
-        index,
-        term,
-    } = snapshot.metadata.clone().unwrap_or_default();
+    let SnapshotMetadata { conf_state, index, term } = snapshot.metadata.clone().unwrap_or_default();
     LogPosition {
         index: Some(index),
         term: Some(term),
@@ -99,15 +95,9 @@ impl Installer {
         let database = snapshot_db::received(&self.snap_dir, index);
         let loaded = load(&*self.disk, &database, &self.received, snapshot, store, mvcc)?;
         let commit = loaded.commit().clone();
-        let known = loaded
-            .kept_revision()
-            .map(|revision| KnownLeases { lessor, revision });
+        let known = loaded.kept_revision().map(|revision| KnownLeases { lessor, revision });
         let tables = loaded.adopt(mvcc).map_err(ImportError::from)?;
-        raft_group::check(
-            &commit.conf_state.clone().unwrap_or_default(),
-            &tables,
-            &[].into(),
-        )?;
+        raft_group::check(&commit.conf_state.clone().unwrap_or_default(), &tables, &[].into())?;
         let state = load_state_after(known, self.options, store, mvcc, tables, commit)?;
         let removed = snapshot_db::remove_received(&*self.disk, &self.snap_dir, index);
         if let Err(error) = removed.and_then(|()| self.received.remove_installed(store)) {

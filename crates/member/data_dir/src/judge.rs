@@ -114,11 +114,7 @@ pub fn judge(facts: &Facts) -> Result<Plan, Refusal> {
     // A database that ends before the log begins is not imported. The state that has arrived from the leader
     // is installed instead.
     let plan_for = |database: &State| {
-        if database.index >= log.start {
-            Plan::ImportDatabase
-        } else {
-            Plan::UseStore
-        }
+        if database.index >= log.start { Plan::ImportDatabase } else { Plan::UseStore }
     };
     match (store, database) {
         (None, None) if log.has_received_start || (log.start == 0 && !log.is_restored) => Ok(Plan::UseStore),
@@ -151,16 +147,11 @@ pub fn judge(facts: &Facts) -> Result<Plan, Refusal> {
 impl Log {
     /// The index of the last entry.
     pub fn last(&self) -> Index {
-        self.start
-            .saturating_add(self.terms.len().saturating_sub(1) as u64)
+        self.start.saturating_add(self.terms.len().saturating_sub(1) as u64)
     }
 
     pub fn continues(&self, state: &State) -> Result<(), Misfit> {
-        if state
-            .lineage
-            .zip(self.lineage)
-            .is_some_and(|(own, logs)| own != logs)
-        {
+        if state.lineage.zip(self.lineage).is_some_and(|(own, logs)| own != logs) {
             return Err(Misfit::Foreign);
         }
         let Some(offset) = state.index.checked_sub(self.start) else {
@@ -170,11 +161,7 @@ impl Log {
         let term = *term.ok_or(Misfit::Ahead)?;
         let has_other_term = state.term.is_some_and(|own| own != term);
         let has_other_members = !state.members.is_empty() && state.members.is_disjoint(&self.members);
-        if has_other_term || has_other_members {
-            Err(Misfit::Foreign)
-        } else {
-            Ok(())
-        }
+        if has_other_term || has_other_members { Err(Misfit::Foreign) } else { Ok(()) }
     }
 }
 
@@ -197,27 +184,15 @@ mod tests {
     }
 
     fn at(index: Index, term: Term) -> Option<State> {
-        Some(State {
-            index,
-            term: Some(term),
-            ..State::default()
-        })
+        Some(State { index, term: Some(term), ..State::default() })
     }
 
     fn blank() -> Option<State> {
-        Some(State {
-            is_blank: true,
-            ..State::default()
-        })
+        Some(State { is_blank: true, ..State::default() })
     }
 
     fn facts(log: impl Into<Option<Log>>, store: Option<State>, database: Option<State>) -> Facts {
-        Facts {
-            log: log.into(),
-            store,
-            database,
-            overlap: Overlap::Shared,
-        }
+        Facts { log: log.into(), store, database, overlap: Overlap::Shared }
     }
 
     #[test]
@@ -236,18 +211,8 @@ mod tests {
 
     #[test]
     fn data_dir_uses_a_single_state_only_if_the_log_continues_it() {
-        let of_members = |id| {
-            at(15, 2).map(|state| State {
-                members: [id].into(),
-                ..state
-            })
-        };
-        let of_lineage = |id| {
-            at(15, 2).map(|state| State {
-                lineage: Some(id),
-                ..state
-            })
-        };
+        let of_members = |id| at(15, 2).map(|state| State { members: [id].into(), ..state });
+        let of_lineage = |id| at(15, 2).map(|state| State { lineage: Some(id), ..state });
         let without_term = at(15, 0).map(|state| State { term: None, ..state });
         for (state, fit) in [
             (at(9, 2), Err(Behind)),
@@ -265,10 +230,7 @@ mod tests {
                 let as_store = judge(&facts(log(), state.clone(), other.clone()));
                 assert_eq!(as_store, fit.map(|()| UseStore).map_err(Refusal::Store));
                 let as_database = judge(&facts(log(), other, state.clone()));
-                assert_eq!(
-                    as_database,
-                    fit.map(|()| ImportDatabase).map_err(Refusal::Database)
-                );
+                assert_eq!(as_database, fit.map(|()| ImportDatabase).map_err(Refusal::Database));
             }
         }
     }
@@ -282,11 +244,7 @@ mod tests {
             (Some(2), Some(7), Err(Refusal::Store(Ahead))),
             (None, Some(7), Err(Refusal::Store(Ahead))),
         ] {
-            let store = at(25, 2).map(|state| State {
-                sole_voter,
-                lineage,
-                ..state
-            });
+            let store = at(25, 2).map(|state| State { sole_voter, lineage, ..state });
             assert_eq!(judge(&facts(log(), store, None)), expected);
         }
     }
@@ -294,26 +252,12 @@ mod tests {
     #[test]
     fn data_dir_without_state_needs_all_entries_or_a_state_from_the_leader() {
         let whole = Log { start: 0, ..log() };
-        let restored = Log {
-            is_restored: true,
-            ..whole.clone()
-        };
-        let received = Log {
-            has_received_start: true,
-            ..log()
-        };
+        let restored = Log { is_restored: true, ..whole.clone() };
+        let received = Log { has_received_start: true, ..log() };
         assert_eq!(judge(&facts(whole, None, None)), Ok(UseStore));
         assert_eq!(judge(&facts(restored, None, None)), Err(Refusal::LogWithoutState));
-        assert_eq!(
-            judge(&facts(log(), blank(), blank())),
-            Err(Refusal::LogWithoutState)
-        );
-        for (store, database) in [
-            (None, None),
-            (at(5, 2), None),
-            (None, at(5, 2)),
-            (at(4, 2), at(5, 2)),
-        ] {
+        assert_eq!(judge(&facts(log(), blank(), blank())), Err(Refusal::LogWithoutState));
+        for (store, database) in [(None, None), (at(5, 2), None), (None, at(5, 2)), (at(4, 2), at(5, 2))] {
             assert_eq!(judge(&facts(received.clone(), store, database)), Ok(UseStore));
         }
     }

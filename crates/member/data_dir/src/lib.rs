@@ -69,10 +69,7 @@ pub struct DataDir {
 
 impl DataDir {
     pub fn new(path: &Path, wal_dir: Option<&Path>) -> Self {
-        DataDir {
-            path: path.to_owned(),
-            wal_dir: wal_dir.map(Path::to_owned),
-        }
+        DataDir { path: path.to_owned(), wal_dir: wal_dir.map(Path::to_owned) }
     }
 
     /// The directory of all data except a log in `wal_dir`.

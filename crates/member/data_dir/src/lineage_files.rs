@@ -29,11 +29,7 @@ impl LineageFiles {
 
     /// Like `new`, but for a store that is being built at another path.
     pub(crate) fn with_store(disk: Arc<dyn Disk>, dir: &DataDir, store: &Path) -> Self {
-        LineageFiles {
-            disk,
-            of_store: store.join(NAME),
-            of_log: dir.wal().join(NAME),
-        }
+        LineageFiles { disk, of_store: store.join(NAME), of_log: dir.wal().join(NAME) }
     }
 
     pub fn of_store(&self) -> Option<Lineage> {
@@ -75,10 +71,7 @@ impl LineageFiles {
     }
 
     pub fn save_dismissed(&self, dismissed: &BTreeSet<u64>) -> io::Result<()> {
-        let (path, json) = (
-            self.of_store.with_file_name(DISMISSED),
-            serde_json::to_vec(dismissed)?,
-        );
+        let (path, json) = (self.of_store.with_file_name(DISMISSED), serde_json::to_vec(dismissed)?);
         disk::replace_file(&*self.disk, &path, &[IoSlice::new(&json)])
     }
 

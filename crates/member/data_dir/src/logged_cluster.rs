@@ -41,11 +41,7 @@ impl LoggedCluster {
     }
 
     pub fn others(&self) -> Vec<Member> {
-        self.members
-            .iter()
-            .filter(|it| it.id != self.id)
-            .cloned()
-            .collect()
+        self.members.iter().filter(|it| it.id != self.id).cloned().collect()
     }
 
     pub fn other_peer_urls(&self) -> Vec<String> {
@@ -61,13 +57,7 @@ pub fn members_after(earlier: Vec<Member>, entries: &[Entry]) -> Vec<Member> {
         match change {
             MemberChange::Add(member) => drop(members.insert(member.id, member)),
             MemberChange::Update { id, peer_urls } => {
-                members
-                    .entry(id)
-                    .or_insert(Member {
-                        id,
-                        ..Member::default()
-                    })
-                    .peer_urls = peer_urls;
+                members.entry(id).or_insert(Member { id, ..Member::default() }).peer_urls = peer_urls;
             }
             MemberChange::Remove(id) => drop(members.remove(&id)),
             MemberChange::Promote(_) => {}

@@ -111,17 +111,9 @@ pub fn migrate(data_dir: &Path, target: Version, force: bool) -> Result<Outcome,
         return Ok(Outcome::Unchanged);
     }
     log.load_data(|entry| !can_apply(entry, target))?;
-    let newer = log
-        .wal
-        .replay
-        .entries
-        .iter()
-        .find(|entry| !can_apply(entry, target));
+    let newer = log.wal.replay.entries.iter().find(|entry| !can_apply(entry, target));
     if let (Some(entry), false) = (newer, force) {
-        return Err(MaintainError::NewerEntries {
-            target,
-            index: entry.index,
-        });
+        return Err(MaintainError::NewerEntries { target, index: entry.index });
     }
     rewrite(&*disk, &db, &Change::StorageVersion(version), &mut |_, _| {})
 }
@@ -159,10 +151,7 @@ fn rewrite(
 ) -> Result<Outcome, MaintainError> {
     let bytes = || {
         let file = disk.open(db).and_then(|file| file.len());
-        file.map_err(|error| ImportError::Open {
-            file: db.to_owned(),
-            error,
-        })
+        file.map_err(|error| ImportError::Open { file: db.to_owned(), error })
     };
     let before = bytes()?;
     snapshot_db::rewrite(disk, db, db, change, report)?;
@@ -180,9 +169,7 @@ fn can_apply(entry: &Entry, target: Version) -> bool {
         return true;
     };
     let minor = (target.major, target.minor);
-    let sets = request
-        .cluster_version_set
-        .and_then(|set| Version::parse(&set.ver));
+    let sets = request.cluster_version_set.and_then(|set| Version::parse(&set.ver));
     let is_version_known = sets.is_none_or(|version| (version.major, version.minor) <= minor);
     is_version_known && (request.downgrade_version_test.is_none() || minor >= STORAGE_VERSION_SINCE)
 }

@@ -39,10 +39,7 @@ const LOG_SEGMENT_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 64_000_000 };
 /// Returns the number of bootstrap members, if the log contains only the entries that add them. In that case,
 /// this member has not taken part in an election yet.
 pub fn founder_count(restored: &Restored) -> Option<u64> {
-    let last = restored
-        .entries
-        .last()
-        .map_or(restored.snapshot.index, |entry| entry.index);
+    let last = restored.entries.last().map_or(restored.snapshot.index, |entry| entry.index);
     let is_restored = restored.hard_state.vote == RESTORED_VOTE && last == restored.snapshot.index;
     (restored.hard_state.term == BOOTSTRAP_TERM || is_restored).then_some(last)
 }
@@ -75,10 +72,7 @@ impl Default for Options {
 
 impl Options {
     pub(crate) fn of_log(&self) -> wal::Options {
-        wal::Options {
-            files_max: self.wal_files_max.unwrap_or(0),
-            segment_bytes: self.log_segment_bytes,
-        }
+        wal::Options { files_max: self.wal_files_max.unwrap_or(0), segment_bytes: self.log_segment_bytes }
     }
 }
 
@@ -187,17 +181,9 @@ impl Storage {
         let disk: Arc<dyn Disk> = pinned.clone();
         let survey = Survey::of(&disk, dir, options)?;
         let plan = survey.plan(dir)?;
-        let Survey {
-            facts,
-            log,
-            mut store,
-        } = survey;
+        let Survey { facts, log, mut store } = survey;
         let mut log = log.ok_or_else(|| StorageError::LogVanished(dir.wal()))?;
-        let state = if plan == Plan::ImportDatabase {
-            &facts.database
-        } else {
-            &facts.store
-        };
+        let state = if plan == Plan::ImportDatabase { &facts.database } else { &facts.store };
         let applied = state.as_ref().map_or(0, |state| state.index);
         if log.wal.dropped > applied {
             log.load_data(|entry| entry.index > applied)?;
@@ -246,12 +232,7 @@ impl Storage {
             // This check comes before the database is moved, so that etcd can still start if it fails.
             raft_group::check(&conf_state, &recovered.tables, &named)?;
         }
-        if facts
-            .store
-            .iter()
-            .chain(&facts.database)
-            .all(|state| state.is_blank)
-        {
+        if facts.store.iter().chain(&facts.database).all(|state| state.is_blank) {
             // The store will be built from this log alone, so it gets the log's identity.
             let files = LineageFiles::new(disk.clone(), dir);
             let saved = files.of_log().map(|lineage| files.save(&lineage));
@@ -353,9 +334,7 @@ fn create_pinned(disk: &Pinned, dir: &Path) -> Result<(), StorageError> {
 /// Opens the directory of snapshot files, and renames those that are damaged.
 fn open_snapshots(disk: &Arc<dyn Disk>, dir: &DataDir, log: &ReadLog) -> Result<SnapDir, StorageError> {
     let snaps = SnapDir::open(disk.clone(), &dir.snapshots()).map_err(StorageError::Snapshots)?;
-    let loaded = snaps
-        .load_newest(&log.recorded)
-        .map_err(StorageError::Snapshots)?;
+    let loaded = snaps.load_newest(&log.recorded).map_err(StorageError::Snapshots)?;
     for broken in &loaded.broken {
         tracing::warn!(path = %broken.display(), "renamed a broken snapshot file");
     }
@@ -391,10 +370,7 @@ fn open_store(
         );
     }
     if recovered.commit.applied_index < index {
-        tracing::info!(
-            "snapshot-index" = index,
-            "installing the snapshot from the leader"
-        );
+        tracing::info!("snapshot-index" = index, "installing the snapshot from the leader");
         let file = snapshot_db::received(&snap_dir, index);
         let loaded = install::load(&**disk, &file, received, snapshot, &store, &recovered.mvcc)?;
         recovered.commit = loaded.commit().clone();
@@ -404,9 +380,7 @@ fn open_store(
     // The received files are no longer needed. Either their snapshot is installed by now, or the log has no
     // record of it and the leader will send it again.
     snapshot_db::remove_received(&**disk, &snap_dir, Index::MAX).map_err(StorageError::Snapshots)?;
-    received
-        .remove_installed(&store)
-        .map_err(StorageError::Snapshots)?;
+    received.remove_installed(&store).map_err(StorageError::Snapshots)?;
     Ok((store, recovered))
 }
 
@@ -444,20 +418,9 @@ fn create_log(
     bootstrap: &Bootstrap,
     options: wal::Options,
 ) -> Result<(), StorageError> {
-    let metadata = etcdserverpb::Metadata {
-        node_id: bootstrap.id.0,
-        cluster_id: bootstrap.cluster_id.0,
-    };
-    let entries = if bootstrap.is_new_cluster {
-        bootstrap_entries(&bootstrap.members)
-    } else {
-        Vec::new()
-    };
-    let hard_state = raftpb::HardState {
-        term: BOOTSTRAP_TERM,
-        vote: 0,
-        commit: entries.len() as u64,
-    };
+    let metadata = etcdserverpb::Metadata { node_id: bootstrap.id.0, cluster_id: bootstrap.cluster_id.0 };
+    let entries = if bootstrap.is_new_cluster { bootstrap_entries(&bootstrap.members) } else { Vec::new() };
+    let hard_state = raftpb::HardState { term: BOOTSTRAP_TERM, vote: 0, commit: entries.len() as u64 };
     let hard_state = bootstrap.is_new_cluster.then_some(&hard_state);
     let metadata = metadata.encode_to_vec();
     Wal::create_with(disk.clone(), dir, &metadata, &entries, hard_state, options)

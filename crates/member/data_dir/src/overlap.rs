@@ -31,10 +31,7 @@ pub fn compare(
     }
     let last = left.revision.min(right.revision);
     let is_common = |change: &Result<Change, ReadError>| !matches!(change, Ok(it) if it.rev.main > last);
-    let (mut lefts, mut rights) = (
-        left_changes.take_while(is_common),
-        right_changes.take_while(is_common),
-    );
+    let (mut lefts, mut rights) = (left_changes.take_while(is_common), right_changes.take_while(is_common));
     let (mut ours, mut theirs) = (lefts.next().transpose()?, rights.next().transpose()?);
     let mut overlap = Overlap::Nothing;
     loop {

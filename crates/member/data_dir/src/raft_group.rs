@@ -27,9 +27,7 @@ pub struct GroupMismatch(BTreeSet<MemberId>);
 
 /// The changes of the membership in these entries. Members may have refused some of them.
 pub fn changes(entries: &[Entry]) -> impl Iterator<Item = MemberChange> {
-    let changes = entries
-        .iter()
-        .filter_map(|entry| consensus::change_of(entry)?.ok());
+    let changes = entries.iter().filter_map(|entry| consensus::change_of(entry)?.ok());
     changes.flat_map(|change| {
         let context = change.context.unwrap_or_default();
         let singles = change.changes.into_iter();
@@ -59,17 +57,8 @@ pub fn replay(before: &ConfState, changes: impl Iterator<Item = MemberChange>, t
             MemberChange::Add(_) | MemberChange::Update { .. } => {}
         }
     }
-    let ids = |learners| {
-        group
-            .iter()
-            .filter(move |(_, it)| **it == learners)
-            .map(|(id, _)| id.0)
-    };
-    ConfState {
-        voters: ids(false).collect(),
-        learners: ids(true).collect(),
-        ..ConfState::default()
-    }
+    let ids = |learners| group.iter().filter(move |(_, it)| **it == learners).map(|(id, _)| id.0);
+    ConfState { voters: ids(false).collect(), learners: ids(true).collect(), ..ConfState::default() }
 }
 
 /// Checks that the table of members equals the group, and that each member in `named` is recorded either as a
@@ -87,14 +76,8 @@ pub fn check(group: &ConfState, tables: &Tables, named: &BTreeSet<MemberId>) -> 
         rows.is_some_and(|rows| rows.contains_key(id.to_string().as_bytes()))
     };
     let is_forgotten = |id: &MemberId| !has_row(Table::Members, id) && !has_row(Table::MembersRemoved, id);
-    let ids: BTreeSet<MemberId> = differing
-        .chain(named.iter().copied().filter(is_forgotten))
-        .collect();
-    if ids.is_empty() {
-        Ok(())
-    } else {
-        Err(GroupMismatch(ids))
-    }
+    let ids: BTreeSet<MemberId> = differing.chain(named.iter().copied().filter(is_forgotten)).collect();
+    if ids.is_empty() { Ok(()) } else { Err(GroupMismatch(ids)) }
 }
 
 /// The ID of each member of a group, and whether it is a learner.
@@ -115,19 +98,11 @@ mod tests {
     use super::*;
 
     fn member(id: u64, is_learner: bool) -> Member {
-        Member {
-            id: MemberId(id),
-            is_learner,
-            ..Member::default()
-        }
+        Member { id: MemberId(id), is_learner, ..Member::default() }
     }
 
     fn group(voters: &[u64], learners: &[u64]) -> ConfState {
-        ConfState {
-            voters: voters.to_vec(),
-            learners: learners.to_vec(),
-            ..ConfState::default()
-        }
+        ConfState { voters: voters.to_vec(), learners: learners.to_vec(), ..ConfState::default() }
     }
 
     fn tables(listed: &ConfState, removed: &[u64]) -> Tables {
@@ -135,9 +110,7 @@ mod tests {
             let json = serde_json::to_vec(&member(id.0, is_learner)).unwrap();
             (id.to_string().into(), json.into())
         };
-        let removed = removed
-            .iter()
-            .map(|id| (format!("{id:x}").into(), "removed".into()));
+        let removed = removed.iter().map(|id| (format!("{id:x}").into(), "removed".into()));
         Tables::from([
             (Table::Members, roles(listed).map(row).collect()),
             (Table::MembersRemoved, removed.collect()),
@@ -157,11 +130,7 @@ mod tests {
             MemberChange::Add(member(6, false)),
         ];
         let expected = group(&[1, 3, 4], &[6]);
-        let replayed = replay(
-            &group(&[1, 2, 3], &[]),
-            changes.into_iter(),
-            &tables(&expected, &[2]),
-        );
+        let replayed = replay(&group(&[1, 2, 3], &[]), changes.into_iter(), &tables(&expected, &[2]));
         assert_eq!(replayed, expected);
     }
 
@@ -186,11 +155,7 @@ mod tests {
             // The import of a database of etcd 3.5 has cut the table down to the wrong group.
             (group(&[1], &[]), group(&[1], &[]), vec![], vec![2, 3]),
         ] {
-            let checked = check(
-                &counted,
-                &tables(&listed, &removed),
-                &[1, 2, 3].map(MemberId).into(),
-            );
+            let checked = check(&counted, &tables(&listed, &removed), &[1, 2, 3].map(MemberId).into());
             let found = checked.err().into_iter().flat_map(|it| it.0).map(|id| id.0);
             assert_eq!(found.collect::<Vec<_>>(), differing, "{counted:?} {listed:?}");
         }

@@ -83,11 +83,7 @@ impl KnownEntry {
     }
 
     pub(crate) fn of_term(term: Term) -> KnownEntry {
-        KnownEntry {
-            term,
-            digest: None,
-            is_unique: false,
-        }
+        KnownEntry { term, digest: None, is_unique: false }
     }
 }
 
@@ -158,9 +154,7 @@ fn assess<E>(
     'copies: for position in ranked {
         for group in &mut groups {
             let relations = group.iter().map(|(newer, _)| {
-                relation(copies[*newer], copies[position], || {
-                    compare_keys(*newer, position)
-                })
+                relation(copies[*newer], copies[position], || compare_keys(*newer, position))
             });
             let relations = relations.collect::<Result<Vec<_>, E>>()?;
             let is_linked = relations.iter().any(|relation| *relation != Relation::Unknown);
@@ -231,14 +225,9 @@ fn term_goes_back(from: &Copy, to: &Copy) -> bool {
 
 fn completeness(copies: &[&Copy], group: &[(usize, Relation)]) -> Completeness {
     let best = copies[group[0].0];
-    let linked = group
-        .iter()
-        .filter(|(_, relation)| *relation == Relation::SameLog);
+    let linked = group.iter().filter(|(_, relation)| *relation == Relation::SameLog);
     let members = linked.filter_map(|(position, _)| Some(copies[*position].owner?.1));
-    let found = members
-        .collect::<BTreeSet<_>>()
-        .intersection(&best.voters)
-        .count();
+    let found = members.collect::<BTreeSet<_>>().intersection(&best.voters).count();
     let voters = best.voters.len();
     match () {
         // If a backup is newer than all logs, the cluster kept running after those logs were copied.
@@ -256,28 +245,15 @@ mod tests {
 
     /// A put whose request ID depends on the life of the cluster and on the position.
     fn put(life: u64, index: Index, term: Term) -> KnownEntry {
-        let header = RequestHeader {
-            id: (life << 32) | (term << 16) | index,
-            ..RequestHeader::default()
-        };
-        let ids = RequestIds {
-            id: 0,
-            header: Some(header),
-        };
-        KnownEntry::of(&Entry {
-            index,
-            term,
-            data: Some(ids.encode_to_vec().into()),
-            ..Entry::default()
-        })
+        let header = RequestHeader { id: (life << 32) | (term << 16) | index, ..RequestHeader::default() };
+        let ids = RequestIds { id: 0, header: Some(header) };
+        KnownEntry::of(&Entry { index, term, data: Some(ids.encode_to_vec().into()), ..Entry::default() })
     }
 
     /// A member of a cluster of three. Its entries begin at `first`, have these terms, and are all committed.
     fn member_in(life: u64, id: u64, first: Index, terms: &[Term]) -> Copy {
-        let entries: BTreeMap<_, _> = (first..)
-            .zip(terms)
-            .map(|(at, term)| (at, put(life, at, *term)))
-            .collect();
+        let entries: BTreeMap<_, _> =
+            (first..).zip(terms).map(|(at, term)| (at, put(life, at, *term))).collect();
         let (last, mark) = entries.last_key_value().unwrap();
         Copy {
             owner: Some((1, id)),
@@ -305,9 +281,7 @@ mod tests {
     fn assessed(copies: &[Copy], keys: Overlap) -> Vec<(Vec<usize>, Completeness)> {
         let copies: Vec<&Copy> = copies.iter().collect();
         let Ok(lineages) = assess(&copies, |_, _| Ok::<_, Infallible>(keys));
-        let pairs = lineages
-            .into_iter()
-            .map(|lineage| (lineage.copies, lineage.completeness));
+        let pairs = lineages.into_iter().map(|lineage| (lineage.copies, lineage.completeness));
         pairs.collect()
     }
 
@@ -315,29 +289,17 @@ mod tests {
 
     #[test]
     fn recover_prefers_the_higher_term_then_the_longer_log() {
-        let deposed = Copy {
-            committed: 10,
-            ..member(1, &[2, 2, 2, 2])
-        };
+        let deposed = Copy { committed: 10, ..member(1, &[2, 2, 2, 2]) };
         let copies = [deposed, member(2, &[2, 3, 3]), member(3, &[2, 3])];
-        assert_eq!(
-            assessed(&copies, Overlap::Nothing),
-            [(vec![1, 2, 0], Completeness::Whole)]
-        );
-        assert_eq!(
-            assessed(&copies[1..], Overlap::Nothing),
-            [(vec![0, 1], Completeness::Whole)]
-        );
+        assert_eq!(assessed(&copies, Overlap::Nothing), [(vec![1, 2, 0], Completeness::Whole)]);
+        assert_eq!(assessed(&copies[1..], Overlap::Nothing), [(vec![0, 1], Completeness::Whole)]);
         assert_eq!(assessed(&[], Overlap::Nothing), []);
     }
 
     #[test]
     fn recover_counts_only_members_whose_log_is_shown_to_be_the_same() {
         let best = || member(2, &[2, 2]);
-        let founded_again = Copy {
-            revision: 1,
-            ..member_in(2, 3, 1, &[1, 1, 1])
-        };
+        let founded_again = Copy { revision: 1, ..member_in(2, 3, 1, &[1, 1, 1]) };
         for (other, keys) in [
             (member(2, &[2]), Overlap::Shared),
             (member_in(1, 3, 5, &[2]), Overlap::Shared),
@@ -346,23 +308,14 @@ mod tests {
         ] {
             assert_eq!(assessed(&[best(), other], keys), [(vec![0, 1], ONE_OF_THREE)]);
         }
-        let at_snapshot = |id| Copy {
-            owner: Some((1, id)),
-            ..backup(2, 11)
-        };
+        let at_snapshot = |id| Copy { owner: Some((1, id)), ..backup(2, 11) };
         let copies = [at_snapshot(1), at_snapshot(2)];
-        assert_eq!(
-            assessed(&copies, Overlap::Shared),
-            [(vec![0, 1], Completeness::Whole)]
-        );
+        assert_eq!(assessed(&copies, Overlap::Shared), [(vec![0, 1], Completeness::Whole)]);
     }
 
     #[test]
     fn recover_compares_the_identities_of_lineages() {
-        let with = |lineage, first| Copy {
-            lineage: Some(lineage),
-            ..member_in(1, first, first, &[2])
-        };
+        let with = |lineage, first| Copy { lineage: Some(lineage), ..member_in(1, first, first, &[2]) };
         let same = assessed(&[with(7, 2), with(7, 1)], Overlap::Nothing);
         assert_eq!(same, [(vec![0, 1], Completeness::Whole)]);
         assert_eq!(assessed(&[with(7, 2), with(8, 1)], Overlap::Shared).len(), 2);
@@ -371,18 +324,12 @@ mod tests {
     #[test]
     fn recover_never_calls_a_backup_complete() {
         let copies = [member(1, &[2]), member(2, &[2]), member(3, &[2]), backup(3, 90)];
-        assert_eq!(
-            assessed(&copies, Overlap::Shared),
-            [(vec![3, 0, 1, 2], Completeness::Backup)]
-        );
+        assert_eq!(assessed(&copies, Overlap::Shared), [(vec![3, 0, 1, 2], Completeness::Backup)]);
     }
 
     #[test]
     fn recover_separates_copies_that_may_be_of_different_lineages() {
-        let other_cluster = Copy {
-            owner: Some((9, 1)),
-            ..member(1, &[2])
-        };
+        let other_cluster = Copy { owner: Some((9, 1)), ..member(1, &[2]) };
         for (other, keys) in [
             (other_cluster, Overlap::Shared),
             (member_in(2, 1, 10, &[2]), Overlap::Shared),

@@ -87,16 +87,14 @@ impl Refetch {
         let has_database = exists(&*disk, &dir.database())?;
         let has_store = exists(&*disk, &dir.store())? || exists(&*disk, &dir.fetched_store())?;
         let lineage = LineageFiles::new(disk.clone(), dir).of_both();
-        Ok(lineage
-            .filter(|_| has_store && !has_database)
-            .map(|lineage| Refetch {
-                id: log.id,
-                cluster_id: log.cluster_id,
-                lineage,
-                disk,
-                dir: dir.clone(),
-                log,
-            }))
+        Ok(lineage.filter(|_| has_store && !has_database).map(|lineage| Refetch {
+            id: log.id,
+            cluster_id: log.cluster_id,
+            lineage,
+            disk,
+            dir: dir.clone(),
+            log,
+        }))
     }
 
     /// Returns the peer URLs of the other members at the end of the log. Removed members must not become
@@ -126,13 +124,7 @@ impl Refetch {
     /// reproduce what the old store had.
     pub fn rebuild(self, options: StateOptions, reason: &str, now: SystemTime) -> Result<bool, StorageError> {
         let end = self.start().index;
-        let Refetch {
-            disk,
-            dir,
-            log,
-            lineage,
-            ..
-        } = self;
+        let Refetch { disk, dir, log, lineage, .. } = self;
         drop(log.wal);
         let store = Store::read(disk.clone(), &dir.store(), store::Options::default());
         if matches!(store, Ok(None)) {
@@ -155,11 +147,7 @@ impl Refetch {
         };
         let entries = &wal.replay.entries;
         let until = |index| &entries[..entries.partition_point(|entry| entry.index <= index)];
-        let last = |index| {
-            until(index)
-                .last()
-                .map_or((start.index, start.term), |it| (it.index, it.term))
-        };
+        let last = |index| until(index).last().map_or((start.index, start.term), |it| (it.index, it.term));
         // Each later snapshot must be the result of entries in the log. That is not so if a snapshot from the
         // leader has replaced entries, or if the keys came from a restored backup.
         let is_in_log = |it: &&walpb::Snapshot| last(it.index) == (it.index, it.term) && !is_of_restore(it);
@@ -177,9 +165,7 @@ impl Refetch {
             let files = LineageFiles::with_store(disk.clone(), &dir, path);
             files.save(&lineage).map_err(StorageError::Lineage)?;
             let entries = until(end.max(reached.applied_index));
-            Ok(apply_entries(options, &store, recovered, entries, |commit| {
-                applied(&store, commit)
-            })?)
+            Ok(apply_entries(options, &store, recovered, entries, |commit| applied(&store, commit))?)
         };
         if let Some(short) = short {
             removal::set_segments_aside(&*disk, &dir, &short.unlisted_segments()?, now)?;
@@ -234,10 +220,7 @@ fn agrees(old: &IntactPart, new: &Store, commit: &Commit) -> bool {
         let compared = [Table::Auth, Table::AuthUsers, Table::AuthRoles, Table::Lease];
         compared.map(|table| tables.get(&table).cloned().unwrap_or_default())
     };
-    let has_rows = || {
-        new.snapshot()
-            .is_ok_and(|it| rows(it.tables()) == rows(&old.tables))
-    };
+    let has_rows = || new.snapshot().is_ok_and(|it| rows(it.tables()) == rows(&old.tables));
     (commit.applied_index != old.commit.applied_index || revisions(commit) == revisions(&old.commit))
         && (commit.applied_index != old.tables_index || has_rows())
 }
@@ -253,16 +236,13 @@ impl Fetching {
     pub fn receive(&self, response: Bytes) -> Result<Fetched, FetchError> {
         let mut fetched = Err(FetchError::Incomplete);
         for message in decode_state(response)? {
-            let handled = self
-                .received
-                .handle(&self.store, message)
-                .inspect_err(|refusal| {
-                    // The parts received so far came from members with different compactions. They are
-                    // dropped, or the next attempt would fail too.
-                    if !matches!(refusal, Refusal::Failed(_)) {
-                        let _ = self.received.remove_all();
-                    }
-                })?;
+            let handled = self.received.handle(&self.store, message).inspect_err(|refusal| {
+                // The parts received so far came from members with different compactions. They are
+                // dropped, or the next attempt would fail too.
+                if !matches!(refusal, Refusal::Failed(_)) {
+                    let _ = self.received.remove_all();
+                }
+            })?;
             let Some(snapshot) = handled.message.and_then(|message| message.snapshot) else {
                 fetched = Ok(Fetched::Part);
                 continue;
@@ -289,13 +269,7 @@ impl Fetching {
         drop((self.store, self.mvcc));
 
         let has_entry = self.of.term_at(state.index) == Some(state.term);
-        let Refetch {
-            disk,
-            dir,
-            log,
-            lineage,
-            ..
-        } = self.of;
+        let Refetch { disk, dir, log, lineage, .. } = self.of;
         let files = LineageFiles::with_store(disk.clone(), &dir, &dir.fetched_store());
         files.save(&lineage).map_err(StorageError::Lineage)?;
         let (mut wal, _) = log.wal.open(Options::default().of_log())?;

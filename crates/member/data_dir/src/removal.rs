@@ -62,16 +62,8 @@ pub fn list_set_aside(disk: &dyn Disk, dir: &DataDir) -> Vec<SetAside> {
 /// own.
 pub fn check_room_aside(disk: &dyn Disk, dir: &DataDir) -> Result<(), StorageError> {
     let names = disk.list(&dir.member()).unwrap_or_default();
-    let is_store = |name: &&String| {
-        disk.exists(&dir.member().join(name).join("MANIFEST"))
-            .unwrap_or(false)
-    };
-    match names
-        .iter()
-        .filter(|name| name.contains(MARK))
-        .filter(is_store)
-        .count()
-    {
+    let is_store = |name: &&String| disk.exists(&dir.member().join(name).join("MANIFEST")).unwrap_or(false);
+    match names.iter().filter(|name| name.contains(MARK)).filter(is_store).count() {
         ..STORES_ASIDE_MAX => Ok(()),
         count => Err(StorageError::TooManyAside(dir.member(), count)),
     }
@@ -117,11 +109,7 @@ pub(crate) fn set_segments_aside(
     let aside = aside_name(disk, &dir.store(), now)?;
     disk::create_dir(disk, &aside).map_err(StorageError::at(&aside))?;
     for segment in segments {
-        move_to_free_name(
-            disk,
-            segment,
-            &aside.join(segment.file_name().unwrap_or_default()),
-        )?;
+        move_to_free_name(disk, segment, &aside.join(segment.file_name().unwrap_or_default()))?;
     }
     log_move(
         disk,
@@ -179,8 +167,7 @@ pub fn discard_unused(disk: &Arc<dyn Disk>, dir: &DataDir, now: SystemTime) -> R
     drop(lock_unused(disk, dir, &moved_log, &moved_store)?);
     for moved in [moved_store, moved_log] {
         disk::remove_dir_if_exists(&**disk, &moved).map_err(StorageError::at(&moved))?;
-        disk.sync_dir(disk::parent(&moved))
-            .map_err(StorageError::at(&moved))?;
+        disk.sync_dir(disk::parent(&moved)).map_err(StorageError::at(&moved))?;
     }
     Ok(())
 }
@@ -253,10 +240,7 @@ pub(crate) fn discard_fetched(disk: &dyn Disk, dir: &DataDir) -> Result<(), Stor
 /// but not the reverse.
 fn move_store_and_log(disk: &dyn Disk, dir: &DataDir, now: SystemTime) -> Result<[PathBuf; 2], StorageError> {
     let (store, log) = (dir.store(), dir.wal());
-    let (moved_store, moved_log) = (
-        aside_name(disk, &store, now)?,
-        aside_name(disk, &log.join("log"), now)?,
-    );
+    let (moved_store, moved_log) = (aside_name(disk, &store, now)?, aside_name(disk, &log.join("log"), now)?);
     if exists(disk, &store)? {
         move_to_free_name(disk, &store, &moved_store)?;
     }
@@ -457,13 +441,7 @@ mod tests {
 
     #[test]
     fn removal_of_data_is_in_this_module_only() {
-        let calls = [
-            "remove_dir",
-            "remove_file(",
-            "rename(",
-            "disk.remove(",
-            "Disk.remove(",
-        ];
+        let calls = ["remove_dir", "remove_file(", "rename(", "disk.remove(", "Disk.remove("];
         // These remove no data: a Unix socket, and notes about steps that are complete.
         let exceptions = [
             ("connections/src/socket", "remove_file("),

@@ -129,13 +129,7 @@ pub fn restore(restore: &Restore, report: Report<'_>) -> Result<(), RestoreError
         }
         let written = |done, total| report("writing", done, total);
         let change = Change::NewCluster(new_cluster);
-        Ok(snapshot_db::rewrite(
-            &RealDisk,
-            &restore.backup,
-            db,
-            &change,
-            written,
-        )?)
+        Ok(snapshot_db::rewrite(&RealDisk, &restore.backup, db, &change, written)?)
     })
 }
 
@@ -165,16 +159,12 @@ impl Workspace {
         let lock = || {
             let file = RealDisk.create(&path.join(LOCK)).map_err(error_at(&path))?;
             let is_free = file.try_lock().map_err(error_at(&path))?;
-            is_free
-                .then_some(file)
-                .ok_or_else(|| RestoreError::Running(restore.data_dir.clone()))
+            is_free.then_some(file).ok_or_else(|| RestoreError::Running(restore.data_dir.clone()))
         };
         if path.exists() {
             let _lock = lock()?;
-            let left_log = restore
-                .wal_dir
-                .as_ref()
-                .filter(|it| it.exists() && has_left_log(&RealDisk, restore));
+            let left_log =
+                restore.wal_dir.as_ref().filter(|it| it.exists() && has_left_log(&RealDisk, restore));
             if let Some(wal_dir) = left_log {
                 removal::set_aside(&RealDisk, wal_dir, "its restore has not ended", restore.now)
                     .map_err(moving)?;
@@ -233,18 +223,13 @@ fn create<E: From<RestoreError>>(
         members: &bootstrap.members,
         index: bootstrap.members.len() as u64,
         term: BOOTSTRAP_TERM,
-        bump: restore
-            .bump_revision
-            .map(|bump| i64::try_from(bump).unwrap_or(i64::MAX)),
+        bump: restore.bump_revision.map(|bump| i64::try_from(bump).unwrap_or(i64::MAX)),
     };
     write_db(&snap_dir.join("db"), new_cluster.clone())?;
     // The log's directory may exist by now. It is removed after a failure only if it was created here.
     let new_log = (!wal_dir.exists()).then(|| NewDir::create(wal_dir));
     let new_log = new_log.transpose().map_err(error_at(wal_dir))?;
-    let metadata = Metadata {
-        node_id: bootstrap.id.0,
-        cluster_id: bootstrap.cluster_id.0,
-    };
+    let metadata = Metadata { node_id: bootstrap.id.0, cluster_id: bootstrap.cluster_id.0 };
     write_log(disk, &snap_dir, wal_dir, &metadata, &new_cluster, restore.now)?;
     let place = restore.data_dir.join("member");
     removal::remove_empty_dirs(&place);
@@ -305,10 +290,7 @@ fn has_left_log(disk: &dyn Disk, restore: &Restore) -> bool {
 /// Compares the hash at the end of a backup with that of the data before it. Returns `false` if there is no
 /// hash, as in a copy of a member's database.
 pub(crate) fn check_hash(disk: &dyn Disk, backup: &Path, report: Report<'_>) -> Result<bool, RestoreError> {
-    let read_error = |error| RestoreError::Backup {
-        path: backup.to_owned(),
-        error,
-    };
+    let read_error = |error| RestoreError::Backup { path: backup.to_owned(), error };
     let file = disk.open(backup).map_err(read_error)?;
     let bytes = file.len().map_err(read_error)?;
     if bytes % SECTOR_BYTES != HASH_BYTES {
@@ -322,10 +304,7 @@ pub(crate) fn check_hash(disk: &dyn Disk, backup: &Path, report: Report<'_>) -> 
     if found == expected {
         Ok(true)
     } else {
-        Err(RestoreError::HashMismatch {
-            expected: Hex(expected),
-            found: Hex(found),
-        })
+        Err(RestoreError::HashMismatch { expected: Hex(expected), found: Hex(found) })
     }
 }
 
@@ -354,16 +333,9 @@ fn write_log(
     now: SystemTime,
 ) -> Result<(), RestoreError> {
     let voters = new_cluster.members.iter().map(|member: &Member| member.id.0);
-    let conf_state = ConfState {
-        voters: voters.collect(),
-        ..Default::default()
-    };
+    let conf_state = ConfState { voters: voters.collect(), ..Default::default() };
     // The cluster version is left out, because the new cluster determines its own.
-    let members: Vec<_> = new_cluster
-        .members
-        .iter()
-        .map(etcdserverpb::Member::from)
-        .collect();
+    let members: Vec<_> = new_cluster.members.iter().map(etcdserverpb::Member::from).collect();
     let snapshot = Snapshot {
         data: Some(v2store::encode(&members, [], None).into()),
         metadata: Some(SnapshotMetadata {
@@ -372,11 +344,7 @@ fn write_log(
             term: new_cluster.term,
         }),
     };
-    let state = HardState {
-        term: restored_term(now),
-        vote: RESTORED_VOTE,
-        commit: new_cluster.index,
-    };
+    let state = HardState { term: restored_term(now), vote: RESTORED_VOTE, commit: new_cluster.index };
     let snaps = SnapDir::open(disk.clone(), snap_dir).map_err(error_at(snap_dir))?;
     snaps.save(&snapshot).map_err(error_at(snap_dir))?;
     let entries = bootstrap_entries(new_cluster.members);

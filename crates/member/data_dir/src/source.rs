@@ -34,11 +34,8 @@ use crate::{
 const COPY_BYTES: usize = 1 << 20;
 
 /// The settings for applying entries to a copy, where no leases expire and no members join.
-const STATE_OPTIONS: StateOptions = StateOptions {
-    election_timeout_ms: 1000,
-    request_timeout_ms: 7000,
-    learners_max: usize::MAX,
-};
+const STATE_OPTIONS: StateOptions =
+    StateOptions { election_timeout_ms: 1000, request_timeout_ms: 7000, learners_max: usize::MAX };
 
 /// The reason why a copy can't be used.
 #[derive(Debug, Error)]
@@ -48,11 +45,7 @@ pub enum SourceError {
     #[error("cannot write {}: {error}", path.display())]
     Write { path: PathBuf, error: io::Error },
     #[error("cannot copy {} to {}: {error}", from.display(), to.display())]
-    Copy {
-        from: PathBuf,
-        to: PathBuf,
-        error: io::Error,
-    },
+    Copy { from: PathBuf, to: PathBuf, error: io::Error },
     #[error("{} is used by a running member; stop it first, or take a backup with `etcdctl snapshot save`", .0.display())]
     InUse(PathBuf),
     #[error(
@@ -191,10 +184,7 @@ fn read_store(store: &Path, scratch: &Path) -> Result<Backup, SourceError> {
     let opened = Store::open(disk, copied.path(), store::Options::default());
     let (opened, _) = opened.map_err(|error| storage_error(&error.into(), copied.path(), store))?;
     write_backup(opened.snapshot()?, &file)?;
-    Ok(Backup {
-        written: last_written(store, ".seg")?,
-        ..read_file(&file)?
-    })
+    Ok(Backup { written: last_written(store, ".seg")?, ..read_file(&file)? })
 }
 
 /// Like [`Source::read`], for a directory `member` whose log is in `wal`. `member` must not contain another
@@ -219,17 +209,11 @@ pub fn read_member(
     let disk: Arc<dyn Disk> = Arc::new(disk::Unsynced(RealDisk));
     // Logging is off while the copy is opened, because messages about repairs and moves in the copy would
     // read as if the original had been changed.
-    let options = Options {
-        is_for_member: false,
-        ..Options::default()
-    };
+    let options = Options { is_for_member: false, ..Options::default() };
     let open = || -> Result<_, StorageError> {
         // The entries are read first, because opening the directory locks the log.
         let marks = dropped_marks(&disk, &dir);
-        Ok((
-            Storage::open(disk.clone(), &dir, options.clone(), None, now)?,
-            marks?,
-        ))
+        Ok((Storage::open(disk.clone(), &dir, options.clone(), None, now)?, marks?))
     };
     let rebuild =
         || Refetch::of(disk.clone(), &dir)?.map_or(Ok(false), |it| it.rebuild(STATE_OPTIONS, "", now));
@@ -280,10 +264,8 @@ fn is_log_unusable(error: &StorageError) -> bool {
 /// Returns a directory for the temporary copy, and the path for the backup. The directory is removed as soon
 /// as it is dropped, because the next copy may need its space.
 fn prepare(scratch: &Path) -> Result<(NewDir, PathBuf), SourceError> {
-    let copied = NewDir::create(&scratch.join("data")).map_err(|error| SourceError::Write {
-        path: scratch.to_owned(),
-        error,
-    })?;
+    let copied = NewDir::create(&scratch.join("data"))
+        .map_err(|error| SourceError::Write { path: scratch.to_owned(), error })?;
     Ok((copied, scratch.join("backup.db")))
 }
 
@@ -300,9 +282,7 @@ fn last_written(dir: &Path, ending: &str) -> Result<Option<SystemTime>, SourceEr
 }
 
 fn written(file: &Path) -> Option<SystemTime> {
-    std::fs::metadata(file)
-        .and_then(|metadata| metadata.modified())
-        .ok()
+    std::fs::metadata(file).and_then(|metadata| metadata.modified()).ok()
 }
 
 /// Returns the terms and hashes of the entries whose data may be dropped from memory when the directory is
@@ -326,19 +306,10 @@ fn apply_log(
     lineage: Option<u64>,
     backup: &Path,
 ) -> Result<Copy, SourceError> {
-    let Storage {
-        id,
-        cluster_id,
-        store,
-        recovered,
-        restored,
-        ..
-    } = storage;
+    let Storage { id, cluster_id, store, recovered, restored, .. } = storage;
     let mvcc = recovered.mvcc.clone();
     let last = restored.entries.last();
-    let last = last.map_or((restored.snapshot.term, restored.snapshot.index), |last| {
-        (last.term, last.index)
-    });
+    let last = last.map_or((restored.snapshot.term, restored.snapshot.index), |last| (last.term, last.index));
     let committed = restored.hard_state.commit.max(restored.applied);
     let mut committed_revision = mvcc.current();
     apply_entries(STATE_OPTIONS, &store, recovered, &restored.entries, |commit| {
@@ -347,10 +318,7 @@ fn apply_log(
         }
     })?;
     write_backup(store.snapshot()?, backup)?;
-    let mut marks = BTreeMap::from([(
-        restored.snapshot.index,
-        KnownEntry::of_term(restored.snapshot.term),
-    )]);
+    let mut marks = BTreeMap::from([(restored.snapshot.index, KnownEntry::of_term(restored.snapshot.term))]);
     for entry in &restored.entries {
         let is_dropped = entry.index <= restored.dropped && entry.data.is_none();
         let earlier = dropped.get(&entry.index).filter(|_| is_dropped).cloned();
@@ -365,21 +333,12 @@ fn apply_log(
         entries: marks,
         revision: mvcc.current(),
         keys: count_keys(&mvcc).map_err(LoadStateError::from)?,
-        voters: store
-            .appended()
-            .conf_state
-            .unwrap_or_default()
-            .voters
-            .into_iter()
-            .collect(),
+        voters: store.appended().conf_state.unwrap_or_default().voters.into_iter().collect(),
     })
 }
 
 fn write_backup(snapshot: store::Snapshot, path: &Path) -> Result<(), SourceError> {
-    let failed = |error| SourceError::Write {
-        path: path.to_owned(),
-        error,
-    };
+    let failed = |error| SourceError::Write { path: path.to_owned(), error };
     let file = RealDisk.create(path).map_err(failed)?;
     let compacted = snapshot.commit().compact_revision;
     let (mut offset, mut written) = (0, Ok(()));
@@ -408,11 +367,7 @@ fn check_not_in_use(dir: &Path, ending: &str) -> Result<(), SourceError> {
 
 /// Copies a directory with everything in it that a member reads. Links are followed.
 fn copy_directory(from: &Path, to: &Path) -> Result<(), SourceError> {
-    let failed = |error| SourceError::Copy {
-        from: from.to_owned(),
-        to: to.to_owned(),
-        error,
-    };
+    let failed = |error| SourceError::Copy { from: from.to_owned(), to: to.to_owned(), error };
     RealDisk.create_dir_all(to).map_err(failed)?;
     for entry in std::fs::read_dir(from).map_err(failed)? {
         let entry = entry.map_err(failed)?;
@@ -420,11 +375,7 @@ fn copy_directory(from: &Path, to: &Path) -> Result<(), SourceError> {
             continue;
         }
         let (path, copy) = (entry.path(), to.join(entry.file_name()));
-        if path.is_dir() {
-            copy_directory(&path, &copy)?
-        } else {
-            copy_file(&path, &copy).map_err(failed)?
-        }
+        if path.is_dir() { copy_directory(&path, &copy)? } else { copy_file(&path, &copy).map_err(failed)? }
     }
     Ok(())
 }

@@ -42,10 +42,7 @@ pub enum LoadStateError {
 impl LoadStateError {
     /// Whether fetching or rebuilding the store would help, because a record that was needed is damaged.
     pub fn needs_another_store(&self) -> bool {
-        matches!(
-            self,
-            LoadStateError::Values(RangeError::Read(ReadError::Damaged(_)))
-        )
+        matches!(self, LoadStateError::Values(RangeError::Read(ReadError::Damaged(_))))
     }
 }
 
@@ -90,35 +87,23 @@ pub(crate) fn load_state_after(
     });
     let tables = tables.into_iter();
     let rows = tables.flat_map(|(table, rows)| rows.into_iter().map(move |(key, value)| (table, key, value)));
-    let settings = state_machine::Config {
-        learners_max: options.learners_max,
-    };
+    let settings = state_machine::Config { learners_max: options.learners_max };
     let machine = Machine::restore(settings, &mut lessor, rows)?;
     if !lessor.is_empty() {
         attach_keys(known, store, mvcc, &mut lessor)?;
     }
-    Ok(LoadedState {
-        machine,
-        lessor,
-        commit,
-    })
+    Ok(LoadedState { machine, lessor, commit })
 }
 
 /// Applies the entries that follow the store's last one, durably. Calls `applied` with the commit of each.
 pub(crate) fn apply_entries(
     options: StateOptions,
     store: &Store,
-    Recovered {
-        mvcc, tables, commit, ..
-    }: Recovered,
+    Recovered { mvcc, tables, commit, .. }: Recovered,
     entries: &[Entry],
     mut applied: impl FnMut(&Commit),
 ) -> Result<(), LoadStateError> {
-    let LoadedState {
-        mut machine,
-        lessor,
-        commit,
-    } = load_state(options, store, &mvcc, tables, commit)?;
+    let LoadedState { mut machine, lessor, commit } = load_state(options, store, &mvcc, tables, commit)?;
     let (mut head, lessor) = (Head::new(mvcc.clone()), Mutex::new(lessor));
     let mut conf_state = commit.conf_state.unwrap_or_default();
     let first = entries.partition_point(|entry| entry.index <= commit.applied_index);
@@ -190,8 +175,7 @@ mod tests {
         let mut head = Head::new(recovered.mvcc.clone());
         let mut put = |keys: &[(&str, usize, i64)]| {
             for (key, value_bytes, lease) in keys {
-                head.begin()
-                    .put(key.as_bytes(), &vec![0; *value_bytes], LeaseId(*lease));
+                head.begin().put(key.as_bytes(), &vec![0; *value_bytes], LeaseId(*lease));
             }
             store.append(head.seal(1, 1, None));
             store.sync_step().unwrap();
@@ -199,10 +183,7 @@ mod tests {
             head.revision()
         };
         let attached = |known: Option<KnownLeases<'_>>| {
-            let mut lessor = Lessor::new(lease::Config {
-                min_ttl_secs: 1,
-                revoke_retry_ms: 1,
-            });
+            let mut lessor = Lessor::new(lease::Config { min_ttl_secs: 1, revoke_retry_ms: 1 });
             for id in [1, 2] {
                 lessor.grant(LeaseId(id), 60, 0).unwrap();
             }
@@ -217,9 +198,6 @@ mod tests {
         let after = attached(Some(KnownLeases { lessor, revision }));
         assert!(disk.read_bytes() - read_before < 1000);
         let leases = ["kept", "new", "moved", "detached"].map(|key| after.lease_of(key.as_bytes()));
-        assert_eq!(
-            leases,
-            [Some(1), Some(1), Some(2), None].map(|id| id.map(LeaseId))
-        );
+        assert_eq!(leases, [Some(1), Some(1), Some(2), None].map(|id| id.map(LeaseId)));
     }
 }

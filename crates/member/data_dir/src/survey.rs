@@ -51,9 +51,7 @@ impl Survey {
         let store = Store::read(disk.clone(), &dir.store(), options.store.clone())?;
         let mut facts = Facts {
             log: log.as_ref().map(|log| log.facts(disk, dir)).transpose()?,
-            store: store
-                .as_ref()
-                .map(|store| store_state(store, &LineageFiles::new(disk.clone(), dir))),
+            store: store.as_ref().map(|store| store_state(store, &LineageFiles::new(disk.clone(), dir))),
             database: database_state(&**disk, &dir.database())?,
             overlap: Overlap::Nothing,
         };
@@ -99,30 +97,21 @@ impl Survey {
         let is_continued = |state: &Option<State>| state.iter().any(|state| log.continues(state).is_ok());
         let file = snapshot_db::received(&dir.snapshots(), start);
         match (refusal, &self.store) {
-            (Refusal::StoreWithoutLog, _) => StorageError::LogMissing {
-                data_dir: dir.path.clone(),
-                wal,
-            },
+            (Refusal::StoreWithoutLog, _) => StorageError::LogMissing { data_dir: dir.path.clone(), wal },
             (Refusal::DatabaseWithoutLog, _) => StorageError::GoLogMissing(dir.path.clone()),
             // Damage makes a store end early. This error also names the point at which it ends.
             (Refusal::Store(Misfit::Behind) | Refusal::LogWithoutState, Some(read)) if start > 0 => {
                 let error = read.gap(start.saturating_add(1));
                 StorageError::SnapshotMissing { error, file }
             }
-            (Refusal::LogWithoutState, _) => StorageError::StateMissing {
-                member: dir.member(),
-                wal,
-            },
+            (Refusal::LogWithoutState, _) => StorageError::StateMissing { member: dir.member(), wal },
             (Refusal::Store(how), _) => misfit(store, how),
             (Refusal::Database(how), _) => misfit(database, how),
             (Refusal::TwoStates, _) => StorageError::TwoStates {
                 states: Box::new([store, database]),
                 wal,
                 last,
-                hint: match (
-                    is_continued(&self.facts.store),
-                    is_continued(&self.facts.database),
-                ) {
+                hint: match (is_continued(&self.facts.store), is_continued(&self.facts.database)) {
                     (true, true) => "",
                     (true, false) => "The log does not continue the database. ",
                     (false, true) => "The log does not continue the store. ",
@@ -141,15 +130,8 @@ impl ReadLog {
         let newest = SnapDir::find_newest(&**disk, &dir.snapshots(), &recorded);
         let snapshot = newest_snapshot(newest.map_err(StorageError::Snapshots)?.snapshot, &recorded);
         let metadata = snapshot.metadata.clone().unwrap_or_default();
-        let start = walpb::Snapshot {
-            index: metadata.index,
-            term: metadata.term,
-            conf_state: None,
-        };
-        let limit = DataLimit {
-            bytes: APPLIED_BYTES_MAX,
-            can_drop: &is_request,
-        };
+        let start = walpb::Snapshot { index: metadata.index, term: metadata.term, conf_state: None };
+        let limit = DataLimit { bytes: APPLIED_BYTES_MAX, can_drop: &is_request };
         let wal = Wal::read_within(disk.clone(), &dir.wal(), &start, limit)?;
         let owner = etcdserverpb::Metadata::decode(wal.replay.metadata.clone())
             .ok()
@@ -190,28 +172,16 @@ impl ReadLog {
     fn facts(&self, disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<Log, StorageError> {
         let start = self.snapshot.metadata.clone().unwrap_or_default();
         let entries = &self.wal.replay.entries;
-        let changes = entries
-            .iter()
-            .filter_map(|entry| consensus::change_of(entry)?.ok());
-        let changed = changes
-            .flat_map(|change| change.changes)
-            .map(|single| single.node_id);
+        let changes = entries.iter().filter_map(|entry| consensus::change_of(entry)?.ok());
+        let changed = changes.flat_map(|change| change.changes).map(|single| single.node_id);
         let has_changes = Received::new(disk.clone(), &dir.store()).has(start.index);
         let has_database = exists(&**disk, &snapshot_db::received(&dir.snapshots(), start.index))?;
         Ok(Log {
             id: self.id.0,
             start: start.index,
-            terms: [start.term]
-                .into_iter()
-                .chain(entries.iter().map(|entry| entry.term))
-                .collect(),
-            members: ids(start.conf_state.as_ref())
-                .chain(changed)
-                .chain([self.id.0])
-                .collect(),
-            lineage: LineageFiles::new(disk.clone(), dir)
-                .of_log()
-                .map(|lineage| lineage.id),
+            terms: [start.term].into_iter().chain(entries.iter().map(|entry| entry.term)).collect(),
+            members: ids(start.conf_state.as_ref()).chain(changed).chain([self.id.0]).collect(),
+            lineage: LineageFiles::new(disk.clone(), dir).of_log().map(|lineage| lineage.id),
             has_received_start: has_changes.map_err(StorageError::Snapshots)? || has_database,
             is_restored: self.recorded.iter().any(is_of_restore),
         })
@@ -250,10 +220,7 @@ fn has_other_log(disk: &Arc<dyn Disk>, dir: &DataDir, index: u64) -> bool {
     let hidden = DataDir::new(&dir.path, None);
     let is_restored = |log: ReadLog| {
         log.wal.replay.entries.is_empty()
-            && log
-                .recorded
-                .iter()
-                .any(|it| is_of_restore(it) && it.index == index)
+            && log.recorded.iter().any(|it| is_of_restore(it) && it.index == index)
     };
     dir.wal_dir.is_some() && ReadLog::of(disk, &hidden).is_ok_and(is_restored)
 }
@@ -264,9 +231,7 @@ pub(crate) fn is_of_restore(record: &walpb::Snapshot) -> bool {
 }
 
 fn ids(conf_state: Option<&raftpb::ConfState>) -> impl Iterator<Item = u64> {
-    let all = conf_state
-        .into_iter()
-        .flat_map(|state| state.voters.iter().chain(&state.learners));
+    let all = conf_state.into_iter().flat_map(|state| state.voters.iter().chain(&state.learners));
     all.copied()
 }
 
@@ -276,13 +241,10 @@ fn store_state(store: &UnopenedStore, files: &LineageFiles) -> State {
         index: commit.applied_index,
         term: Some(commit.term).filter(|term| *term != 0),
         members: ids(commit.conf_state.as_ref()).collect(),
-        sole_voter: commit
-            .conf_state
-            .as_ref()
-            .and_then(|group| match group.voters[..] {
-                [only] => Some(only),
-                _ => None,
-            }),
+        sole_voter: commit.conf_state.as_ref().and_then(|group| match group.voters[..] {
+            [only] => Some(only),
+            _ => None,
+        }),
         lineage: files.of_store().map(|lineage| lineage.id),
         is_blank: commit.applied_index == 0 && commit.revision <= Revision::FIRST,
     }
@@ -295,10 +257,7 @@ fn database_state(disk: &dyn Disk, path: &Path) -> Result<Option<State>, Storage
         return Ok(None);
     }
     if snapshot_db::is_blank(disk, path)? {
-        return Ok(Some(State {
-            is_blank: true,
-            ..State::default()
-        }));
+        return Ok(Some(State { is_blank: true, ..State::default() }));
     }
     let position = snapshot_db::log_position(disk, path)?;
     Ok(Some(State {
@@ -317,9 +276,7 @@ fn compare(store: &UnopenedStore, database: &Database) -> Result<Overlap, Storag
     if goes_back(ours, theirs) || goes_back(theirs, ours) {
         return Ok(Overlap::Contradiction);
     }
-    let compared = overlap::compare(
-        (store.commit(), store.changes()),
-        (&database.commit, database.changes()?),
-    );
+    let compared =
+        overlap::compare((store.commit(), store.changes()), (&database.commit, database.changes()?));
     Ok(compared?)
 }

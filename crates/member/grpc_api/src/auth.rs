@@ -61,16 +61,11 @@ impl Auth {
         request: InternalRaftRequest,
         witness: Option<&dyn Witness>,
     ) -> Result<(Option<ResponseHeader>, auth::Response), Status> {
-        let done = self
-            .replica
-            .propose_as(Proposer::user(identity, witness), request)
-            .await;
+        let done = self.replica.propose_as(Proposer::user(identity, witness), request).await;
         match done.map_err(status)? {
-            Done {
-                outcome: Outcome::Auth(response),
-                revision,
-                ..
-            } => Ok((Some(self.replica.header(revision)), response)),
+            Done { outcome: Outcome::Auth(response), revision, .. } => {
+                Ok((Some(self.replica.header(revision)), response))
+            }
             other => Err(unexpected_outcome(other)),
         }
     }
@@ -118,28 +113,17 @@ impl Auth {
         self.access.admit(head)?;
         self.replica.read_barrier().await.map_err(status)?;
         let granted = request.perm.clone().unwrap_or_default();
-        if self
-            .replica
-            .status
-            .auth()
-            .grant_leaves_other(&request.name, &granted)
-        {
+        if self.replica.status.auth().grant_leaves_other(&request.name, &granted) {
             let revocation = AuthRoleRevokePermissionRequest {
                 role: request.name.clone(),
                 key: granted.key,
                 range_end: granted.range_end,
             };
-            let revocation = InternalRaftRequest {
-                auth_role_revoke_permission: Some(revocation),
-                ..Default::default()
-            };
+            let revocation =
+                InternalRaftRequest { auth_role_revoke_permission: Some(revocation), ..Default::default() };
             // The result of the revocation is not that of the call, so the audit log does not get it.
             let identity = self.access.identify(head).await.map_err(status)?;
-            match self
-                .replica
-                .propose_as(Proposer::user(identity, None), revocation)
-                .await
-            {
+            match self.replica.propose_as(Proposer::user(identity, None), revocation).await {
                 // Another client may just have revoked it.
                 Ok(_) | Err(ErrorKind::PermissionNotGranted) => {}
                 Err(error) => return Err(status(error)),
@@ -156,11 +140,7 @@ impl Auth {
         password: &str,
     ) -> Result<(Option<ResponseHeader>, String), Status> {
         loop {
-            let revision = match self
-                .access
-                .check_password(attempt, name, password.to_owned())
-                .await
-            {
+            let revision = match self.access.check_password(attempt, name, password.to_owned()).await {
                 Ok(revision) => revision,
                 Err(error @ (LoginError::Other(ErrorKind::AuthNotEnabled) | LoginError::OverLimit(_))) => {
                     return Err(error.status());
@@ -179,19 +159,11 @@ impl Auth {
                 simple_token: self.access.tokens.prefix().map_err(status)?,
                 ..Default::default()
             };
-            let request = InternalRaftRequest {
-                authenticate: Some(request),
-                ..Default::default()
-            };
+            let request = InternalRaftRequest { authenticate: Some(request), ..Default::default() };
             match self.propose_as(Principal::default(), request, None).await? {
-                (
-                    header,
-                    auth::Response::Authenticated {
-                        user,
-                        token,
-                        revision: then,
-                    },
-                ) if then == revision => {
+                (header, auth::Response::Authenticated { user, token, revision: then })
+                    if then == revision =>
+                {
                     let token = self.access.tokens.token(&Principal { user, revision }, token);
                     return Ok((header, token.map_err(status)?));
                 }
@@ -219,16 +191,11 @@ impl auth_server::Auth for Auth {
 
     async fn auth_status(&self, request: Request<AuthStatusRequest>) -> Reply<AuthStatusResponse> {
         let (head, request) = access::split(request);
-        let request = InternalRaftRequest {
-            auth_status: Some(request),
-            ..Default::default()
-        };
+        let request = InternalRaftRequest { auth_status: Some(request), ..Default::default() };
         match self.propose(&head, request).await? {
-            (header, auth::Response::Status { enabled, revision }) => Ok(Response::new(AuthStatusResponse {
-                header,
-                enabled,
-                auth_revision: revision,
-            })),
+            (header, auth::Response::Status { enabled, revision }) => {
+                Ok(Response::new(AuthStatusResponse { header, enabled, auth_revision: revision }))
+            }
             (_, other) => Err(unexpected_response(&other)),
         }
     }
@@ -239,11 +206,7 @@ impl auth_server::Auth for Auth {
         let AuthenticateRequest { name, password } = request;
         let attempt = LoginAttempt::new(&name, access::address(&head));
         // The limit comes first, so that rejected attempts cost little.
-        self.access
-            .passwords
-            .admit(attempt, self.replica.now_ms())
-            .await
-            .map_err(LoginError::status)?;
+        self.access.passwords.admit(attempt, self.replica.now_ms()).await.map_err(LoginError::status)?;
         match self.replica.read_barrier().await {
             // A halted member takes logins, for `etcdctl endpoint keep`.
             Ok(()) | Err(ErrorKind::TwoLineages) => {}
@@ -271,20 +234,14 @@ impl auth_server::Auth for Auth {
 
     async fn user_get(&self, request: Request<AuthUserGetRequest>) -> Reply<AuthUserGetResponse> {
         let (head, request) = access::split(request);
-        let request = InternalRaftRequest {
-            auth_user_get: Some(request),
-            ..Default::default()
-        };
+        let request = InternalRaftRequest { auth_user_get: Some(request), ..Default::default() };
         let (header, roles) = self.propose_for_names(&head, request).await?;
         Ok(Response::new(AuthUserGetResponse { header, roles }))
     }
 
     async fn user_list(&self, request: Request<AuthUserListRequest>) -> Reply<AuthUserListResponse> {
         let (head, request) = access::split(request);
-        let request = InternalRaftRequest {
-            auth_user_list: Some(request),
-            ..Default::default()
-        };
+        let request = InternalRaftRequest { auth_user_list: Some(request), ..Default::default() };
         let (header, users) = self.propose_for_names(&head, request).await?;
         Ok(Response::new(AuthUserListResponse { header, users }))
     }
@@ -330,10 +287,7 @@ impl auth_server::Auth for Auth {
 
     async fn role_get(&self, request: Request<AuthRoleGetRequest>) -> Reply<AuthRoleGetResponse> {
         let (head, request) = access::split(request);
-        let request = InternalRaftRequest {
-            auth_role_get: Some(request),
-            ..Default::default()
-        };
+        let request = InternalRaftRequest { auth_role_get: Some(request), ..Default::default() };
         match self.propose(&head, request).await? {
             (header, auth::Response::Permissions(perm)) => {
                 Ok(Response::new(AuthRoleGetResponse { header, perm }))
@@ -344,10 +298,7 @@ impl auth_server::Auth for Auth {
 
     async fn role_list(&self, request: Request<AuthRoleListRequest>) -> Reply<AuthRoleListResponse> {
         let (head, request) = access::split(request);
-        let request = InternalRaftRequest {
-            auth_role_list: Some(request),
-            ..Default::default()
-        };
+        let request = InternalRaftRequest { auth_role_list: Some(request), ..Default::default() };
         let (header, roles) = self.propose_for_names(&head, request).await?;
         Ok(Response::new(AuthRoleListResponse { header, roles }))
     }

@@ -56,11 +56,7 @@ impl cluster_server::Cluster for Cluster {
     async fn member_add(&self, request: Request<MemberAddRequest>) -> Reply<MemberAddResponse> {
         let (head, request) = audit::split(request);
         self.access.admit(&head)?;
-        let MemberAddRequest {
-            peer_ur_ls,
-            is_learner,
-            promote_when_ready,
-        } = request;
+        let MemberAddRequest { peer_ur_ls, is_learner, promote_when_ready } = request;
         let peer_urls = peer_urls(&peer_ur_ls).map_err(status)?;
         self.access.require_root(&head).await.map_err(status)?;
         may_add(&self.replica, is_learner).map_err(status)?;
@@ -97,10 +93,8 @@ impl cluster_server::Cluster for Cluster {
         let (head, request) = audit::split(request);
         self.access.admit(&head)?;
         let MemberUpdateRequest { id, peer_ur_ls } = request;
-        let update = MemberChange::Update {
-            id: MemberId(id),
-            peer_urls: peer_urls(&peer_ur_ls).map_err(status)?,
-        };
+        let update =
+            MemberChange::Update { id: MemberId(id), peer_urls: peer_urls(&peer_ur_ls).map_err(status)? };
         self.access.require_root(&head).await.map_err(status)?;
         let members = change(&self.replica, update).await?;
         Ok(Response::new(MemberUpdateResponse {
@@ -158,11 +152,7 @@ fn may_add(replica: &Replica, is_learner: bool) -> Result<(), ErrorKind> {
     let voters = replicated.membership.voters().count();
     // The new member counts as unhealthy. A cluster of one can always grow.
     let quorum = quorum(voters + 1);
-    if voters == 1 || healthy(replica) >= quorum {
-        Ok(())
-    } else {
-        Err(ErrorKind::Unhealthy)
-    }
+    if voters == 1 || healthy(replica) >= quorum { Ok(()) } else { Err(ErrorKind::Unhealthy) }
 }
 
 fn may_remove(replica: &Replica, id: MemberId) -> Result<(), ErrorKind> {
@@ -182,11 +172,7 @@ fn may_remove(replica: &Replica, id: MemberId) -> Result<(), ErrorKind> {
     }
     // The member is healthy, so removing it leaves one healthy member less.
     let left = membership.voters().count() - 1;
-    if healthy(replica) > quorum(left) {
-        Ok(())
-    } else {
-        Err(ErrorKind::Unhealthy)
-    }
+    if healthy(replica) > quorum(left) { Ok(()) } else { Err(ErrorKind::Unhealthy) }
 }
 
 fn quorum(voters: usize) -> usize {

@@ -78,10 +78,7 @@ where
 /// This is not an `async fn`, because the future of a small call would contain that of a large one.
 fn respond<M: UnaryResponse + 'static>(
     admission: &Arc<Admission>,
-    Reserved {
-        response,
-        reservation,
-    }: Reserved<M>,
+    Reserved { response, reservation }: Reserved<M>,
 ) -> Either<Ready<Result<Message, Status>>, BoxFuture<Message>> {
     let Some(reserved) = reservation else {
         return Either::Left(ready(Ok(Message::Whole(response.encode_whole()))));
@@ -95,10 +92,7 @@ fn respond<M: UnaryResponse + 'static>(
         Err(response) => {
             let (admission, encode) = (admission.clone(), move || response.encode_whole());
             return Either::Right(Box::pin(async move {
-                let bytes = admission
-                    .large_reads
-                    .run(reserved.requester(), reserved.bytes(), encode)
-                    .await?;
+                let bytes = admission.large_reads.run(reserved.requester(), reserved.bytes(), encode).await?;
                 Ok(held(bytes, reserved))
             }));
         }
@@ -122,10 +116,8 @@ impl DirectHandlers {
     ) -> BoxFuture<Message> {
         let kv = self.kv.clone();
         Box::pin(async move {
-            let response = kv
-                .call(&head, client.as_deref())
-                .write::<W>(grpc::decode_request(message)?)
-                .await?;
+            let response =
+                kv.call(&head, client.as_deref()).write::<W>(grpc::decode_request(message)?).await?;
             respond(&kv.admission, response).await
         })
     }
@@ -149,10 +141,7 @@ impl DirectService for DirectHandlers {
                 let kv = self.kv.clone();
                 Box::pin(async move {
                     let call = kv.call(&head, client.as_deref());
-                    let response = match call
-                        .range(grpc::decode_request(message)?, Encoder::Direct)
-                        .await?
-                    {
+                    let response = match call.range(grpc::decode_request(message)?, Encoder::Direct).await? {
                         Found::Whole(response) => response,
                         Found::Long(range) => return Ok(Message::Streamed(range)),
                     };
@@ -166,10 +155,8 @@ impl DirectService for DirectHandlers {
                 Box::pin(async move {
                     state_machine::check::encoded_txn(&message, kv.replica.config.max_txn_ops)
                         .map_err(caller::status)?;
-                    let response = kv
-                        .call(&head, client.as_deref())
-                        .txn(grpc::decode_request(message)?)
-                        .await?;
+                    let response =
+                        kv.call(&head, client.as_deref()).txn(grpc::decode_request(message)?).await?;
                     respond(&kv.admission, response).await
                 })
             }
@@ -185,9 +172,9 @@ impl DirectService for DirectHandlers {
                     async move { call_tonic(head, message, |request| leases.lease_revoke(request)).await },
                 )
             }
-            DirectMethod::Watch | DirectMethod::LeaseKeepAlive => Box::pin(std::future::ready(Err(
-                Status::internal("a stream has many messages"),
-            ))),
+            DirectMethod::Watch | DirectMethod::LeaseKeepAlive => {
+                Box::pin(std::future::ready(Err(Status::internal("a stream has many messages"))))
+            }
         })
     }
 

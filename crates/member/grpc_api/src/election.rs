@@ -26,20 +26,11 @@ pub struct Election(pub Arc<LockSteps>);
 impl election_server::Election for Election {
     async fn campaign(&self, request: Request<CampaignRequest>) -> Reply<CampaignResponse> {
         let (client, CampaignRequest { name, lease, value }) = InternalClient::admit_write(&self.0, request)?;
-        let options = AcquireOptions {
-            name: name.clone(),
-            lease,
-            value,
-            lost_error: "election: session is expired",
-        };
+        let options =
+            AcquireOptions { name: name.clone(), lease, value, lost_error: "election: session is expired" };
         let elected = acquire(client, options, |grant, lease| CampaignResponse {
             header: Some(grant.entered),
-            leader: Some(LeaderKey {
-                name,
-                key: grant.key,
-                rev: grant.created,
-                lease,
-            }),
+            leader: Some(LeaderKey { name, key: grant.key, rev: grant.created, lease }),
         });
         elected.await.map(Response::new)
     }
@@ -69,12 +60,7 @@ impl election_server::Election for Election {
 
     async fn observe(&self, request: Request<LeaderRequest>) -> Reply<Self::ObserveStream> {
         let (client, request) = InternalClient::admit(&self.0, request)?;
-        let observer = Observer {
-            client,
-            queue: Queue::of(&request.name),
-            watched: None,
-            sent_revision: 0,
-        };
+        let observer = Observer { client, queue: Queue::of(&request.name), watched: None, sent_revision: 0 };
         let leaders = futures_util::stream::unfold(observer, |mut observer| async move {
             // As in etcd, any error ends the stream without a status.
             let leader = observer.next().await.ok()?;
@@ -97,10 +83,7 @@ fn leader_of(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
 }
 
 fn leader_response(header: Option<ResponseHeader>, leader: KeyValue) -> LeaderResponse {
-    LeaderResponse {
-        header,
-        kv: Some(leader),
-    }
+    LeaderResponse { header, kv: Some(leader) }
 }
 
 /// The key and value of the current leader, if there is one.
@@ -185,10 +168,8 @@ impl Observer {
             let response = watch.next().await?.ok_or_else(ended)?;
             let put = response.events.into_iter().find(|event| !is_deletion(event));
             if let Some(leader) = put.and_then(|event| event.kv) {
-                let header = response.header.map(|header| ResponseHeader {
-                    revision: leader.mod_revision,
-                    ..header
-                });
+                let header =
+                    response.header.map(|header| ResponseHeader { revision: leader.mod_revision, ..header });
                 return Ok(leader_response(header, leader));
             }
         }

@@ -115,10 +115,7 @@ impl Iterator for RangeParts {
 }
 
 fn take_header(range: &mut raw::RangeResponse) -> raw::RangeResponse {
-    raw::RangeResponse {
-        header: range.header.take(),
-        ..Default::default()
-    }
+    raw::RangeResponse { header: range.header.take(), ..Default::default() }
 }
 
 /// The number of key-values that are copied into the next part, and their encoded length.
@@ -184,19 +181,11 @@ mod tests {
     fn large_values_of_a_range_are_not_copied() {
         let large = Bytes::from(vec![b'v'; SHARED_BYTES_MIN]);
         let kvs = [large.clone(), large.clone(), Bytes::from_static(b"small")];
-        let range = raw::RangeResponse {
-            kvs: kvs.into_iter().cycle().take(90).collect(),
-            ..Default::default()
-        };
+        let range =
+            raw::RangeResponse { kvs: kvs.into_iter().cycle().take(90).collect(), ..Default::default() };
         let expected = range.clone().encode_whole();
         let parts: Vec<_> = range.into_parts().ok().unwrap().0.collect();
-        assert_eq!(
-            parts
-                .iter()
-                .filter(|part| part.as_ptr() == large.as_ptr())
-                .count(),
-            60
-        );
+        assert_eq!(parts.iter().filter(|part| part.as_ptr() == large.as_ptr()).count(), 60);
         assert!(parts.concat() == expected);
     }
 
@@ -204,10 +193,7 @@ mod tests {
     fn ranges_are_encoded_as_by_prost_whole_and_in_parts() {
         for kvs in [0, 1, 3, 40, 1000] {
             let range = raw::RangeResponse {
-                header: Some(proto::etcdserverpb::ResponseHeader {
-                    revision: 9,
-                    ..Default::default()
-                }),
+                header: Some(proto::etcdserverpb::ResponseHeader { revision: 9, ..Default::default() }),
                 kvs: (0..kvs).map(|n| Bytes::from(vec![b'v'; 100 * n])).collect(),
                 more: true,
                 count: 7,
@@ -219,11 +205,7 @@ mod tests {
                 continue;
             };
             let parts: Vec<_> = parts.collect();
-            assert!(
-                parts
-                    .iter()
-                    .all(|part| part.len() < PART_BYTES.max(100 * kvs) + 100)
-            );
+            assert!(parts.iter().all(|part| part.len() < PART_BYTES.max(100 * kvs) + 100));
             let joined = parts.concat();
             assert_eq!(joined.len(), length);
             assert!(joined == expected, "{kvs}");

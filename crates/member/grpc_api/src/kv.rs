@@ -49,9 +49,7 @@ impl kv_server::Kv for Kv {
         let (head, request) = access::split(request);
         match self.call(&head, None).range(request, Encoder::Tonic).await? {
             Found::Whole(response) => Ok(response.into()),
-            Found::Long(_) => Err(Status::internal(
-                "keelson: only a direct call can send a range in pieces",
-            )),
+            Found::Long(_) => Err(Status::internal("keelson: only a direct call can send a range in pieces")),
         }
     }
 
@@ -81,11 +79,7 @@ impl kv_server::Kv for Kv {
             }
         });
         let stream: Self::RangeStreamStream = Box::pin(stream);
-        Ok(Reserved {
-            response: stream,
-            reservation,
-        }
-        .into())
+        Ok(Reserved { response: stream, reservation }.into())
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Reply<raw::PutResponse> {
@@ -106,29 +100,16 @@ impl kv_server::Kv for Kv {
     async fn compact(&self, request: Request<CompactionRequest>) -> Reply<CompactionResponse> {
         let (head, request) = audit::split(request);
         let identity = self.access.admit_root(&head).await?;
-        let CompactionRequest {
-            physical,
-            revision: compact_revision,
-        } = request;
+        let CompactionRequest { physical, revision: compact_revision } = request;
         let mut span = traces::begin_span(&head, "compact", || {
-            [
-                ("is_physical", Value::BoolValue(physical)),
-                ("rev", Value::IntValue(compact_revision)),
-            ]
+            [("is_physical", Value::BoolValue(physical)), ("rev", Value::IntValue(compact_revision))]
         });
-        let compaction = InternalRaftRequest {
-            compaction: Some(request),
-            ..Default::default()
-        };
-        let proposal = self
-            .replica
-            .propose_as(Proposer::user(identity, audit::witness(&head)), compaction);
+        let compaction = InternalRaftRequest { compaction: Some(request), ..Default::default() };
+        let proposal = self.replica.propose_as(Proposer::user(identity, audit::witness(&head)), compaction);
         let revision = span.record_proposal(proposal).await.map_err(status)?.revision;
         if physical {
             self.replica.compactions.wait(compact_revision).await;
         }
-        Ok(Response::new(CompactionResponse {
-            header: Some(self.replica.header(revision)),
-        }))
+        Ok(Response::new(CompactionResponse { header: Some(self.replica.header(revision)) }))
     }
 }

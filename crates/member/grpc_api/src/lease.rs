@@ -46,18 +46,10 @@ impl lease_server::Lease for Leases {
     ) -> Result<Response<LeaseGrantResponse>, Status> {
         let (head, mut grant) = audit::split(request);
         self.access.admit(&head)?;
-        self.replica
-            .check_quota(check::LEASE_COST_BYTES)
-            .await
-            .map_err(status)?;
+        self.replica.check_quota(check::LEASE_COST_BYTES).await.map_err(status)?;
         let identity = self.access.require_user(&head).await.map_err(status)?;
         let requester = || Requester::new(Kind::LeaseGrant, &identity, &head, None);
-        let _write = self
-            .admission
-            .writes
-            .begin(false, requester)
-            .await
-            .map_err(status)?;
+        let _write = self.admission.writes.begin(false, requester).await.map_err(status)?;
         let is_chosen = grant.id != 0;
         loop {
             if !is_chosen {
@@ -66,11 +58,7 @@ impl lease_server::Lease for Leases {
             match propose_grant(&self.replica, &head, identity.clone(), grant).await {
                 // Another request has just used the same random ID.
                 Err(ErrorKind::LeaseExist) if !is_chosen => {}
-                Ok(Done {
-                    outcome: Outcome::LeaseGrant(lease),
-                    revision,
-                    ..
-                }) => {
+                Ok(Done { outcome: Outcome::LeaseGrant(lease), revision, .. }) => {
                     return Ok(Response::new(LeaseGrantResponse {
                         header: Some(self.replica.header(revision)),
                         id: lease.id.0,
@@ -92,27 +80,14 @@ impl lease_server::Lease for Leases {
         self.access.admit(&head)?;
         let identity = self.access.require_user(&head).await.map_err(status)?;
         let requester = || Requester::new(Kind::LeaseRevoke, &identity, &head, None);
-        let _write = self
-            .admission
-            .writes
-            .begin(true, requester)
-            .await
-            .map_err(status)?;
+        let _write = self.admission.writes.begin(true, requester).await.map_err(status)?;
         let mut span = traces::begin_span(&head, "lease_revoke", || [("id", Value::IntValue(request.id))]);
-        let revoke = InternalRaftRequest {
-            lease_revoke: Some(request),
-            ..Default::default()
-        };
+        let revoke = InternalRaftRequest { lease_revoke: Some(request), ..Default::default() };
         let done = span
-            .record_proposal(
-                self.replica
-                    .propose_as(Proposer::user(identity, audit::witness(&head)), revoke),
-            )
+            .record_proposal(self.replica.propose_as(Proposer::user(identity, audit::witness(&head)), revoke))
             .await
             .map_err(status)?;
-        Ok(Response::new(LeaseRevokeResponse {
-            header: Some(self.replica.header(done.revision)),
-        }))
+        Ok(Response::new(LeaseRevokeResponse { header: Some(self.replica.header(done.revision)) }))
     }
 
     type LeaseKeepAliveStream = Pin<Box<dyn Stream<Item = Result<LeaseKeepAliveResponse, Status>> + Send>>;
@@ -135,11 +110,7 @@ impl lease_server::Lease for Leases {
             }
         });
         let responses = responses.buffered(PIPELINED_RENEWALS_MAX);
-        Ok(Response::new(Box::pin(RequireLeader::new(
-            &self.replica,
-            head,
-            responses,
-        ))))
+        Ok(Response::new(Box::pin(RequireLeader::new(&self.replica, head, responses))))
     }
 
     async fn lease_time_to_live(
@@ -152,15 +123,10 @@ impl lease_server::Lease for Leases {
             self.replica.read_barrier().await.map_err(status)?;
         }
         let identity = self.access.require_user(&head).await.map_err(status)?;
-        let response = leader_requests::time_to_live(&self.replica, request)
-            .await
-            .map_err(status)?;
+        let response = leader_requests::time_to_live(&self.replica, request).await.map_err(status)?;
         // Check the keys in the leader's response, because this member may lag and not know all of them.
         may_see(&self.access, &identity, &response.keys).map_err(status)?;
-        Ok(Response::new(LeaseTimeToLiveResponse {
-            header: Some(self.replica.header(0)),
-            ..response
-        }))
+        Ok(Response::new(LeaseTimeToLiveResponse { header: Some(self.replica.header(0)), ..response }))
     }
 
     async fn lease_leases(
@@ -173,10 +139,7 @@ impl lease_server::Lease for Leases {
         let leases = self.replica.lessor.lock().list();
         may_list(&self.access, &identity, &leases).map_err(status)?;
         let leases = leases.into_iter().map(|id| LeaseStatus { id: id.0 }).collect();
-        Ok(Response::new(LeaseLeasesResponse {
-            header: Some(self.replica.header(0)),
-            leases,
-        }))
+        Ok(Response::new(LeaseLeasesResponse { header: Some(self.replica.header(0)), leases }))
     }
 }
 
@@ -187,17 +150,10 @@ async fn propose_grant(
     grant: LeaseGrantRequest,
 ) -> ProposalResult {
     let mut span = traces::begin_span(head, "lease_grant", || {
-        [
-            ("id", Value::IntValue(grant.id)),
-            ("ttl", Value::IntValue(grant.ttl)),
-        ]
+        [("id", Value::IntValue(grant.id)), ("ttl", Value::IntValue(grant.ttl))]
     });
-    let grant = InternalRaftRequest {
-        lease_grant: Some(grant),
-        ..Default::default()
-    };
-    span.record_proposal(replica.propose_as(Proposer::user(identity, audit::witness(head)), grant))
-        .await
+    let grant = InternalRaftRequest { lease_grant: Some(grant), ..Default::default() };
+    span.record_proposal(replica.propose_as(Proposer::user(identity, audit::witness(head)), grant)).await
 }
 
 /// Checks that the caller may write all keys of a lease, which is the condition for renewing it.
@@ -216,9 +172,7 @@ async fn may_renew(access: &Access, head: &Head, id: LeaseId) -> Result<(), Erro
 
 async fn may_write_keys(access: &Access, head: &Head, id: LeaseId) -> Result<(), ErrorKind> {
     let identity = access.require_user(head).await?;
-    access
-        .caller(&access.replica.status.auth(), &identity)
-        .may_write_keys_of(id)?;
+    access.caller(&access.replica.status.auth(), &identity).may_write_keys_of(id)?;
     access.check_auth_revision(&identity)
 }
 
@@ -227,11 +181,7 @@ fn may_see(access: &Access, identity: &Principal, keys: &[Bytes]) -> Result<(), 
     for key in keys {
         access.may_read(identity, &KeyRange::One(key.clone()))?;
     }
-    if keys.is_empty() {
-        Ok(())
-    } else {
-        access.check_auth_revision(identity)
-    }
+    if keys.is_empty() { Ok(()) } else { access.check_auth_revision(identity) }
 }
 
 /// Checks that the caller may read all keys of these leases, which is the condition for listing them.
@@ -261,9 +211,5 @@ async fn keep_alive(
         Err(ErrorKind::LeaseNotFound) => 0,
         Err(error) => return Err(status(error)),
     };
-    Ok(LeaseKeepAliveResponse {
-        header: Some(access.replica.header(0)),
-        id,
-        ttl,
-    })
+    Ok(LeaseKeepAliveResponse { header: Some(access.replica.header(0)), id, ttl })
 }

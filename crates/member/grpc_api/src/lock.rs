@@ -21,18 +21,14 @@ impl lock_server::Lock for Lock {
             value: Default::default(),
             lost_error: "mutex: session is expired",
         };
-        let locked = acquire(client, options, |grant, _| LockResponse {
-            header: Some(grant.header),
-            key: grant.key,
-        });
+        let locked =
+            acquire(client, options, |grant, _| LockResponse { header: Some(grant.header), key: grant.key });
         locked.await.map(Response::new)
     }
 
     async fn unlock(&self, request: Request<UnlockRequest>) -> Reply<UnlockResponse> {
         let (client, request) = InternalClient::admit_write(&self.0, request)?;
         let deleted = client.delete(request.key).await?;
-        Ok(Response::new(UnlockResponse {
-            header: deleted.header,
-        }))
+        Ok(Response::new(UnlockResponse { header: deleted.header }))
     }
 }

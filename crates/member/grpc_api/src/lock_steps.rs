@@ -61,10 +61,7 @@ impl InternalClient {
     pub fn admit<T>(steps: &Arc<LockSteps>, request: Request<T>) -> Result<(Self, T), Status> {
         let (head, request) = access::split(request);
         steps.access.admit(&head)?;
-        let client = InternalClient {
-            steps: steps.clone(),
-            head,
-        };
+        let client = InternalClient { steps: steps.clone(), head };
         Ok((client, request))
     }
 
@@ -75,11 +72,7 @@ impl InternalClient {
     }
 
     fn request<T>(&self, request: T) -> Request<T> {
-        Request::from_parts(
-            self.head.metadata().clone(),
-            self.head.extensions().clone(),
-            request,
-        )
+        Request::from_parts(self.head.metadata().clone(), self.head.extensions().clone(), request)
     }
 
     /// Returns `lease`, or creates a new lease if it is 0.
@@ -87,10 +80,7 @@ impl InternalClient {
         if lease != 0 {
             return Ok(lease);
         }
-        let grant = self.request(LeaseGrantRequest {
-            ttl: NEW_LEASE_TTL_SECS,
-            id: 0,
-        });
+        let grant = self.request(LeaseGrantRequest { ttl: NEW_LEASE_TTL_SECS, id: 0 });
         let granted = self.steps.leases.lease_grant(grant).await;
         Ok(granted.map_err(as_client_error)?.into_inner().id)
     }
@@ -107,26 +97,13 @@ impl InternalClient {
 
     /// Deletes a key. Succeeds if it does not exist.
     pub async fn delete(&self, key: Bytes) -> Result<proto::raw::DeleteRangeResponse, Status> {
-        let delete = self.request(DeleteRangeRequest {
-            key,
-            ..Default::default()
-        });
-        Ok(self
-            .steps
-            .kv
-            .delete_range(delete)
-            .await
-            .map_err(as_client_error)?
-            .into_inner())
+        let delete = self.request(DeleteRangeRequest { key, ..Default::default() });
+        Ok(self.steps.kv.delete_range(delete).await.map_err(as_client_error)?.into_inner())
     }
 
     /// Watches a range, beginning with revision `from`.
     pub async fn watch(&self, range: KeyRange, from: i64) -> Result<InternalWatch, Status> {
-        self.watch_all([Create {
-            start_revision: from,
-            ..Create::new(range)
-        }])
-        .await
+        self.watch_all([Create { start_revision: from, ..Create::new(range) }]).await
     }
 
     async fn watch_all<const N: usize>(&self, watchers: [Create; N]) -> Result<InternalWatch, Status> {
@@ -136,26 +113,15 @@ impl InternalClient {
                 .await
                 .map_err(|error| as_client_error(status(error)))?;
             if stream.outbox.room().await {
-                stream.send(WatchRequest::Create(
-                    stream.id,
-                    create,
-                    self.steps.replica.mvcc.current(),
-                ));
+                stream.send(WatchRequest::Create(stream.id, create, self.steps.replica.mvcc.current()));
             }
         }
-        Ok(InternalWatch {
-            frames,
-            _stream: stream,
-            _counted: counted,
-        })
+        Ok(InternalWatch { frames, _stream: stream, _counted: counted })
     }
 
     async fn wait_for_deletion(&self, keys: [Bytes; 2], from: i64) -> Result<(), Status> {
-        let deletions = keys.map(|key| Create {
-            start_revision: from,
-            no_put: true,
-            ..Create::new(KeyRange::One(key))
-        });
+        let deletions =
+            keys.map(|key| Create { start_revision: from, no_put: true, ..Create::new(KeyRange::One(key)) });
         match self.watch_all(deletions).await?.next().await? {
             Some(_) => Ok(()),
             None => Err(Status::unknown("lost watcher waiting for delete")),
@@ -227,9 +193,7 @@ pub async fn acquire<T: Send + 'static>(
             contender,
             own_lease: (options.lease == 0).then_some(lease),
         };
-        let granted = client
-            .wait_for_grant(&mut entry.contender, &mut response, options.lost_error)
-            .await;
+        let granted = client.wait_for_grant(&mut entry.contender, &mut response, options.lost_error).await;
         match granted {
             Ok(grant) => {
                 if response.send(Ok(respond(grant, lease))).is_err() {
@@ -273,15 +237,9 @@ impl QueueEntry {
     /// Uses this member's own permissions, because the caller's token may have expired in the meantime.
     async fn try_to_leave(&mut self) -> Result<(), ErrorKind> {
         if let Some(id) = self.own_lease {
-            let revoke = InternalRaftRequest {
-                lease_revoke: Some(LeaseRevokeRequest { id }),
-                ..Default::default()
-            };
-            return match self
-                .replica
-                .propose_as(Proposer::user(self.replica.root(), None), revoke)
-                .await
-            {
+            let revoke =
+                InternalRaftRequest { lease_revoke: Some(LeaseRevokeRequest { id }), ..Default::default() };
+            return match self.replica.propose_as(Proposer::user(self.replica.root(), None), revoke).await {
                 Ok(_) | Err(ErrorKind::LeaseNotFound) => Ok(()),
                 Err(error) => Err(error),
             };
@@ -289,14 +247,8 @@ impl QueueEntry {
         self.contender.give_up();
         while let Step::Txn(txn) = self.contender.step() {
             // Propose the transaction even if it only reads, so that it sees all writes of this call.
-            let txn = InternalRaftRequest {
-                txn: Some(*txn),
-                ..Default::default()
-            };
-            let done = self
-                .replica
-                .propose_as(Proposer::user(self.replica.root(), None), txn)
-                .await?;
+            let txn = InternalRaftRequest { txn: Some(*txn), ..Default::default() };
+            let done = self.replica.propose_as(Proposer::user(self.replica.root(), None), txn).await?;
             if let Outcome::Txn(response) = done.outcome {
                 self.contender.responded(decoded(&response).unwrap_or_default());
             }
@@ -321,9 +273,7 @@ impl InternalWatch {
                 return Ok(None);
             };
             let frame = frame.map_err(|error| as_client_error(status(error)))?;
-            let response = frame
-                .into_response()
-                .map_err(|error| Status::data_loss(error.to_string()))?;
+            let response = frame.into_response().map_err(|error| Status::data_loss(error.to_string()))?;
             match (response.canceled, response.compact_revision) {
                 (false, _) if response.events.is_empty() => {}
                 (false, _) => return Ok(Some(response)),
@@ -364,10 +314,7 @@ mod tests {
     #[test]
     fn internal_calls_return_server_errors_without_their_code() {
         let error = as_client_error(status(ErrorKind::LeaseNotFound));
-        assert_eq!(
-            (error.code(), error.message()),
-            (Code::Unknown, "etcdserver: requested lease not found")
-        );
+        assert_eq!((error.code(), error.message()), (Code::Unknown, "etcdserver: requested lease not found"));
         let late = as_client_error(status(ErrorKind::ContextDeadlineExceeded));
         assert_eq!(late.code(), Code::DeadlineExceeded);
     }

@@ -70,21 +70,13 @@ impl maintenance_server::Maintenance for Maintenance {
             .replica
             .propose_as(
                 Proposer::user(identity, audit::witness(&head)),
-                InternalRaftRequest {
-                    alarm: Some(alarm),
-                    ..Default::default()
-                },
+                InternalRaftRequest { alarm: Some(alarm), ..Default::default() },
             )
             .await
         {
-            Ok(Done {
-                outcome: Outcome::Alarm(alarms),
-                revision,
-                ..
-            }) => Ok(Response::new(AlarmResponse {
-                header: Some(self.replica.header(revision)),
-                alarms,
-            })),
+            Ok(Done { outcome: Outcome::Alarm(alarms), revision, .. }) => {
+                Ok(Response::new(AlarmResponse { header: Some(self.replica.header(revision)), alarms }))
+            }
             Ok(other) => Err(unexpected_outcome(other)),
             Err(error) => Err(status(error)),
         }
@@ -101,12 +93,7 @@ impl maintenance_server::Maintenance for Maintenance {
         if raft.leader.is_none() {
             errors.push(ErrorKind::NoLeader.text().to_owned());
         }
-        errors.extend(
-            self.replica
-                .status
-                .stall()
-                .map(|stall| ErrorKind::from(stall).to_string()),
-        );
+        errors.extend(self.replica.status.stall().map(|stall| ErrorKind::from(stall).to_string()));
         errors.extend(cluster::meetings::notice(&self.replica).filter(|_| raft.leader.is_none()));
         errors.extend(cluster::damage::notice(&self.replica));
         errors.extend(self.replica.comparisons.difference());
@@ -169,23 +156,14 @@ impl maintenance_server::Maintenance for Maintenance {
             let replica = replica.clone();
             move || {
                 let finished = replica.compactions.finished();
-                replica
-                    .paced_snapshot()
-                    .map_err(|error| error.to_string())
-                    .and_then(|snapshot| {
-                        snapshot_db::hash(&snapshot, finished).map_err(|error| error.to_string())
-                    })
+                replica.paced_snapshot().map_err(|error| error.to_string()).and_then(|snapshot| {
+                    snapshot_db::hash(&snapshot, finished).map_err(|error| error.to_string())
+                })
             }
         })
         .await?;
-        replica
-            .metrics
-            .mvcc_hash_duration_seconds
-            .observe_duration(began.elapsed());
-        Ok(Response::new(HashResponse {
-            header,
-            hash: hash.map_err(Status::unknown)?,
-        }))
+        replica.metrics.mvcc_hash_duration_seconds.observe_duration(began.elapsed());
+        Ok(Response::new(HashResponse { header, hash: hash.map_err(Status::unknown)? }))
     }
 
     async fn hash_kv(&self, request: Request<HashKvRequest>) -> Reply<HashKvResponse> {
@@ -193,9 +171,7 @@ impl maintenance_server::Maintenance for Maintenance {
         self.access.admit_root(&head).await?;
         let replica = self.replica.clone();
         let revision = request.revision;
-        let hashed = corruption::own_hash(&replica, revision)
-            .await
-            .map_err(range_failed)?;
+        let hashed = corruption::own_hash(&replica, revision).await.map_err(range_failed)?;
         Ok(Response::new(HashKvResponse {
             header: Some(replica.header(0)),
             hash: hashed.hash,
@@ -219,16 +195,10 @@ impl maintenance_server::Maintenance for Maintenance {
                 BACKUPS.delays();
             }
             if let Err(status) = send_backup(&replica, &version, &pieces) {
-                tracing::error!(
-                    error = status.message(),
-                    "failed to send a database snapshot to the client"
-                );
+                tracing::error!(error = status.message(), "failed to send a database snapshot to the client");
                 let _ = pieces.blocking_send(Err(status));
             }
-            replica
-                .metrics
-                .disk_backend_snapshot_duration_seconds
-                .observe(started.elapsed().as_secs_f64());
+            replica.metrics.disk_backend_snapshot_duration_seconds.observe(started.elapsed().as_secs_f64());
         }));
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }
@@ -245,13 +215,8 @@ impl maintenance_server::Maintenance for Maintenance {
         let (head, request) = audit::split(request);
         self.access.admit_root(&head).await?;
         let DowngradeRequest { action, version } = request;
-        let version = versions::downgrade(&self.replica, action, &version)
-            .await
-            .map_err(status)?;
-        Ok(Response::new(DowngradeResponse {
-            header: Some(self.replica.header(0)),
-            version,
-        }))
+        let version = versions::downgrade(&self.replica, action, &version).await.map_err(status)?;
+        Ok(Response::new(DowngradeResponse { header: Some(self.replica.header(0)), version }))
     }
 }
 
@@ -270,17 +235,10 @@ fn send_backup(
     pieces: &mpsc::Sender<Result<SnapshotResponse, Status>>,
 ) -> Result<(), Status> {
     let finished = replica.compactions.finished();
-    let snapshot = replica
-        .paced_snapshot()
-        .map_err(|error| Status::unknown(error.to_string()))?;
+    let snapshot = replica.paced_snapshot().map_err(|error| Status::unknown(error.to_string()))?;
     let mut sent = Ok(());
     let send = |remaining_bytes, blob| {
-        let piece = SnapshotResponse {
-            header: None,
-            remaining_bytes,
-            blob,
-            version: version.to_owned(),
-        };
+        let piece = SnapshotResponse { header: None, remaining_bytes, blob, version: version.to_owned() };
         sent = send_piece(&replica.store, pieces, Ok(piece));
         sent.is_ok()
     };
@@ -302,10 +260,7 @@ fn defragment(replica: &Replica) -> Result<(), store::RewriteError> {
     failpoint::hit("defragBeforeRename");
     replica.metrics.disk_defrag_inflight.set(0);
     job.finish();
-    replica
-        .metrics
-        .disk_backend_defrag_duration_seconds
-        .observe_duration(started.elapsed());
+    replica.metrics.disk_backend_defrag_duration_seconds.observe_duration(started.elapsed());
     outcome.inspect_err(|error| tracing::error!(%error, "failed to rewrite the store"))
 }
 

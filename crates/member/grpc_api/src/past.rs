@@ -45,13 +45,8 @@ impl times_server::Times for Past {
         self.access.admit_on_learner(&head)?;
         self.access.require_user(&head).await.map_err(status)?;
         let timeline = self.times.timeline.lock();
-        let marks = timeline.marks().map(|mark| Mark {
-            secs: mark.secs,
-            revision: mark.revision,
-        });
-        Ok(Response::new(TimesResponse {
-            marks: marks.collect(),
-        }))
+        let marks = timeline.marks().map(|mark| Mark { secs: mark.secs, revision: mark.revision });
+        Ok(Response::new(TimesResponse { marks: marks.collect() }))
     }
 }
 
@@ -62,34 +57,22 @@ impl archive_server::Archive for Past {
     async fn status(&self, request: Request<ArchiveStatusRequest>) -> Reply<ArchiveStatusResponse> {
         let (head, _) = access::split(request);
         self.access.require_root(&head).await.map_err(status)?;
-        let timeout = head
-            .metadata()
-            .get("grpc-timeout")
-            .and_then(|it| grpc_encoding::parse_timeout(it.as_bytes()));
+        let timeout =
+            head.metadata().get("grpc-timeout").and_then(|it| grpc_encoding::parse_timeout(it.as_bytes()));
         // The response names the cause of a delay, so it has to arrive before the deadline.
         let limit = timeout.map_or(STATUS_WAIT, |it| it / 5 * 4);
-        archiver(self)?
-            .status(limit)
-            .await
-            .map(Response::new)
-            .map_err(|error| refusal(&error, true))
+        archiver(self)?.status(limit).await.map(Response::new).map_err(|error| refusal(&error, true))
     }
 
     async fn check(&self, request: Request<ArchiveCheckRequest>) -> Reply<ArchiveCheck> {
-        self.access
-            .require_root(&access::split(request).0)
-            .await
-            .map_err(status)?;
+        self.access.require_root(&access::split(request).0).await.map_err(status)?;
         let archiver = archiver(self)?.clone();
         let turn = archiver.reading.clone().lock_owned().await;
         let check = contained(move || {
             let _turn = turn;
             archiver.check()
         });
-        check
-            .await
-            .map(Response::new)
-            .map_err(|error| refusal(&error, true))
+        check.await.map(Response::new).map_err(|error| refusal(&error, true))
     }
 
     async fn read(&self, request: Request<ArchiveReadRequest>) -> Reply<Self::ReadStream> {
@@ -117,14 +100,9 @@ impl archive_server::Archive for Past {
             .flat_map(move |result| stream::iter(result.err().map(|error| Err(refusal(&error, is_root)))));
         let still_permitted = move |message| {
             let current = past.replica.status.auth().identity(&identity.user);
-            past.access
-                .may_read(&current, &range)
-                .map_err(status)
-                .and(message)
+            past.access.may_read(&current, &range).map_err(status).and(message)
         };
-        Ok(Response::new(Box::pin(
-            ReceiverStream::new(receiver).chain(failure).map(still_permitted),
-        )))
+        Ok(Response::new(Box::pin(ReceiverStream::new(receiver).chain(failure).map(still_permitted))))
     }
 }
 

@@ -33,10 +33,7 @@ impl<S> RequireLeader<S> {
         let lost = requires_leader(head).then(|| -> Lost {
             let replica = replica.clone();
             Box::pin(async move {
-                replica
-                    .status
-                    .wait_leaderless(LOST_AFTER_ELECTIONS * replica.config.election_timeout)
-                    .await
+                replica.status.wait_leaderless(LOST_AFTER_ELECTIONS * replica.config.election_timeout).await
             })
         });
         RequireLeader { responses, lost }
@@ -86,10 +83,7 @@ mod tests {
 
     #[tokio::test]
     async fn require_leader_does_not_affect_other_streams() {
-        let mut stream = RequireLeader {
-            responses: Box::pin(tokio_stream::iter([Ok(1)])),
-            lost: None,
-        };
+        let mut stream = RequireLeader { responses: Box::pin(tokio_stream::iter([Ok(1)])), lost: None };
         assert_eq!(stream.next().await.unwrap().unwrap(), 1);
         assert!(stream.next().await.is_none());
     }

@@ -29,9 +29,7 @@ pub fn count_failure(replica: &Replica, api: &str, error: &Status) {
 
 /// Runs work that may wait for the disk in the blocking thread pool.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
-    tasks::run_blocking(work)
-        .await
-        .map_err(|_| status(ErrorKind::Stopped))
+    tasks::run_blocking(work).await.map_err(|_| status(ErrorKind::Stopped))
 }
 
 /// The outcome has another type than the request. This is a bug, but must not stop the server.

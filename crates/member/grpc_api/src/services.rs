@@ -95,19 +95,9 @@ pub struct Services {
 
 impl Services {
     pub fn new(parts: Parts) -> Self {
-        let Parts {
-            slow_requests,
-            times,
-            archiver,
-            refetch_order,
-            ..
-        } = parts;
+        let Parts { slow_requests, times, archiver, refetch_order, .. } = parts;
         let (replica, access) = (|| parts.replica.clone(), || parts.access.clone());
-        let max = parts
-            .replica
-            .config
-            .max_request_bytes
-            .saturating_add(GRPC_OVERHEAD_BYTES);
+        let max = parts.replica.config.max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES);
         let limit = parts.replica.config.memory_limit;
         let refusal = caller::status(ErrorKind::TooManyRequests);
         let request_memory = limit
@@ -126,39 +116,18 @@ impl Services {
             admission: parts.admission,
             renewals: parts.renewals,
         });
-        let watches = Arc::new(Watches {
-            replica: replica(),
-            access: access(),
-        });
-        let auth = Arc::new(Auth {
-            replica: replica(),
-            access: access(),
-        });
-        let past = Arc::new(Past {
-            replica: replica(),
-            access: access(),
-            times,
-            archiver,
-        });
+        let watches = Arc::new(Watches { replica: replica(), access: access() });
+        let auth = Arc::new(Auth { replica: replica(), access: access() });
+        let past = Arc::new(Past { replica: replica(), access: access(), times, archiver });
         let steps = Arc::new(LockSteps {
             replica: replica(),
             access: access(),
             kv: kv.clone(),
             leases: leases.clone(),
         });
-        let cluster = Cluster {
-            replica: replica(),
-            access: access(),
-        };
-        let maintenance = Arc::new(Maintenance {
-            replica: replica(),
-            access: access(),
-        });
-        let repair = Repair {
-            replica: replica(),
-            access: access(),
-            refetch_order,
-        };
+        let cluster = Cluster { replica: replica(), access: access() };
+        let maintenance = Arc::new(Maintenance { replica: replica(), access: access() });
+        let repair = Repair { replica: replica(), access: access(), refetch_order };
         Services {
             kv: KvServer::from_arc(kv.clone()).max_decoding_message_size(max),
             watch: WatchServer::from_arc(watches.clone()).max_decoding_message_size(max),
@@ -173,12 +142,7 @@ impl Services {
             times: TimesServer::from_arc(past.clone()).max_decoding_message_size(max),
             archive: ArchiveServer::from_arc(past).max_decoding_message_size(max),
             repair: RepairServer::new(repair).max_decoding_message_size(max),
-            handlers: DirectHandlers {
-                kv,
-                leases,
-                watches,
-                message_bytes_max: max,
-            },
+            handlers: DirectHandlers { kv, leases, watches, message_bytes_max: max },
             auth_handler: auth,
             request_memory,
         }
@@ -210,12 +174,8 @@ where
 
 impl GrpcService for Services {
     fn serve(&self, request: Request<GrpcRequestBody>) -> GrpcFuture {
-        let encoding = Encoding::Decompress {
-            message_bytes_max: self.handlers.message_bytes_max,
-        };
-        Box::pin(grpc_encoding::serve(request, encoding, |request| {
-            self.route(request)
-        }))
+        let encoding = Encoding::Decompress { message_bytes_max: self.handlers.message_bytes_max };
+        Box::pin(grpc_encoding::serve(request, encoding, |request| self.route(request)))
     }
 
     fn direct(&self) -> Option<&dyn DirectService> {
@@ -233,10 +193,7 @@ impl Services {
         let Some((service, method)) = path.trim_start_matches('/').rsplit_once('/') else {
             return unimplemented(format!("malformed method name: {path:?}"));
         };
-        let (method, max) = (
-            format!("{method} for service {service}"),
-            self.handlers.message_bytes_max,
-        );
+        let (method, max) = (format!("{method} for service {service}"), self.handlers.message_bytes_max);
         let future = match service {
             "etcdserverpb.KV" => self.call_kv(request),
             "etcdserverpb.Watch" => call(&self.watch, request),
@@ -270,10 +227,8 @@ impl Services {
             request.extensions_mut().insert(grpc::Precheck(Arc::new(check)));
         }
         // The gateway has reserved the memory of its requests.
-        let Some(memory) = self
-            .request_memory
-            .as_ref()
-            .filter(|_| request.extensions().get::<AsJson>().is_none())
+        let Some(memory) =
+            self.request_memory.as_ref().filter(|_| request.extensions().get::<AsJson>().is_none())
         else {
             return Box::pin(encode_elsewhere(admission, call(&self.kv, request)));
         };
@@ -282,9 +237,7 @@ impl Services {
             share.poll_reserve(context, arrived, size)
         });
         let message_bytes_max = self.handlers.message_bytes_max;
-        request
-            .body_mut()
-            .wait_for_memory(reserve.clone(), message_bytes_max);
+        request.body_mut().wait_for_memory(reserve.clone(), message_bytes_max);
         let response = encode_elsewhere(admission, call(&self.kv, request));
         // Tonic drops the body before it calls the handler, but the memory is in use until the response.
         Box::pin(response.inspect(move |_| drop(reserve)))
@@ -307,10 +260,7 @@ async fn encode_elsewhere(
     let (head, body) = response.into_parts();
     // The message exists, so its body never has to wait.
     let encode = move || body.collect().now_or_never();
-    let encoded = admission
-        .large_reads
-        .run(large.requester(), large.bytes(), encode)
-        .await;
+    let encoded = admission.large_reads.run(large.requester(), large.bytes(), encode).await;
     Ok(match encoded {
         Ok(Some(Ok(encoded))) => Response::from_parts(head, Body::new(encoded)),
         Ok(Some(Err(error))) | Err(error) => error.into_http(),
@@ -332,13 +282,8 @@ fn reword(response: &mut Response<Body>, method: &str, max: usize) {
     let reworded = match (status.code(), status.message()) {
         (Code::Unimplemented, "") => Status::unimplemented(format!("unknown method {method}")),
         (Code::OutOfRange, text) if text.starts_with(TOO_LARGE) => {
-            let size: String = text[TOO_LARGE.len()..]
-                .chars()
-                .take_while(char::is_ascii_digit)
-                .collect();
-            Status::resource_exhausted(format!(
-                "grpc: received message larger than max ({size} vs. {max})"
-            ))
+            let size: String = text[TOO_LARGE.len()..].chars().take_while(char::is_ascii_digit).collect();
+            Status::resource_exhausted(format!("grpc: received message larger than max ({size} vs. {max})"))
         }
         _ => return,
     };

@@ -28,10 +28,7 @@ use watch::{Create, Frame, Frames, TOO_MANY_WATCHERS};
 use crate::require_leader::RequireLeader;
 use crate::responses::count_failure;
 
-static WATCHERS: Limit = Limit::new(
-    "watchers of a stream",
-    "cancel unused watchers, or use several streams",
-);
+static WATCHERS: Limit = Limit::new("watchers of a stream", "cancel unused watchers, or use several streams");
 
 pub struct Watches {
     pub replica: Arc<Replica>,
@@ -80,10 +77,8 @@ async fn forward_requests(
     // One check for each stream, so that a client cannot start any number of tasks.
     let mut has_checked_start = false;
     loop {
-        let Some(request) = requests
-            .message()
-            .await
-            .inspect_err(|error| count_failure(&access.replica, "watch", error))?
+        let Some(request) =
+            requests.message().await.inspect_err(|error| count_failure(&access.replica, "watch", error))?
         else {
             stream.send(watch_loop::Request::HalfClose(stream.id));
             return Ok(());
@@ -183,9 +178,7 @@ impl Sending {
                 .debugging_server_watch_send_loop_control_stream_duration_seconds
                 .observe_duration(took);
         }
-        metrics
-            .debugging_server_watch_send_loop_watch_stream_duration_seconds
-            .observe_duration(took);
+        metrics.debugging_server_watch_send_loop_watch_stream_duration_seconds.observe_duration(took);
         if self.events > 0 {
             metrics
                 .debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds

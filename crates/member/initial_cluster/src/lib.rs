@@ -77,9 +77,7 @@ pub fn check_initial_cluster(
     cluster: &InitialCluster,
     advertised: &[Url],
 ) -> Result<(), InitialClusterError> {
-    let own = cluster
-        .get(name)
-        .ok_or_else(|| InitialClusterError::LocalNameMissing(name.to_owned()))?;
+    let own = cluster.get(name).ok_or_else(|| InitialClusterError::LocalNameMissing(name.to_owned()))?;
     if has_duplicate_url(cluster) {
         return Err(InitialClusterError::DuplicateUrl(show_cluster(cluster)));
     }
@@ -99,10 +97,7 @@ pub fn parse_initial_cluster(text: &str) -> Result<InitialCluster, UrlError> {
     let mut cluster = InitialCluster::new();
     for pair in text.split(',').filter(|pair| !pair.is_empty()) {
         let (name, url) = pair.split_once('=').unwrap_or((pair, ""));
-        cluster
-            .entry(name.trim().to_owned())
-            .or_default()
-            .push(Url::parse(url)?);
+        cluster.entry(name.trim().to_owned()).or_default().push(Url::parse(url)?);
     }
     for urls in cluster.values_mut() {
         urls.sort_unstable();
@@ -142,11 +137,7 @@ pub fn same_addresses(a: &[Url], b: &[Url]) -> bool {
 
 /// The peer URLs of a member. Invalid ones are left out.
 pub fn peer_urls(member: &Member) -> Vec<Url> {
-    member
-        .peer_urls
-        .iter()
-        .filter_map(|url| Url::parse(url).ok())
-        .collect()
+    member.peer_urls.iter().filter_map(|url| Url::parse(url).ok()).collect()
 }
 
 /// Whether a member has these peer URLs, or others that resolve to the same addresses.

@@ -32,14 +32,9 @@ impl Scheme {
     }
 
     fn parse(name: &str) -> Option<Self> {
-        [
-            ("http", Scheme::Http),
-            ("https", Scheme::Https),
-            ("unix", Scheme::Unix),
-            ("unixs", Scheme::Unixs),
-        ]
-        .into_iter()
-        .find_map(|(known, scheme)| name.eq_ignore_ascii_case(known).then_some(scheme))
+        [("http", Scheme::Http), ("https", Scheme::Https), ("unix", Scheme::Unix), ("unixs", Scheme::Unixs)]
+            .into_iter()
+            .find_map(|(known, scheme)| name.eq_ignore_ascii_case(known).then_some(scheme))
     }
 }
 
@@ -83,10 +78,7 @@ impl Url {
         match split_host_port(rest) {
             Some((_, port)) if !rest.contains(['@', '?', '#']) => match port.parse::<u16>() {
                 Ok(_) => Ok(()),
-                Err(_) => Err(UrlError::Port {
-                    url: without_user(&self.0),
-                    port: port.to_owned(),
-                }),
+                Err(_) => Err(UrlError::Port { url: without_user(&self.0), port: port.to_owned() }),
             },
             _ => Err(UrlError::Address(without_user(&self.0))),
         }
@@ -191,10 +183,7 @@ mod tests {
 
     #[test]
     fn url_errors_match_etcd() {
-        assert_eq!(
-            error("foo"),
-            "URL scheme must be http, https, unix, or unixs: foo"
-        );
+        assert_eq!(error("foo"), "URL scheme must be http, https, unix, or unixs: foo");
         assert_eq!(
             error("http://1.1.1.1:2,ftp://1.1.1.1:1"),
             "URL scheme must be http, https, unix, or unixs: ftp://1.1.1.1:1"
@@ -203,10 +192,7 @@ mod tests {
             error("http://1.1.1.1"),
             "URL address does not have the form \"host:port\": http://1.1.1.1"
         );
-        assert_eq!(
-            error("http://1.1.1.1:1/path"),
-            "URL must not contain a path: http://1.1.1.1:1/path"
-        );
+        assert_eq!(error("http://1.1.1.1:1/path"), "URL must not contain a path: http://1.1.1.1:1/path");
         assert_eq!(
             error("http://1.1.1.1:abc"),
             "parse \"http://1.1.1.1:abc\": invalid port \":abc\" after host"
@@ -228,11 +214,7 @@ mod tests {
 
     #[test]
     fn url_errors_hide_passwords() {
-        for url in [
-            "http://root:secret@a:1",
-            "http://root:secret@a",
-            "ftp://root:secret@a:1",
-        ] {
+        for url in ["http://root:secret@a:1", "http://root:secret@a", "ftp://root:secret@a:1"] {
             assert!(!error(url).contains("secret"), "{}", error(url));
         }
     }
@@ -240,10 +222,7 @@ mod tests {
     #[test]
     fn url_list_is_sorted_trimmed_and_unique() {
         let urls = Url::parse_list(" http://b:1,HTTP://a:1,http://b:1").unwrap();
-        assert_eq!(
-            urls.iter().map(Url::as_str).collect::<Vec<_>>(),
-            ["http://a:1", "http://b:1"]
-        );
+        assert_eq!(urls.iter().map(Url::as_str).collect::<Vec<_>>(), ["http://a:1", "http://b:1"]);
         assert_eq!(Url::parse_list(""), Ok(vec![]));
     }
 
@@ -256,10 +235,7 @@ mod tests {
         );
         assert!(url.ip().is_some_and(|ip| ip.is_ipv6()));
         let url = Url::parse("unix://localhost:20000").unwrap();
-        assert_eq!(
-            (url.address(), url.host(), url.port()),
-            ("localhost:20000", "localhost:20000", None)
-        );
+        assert_eq!((url.address(), url.host(), url.port()), ("localhost:20000", "localhost:20000", None));
         for text in ["unix:///run/etcd", "unix:/run/etcd"] {
             let url = Url::parse(text).unwrap();
             assert_eq!((url.as_str(), url.address()), (text, "/run/etcd"));

@@ -118,10 +118,8 @@ impl Gateway {
     async fn serve(self, mut request: Request<DrainOnDrop>) -> Response<ResponseBody> {
         let method = Method::at(&route(request.uri().path()));
         if websocket::is_requested(request.headers()) {
-            let (upgrade, guard) = (
-                hyper::upgrade::on(&mut request),
-                request.extensions_mut().remove::<ConnectionGuard>(),
-            );
+            let (upgrade, guard) =
+                (hyper::upgrade::on(&mut request), request.extensions_mut().remove::<ConnectionGuard>());
             return websocket::open(self, method, &request.into_parts().0, upgrade, guard);
         }
         if method.is_some() && request.method() != http::Method::POST {
@@ -165,17 +163,9 @@ impl Gateway {
         // its side may still want the response.
         let is_long =
             method.client_streaming || method.server_streaming || LONG_CALLS.contains(&&*method.rpc);
-        let limits = CallLimits {
-            deadline,
-            half_close: caller.half_close.clone().filter(|_| is_long),
-        };
-        let reader = RequestReader {
-            method,
-            chunks,
-            share,
-            values: Values::new(self.json_bytes_max),
-            ended: false,
-        };
+        let limits = CallLimits { deadline, half_close: caller.half_close.clone().filter(|_| is_long) };
+        let reader =
+            RequestReader { method, chunks, share, values: Values::new(self.json_bytes_max), ended: false };
         let call = Call {
             method,
             metadata: metadata(&caller.headers),
@@ -206,9 +196,7 @@ fn wait_for_memory(
     headers: &HeaderMap,
     bytes_max: usize,
 ) -> BodyChunks {
-    let length = headers
-        .get(CONTENT_LENGTH)
-        .and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
+    let length = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
     let large_length = length.filter(|length| *length > UNCOUNTED_BYTES_MAX);
     let size = large_length.unwrap_or(bytes_max).min(bytes_max);
     let mut received = 0;
@@ -370,9 +358,7 @@ async fn convert<T: Send + 'static>(
     if bytes.len() <= INLINE_BYTES_MAX {
         return task(bytes);
     }
-    tasks::run_blocking(move || task(bytes))
-        .await
-        .unwrap_or_else(|_| Err(server_stopped()))
+    tasks::run_blocking(move || task(bytes)).await.unwrap_or_else(|_| Err(server_stopped()))
 }
 
 fn server_stopped() -> Refusal {
@@ -395,17 +381,11 @@ impl Call {
         let request = reader.single_request().await?;
         let (request, path) = self.request(request);
         let limits = self.limits.clone();
-        let response = limits.run(async {
-            self.grpc
-                .unary(request, path, EncodedCodec)
-                .await
-                .map_err(to_refusal)
-        });
+        let response =
+            limits.run(async { self.grpc.unary(request, path, EncodedCodec).await.map_err(to_refusal) });
         let (_, message, mut extensions) = response.await?.into_parts();
         // The response stays in memory until its JSON has been sent. Under a memory limit, its reservation lasts as long.
-        let reservation = extensions
-            .remove::<Reservation>()
-            .filter(|_| self.has_memory_limit);
+        let reservation = extensions.remove::<Reservation>().filter(|_| self.has_memory_limit);
         let method = self.method;
         let json = convert(message, move |message| method.write(message)).await?;
         let json = release_when_sent(json.into(), reservation);
@@ -419,26 +399,18 @@ impl Call {
         let (method, limits) = (self.method, self.limits.clone());
         let (request, path) = self.request(requests);
         let begun = limits.run(async {
-            let responses = self
-                .grpc
-                .streaming(request, path, EncodedCodec)
-                .await
-                .map_err(to_refusal)?;
+            let responses = self.grpc.streaming(request, path, EncodedCodec).await.map_err(to_refusal)?;
             Ok(responses.into_inner())
         });
         let mut responses = match begun.await {
-            Ok(messages) => ResponseStream {
-                method,
-                limits,
-                messages,
-            },
+            Ok(messages) => ResponseStream { method, limits, messages },
             Err(refusal) => return stream_error_response(refusal),
         };
         // As in etcd's gateway, the headers are sent only when the first message is there.
         match responses.next().await {
-            Ok(Some(first)) => ok_response(lines(
-                stream::iter([first]).chain(responses.into_lines(self.stop)),
-            )),
+            Ok(Some(first)) => {
+                ok_response(lines(stream::iter([first]).chain(responses.into_lines(self.stop))))
+            }
             Ok(None) => Response::new(lines(stream::empty())),
             Err(refusal) => stream_error_response(refusal),
         }
@@ -462,9 +434,7 @@ struct ResponseStream {
 impl ResponseStream {
     /// Returns the next response as a line of JSON.
     async fn next(&mut self) -> Result<Option<Bytes>, Refusal> {
-        let message = self
-            .limits
-            .run(async { self.messages.message().await.map_err(to_refusal) });
+        let message = self.limits.run(async { self.messages.message().await.map_err(to_refusal) });
         let Some(message) = message.await? else {
             return Ok(None);
         };

@@ -128,10 +128,7 @@ fn protocols(headers: &HeaderMap) -> Option<&str> {
 
 /// Converts the token in a subprotocol or cookie to the header `Authorization`. The cookie has precedence.
 pub fn authorization(headers: &HeaderMap) -> HeaderMap {
-    let cookies = headers
-        .get_all(COOKIE)
-        .iter()
-        .filter_map(|cookies| cookies.to_str().ok());
+    let cookies = headers.get_all(COOKIE).iter().filter_map(|cookies| cookies.to_str().ok());
     let cookie = cookies
         .flat_map(|cookies| cookies.split(';'))
         .find_map(|cookie| cookie.trim().strip_prefix("token="));
@@ -145,9 +142,7 @@ pub fn authorization(headers: &HeaderMap) -> HeaderMap {
 fn refuse(status: StatusCode) -> Response<ResponseBody> {
     let body = format!("{}\n", status.canonical_reason().unwrap_or_default());
     let mut response = text(status, body);
-    response
-        .headers_mut()
-        .insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
+    response.headers_mut().insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
     response.map(ResponseBody::http)
 }
 
@@ -166,9 +161,7 @@ where
         let mut body = response.into_body();
         while let Some(Ok(frame)) = body.frame().await {
             let line = frame.into_data().unwrap_or_default();
-            let line = line
-                .strip_suffix(b"\n")
-                .map_or(line.clone(), |text| line.slice_ref(text));
+            let line = line.strip_suffix(b"\n").map_or(line.clone(), |text| line.slice_ref(text));
             let Ok(text) = Utf8Bytes::try_from(line) else {
                 return;
             };
@@ -208,28 +201,17 @@ mod tests {
 
     fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {
         let pairs = pairs.iter();
-        pairs
-            .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)))
-            .collect()
+        pairs.map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value))).collect()
     }
 
     #[test]
     fn websocket_token_comes_from_subprotocol_or_cookie() {
         for (pairs, expected) in [
             (&[][..], None),
-            (
-                &[("sec-websocket-protocol", "Bearer, abc.1")],
-                Some("Bearer abc.1"),
-            ),
+            (&[("sec-websocket-protocol", "Bearer, abc.1")], Some("Bearer abc.1")),
             (&[("sec-websocket-protocol", "chat")], None),
             (&[("cookie", "a=b; token=abc.2")], Some("Bearer abc.2")),
-            (
-                &[
-                    ("sec-websocket-protocol", "Bearer, abc.1"),
-                    ("cookie", "token=abc.2"),
-                ],
-                Some("Bearer abc.2"),
-            ),
+            (&[("sec-websocket-protocol", "Bearer, abc.1"), ("cookie", "token=abc.2")], Some("Bearer abc.2")),
         ] {
             let found = authorization(&headers(pairs));
             let found = found.get(AUTHORIZATION).map(|value| value.to_str().unwrap());
@@ -239,14 +221,8 @@ mod tests {
 
     #[test]
     fn websocket_request_needs_connection_and_upgrade_headers() {
-        assert!(is_requested(&headers(&[
-            ("connection", "keep-alive, Upgrade"),
-            ("upgrade", "WebSocket")
-        ])));
-        assert!(!is_requested(&headers(&[
-            ("connection", "upgrade"),
-            ("upgrade", "h2c")
-        ])));
+        assert!(is_requested(&headers(&[("connection", "keep-alive, Upgrade"), ("upgrade", "WebSocket")])));
+        assert!(!is_requested(&headers(&[("connection", "upgrade"), ("upgrade", "h2c")])));
         assert!(!is_requested(&headers(&[("upgrade", "websocket")])));
     }
 }

@@ -13,22 +13,14 @@ use super::text::Text;
 /// shown before its first call. As in etcd, this is not the case for locks and elections, nor for Keelson's
 /// own services.
 const SERVICES: [(&str, bool, &str); 13] = [
-    (
-        "etcdserverpb.KV",
-        true,
-        "Range RangeStream:server_stream Put DeleteRange Txn Compact",
-    ),
+    ("etcdserverpb.KV", true, "Range RangeStream:server_stream Put DeleteRange Txn Compact"),
     ("etcdserverpb.Watch", true, "Watch:bidi_stream"),
     (
         "etcdserverpb.Lease",
         true,
         "LeaseGrant LeaseRevoke LeaseKeepAlive:bidi_stream LeaseTimeToLive LeaseLeases",
     ),
-    (
-        "etcdserverpb.Cluster",
-        true,
-        "MemberAdd MemberRemove MemberUpdate MemberList MemberPromote",
-    ),
+    ("etcdserverpb.Cluster", true, "MemberAdd MemberRemove MemberUpdate MemberList MemberPromote"),
     (
         "etcdserverpb.Maintenance",
         true,
@@ -43,11 +35,7 @@ const SERVICES: [(&str, bool, &str); 13] = [
     ),
     ("grpc.health.v1.Health", true, "Check Watch:server_stream List"),
     ("v3lockpb.Lock", false, "Lock Unlock"),
-    (
-        "v3electionpb.Election",
-        false,
-        "Campaign Proclaim Leader Observe:server_stream Resign",
-    ),
+    ("v3electionpb.Election", false, "Campaign Proclaim Leader Observe:server_stream Resign"),
     ("keelson.v1.Progress", false, "Watch:server_stream"),
     ("keelson.v1.Times", false, "Get"),
     ("keelson.v1.Archive", false, "Status Check Read:server_stream"),
@@ -113,11 +101,9 @@ impl Method {
             text.family(name, Counter::KIND, help);
             text.sample(self.count(read) as f64);
         };
-        write(
-            "grpc_server_started_total",
-            "Total number of RPCs started on the server.",
-            |counts| &counts.started,
-        );
+        write("grpc_server_started_total", "Total number of RPCs started on the server.", |counts| {
+            &counts.started
+        });
         write(
             "grpc_server_msg_received_total",
             "Total number of RPC stream messages received on the server.",
@@ -153,11 +139,7 @@ impl Method {
         };
         MethodTotals {
             name: self.name,
-            requests: if self.is_unary() {
-                handled(|_| true)
-            } else {
-                self.count(|counts| &counts.received)
-            },
+            requests: if self.is_unary() { handled(|_| true) } else { self.count(|counts| &counts.received) },
             errors: handled(|code| code != 0 && code != Code::Canceled as usize),
             latencies: self.latencies.counts(),
         }
@@ -185,18 +167,13 @@ impl Grpc {
         };
         let mut methods = Vec::new();
         for (service, always_shown, names) in SERVICES {
-            let typed = names
-                .split(' ')
-                .map(|word| word.split_once(':').unwrap_or((word, UNARY)));
+            let typed = names.split(' ').map(|word| word.split_once(':').unwrap_or((word, UNARY)));
             methods.extend(typed.map(|(name, call_type)| method(service, name, call_type, always_shown)));
         }
         // Calls of unknown methods; only the bytes of their messages are shown.
         methods.push(method("", "", UNARY, false));
         let methods: &'static [Method] = methods.leak();
-        let paths = methods
-            .iter()
-            .map(|method| format!("/{}/{}", method.service, method.name))
-            .collect();
+        let paths = methods.iter().map(|method| format!("/{}/{}", method.service, method.name)).collect();
         Grpc { methods, paths }
     }
 
@@ -227,37 +204,19 @@ impl Grpc {
         );
         text.sample(bytes(|counts| &counts.sent_bytes));
 
-        self.write_family(text, "grpc_server_started_total", "Calls that began.", |counts| {
-            &counts.started
+        self.write_family(text, "grpc_server_started_total", "Calls that began.", |counts| &counts.started);
+        self.write_family(text, "grpc_server_msg_received_total", "Messages of callers.", |counts| {
+            &counts.received
         });
-        self.write_family(
-            text,
-            "grpc_server_msg_received_total",
-            "Messages of callers.",
-            |counts| &counts.received,
-        );
-        self.write_family(
-            text,
-            "grpc_server_msg_sent_total",
-            "Messages to callers.",
-            |counts| &counts.sent,
-        );
-        text.family(
-            "grpc_server_handled_total",
-            Counter::KIND,
-            "Calls that ended, by status code.",
-        );
+        self.write_family(text, "grpc_server_msg_sent_total", "Messages to callers.", |counts| &counts.sent);
+        text.family("grpc_server_handled_total", Counter::KIND, "Calls that ended, by status code.");
         self.for_each_shown(text, |text, method| {
             for (code, name) in CODE_NAMES.into_iter().enumerate() {
                 let count = method.count(|counts| &counts.handled[code]);
                 text.with_label("grpc_code", name, |text| text.sample(count as f64));
             }
         });
-        text.family(
-            "grpc_server_handling_seconds",
-            Histogram::KIND,
-            "Calls from start to end.",
-        );
+        text.family("grpc_server_handling_seconds", Histogram::KIND, "Calls from start to end.");
         self.for_each_shown(text, |text, method| {
             if let Some(seconds) = &method.seconds {
                 seconds.write(text);
@@ -269,16 +228,12 @@ impl Grpc {
     pub fn write_for_proxy(&self, text: &mut Text) {
         for method in self.called() {
             let values = [method.call_type, method.service, method.name];
-            text.with_labels(LABELS.into_iter().zip(values), |text| {
-                method.write_for_proxy(text)
-            });
+            text.with_labels(LABELS.into_iter().zip(values), |text| method.write_for_proxy(text));
         }
     }
 
     fn called(&self) -> impl Iterator<Item = &Method> {
-        self.methods
-            .iter()
-            .filter(|method| method.is_known() && method.is_called())
+        self.methods.iter().filter(|method| method.is_known() && method.is_called())
     }
 
     fn write_family(
@@ -293,23 +248,14 @@ impl Grpc {
     }
 
     fn for_each_shown(&self, text: &mut Text, write: impl Fn(&mut Text, &Method)) {
-        for method in self
-            .methods
-            .iter()
-            .filter(|method| method.is_known() && method.is_shown())
-        {
+        for method in self.methods.iter().filter(|method| method.is_known() && method.is_shown()) {
             let values = [method.call_type, method.service, method.name];
             text.with_labels(LABELS.into_iter().zip(values), |text| write(text, method));
         }
     }
 
     pub fn declarations() -> Vec<Declaration> {
-        let declaration = |name, kind, labels, buckets| Declaration {
-            name,
-            kind,
-            labels,
-            buckets,
-        };
+        let declaration = |name, kind, labels, buckets| Declaration { name, kind, labels, buckets };
         let by_method = &LABELS[..3];
         let counter = |name, labels| declaration(name, Counter::KIND, labels, vec![]);
         vec![

@@ -47,9 +47,7 @@ impl Buckets {
 
     pub fn bounds(&self) -> Vec<f64> {
         let grow = |bound: &f64| Some(bound * self.factor);
-        std::iter::successors(Some(self.start), grow)
-            .take(self.count)
-            .collect()
+        std::iter::successors(Some(self.start), grow).take(self.count).collect()
     }
 }
 
@@ -118,18 +116,11 @@ impl Metric for Counter {
     const KIND: &'static str = "counter";
 
     fn new(_: &Spec) -> Self {
-        Counter {
-            count: Sharded::new(AtomicU64::default),
-            value_fn: ValueFn::new(),
-        }
+        Counter { count: Sharded::new(AtomicU64::default), value_fn: ValueFn::new() }
     }
 
     fn write(&self, text: &mut Text) {
-        text.sample(
-            self.value_fn
-                .get()
-                .map_or_else(|| self.get() as f64, |read| read()),
-        );
+        text.sample(self.value_fn.get().map_or_else(|| self.get() as f64, |read| read()));
     }
 }
 
@@ -169,11 +160,7 @@ impl Metric for Gauge {
     }
 
     fn write(&self, text: &mut Text) {
-        text.sample(
-            self.value_fn
-                .get()
-                .map_or_else(|| self.get() as f64, |read| read()),
-        );
+        text.sample(self.value_fn.get().map_or_else(|| self.get() as f64, |read| read()));
     }
 }
 
@@ -239,10 +226,7 @@ impl Metric for Histogram {
                 text.sample_with_suffix("_bucket", count as f64)
             });
         }
-        let sums = self
-            .shards
-            .iter()
-            .map(|shard| f64::from_bits(shard.sum.load(Relaxed)));
+        let sums = self.shards.iter().map(|shard| f64::from_bits(shard.sum.load(Relaxed)));
         text.sample_with_suffix("_sum", sums.sum());
         text.sample_with_suffix("_count", count as f64);
     }
@@ -316,17 +300,12 @@ impl<M: Metric> Metric for Family<M> {
     const KIND: &'static str = M::KIND;
 
     fn new(spec: &Spec) -> Self {
-        Family {
-            spec: *spec,
-            series: RwLock::default(),
-        }
+        Family { spec: *spec, series: RwLock::default() }
     }
 
     fn write(&self, text: &mut Text) {
         self.for_each(|values, metric| {
-            text.with_labels(self.spec.labels.iter().copied().zip(values.iter()), |text| {
-                metric.write(text)
-            });
+            text.with_labels(self.spec.labels.iter().copied().zip(values.iter()), |text| metric.write(text));
         });
     }
 }

@@ -92,10 +92,7 @@ fn bucket(took: Duration) -> usize {
 
 /// The shortest duration in a bucket, in microseconds.
 fn start_us(bucket: usize) -> f64 {
-    let (doubling, part) = (
-        bucket as u32 / BUCKETS_PER_DOUBLING,
-        bucket as u32 % BUCKETS_PER_DOUBLING,
-    );
+    let (doubling, part) = (bucket as u32 / BUCKETS_PER_DOUBLING, bucket as u32 % BUCKETS_PER_DOUBLING);
     f64::from(1 << doubling) * (1.0 + f64::from(part) / f64::from(BUCKETS_PER_DOUBLING))
 }
 
@@ -109,10 +106,7 @@ mod tests {
         for us in (1..2000).chain([1 << 20, 40 << 20]) {
             let bucket = bucket(Duration::from_micros(us));
             assert!(bucket >= last, "{us}");
-            assert!(
-                start_us(bucket) <= us as f64 && (us as f64) < start_us(bucket + 1),
-                "{us}"
-            );
+            assert!(start_us(bucket) <= us as f64 && (us as f64) < start_us(bucket + 1), "{us}");
             last = bucket;
         }
         assert_eq!(bucket(Duration::ZERO), 0);

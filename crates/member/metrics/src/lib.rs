@@ -317,9 +317,7 @@ impl Metrics {
         metrics.server_version.with(&[VERSION]).set(1);
         metrics.server_go_version.with(&[RUNTIME]).set(1);
         // Without a quota, the value is negative, so alerts that divide by it don't fire.
-        metrics
-            .server_quota_backend_bytes
-            .set(config.quota_backend_bytes.map_or(-1, |bytes| bytes as i64));
+        metrics.server_quota_backend_bytes.set(config.quota_backend_bytes.map_or(-1, |bytes| bytes as i64));
         for code in SCRAPE_CODES {
             metrics.scrapes.with(&[code]);
         }
@@ -400,9 +398,7 @@ impl Metrics {
         add(&mut text);
         self.write_table(&mut text);
         text.family("keelson_build_info", Gauge::KIND, "1 for Keelson's own version.");
-        text.with_labels([("git_sha", GIT_SHA), ("version", KEELSON_VERSION)], |text| {
-            text.sample(1.0)
-        });
+        text.with_labels([("git_sha", GIT_SHA), ("version", KEELSON_VERSION)], |text| text.sample(1.0));
         let shown_if_set = [
             (
                 &self.replaced_secs,
@@ -516,10 +512,7 @@ mod tests {
     #[test]
     fn metrics_show_cleared_alarms_as_zero() {
         let metrics = Metrics::new(&Config::default());
-        let alarm = |kind: AlarmType| AlarmMember {
-            member_id: 0xabc,
-            alarm: kind.into(),
-        };
+        let alarm = |kind: AlarmType| AlarmMember { member_id: 0xabc, alarm: kind.into() };
         metrics.set_alarms(&[alarm(AlarmType::Nospace)]);
         metrics.set_alarms(&[alarm(AlarmType::Corrupt)]);
         assert_eq!(
@@ -581,16 +574,10 @@ mod tests {
     #[test]
     fn metrics_text_sorts_labels_and_escapes_values() {
         let metrics = Metrics::new(&Config::default());
-        metrics
-            .server_client_requests_total
-            .with(&["unary", "a\"b\\c\nd"])
-            .inc();
+        metrics.server_client_requests_total.with(&["unary", "a\"b\\c\nd"]).inc();
         let text = metrics.encode();
         assert!(text.contains("client_api_version=\"a\\\"b\\\\c\\nd\",type=\"unary\"} 1\n"));
-        let families: Vec<_> = lines(&text, "# TYPE")
-            .iter()
-            .map(|line| line.split(' ').nth(2))
-            .collect();
+        let families: Vec<_> = lines(&text, "# TYPE").iter().map(|line| line.split(' ').nth(2)).collect();
         assert!(families.is_sorted(), "{families:?}");
     }
 }

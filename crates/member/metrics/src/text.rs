@@ -61,10 +61,8 @@ impl Text {
     ) {
         let before = self.labels.clone();
         let labels = labels.into_iter();
-        self.labels
-            .extend(labels.map(|(name, value)| (name.to_owned(), escape(value.as_ref()))));
-        self.labels
-            .sort_by(|(a, _), (b, _)| (a == BUCKET, a).cmp(&(b == BUCKET, b)));
+        self.labels.extend(labels.map(|(name, value)| (name.to_owned(), escape(value.as_ref()))));
+        self.labels.sort_by(|(a, _), (b, _)| (a == BUCKET, a).cmp(&(b == BUCKET, b)));
         let formatted_labels = std::mem::replace(&mut self.formatted_labels, format_labels(&self.labels));
         write(self);
         (self.labels, self.formatted_labels) = (before, formatted_labels);
@@ -85,10 +83,7 @@ impl Text {
 }
 
 fn escape(value: &str) -> String {
-    value
-        .replace('\\', "\\\\")
-        .replace('"', "\\\"")
-        .replace('\n', "\\n")
+    value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
 
 fn format_labels(labels: &[(String, String)]) -> String {

@@ -49,10 +49,8 @@ pub struct Console {
 /// Counts a request for keys as load of its caller, and begins the audit record of a change or a login.
 pub fn begin(console: &Console, route: ConsoleRoute, request: &mut Parts) -> Option<Record> {
     if let ConsoleRoute::Keys(_) = route {
-        let load = console
-            .insight
-            .client_loads
-            .open(request.extensions.get().copied(), request.extensions.get());
+        let load =
+            console.insight.client_loads.open(request.extensions.get().copied(), request.extensions.get());
         load.count_request();
         request.extensions.insert(load);
     }

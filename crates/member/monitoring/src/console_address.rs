@@ -18,21 +18,13 @@ pub fn log(config: &Config) {
 
 /// The URL for links from the consoles of other members. A loopback address counts only if they use one too.
 pub fn for_other_members(config: &Config) -> Option<String> {
-    let is_cluster_local = config
-        .initial_advertise_peer_urls
-        .iter()
-        .all(|url| is_loopback(url.host()));
-    urls(config)
-        .find(|(host, _)| is_cluster_local || !is_loopback(host))
-        .map(|(_, url)| url)
+    let is_cluster_local = config.initial_advertise_peer_urls.iter().all(|url| is_loopback(url.host()));
+    urls(config).find(|(host, _)| is_cluster_local || !is_loopback(host)).map(|(_, url)| url)
 }
 
 /// Each URL with its host. The host that is announced to clients stands for "all addresses".
 fn urls(config: &Config) -> impl Iterator<Item = (&str, String)> {
-    let announced = config
-        .advertise_client_urls
-        .iter()
-        .find(|url| url.port().is_some());
+    let announced = config.advertise_client_urls.iter().find(|url| url.port().is_some());
     let served = config.listen_metrics_urls.iter().filter(|_| config.console);
     served.filter_map(move |url| {
         let host = match url.host() {

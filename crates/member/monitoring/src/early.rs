@@ -23,20 +23,12 @@ pub struct EarlyEndpoints {
 
 impl EarlyEndpoints {
     pub fn new(waiting: Waiting, metrics: Arc<Metrics>) -> Self {
-        EarlyEndpoints {
-            waiting,
-            metrics,
-            started: Arc::default(),
-            only: None,
-        }
+        EarlyEndpoints { waiting, metrics, started: Arc::default(), only: None }
     }
 
     /// Endpoints that refuse every request with this text.
     pub fn with_only(&self, text: &'static str) -> Self {
-        EarlyEndpoints {
-            only: Some(text),
-            ..EarlyEndpoints::new(self.waiting.clone(), self.metrics.clone())
-        }
+        EarlyEndpoints { only: Some(text), ..EarlyEndpoints::new(self.waiting.clone(), self.metrics.clone()) }
     }
 
     /// Passes all further requests to the member. Only the first call has an effect.
@@ -58,11 +50,9 @@ impl EarlyEndpoints {
             Some(Route::Health) => health::unhealthy(&reason),
             // A waiting member counts as alive, because a restart would only begin the wait again.
             Some(Route::Checks) if path.starts_with("/livez") => text(StatusCode::OK, "ok\n"),
-            Some(Route::Metrics) => typed(
-                StatusCode::OK,
-                metrics::CONTENT_TYPE,
-                self.metrics.encode_with(|_| {}),
-            ),
+            Some(Route::Metrics) => {
+                typed(StatusCode::OK, metrics::CONTENT_TYPE, self.metrics.encode_with(|_| {}))
+            }
             Some(Route::Checks | Route::Insight | Route::Console(_)) => {
                 text(StatusCode::SERVICE_UNAVAILABLE, reason + "\n")
             }

@@ -83,10 +83,8 @@ impl HttpEndpoints {
         }
         // A name that is added to `--host-whitelist` for the console must not lock out probes and `etcdctl top`.
         let route = Route::of(request.uri.path());
-        let is_monitoring = matches!(
-            route,
-            Some(Route::Health | Route::Checks | Route::Metrics | Route::Insight)
-        );
+        let is_monitoring =
+            matches!(route, Some(Route::Health | Route::Checks | Route::Metrics | Route::Insight));
         if !(is_monitoring && known_hosts::is_known(request, &endpoints.config))
             && let Some(refusal) = endpoints.request_checks.refuse_host(request)
         {
@@ -106,11 +104,7 @@ impl HttpEndpoints {
     /// Returns a response if the request must not reach the gateway: because a check rejects it, or because
     /// it is the preflight request of a browser.
     pub fn refuse_gateway_request(&self, request: &Parts) -> Option<HttpResponse> {
-        let Inner {
-            request_checks,
-            member,
-            ..
-        } = &*self.0;
+        let Inner { request_checks, member, .. } = &*self.0;
         let preflight = || {
             let mut response = Response::default();
             self.allow_origin(request.headers.get(ORIGIN), response.headers_mut());
@@ -165,11 +159,7 @@ impl Inner {
             distance: Distance::of(address.map(|address| address.0)),
             has_tls: request.extensions.get::<TlsClient>().is_some(),
             is_host_known: known_hosts::is_known(request, &self.config),
-            login: if self.member.has_users() {
-                Login::Anonymous
-            } else {
-                Login::NoUsers
-            },
+            login: if self.member.has_users() { Login::Anonymous } else { Login::NoUsers },
         };
         let mut identity = Principal::default();
         if let Decision::Refuse(Denial::NeedsLogin) | Decision::WithoutDetails(Denial::NeedsLogin) =

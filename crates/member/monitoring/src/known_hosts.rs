@@ -29,11 +29,7 @@ pub fn is_known(request: &Parts, config: &Config) -> bool {
         &config.advertise_client_urls,
         &config.initial_advertise_peer_urls,
     ];
-    let is_own = || {
-        urls.into_iter()
-            .flatten()
-            .any(|url| url.host().eq_ignore_ascii_case(&host))
-    };
+    let is_own = || urls.into_iter().flatten().any(|url| url.host().eq_ignore_ascii_case(&host));
     is_address
         || host == "localhost"
         || is_own()
@@ -49,30 +45,15 @@ mod tests {
 
     #[test]
     fn console_knows_addresses_and_configured_names() {
-        let config = Config {
-            host_whitelist: NameSet::hosts("etcd.example,b"),
-            ..Config::default()
-        };
+        let config = Config { host_whitelist: NameSet::hosts("etcd.example,b"), ..Config::default() };
         let is_known = |host: &str, config| {
             let request = Request::get("/console/state").header("host", host).body(());
             super::is_known(&request.unwrap().into_parts().0, config)
         };
-        for host in [
-            "10.0.0.7:2381",
-            "[::1]:2381",
-            "localhost:2381",
-            "LOCALHOST",
-            "etcd.example",
-        ] {
+        for host in ["10.0.0.7:2381", "[::1]:2381", "localhost:2381", "LOCALHOST", "etcd.example"] {
             assert!(is_known(host, &config), "{host}");
         }
-        for host in [
-            "evil.example:2381",
-            "1.2.3.4.evil.example",
-            "localhost.evil.example",
-            "",
-            "*",
-        ] {
+        for host in ["evil.example:2381", "1.2.3.4.evil.example", "localhost.evil.example", "", "*"] {
             assert!(!is_known(host, &config), "{host}");
         }
         // By default, `--host-whitelist` allows all names, which says nothing about whose they are.

@@ -54,8 +54,7 @@ pub async fn identify(
         let name = certificate_user(access, request).filter(|_| is_for_tools);
         return with_login(
             access,
-            name.map(|name| access.replica.status.auth().identity(name))
-                .unwrap_or_default(),
+            name.map(|name| access.replica.status.auth().identity(name)).unwrap_or_default(),
         );
     };
     let header = header.to_str().unwrap_or_default();
@@ -64,14 +63,8 @@ pub async fn identify(
         access.replica.read_barrier().await?;
         check.await?
     } else {
-        let limit = if header.starts_with(BASIC) {
-            PASSWORD_TIMEOUT
-        } else {
-            TOKEN_TIMEOUT
-        };
-        timeout(limit, check)
-            .await
-            .unwrap_or_else(|_| Ok(Principal::default()))?
+        let limit = if header.starts_with(BASIC) { PASSWORD_TIMEOUT } else { TOKEN_TIMEOUT };
+        timeout(limit, check).await.unwrap_or_else(|_| Ok(Principal::default()))?
     };
     if let Some(load) = request.extensions.get::<Arc<ClientLoad>>() {
         load.set_user(&identity.user);
@@ -135,10 +128,7 @@ async fn check_password(
     let attempt = LoginAttempt::new(&name, address);
     access.passwords.admit(attempt, access.replica.now_ms()).await?;
     let revision = access.check_password(attempt, &name, password).await?;
-    let identity = Principal {
-        user: name.into(),
-        revision,
-    };
+    let identity = Principal { user: name.into(), revision };
     // If this member can't create tokens, a password is of no use on the client port, and so it is of none here.
     access.tokens.token(&identity, String::new())?;
     Ok(identity)
@@ -146,13 +136,8 @@ async fn check_password(
 
 /// Returns a token for the name and the password in the header, as `Authenticate` does.
 pub async fn login_with_password(calls: &dyn ConsoleCalls, request: &Parts) -> Result<String, Status> {
-    let login = request
-        .headers
-        .get(AUTHORIZATION)
-        .and_then(|login| login.to_str().ok());
-    let (name, password) = login
-        .and_then(name_and_password)
-        .ok_or_else(|| status(ErrorKind::AuthFailed))?;
+    let login = request.headers.get(AUTHORIZATION).and_then(|login| login.to_str().ok());
+    let (name, password) = login.and_then(name_and_password).ok_or_else(|| status(ErrorKind::AuthFailed))?;
     let login = as_call(request, AuthenticateRequest { name, password });
     let response = calls.authenticate(login).await;
     if let Some(record) = request.extensions.get::<Record>() {

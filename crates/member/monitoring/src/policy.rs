@@ -126,10 +126,7 @@ fn check_client(config: &Config, caller: Caller) -> Result<(), Denial> {
     let has_certificate = caller.has_tls && caller.port != Port::Peer;
     if requires_client_certificates(config) && !has_certificate {
         Err(Denial::NeedsCertificate)
-    } else if urls
-        .map(Distance::served_by)
-        .all(|served| served < caller.distance)
-    {
+    } else if urls.map(Distance::served_by).all(|served| served < caller.distance) {
         Err(Denial::NeedsLocalCaller)
     } else if caller.port != Port::Client && !caller.is_host_known {
         Err(Denial::UnknownHost)
@@ -140,10 +137,7 @@ fn check_client(config: &Config, caller: Caller) -> Result<(), Denial> {
 
 /// The flags for certificates have no effect if no client URL has TLS.
 fn requires_client_certificates(config: &Config) -> bool {
-    let mut urls = config
-        .listen_client_urls
-        .iter()
-        .chain(&config.listen_client_http_urls);
+    let mut urls = config.listen_client_urls.iter().chain(&config.listen_client_http_urls);
     config.client_tls.settings.requires_certificate && urls.any(|url| url.scheme().is_tls())
 }
 
@@ -224,32 +218,19 @@ mod tests {
     };
 
     fn config(client_urls: &str, requires_certificate: bool) -> Config {
-        let mut config = Config {
-            listen_client_urls: Url::parse_list(client_urls).unwrap(),
-            ..Config::default()
-        };
+        let mut config =
+            Config { listen_client_urls: Url::parse_list(client_urls).unwrap(), ..Config::default() };
         config.client_tls.settings.requires_certificate = requires_certificate;
         config
     }
 
     #[test]
     fn policy_requires_a_certificate_if_any_client_url_does() {
-        let with_tls = Caller {
-            has_tls: true,
-            ..STRANGER
-        };
+        let with_tls = Caller { has_tls: true, ..STRANGER };
         for (urls, is_required, expected) in [
             ("https://0.0.0.0:2379", true, WithoutDetails(NeedsCertificate)),
-            (
-                "http://127.0.0.1:2379,https://10.0.0.1:2379",
-                true,
-                WithoutDetails(NeedsCertificate),
-            ),
-            (
-                "unix:///run/etcd,https://10.0.0.1:2379",
-                true,
-                WithoutDetails(NeedsCertificate),
-            ),
+            ("http://127.0.0.1:2379,https://10.0.0.1:2379", true, WithoutDetails(NeedsCertificate)),
+            ("unix:///run/etcd,https://10.0.0.1:2379", true, WithoutDetails(NeedsCertificate)),
             ("https://0.0.0.0:2379", false, Serve),
             ("http://0.0.0.0:2379", true, Serve),
         ] {
@@ -282,34 +263,21 @@ mod tests {
     fn policy_treats_an_http_port_without_gateway_like_the_metrics_port() {
         let mut config = config("https://0.0.0.0:2379", true);
         config.listen_client_http_urls = Url::parse_list("http://0.0.0.0:2382").unwrap();
-        let caller = Caller {
-            port: Port::Client,
-            ..STRANGER
-        };
+        let caller = Caller { port: Port::Client, ..STRANGER };
         let decisions = |config: &Config| {
             [Route::Metrics, Route::Insight, Route::Debug].map(|route| decide(config, route, caller))
         };
         assert_eq!(decisions(&config), [Serve; 3]);
         config.enable_grpc_gateway = false;
         let refused = Refuse(NeedsCertificate);
-        assert_eq!(
-            decisions(&config),
-            [WithoutDetails(NeedsCertificate), refused, refused]
-        );
+        assert_eq!(decisions(&config), [WithoutDetails(NeedsCertificate), refused, refused]);
     }
 
     #[test]
     fn policy_does_not_take_tls_on_the_peer_port_for_a_certificate() {
         let mut config = config("https://0.0.0.0:2379", true);
-        let caller = Caller {
-            port: Port::Peer,
-            has_tls: true,
-            ..STRANGER
-        };
-        assert_eq!(
-            decide(&config, Route::Report, caller),
-            WithoutDetails(NeedsCertificate)
-        );
+        let caller = Caller { port: Port::Peer, has_tls: true, ..STRANGER };
+        assert_eq!(decide(&config, Route::Report, caller), WithoutDetails(NeedsCertificate));
         config.peer_tls.settings.requires_certificate = true;
         assert_eq!(decide(&config, Route::Report, caller), Serve);
     }
@@ -317,19 +285,9 @@ mod tests {
     #[test]
     fn policy_flags_change_only_their_routes() {
         let usual = config("http://0.0.0.0:2379", false);
-        let changed = Config {
-            console: false,
-            public_prefix_metrics: true,
-            ..usual.clone()
-        };
-        let caller = Caller {
-            is_host_known: false,
-            ..STRANGER
-        };
-        assert_eq!(
-            decide(&usual, Route::Metrics, caller),
-            WithoutDetails(UnknownHost)
-        );
+        let changed = Config { console: false, public_prefix_metrics: true, ..usual.clone() };
+        let caller = Caller { is_host_known: false, ..STRANGER };
+        assert_eq!(decide(&usual, Route::Metrics, caller), WithoutDetails(UnknownHost));
         for &(path, route) in ROUTES {
             let expected = match route {
                 Route::Console(_) => NotFound,

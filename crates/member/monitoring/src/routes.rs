@@ -111,9 +111,6 @@ impl Route {
             Some(beginning) => path.starts_with(beginning),
             None => path == pattern,
         };
-        ROUTES
-            .iter()
-            .find(|(pattern, _)| matches(pattern))
-            .map(|(_, route)| *route)
+        ROUTES.iter().find(|(pattern, _)| matches(pattern)).map(|(_, route)| *route)
     }
 }

@@ -47,10 +47,7 @@ impl MemberStatus for RunningMember {
     }
 
     fn waits_for(&self) -> Option<String> {
-        match (
-            self.waiting.reason()?.as_str(),
-            self.replica.received.progress(self.replica.mvcc.current()),
-        ) {
+        match (self.waiting.reason()?.as_str(), self.replica.received.progress(self.replica.mvcc.current())) {
             // The read of a health check names that reason.
             _ if self.replica.status.out_of_service().is_some() => None,
             (CATCHING_UP, _) if self.replica.leader().is_none() => None,
@@ -115,10 +112,9 @@ impl MemberStatus for RunningMember {
             _ if request.method != Method::GET => method_not_allowed(),
             Route::Insight => json(&insight::Report::of(&self.console.insight, shows_details)),
             Route::Overview => console::state::respond(&self.console.insight, request, grant.hidden).await,
-            Route::Report => json(&insight::with_details(
-                insight::member_report(&self.console.insight),
-                shows_details,
-            )),
+            Route::Report => {
+                json(&insight::with_details(insight::member_report(&self.console.insight), shows_details))
+            }
             _ => not_found(),
         }
     }
@@ -130,10 +126,7 @@ async fn raft_status(replica: &Replica) -> Option<RaftStatus> {
     let id = |id: Option<MemberId>| id.unwrap_or_default().to_string();
     let progress = progress.into_iter().map(|(id, progress)| {
         let state = match progress {
-            Progress {
-                awaits_snapshot: true,
-                ..
-            } => "StateSnapshot",
+            Progress { awaits_snapshot: true, .. } => "StateSnapshot",
             Progress { is_probed: true, .. } => "StateProbe",
             _ => "StateReplicate",
         };

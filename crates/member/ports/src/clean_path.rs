@@ -50,9 +50,7 @@ mod tests {
             ("//\\example.com", Some("/%5Cexample.com")),
         ] {
             let response = redirect(&path.parse().unwrap());
-            let location = response
-                .as_ref()
-                .map(|response| response.headers()[LOCATION].to_str().unwrap());
+            let location = response.as_ref().map(|response| response.headers()[LOCATION].to_str().unwrap());
             assert_eq!(location, expected, "{path}");
         }
     }

@@ -12,13 +12,7 @@ pub const RESERVED_FILES: u64 = 150;
 pub enum ListenError {
     /// The beginning of the message is Go's, because scripts search for it.
     #[error("listen {address}: bind: {problem} ({flag}: {advice})")]
-    Bind {
-        address: String,
-        kind: std::io::ErrorKind,
-        problem: String,
-        flag: &'static str,
-        advice: String,
-    },
+    Bind { address: String, kind: std::io::ErrorKind, problem: String, flag: &'static str, advice: String },
     #[error("listen tcp: {error} ({flag})")]
     Lookup { error: NameError, flag: &'static str },
     #[error("TLS key/cert (--cert-file, --key-file) must be provided for client url {0} with HTTPS scheme")]

@@ -32,22 +32,11 @@ impl Listeners {
             return Err(ListenError::FileLimit(files));
         }
         check_http_urls_are_separate(config)?;
-        info!(
-            "listen-peer-urls" = json(&config.listen_peer_urls),
-            "configuring peer listeners"
-        );
+        info!("listen-peer-urls" = json(&config.listen_peer_urls), "configuring peer listeners");
         let peer = bind_peers(config)?;
-        info!(
-            "listen-client-urls" = json(&config.listen_client_urls),
-            "configuring client listeners"
-        );
+        info!("listen-client-urls" = json(&config.listen_client_urls), "configuring client listeners");
         let tls = &config.client_tls;
-        let clients = || {
-            config
-                .listen_client_urls
-                .iter()
-                .chain(&config.listen_client_http_urls)
-        };
+        let clients = || config.listen_client_urls.iter().chain(&config.listen_client_http_urls);
         clients().for_each(|url| warn_about_unused_tls_flags(url, tls, false));
         log_tls("starting with client TLS", tls);
         let client_acceptor = tls_acceptor(tls, clients(), tls::HTTP, false, ListenError::ClientTls)?;
@@ -55,28 +44,11 @@ impl Listeners {
         let metrics = config.listen_metrics_urls.iter();
         let metrics_acceptor = tls_acceptor(tls, metrics, tls::HTTP, true, ListenError::MetricsTls)?;
         let bind = |flag, urls: &[Url], acceptor| bind_all(urls, flag, config.socket_reuse_port, acceptor);
-        let client = bind(
-            "--listen-client-urls",
-            &config.listen_client_urls,
-            client_acceptor,
-        )?;
-        let client_http = bind(
-            "--listen-client-http-urls",
-            &config.listen_client_http_urls,
-            client_acceptor,
-        )?;
-        let metrics = bind(
-            "--listen-metrics-urls",
-            &config.listen_metrics_urls,
-            metrics_acceptor.as_ref(),
-        )?;
-        Ok(Listeners {
-            peer,
-            client,
-            client_http,
-            metrics,
-            client_connections_max,
-        })
+        let client = bind("--listen-client-urls", &config.listen_client_urls, client_acceptor)?;
+        let client_http =
+            bind("--listen-client-http-urls", &config.listen_client_http_urls, client_acceptor)?;
+        let metrics = bind("--listen-metrics-urls", &config.listen_metrics_urls, metrics_acceptor.as_ref())?;
+        Ok(Listeners { peer, client, client_http, metrics, client_connections_max })
     }
 
     /// Has TCP connections to the client ports refused until they are served. The ports stay bound.
@@ -91,12 +63,7 @@ impl Listeners {
 
     /// Drops this handle's share of all sockets.
     pub fn close(&mut self) {
-        for listeners in [
-            &mut self.peer,
-            &mut self.client,
-            &mut self.client_http,
-            &mut self.metrics,
-        ] {
+        for listeners in [&mut self.peer, &mut self.client, &mut self.client_http, &mut self.metrics] {
             listeners.clear();
         }
     }
@@ -122,10 +89,7 @@ pub fn check(config: &Config) -> Result<(), ListenError> {
         tls_acceptor(members, urls, tls::NO_ALPN, false, ListenError::PeerTls)?;
     }
     if !makes_certificate(clients) {
-        let urls = config
-            .listen_client_urls
-            .iter()
-            .chain(&config.listen_client_http_urls);
+        let urls = config.listen_client_urls.iter().chain(&config.listen_client_http_urls);
         tls_acceptor(clients, urls, tls::HTTP, false, ListenError::ClientTls)?;
         let metrics = config.listen_metrics_urls.iter();
         tls_acceptor(clients, metrics, tls::HTTP, true, ListenError::MetricsTls)?;
@@ -141,12 +105,7 @@ fn bind_peers(config: &Config) -> Result<Vec<Listener>, ListenError> {
     }
     let checks = tls.checks_address;
     let acceptor = tls_acceptor(tls, urls.iter(), tls::NO_ALPN, checks, ListenError::PeerTls)?;
-    bind_all(
-        urls,
-        "--listen-peer-urls",
-        config.socket_reuse_port,
-        acceptor.as_ref(),
-    )
+    bind_all(urls, "--listen-peer-urls", config.socket_reuse_port, acceptor.as_ref())
 }
 
 /// Binds each address once. If a URL with TLS and one without have the same address, the listener accepts
@@ -176,25 +135,18 @@ pub(crate) fn bind_all(
 fn explain_own_listener(error: ListenError, listeners: &[Listener], url: &Url) -> ListenError {
     let has_port = |bound: &&Listener| url.port().is_some() && bound.url.port() == url.port();
     match (error, listeners.iter().find(has_port)) {
-        (
+        (ListenError::Bind { address, kind: kind @ ErrorKind::AddrInUse, problem, flag, .. }, Some(own)) => {
             ListenError::Bind {
                 address,
-                kind: kind @ ErrorKind::AddrInUse,
+                kind,
                 problem,
                 flag,
-                ..
-            },
-            Some(own),
-        ) => ListenError::Bind {
-            address,
-            kind,
-            problem,
-            flag,
-            advice: format!(
-                "this server already listens there for {}; remove one of the two URLs",
-                own.url
-            ),
-        },
+                advice: format!(
+                    "this server already listens there for {}; remove one of the two URLs",
+                    own.url
+                ),
+            }
+        }
         (error, _) => error,
     }
 }
@@ -211,13 +163,7 @@ fn contains_address(urls: &[Url], url: &Url) -> bool {
 
 fn log_tls(message: &str, tls: &Tls) {
     if tls.settings.identity.is_some() {
-        let suites: Vec<_> = tls
-            .settings
-            .protocols
-            .suites
-            .iter()
-            .map(|suite| suite.name())
-            .collect();
+        let suites: Vec<_> = tls.settings.protocols.suites.iter().map(|suite| suite.name()).collect();
         info!("tls-info" = %tls.settings, "cipher-suites" = json(&suites), "{message}");
     }
 }
@@ -242,10 +188,7 @@ impl Listener {
                 let found = dialer::blocking::addresses(url.host(), port)
                     .map_err(|error| ListenError::Lookup { error, flag })?;
                 let address = dialer::listen_address(&found).ok_or(ErrorKind::AddrNotAvailable.into());
-                (
-                    "tcp",
-                    address.and_then(|address| BoundSocket::bind_tcp(address, reuse_port)),
-                )
+                ("tcp", address.and_then(|address| BoundSocket::bind_tcp(address, reuse_port)))
             }
         };
         let socket = bound.map_err(|error| ListenError::Bind {
@@ -255,13 +198,7 @@ impl Listener {
             flag,
             advice: advice(&error, url),
         })?;
-        Ok(Listener {
-            url: url.clone(),
-            bound: connections::Listener {
-                socket: Arc::new(socket),
-                security,
-            },
-        })
+        Ok(Listener { url: url.clone(), bound: connections::Listener { socket: Arc::new(socket), security } })
     }
 
     pub fn url(&self) -> &Url {
@@ -270,10 +207,7 @@ impl Listener {
 
     /// The address of the socket. It differs from the URL if that has port 0 or a host name.
     pub fn address(&self) -> String {
-        self.bound
-            .socket
-            .address()
-            .unwrap_or_else(|_| self.url.address().into())
+        self.bound.socket.address().unwrap_or_else(|_| self.url.address().into())
     }
 }
 
@@ -285,12 +219,7 @@ fn go_text(error: &io::Error) -> String {
     };
     let text = text.split(" (os error").next().unwrap_or_default();
     let mut chars = text.chars();
-    chars
-        .next()
-        .map(|first| first.to_ascii_lowercase())
-        .into_iter()
-        .chain(chars)
-        .collect()
+    chars.next().map(|first| first.to_ascii_lowercase()).into_iter().chain(chars).collect()
 }
 
 /// The cure for the error, for the operator.

@@ -110,30 +110,21 @@ impl PeerEndpoints {
     fn runs(&self) -> HttpResponse {
         match self.archiver.as_deref().map(Archiver::runs_json) {
             Some(Some(body)) => typed(StatusCode::OK, "application/json", body),
-            Some(None) => text(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "the archive has not started yet\n",
-            ),
+            Some(None) => text(StatusCode::SERVICE_UNAVAILABLE, "the archive has not started yet\n"),
             None => text(StatusCode::NO_CONTENT, ""),
         }
     }
 
     async fn promote(&self, request: &Parts, id: &str) -> HttpResponse {
         let Ok(parsed) = id.parse() else {
-            return text(
-                StatusCode::NOT_FOUND,
-                format!("member {id} not found in cluster\n"),
-            );
+            return text(StatusCode::NOT_FOUND, format!("member {id} not found in cluster\n"));
         };
         let record = Record::begin_http(&self.audit, MEMBER_PROMOTE, Via::Peer, request);
         if let Some(record) = &record {
             record.describe(&MemberPromoteRequest { id: parsed });
         }
         let promoted = async {
-            let identity = self
-                .access
-                .identify_token(authorization(&request.headers))
-                .await?;
+            let identity = self.access.identify_token(authorization(&request.headers)).await?;
             self.replica.status.auth().require_root(&identity)?;
             promote_learner(&self.replica, MemberId(parsed)).await
         };
@@ -162,11 +153,7 @@ impl PeerEndpoints {
         };
         failpoint::hit_async("beforeServeHTTPLeaseRenew").await;
         match leader_requests::renew_here(&self.replica, LeaseId(id)).await {
-            Ok(ttl) => protobuf(&LeaseKeepAliveResponse {
-                header: Some(Default::default()),
-                id,
-                ttl,
-            }),
+            Ok(ttl) => protobuf(&LeaseKeepAliveResponse { header: Some(Default::default()), id, ttl }),
             Err(error) => lease_error(error),
         }
     }
@@ -178,9 +165,7 @@ impl PeerEndpoints {
         };
         failpoint::hit_async("beforeLookupWhenForwardLeaseTimeToLive").await;
         match leader_requests::time_to_live_here(&self.replica, request).await {
-            Ok(response) => protobuf(&LeaseInternalResponse {
-                lease_time_to_live_response: Some(response),
-            }),
+            Ok(response) => protobuf(&LeaseInternalResponse { lease_time_to_live_response: Some(response) }),
             Err(error) => lease_error(error),
         }
     }
@@ -226,9 +211,7 @@ fn lease_error(error: ErrorKind) -> HttpResponse {
 fn method_not_allowed(allow: Option<&'static str>) -> HttpResponse {
     let mut response = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
     if let Some(allow) = allow {
-        response
-            .headers_mut()
-            .insert(ALLOW, HeaderValue::from_static(allow));
+        response.headers_mut().insert(ALLOW, HeaderValue::from_static(allow));
     }
     response
 }
@@ -257,11 +240,7 @@ mod tests {
             (request.encode_to_vec(), 19, None),
             (request.encode_to_vec(), 21, Some(StatusCode::REQUEST_TIMEOUT)),
             (vec![b' '; REQUEST_BYTES_MAX], 0, None),
-            (
-                vec![b' '; REQUEST_BYTES_MAX + 1],
-                0,
-                Some(StatusCode::PAYLOAD_TOO_LARGE),
-            ),
+            (vec![b' '; REQUEST_BYTES_MAX + 1], 0, Some(StatusCode::PAYLOAD_TOO_LARGE)),
         ] {
             let (mut sender, body) = BodySender::new(Waker::noop().clone());
             let send = async {

@@ -69,51 +69,32 @@ impl PeerRoutes {
 impl Router {
     /// Serves only HTTP endpoints.
     pub fn http(endpoints: HttpEndpoints) -> Self {
-        Router {
-            endpoints: Some(endpoints),
-            ..Router::default()
-        }
+        Router { endpoints: Some(endpoints), ..Router::default() }
     }
 
     /// Serves only HTTP endpoints, also before the member has started.
     pub fn early(early: EarlyEndpoints) -> Self {
-        Router {
-            early: Some(early),
-            ..Router::default()
-        }
+        Router { early: Some(early), ..Router::default() }
     }
 
     /// Serves other members.
     pub fn peers(endpoints: HttpEndpoints, peers: PeerRoutes) -> Self {
-        Router {
-            peers: Some(peers),
-            ..Router::http(endpoints)
-        }
+        Router { peers: Some(peers), ..Router::http(endpoints) }
     }
 
     /// Serves gRPC and, if there are `endpoints`, also HTTP.
     pub(crate) fn grpc(services: Metered, endpoints: Option<HttpEndpoints>) -> Self {
-        Router {
-            grpc: Some(services),
-            endpoints,
-            ..Router::default()
-        }
+        Router { grpc: Some(services), endpoints, ..Router::default() }
     }
 
     /// Adds the gateway, if there is one and HTTP is served.
     pub(crate) fn with_gateway(self, gateway: Option<Gateway>) -> Self {
-        Router {
-            gateway: gateway.filter(|_| self.endpoints.is_some()),
-            ..self
-        }
+        Router { gateway: gateway.filter(|_| self.endpoints.is_some()), ..self }
     }
 
     /// Refuses the connections and calls of clients, if the member is out of service.
     pub(crate) fn out_of_service(self, is_out_of_service: bool) -> Self {
-        Router {
-            is_out_of_service,
-            ..self
-        }
+        Router { is_out_of_service, ..self }
     }
 
     /// Name for the served protocols in the log.
@@ -151,10 +132,7 @@ impl Service for Router {
     }
 
     fn direct_calls(&self) -> Option<&dyn DirectCalls> {
-        self.grpc
-            .as_ref()
-            .filter(|_| !self.is_out_of_service)?
-            .direct_calls()
+        self.grpc.as_ref().filter(|_| !self.is_out_of_service)?.direct_calls()
     }
 
     fn request_memory(&self) -> Option<&Arc<RequestMemory>> {
@@ -180,11 +158,7 @@ impl Service for Router {
                 response.map(ResponseBody::grpc)
             });
         }
-        if let Some(peers) = self
-            .peers
-            .clone()
-            .filter(|_| PeerRoutes::has_path(request.uri().path()))
-        {
+        if let Some(peers) = self.peers.clone().filter(|_| PeerRoutes::has_path(request.uri().path())) {
             return Box::pin(peers.respond(request.map(|timed| timed.body)));
         }
         let (head, body) = request.map(DrainOnDrop::new).into_parts();
@@ -243,10 +217,9 @@ const VALUE_BYTES_MAX: usize = 1 << 20;
 async fn read_value(body: DrainOnDrop) -> Result<ReceivedValue, HttpResponse> {
     match Limited::new(body, VALUE_BYTES_MAX).collect().await {
         Ok(value) => Ok(ReceivedValue(value.to_bytes())),
-        Err(error) if error.is::<LengthLimitError>() => Err(text(
-            StatusCode::PAYLOAD_TOO_LARGE,
-            "the value is larger than 1 MiB\n",
-        )),
+        Err(error) if error.is::<LengthLimitError>() => {
+            Err(text(StatusCode::PAYLOAD_TOO_LARGE, "the value is larger than 1 MiB\n"))
+        }
         Err(_) => Err(text(StatusCode::REQUEST_TIMEOUT, "the value took too long\n")),
     }
 }

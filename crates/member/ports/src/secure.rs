@@ -11,10 +11,7 @@ use crate::error::ListenError;
 /// The settings for a URL. `acceptor` is used if the URL has TLS.
 pub(super) fn security(url: &Url, acceptor: Option<&TlsAcceptor>) -> Security {
     let is_tls = url.scheme().is_tls();
-    Security {
-        plain: !is_tls,
-        tls: acceptor.filter(|_| is_tls).cloned(),
-    }
+    Security { plain: !is_tls, tls: acceptor.filter(|_| is_tls).cloned() }
 }
 
 /// Creates the TLS settings for URLs, or returns `None` if no URL has TLS. `missing_identity` creates the
@@ -29,26 +26,16 @@ pub(super) fn tls_acceptor<'a>(
     let Some(url) = urls.find(|url| url.scheme().is_tls()) else {
         return Ok(None);
     };
-    let identity = tls
-        .settings
-        .identity
-        .as_ref()
-        .ok_or_else(|| missing_identity(url.clone()))?;
+    let identity = tls.settings.identity.as_ref().ok_or_else(|| missing_identity(url.clone()))?;
     let server = tls::Server::new(&tls.settings, identity, alpn)?;
-    Ok(Some(TlsAcceptor {
-        server,
-        checks_address,
-    }))
+    Ok(Some(TlsAcceptor { server, checks_address }))
 }
 
 /// Creates the certificates of `--auto-tls` and `--peer-auto-tls`, or loads existing ones.
 pub fn make_auto_tls_certificates(config: &mut Config) -> Result<(), ListenError> {
     let fixtures = config.data_dir.join("fixtures");
     let years = config.self_signed_cert_validity;
-    let clients = config
-        .listen_client_urls
-        .iter()
-        .chain(&config.listen_client_http_urls);
+    let clients = config.listen_client_urls.iter().chain(&config.listen_client_http_urls);
     let client_hosts = hosts(clients);
     make_auto_tls_certificate(&mut config.client_tls, "client", &fixtures, &client_hosts, years)?;
     let peer_hosts = hosts(config.listen_peer_urls.iter());
@@ -56,10 +43,8 @@ pub fn make_auto_tls_certificates(config: &mut Config) -> Result<(), ListenError
 }
 
 fn hosts<'a>(urls: impl Iterator<Item = &'a Url>) -> Vec<String> {
-    let mut hosts: Vec<_> = urls
-        .filter(|url| !url.scheme().is_unix())
-        .map(|url| url.host().to_owned())
-        .collect();
+    let mut hosts: Vec<_> =
+        urls.filter(|url| !url.scheme().is_unix()).map(|url| url.host().to_owned()).collect();
     hosts.sort_unstable();
     hosts.dedup();
     hosts
@@ -98,10 +83,7 @@ fn make_auto_tls_certificate(
 /// Warns about TLS flags that a URL without TLS does not use.
 pub(super) fn warn_about_unused_tls_flags(url: &Url, tls: &Tls, is_peer: bool) {
     let given = tls.settings.identity.is_some();
-    match (
-        is_peer,
-        url.scheme().is_tls() || is_peer && url.scheme().is_unix(),
-    ) {
+    match (is_peer, url.scheme().is_tls() || is_peer && url.scheme().is_unix()) {
         (_, true) => {}
         (false, false) => {
             if given {

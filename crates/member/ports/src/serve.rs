@@ -43,21 +43,11 @@ impl Ports {
     pub fn serve_metrics(&self, listeners: &mut Listeners, router: &Router) {
         let connections_max = (listeners.client_connections_max / FILES_PER_METRICS_CONNECTION)
             .clamp(*METRICS_CONNECTIONS.start(), *METRICS_CONNECTIONS.end());
-        self.serve(
-            Port::Metrics,
-            &mut listeners.metrics,
-            router,
-            &ConnectionLimit::new(connections_max),
-        );
+        self.serve(Port::Metrics, &mut listeners.metrics, router, &ConnectionLimit::new(connections_max));
     }
 
     pub fn serve_peers(&self, listeners: &mut Listeners, router: &Router) {
-        self.serve(
-            Port::Peer,
-            &mut listeners.peer,
-            router,
-            &ConnectionLimit::new(PEER_CONNECTIONS_MAX),
-        );
+        self.serve(Port::Peer, &mut listeners.peer, router, &ConnectionLimit::new(PEER_CONNECTIONS_MAX));
     }
 
     /// Serves clients: gRPC and HTTP on the same ports, or each on separate ports. A member that is out
@@ -72,9 +62,8 @@ impl Ports {
     ) {
         let limit = ConnectionLimit::new(listeners.client_connections_max);
         let endpoints_beside_grpc = listeners.client_http.is_empty().then(|| endpoints.clone());
-        let gateway = config
-            .enable_grpc_gateway
-            .then(|| Gateway::new(services.clone(), config, self.0.stop_signal()));
+        let gateway =
+            config.enable_grpc_gateway.then(|| Gateway::new(services.clone(), config, self.0.stop_signal()));
         let grpc = Router::grpc(services, endpoints_beside_grpc).with_gateway(gateway.clone());
         let grpc = grpc.out_of_service(is_out_of_service);
         self.serve(Port::Client, &mut listeners.client, &grpc, &limit);
@@ -90,8 +79,7 @@ impl Ports {
                 log_serving(port, router.traffic(), &listener);
             }
             let url = listener.url().as_str().to_owned();
-            self.0
-                .accept(port, url, listener.bound, Box::new(router.clone()), limit.clone());
+            self.0.accept(port, url, listener.bound, Box::new(router.clone()), limit.clone());
         }
     }
 
@@ -108,19 +96,8 @@ pub fn limits(config: &Config) -> Limits {
         0 => u32::MAX,
         streams => streams,
     };
-    let settings::Keepalive {
-        interval,
-        timeout,
-        ping_interval_min,
-    } = config.keepalive;
-    Limits::new(
-        streams_max,
-        Keepalive {
-            interval,
-            timeout,
-            ping_interval_min,
-        },
-    )
+    let settings::Keepalive { interval, timeout, ping_interval_min } = config.keepalive;
+    Limits::new(streams_max, Keepalive { interval, timeout, ping_interval_min })
 }
 
 /// Logs which address serves what.
@@ -130,10 +107,7 @@ fn log_serving(port: Port, traffic: &str, listener: &Listener) {
         Port::Client => {
             if listener.bound.security.plain {
                 let address = address.as_str();
-                info!(
-                    traffic,
-                    address, "serving client traffic insecurely; this is strongly discouraged!"
-                );
+                info!(traffic, address, "serving client traffic insecurely; this is strongly discouraged!");
             }
             if listener.bound.security.tls.is_some() {
                 info!(traffic, address, "serving client traffic securely");

@@ -42,9 +42,7 @@ impl Server {
     /// Binds the ports of a configuration. It has one client port, unless `change` does something else.
     fn bind(change: impl FnOnce(&mut Config)) -> Result<Self, ListenError> {
         // Short, so that the test of this timeout ends soon, but long enough for the requests of other tests.
-        Self::bind_with(change, |limits| {
-            limits.first_request_timeout = Duration::from_millis(100)
-        })
+        Self::bind_with(change, |limits| limits.first_request_timeout = Duration::from_millis(100))
     }
 
     /// Like `bind`, but with other limits.
@@ -64,21 +62,11 @@ impl Server {
         limit(&mut limits);
         let ports = Some(Ports::new(runtimes, limits, ClientLoads::default()));
         let metrics = Arc::new(Metrics::new(&config));
-        Ok(Server {
-            ports,
-            listeners,
-            metrics,
-            config,
-        })
+        Ok(Server { ports, listeners, metrics, config })
     }
 
     fn endpoints(&self, port: Port) -> HttpEndpoints {
-        HttpEndpoints::new(
-            port,
-            Arc::new(HealthyMember),
-            Arc::clone(&self.metrics),
-            &self.config,
-        )
+        HttpEndpoints::new(port, Arc::new(HealthyMember), Arc::clone(&self.metrics), &self.config)
     }
 
     /// Serves clients. Returns the addresses of the first listener for gRPC and the first one for HTTP.
@@ -103,10 +91,7 @@ impl Server {
     }
 
     fn stop(&mut self) {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_time()
-            .build()
-            .unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         runtime.block_on(self.ports.take().unwrap().stop());
     }
 }
@@ -210,10 +195,7 @@ fn post(address: &str, target: &str, body: &str) -> String {
 fn gateway_calls_grpc_services_and_counts_calls() {
     let (server, address) = serve();
     let response = post(&address, "/v3/kv/put", "{\"key\":\"YQ==\"}");
-    assert!(
-        response.ends_with("{\"code\":14,\"message\":\"refused\"}"),
-        "{response}"
-    );
+    assert!(response.ends_with("{\"code\":14,\"message\":\"refused\"}"), "{response}");
     assert!(response.starts_with("HTTP/1.1 503"));
     assert!(server.metrics.encode().contains(STARTED));
 }
@@ -223,10 +205,7 @@ fn gateway_path_with_double_slash_is_redirected() {
     let (_server, address) = serve();
     let response = post(&address, "//v3/kv/range", "{}");
     assert!(response.starts_with("HTTP/1.1 307"), "{response}");
-    assert!(
-        response.to_lowercase().contains("location: /v3/kv/range\r\n"),
-        "{response}"
-    );
+    assert!(response.to_lowercase().contains("location: /v3/kv/range\r\n"), "{response}");
 }
 
 #[test]
@@ -356,10 +335,7 @@ fn unix_socket_serves_clients_and_is_removed_at_stop() {
     server.serve_clients(10);
     let mut stream = UnixStream::connect(&path).unwrap();
     assert!(get(&mut stream, "/version", "").starts_with("HTTP/1.1 200"));
-    let refusal = Server::bind(|config| config.listen_client_urls = url)
-        .err()
-        .unwrap()
-        .to_string();
+    let refusal = Server::bind(|config| config.listen_client_urls = url).err().unwrap().to_string();
     assert!(refusal.contains("bind: address already in use"), "{refusal}");
     server.stop();
     assert!(!path.exists());
@@ -377,10 +353,7 @@ fn port_in_use_error_names_flag_and_advice() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port();
     let url = urls(&format!("http://localhost:{port}"));
-    let refusal = Server::bind(|config| config.listen_metrics_urls = url)
-        .err()
-        .unwrap()
-        .to_string();
+    let refusal = Server::bind(|config| config.listen_metrics_urls = url).err().unwrap().to_string();
     let begin = format!("listen tcp localhost:{port}: bind: address already in use (--listen-metrics-urls: ");
     assert!(refusal.starts_with(&begin), "{refusal}");
     assert!(refusal.contains(&format!("ss -tlnp 'sport = :{port}'")));
@@ -409,10 +382,7 @@ fn listen_errors_name_url_and_flag() {
         "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url http://127.0.0.1:0"
     );
     let foreign = refusal(|config| config.listen_client_urls = urls("http://203.0.113.7:0"));
-    assert!(
-        foreign.contains("bind: cannot assign requested address (--listen-client-urls: "),
-        "{foreign}"
-    );
+    assert!(foreign.contains("bind: cannot assign requested address (--listen-client-urls: "), "{foreign}");
 }
 
 #[test]
@@ -444,15 +414,9 @@ fn self_signed(change: impl FnOnce(&mut Config)) -> (Server, tempfile::TempDir) 
 
 /// Sends a GET request over TLS. Returns the response and the protocol that the server has selected.
 fn get_over_tls(address: &str, alpn: tls::Alpn, target: &'static str) -> (String, Option<Vec<u8>>) {
-    let settings = tls::Settings {
-        trust: tls::Trust::Anyone,
-        ..Default::default()
-    };
+    let settings = tls::Settings { trust: tls::Trust::Anyone, ..Default::default() };
     let client = tls::Client::new(&settings, alpn).unwrap();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
         let socket = tokio::net::TcpStream::connect(address).await.unwrap();
@@ -498,18 +462,12 @@ fn metrics_port_uses_client_tls() {
     let (mut server, _dir) = self_signed(|config| config.listen_metrics_urls = urls("https://127.0.0.1:0"));
     let address = server.listeners.metrics[0].address();
     let endpoints = server.endpoints(Port::Metrics);
-    server
-        .ports
-        .as_ref()
-        .unwrap()
-        .serve_metrics(&mut server.listeners, &Router::http(endpoints));
+    server.ports.as_ref().unwrap().serve_metrics(&mut server.listeners, &Router::http(endpoints));
     let (response, _) = get_over_tls(&address, tls::NO_ALPN, "/livez");
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
     // The port accepts no requests without TLS.
     let mut plain = TcpStream::connect(&address).unwrap();
-    plain
-        .write_all(b"GET /livez HTTP/1.1\r\nhost: h\r\n\r\n")
-        .unwrap();
+    plain.write_all(b"GET /livez HTTP/1.1\r\nhost: h\r\n\r\n").unwrap();
     assert!(!read_to_end(plain).starts_with(b"HTTP/1.1 200"));
 }
 
@@ -521,8 +479,5 @@ fn port_in_use_error_names_own_listener() {
     let urls = ["0.0.0.0", "127.0.0.1"].map(|host| Url::parse(&format!("http://{host}:{port}")).unwrap());
     let refused = bind_all(&urls, "--listen-client-urls", false, None).map(|listeners| listeners.len());
     let text = refused.unwrap_err().to_string();
-    assert!(
-        text.contains(&format!("this server already listens there for {}", urls[0])),
-        "{text}"
-    );
+    assert!(text.contains(&format!("this server already listens there for {}", urls[0])), "{text}");
 }

@@ -94,21 +94,12 @@ pub async fn publish(replica: Arc<Replica>) {
 /// Proposes the name and the client URLs of this member. With an origin, it also proposes a new identity for
 /// the lineage.
 pub async fn propose_publication(replica: &Replica, origin: Option<Origin>) -> ProposalResult {
-    let set = ClusterMemberAttrSetRequest {
-        member_id: replica.id.0,
-        member_attributes: Some(attributes(replica)),
-    };
+    let set =
+        ClusterMemberAttrSetRequest { member_id: replica.id.0, member_attributes: Some(attributes(replica)) };
     let now = tasks::unix_time();
     let publication = Publication {
-        request: InternalRaftRequest {
-            cluster_member_attr_set: Some(set),
-            ..Default::default()
-        },
-        lineage: origin.map(|origin| Lineage {
-            id: random_seed(),
-            founded_secs: now.as_secs(),
-            origin,
-        }),
+        request: InternalRaftRequest { cluster_member_attr_set: Some(set), ..Default::default() },
+        lineage: origin.map(|origin| Lineage { id: random_seed(), founded_secs: now.as_secs(), origin }),
     };
     replica.may_have_published.store(true, Ordering::SeqCst);
     replica.propose(publication).await

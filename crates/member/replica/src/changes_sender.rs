@@ -37,21 +37,10 @@ pub struct Sources {
 
 /// Sends changes until the member has the whole state, and then `message`, a `MsgSnap`, for that state.
 pub async fn send(sources: &Sources, transport: &Transport, message: &Message) -> Result<(), ChangesError> {
-    let Sources {
-        store,
-        compactions,
-        transfers,
-        lineages,
-        part_bytes_max,
-    } = sources;
+    let Sources { store, compactions, transfers, lineages, part_bytes_max } = sources;
     let to = MemberId(message.to);
-    let sender = transport
-        .changes_sender(to)
-        .ok_or_else(|| failed("the member is unknown"))?;
-    let Recipient {
-        mut position,
-        accepts_compression,
-    } = exchange(&sender, Bytes::new()).await?;
+    let sender = transport.changes_sender(to).ok_or_else(|| failed("the member is unknown"))?;
+    let Recipient { mut position, accepts_compression } = exchange(&sender, Bytes::new()).await?;
     info!("remote-peer-id" = %to, "from-revision" = position.main, "sending changes instead of a database");
     let compares = position.main > Revision::FIRST + 1 && lineages.needs_comparison(to);
     let (transfer, mut bytes) = (transfers.begin(to, Content::Changes), 0);
@@ -85,9 +74,7 @@ pub async fn send(sources: &Sources, transport: &Transport, message: &Message) -
                     let snapshot = v2store::raft_snapshot(source.snapshot());
                     message.snapshot = Some(snapshot.map_err(|error| error.to_string())?);
                     if compares {
-                        source
-                            .end_with_contents(message)
-                            .map_err(|error| error.to_string())
+                        source.end_with_contents(message).map_err(|error| error.to_string())
                     } else {
                         Ok(source.end(message))
                     }
@@ -148,10 +135,7 @@ async fn blocking<T: Send + 'static, E: Display + Send + 'static>(
     work: impl FnOnce(&Store) -> Result<T, E> + Send + 'static,
 ) -> Result<T, ChangesError> {
     let store = Arc::clone(store);
-    tasks::run_blocking(move || work(&store))
-        .await
-        .map_err(failed)?
-        .map_err(failed)
+    tasks::run_blocking(move || work(&store)).await.map_err(failed)?.map_err(failed)
 }
 
 fn failed(error: impl Display) -> ChangesError {

@@ -14,16 +14,12 @@ pub struct Compactions {
 impl Compactions {
     /// `revision` is the compact revision at the start of the process.
     pub fn new(revision: i64) -> Self {
-        Compactions {
-            finished: watch::Sender::new(revision),
-            progress: JobProgress::default(),
-        }
+        Compactions { finished: watch::Sender::new(revision), progress: JobProgress::default() }
     }
 
     /// Reports that the history below `revision` is removed.
     pub fn finish(&self, revision: i64) {
-        self.finished
-            .send_modify(|finished| *finished = revision.max(*finished));
+        self.finished.send_modify(|finished| *finished = revision.max(*finished));
     }
 
     /// Returns the revision below which the history is removed, or -1 if nothing was ever compacted.
@@ -34,10 +30,6 @@ impl Compactions {
     /// Waits until the history below `revision` is removed.
     pub async fn wait(&self, revision: i64) {
         // This can't fail, because `self` has the sender.
-        let _ = self
-            .finished
-            .subscribe()
-            .wait_for(|finished| *finished >= revision)
-            .await;
+        let _ = self.finished.subscribe().wait_for(|finished| *finished >= revision).await;
     }
 }

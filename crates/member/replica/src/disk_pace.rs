@@ -71,12 +71,7 @@ pub struct DiskMonitor {
 
 impl DiskMonitor {
     pub fn new(now: Instant, quota_bytes: Option<u64>, usage: DiskUsage) -> Self {
-        DiskMonitor {
-            quota_bytes,
-            window_start: now,
-            usage,
-            is_load_light: false,
-        }
+        DiskMonitor { quota_bytes, window_start: now, usage, is_load_light: false }
     }
 
     /// Takes a new measurement with `measure`, if the current window has ended.
@@ -116,10 +111,7 @@ mod tests {
         let start = Instant::now();
         let mut monitor = DiskMonitor::new(start, None, DiskUsage::default());
         let mut after = |ms, logged_bytes| {
-            let usage = DiskUsage {
-                logged_bytes,
-                ..DiskUsage::default()
-            };
+            let usage = DiskUsage { logged_bytes, ..DiskUsage::default() };
             monitor.update(start + Duration::from_millis(ms), || usage);
             monitor.pace()
         };
@@ -127,11 +119,7 @@ mod tests {
         assert_eq!(after(500, 100_000), Slow);
         assert_eq!(after(600, 1_000_000), Slow, "the window has not ended");
         assert_eq!(after(750, 1_000_000), Normal, "heavy");
-        assert_eq!(
-            after(30_750, 31_000_000),
-            Slow,
-            "a longer window allows more bytes"
-        );
+        assert_eq!(after(30_750, 31_000_000), Slow, "a longer window allows more bytes");
         assert_eq!(after(31_000, 31_000_000), Normal, "idle again");
     }
 

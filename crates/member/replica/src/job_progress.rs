@@ -26,10 +26,7 @@ struct State {
 impl JobProgress {
     /// Reports how much of the job is done.
     pub fn report(&self, done: u64, total: u64) {
-        self.0.send_replace(State {
-            progress: ProgressResponse { done, total },
-            is_running: true,
-        });
+        self.0.send_replace(State { progress: ProgressResponse { done, total }, is_running: true });
     }
 
     /// Reports that the job has ended, successfully or not.

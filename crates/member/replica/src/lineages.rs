@@ -80,13 +80,7 @@ pub struct Contact {
 impl Contact {
     /// `header` is the value of [`peer::LINEAGE_HEADER`].
     pub fn new(id: MemberId, urls: Vec<String>, header: Option<&HeaderValue>) -> Self {
-        Contact {
-            id,
-            urls,
-            summary: parse(header),
-            is_of_other_cluster: false,
-            at: Instant::now(),
-        }
+        Contact { id, urls, summary: parse(header), is_of_other_cluster: false, at: Instant::now() }
     }
 
     /// Returns the ID of the contact's lineage. Lineages without an identity can't be distinguished, so all
@@ -119,12 +113,7 @@ impl Lineages {
             dismissed: sources.files.dismissed(),
             meetings: Vec::new(),
         };
-        Lineages {
-            sources,
-            state: Mutex::new(state),
-            called: Notify::new(),
-            entry_applied: Notify::new(),
-        }
+        Lineages { sources, state: Mutex::new(state), called: Notify::new(), entry_applied: Notify::new() }
     }
 
     pub fn identity(&self) -> LineageIdentity {
@@ -262,11 +251,7 @@ impl Lineages {
         let others = state
             .contacts
             .values()
-            .filter(|contact| {
-                contact
-                    .summary
-                    .is_some_and(|other| other.identity.differs_from(identity))
-            })
+            .filter(|contact| contact.summary.is_some_and(|other| other.identity.differs_from(identity)))
             .map(|contact| contact.id)
             .collect();
         drop(state);
@@ -339,9 +324,7 @@ impl Lineages {
         self.is_stranger(contact.id)
             || is_refused
             || contact.is_of_other_cluster
-            || contact
-                .summary
-                .is_some_and(|other| other.identity.differs_from(self.identity()))
+            || contact.summary.is_some_and(|other| other.identity.differs_from(self.identity()))
     }
 
     /// The members of other lineages that this one is in contact with, except those that are dismissed.

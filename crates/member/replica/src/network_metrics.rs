@@ -19,10 +19,7 @@ pub struct NetworkMetrics {
 
 impl NetworkMetrics {
     pub fn new(metrics: Arc<Metrics>, local: MemberId) -> Self {
-        NetworkMetrics {
-            metrics,
-            local: local.to_string(),
-        }
+        NetworkMetrics { metrics, local: local.to_string() }
     }
 }
 
@@ -64,8 +61,7 @@ impl Peer {
     /// Counts active peers. Only members count.
     fn count_active(&self, change: i64) {
         if self.is_member {
-            self.by_both_members(&self.metrics.network_active_peers)
-                .add(change);
+            self.by_both_members(&self.metrics.network_active_peers).add(change);
         }
     }
 }
@@ -82,13 +78,11 @@ impl PeerMetrics for Peer {
     }
 
     fn send_failed(&self) {
-        self.by_remote(&self.metrics.network_peer_sent_failures_total)
-            .inc();
+        self.by_remote(&self.metrics.network_peer_sent_failures_total).inc();
     }
 
     fn receive_failed(&self) {
-        self.by_remote(&self.metrics.network_peer_received_failures_total)
-            .inc();
+        self.by_remote(&self.metrics.network_peer_received_failures_total).inc();
     }
 
     fn connected(&self) {
@@ -97,43 +91,36 @@ impl PeerMetrics for Peer {
 
     fn disconnected(&self) {
         self.count_active(-1);
-        self.by_both_members(&self.metrics.network_disconnected_peers_total)
-            .inc();
+        self.by_both_members(&self.metrics.network_disconnected_peers_total).inc();
     }
 
     fn round_trip(&self, took: Duration) {
-        self.by_remote(&self.metrics.network_peer_round_trip_time_seconds)
-            .observe_duration(took);
+        self.by_remote(&self.metrics.network_peer_round_trip_time_seconds).observe_duration(took);
     }
 
     fn snapshot_send_began(&self) {
-        self.by_remote(&self.metrics.network_snapshot_send_inflights_total)
-            .add(1);
+        self.by_remote(&self.metrics.network_snapshot_send_inflights_total).add(1);
     }
 
     fn snapshot_send_ended(&self, outcome: SnapshotOutcome) {
         let metrics = &self.metrics;
-        self.by_remote(&metrics.network_snapshot_send_inflights_total)
-            .add(-1);
+        self.by_remote(&metrics.network_snapshot_send_inflights_total).add(-1);
         match outcome {
             SnapshotOutcome::Done(took) => {
                 self.by_remote(&metrics.network_snapshot_send_success).inc();
-                self.by_remote(&metrics.network_snapshot_send_total_duration_seconds)
-                    .observe_duration(took);
+                self.by_remote(&metrics.network_snapshot_send_total_duration_seconds).observe_duration(took);
             }
             SnapshotOutcome::Failed => self.by_remote(&metrics.network_snapshot_send_failures).inc(),
         }
     }
 
     fn snapshot_receive_began(&self) {
-        self.by_remote(&self.metrics.network_snapshot_receive_inflights_total)
-            .add(1);
+        self.by_remote(&self.metrics.network_snapshot_receive_inflights_total).add(1);
     }
 
     fn snapshot_receive_ended(&self, outcome: SnapshotOutcome) {
         let metrics = &self.metrics;
-        self.by_remote(&metrics.network_snapshot_receive_inflights_total)
-            .add(-1);
+        self.by_remote(&metrics.network_snapshot_receive_inflights_total).add(-1);
         match outcome {
             SnapshotOutcome::Done(took) => {
                 self.by_remote(&metrics.network_snapshot_receive_success).inc();
@@ -145,8 +132,7 @@ impl PeerMetrics for Peer {
     }
 
     fn snapshot_request_failed(&self) {
-        self.by_remote(&self.metrics.network_snapshot_receive_failures)
-            .inc();
+        self.by_remote(&self.metrics.network_snapshot_receive_failures).inc();
     }
 
     fn database_synced(&self, took: Duration) {
@@ -154,9 +140,7 @@ impl PeerMetrics for Peer {
     }
 
     fn database_saved(&self, took: Duration) {
-        self.metrics
-            .snap_db_save_total_duration_seconds
-            .observe_duration(took);
+        self.metrics.snap_db_save_total_duration_seconds.observe_duration(took);
     }
 }
 
@@ -174,9 +158,7 @@ mod tests {
         let (unknown, member) = (network.peer(None), network.peer(Some(MemberId(2))));
         let shown = || {
             let text = metrics.encode();
-            let lines = text
-                .lines()
-                .filter(|line| line.starts_with("etcd_network_") && line.contains('{'));
+            let lines = text.lines().filter(|line| line.starts_with("etcd_network_") && line.contains('{'));
             lines.map(str::to_owned).collect::<Vec<_>>()
         };
         assert!(shown().is_empty());

@@ -30,11 +30,7 @@ pub struct OutgoingTransfer {
 
 impl OutgoingTransfers {
     pub fn begin(&self, to: MemberId, content: Content) -> OutgoingTransfer {
-        OutgoingTransfer {
-            transfers: self.clone(),
-            to,
-            content,
-        }
+        OutgoingTransfer { transfers: self.clone(), to, content }
     }
 
     /// One line of text for each transfer.

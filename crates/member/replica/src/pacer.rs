@@ -28,10 +28,7 @@ pub struct Pacer {
 
 impl Pacer {
     pub fn new(status: &Arc<SharedStatus>) -> Self {
-        Pacer {
-            pace: Mutex::new(Pace::new(Instant::now(), status.applied())),
-            status: status.clone(),
-        }
+        Pacer { pace: Mutex::new(Pace::new(Instant::now(), status.applied())), status: status.clone() }
     }
 
     /// Sleeps if that is due. The job calls this after each short step, while it holds no lock that requests
@@ -58,19 +55,14 @@ struct Pace {
 
 impl Pace {
     fn new(now: Instant, applied: Index) -> Self {
-        Pace {
-            working_since: now,
-            applied,
-            last_write: None,
-        }
+        Pace { working_since: now, applied, last_write: None }
     }
 
     fn is_pause_due(&mut self, now: Instant, applied: Index) -> bool {
         if std::mem::replace(&mut self.applied, applied) != applied {
             self.last_write = Some(now);
         }
-        self.last_write
-            .take_if(|last_write| now - *last_write >= QUIET_AFTER);
+        self.last_write.take_if(|last_write| now - *last_write >= QUIET_AFTER);
         self.last_write.is_some() && now - self.working_since >= WORK
     }
 }

@@ -85,9 +85,7 @@ impl PeerReceiver {
             if message.r#type() == MessageType::MsgApp
                 && message.commit.saturating_sub(message.index) > message.entries.len() as u64
             {
-                self.status
-                    .backlog_index
-                    .fetch_max(message.commit, Ordering::Relaxed);
+                self.status.backlog_index.fetch_max(message.commit, Ordering::Relaxed);
             }
             self.submit(Input::Message(message))
         } else {
@@ -168,10 +166,7 @@ impl Incoming for PeerReceiver {
         log_progress(before, progress());
         let Handled { position, message } = handled.map_err(|refusal| match refusal {
             Refusal::NeedsDatabase(reason) => {
-                tracing::warn!(
-                    error = reason,
-                    "cannot use the received changes; requesting a database"
-                );
+                tracing::warn!(error = reason, "cannot use the received changes; requesting a database");
                 ChangesError::NeedsDatabase(reason)
             }
             Refusal::OtherLineage(id) => {
@@ -185,10 +180,7 @@ impl Incoming for PeerReceiver {
         })?;
         let is_complete = message.is_some();
         if let Some(message) = message {
-            info!(
-                "snapshot-index" = peer::snapshot_index(&message),
-                "received all missing changes"
-            );
+            info!("snapshot-index" = peer::snapshot_index(&message), "received all missing changes");
             // The apply loop finds the changes by the index of the snapshot.
             self.submit_message(message).map_err(|error| failed(&error))?;
             *self.receiving_since.lock() = None;
@@ -208,8 +200,7 @@ impl Incoming for PeerReceiver {
     }
 
     fn other_cluster(&self, id: MemberId, urls: Vec<String>, lineage: Option<&HeaderValue>) {
-        self.lineages
-            .record_other_cluster(Contact::new(id, urls, lineage));
+        self.lineages.record_other_cluster(Contact::new(id, urls, lineage));
     }
 
     fn is_removed(&self, id: MemberId) -> bool {

@@ -43,15 +43,7 @@ impl Peers {
         receiver: Arc<PeerReceiver>,
         runtime: Handle,
     ) -> Self {
-        Peers {
-            id,
-            transport,
-            client,
-            snapshots,
-            receiver,
-            runtime,
-            known: Mutex::default(),
-        }
+        Peers { id, transport, client, snapshots, receiver, runtime, known: Mutex::default() }
     }
 
     /// The transport, which also serves the peer port.
@@ -75,11 +67,8 @@ impl Peers {
     /// [`SENDING_MAX`](crate::snapshot_sender::SENDING_MAX) are sent at the same time.
     pub fn send_snapshots(&self, messages: Vec<Message>) {
         for message in messages {
-            let (snapshots, transport, receiver) = (
-                self.snapshots.clone(),
-                self.transport.clone(),
-                self.receiver.clone(),
-            );
+            let (snapshots, transport, receiver) =
+                (self.snapshots.clone(), self.transport.clone(), self.receiver.clone());
             tasks::spawn_on(&self.runtime, async move {
                 let to = MemberId(message.to);
                 match snapshots.send(message, &transport).await {

@@ -130,14 +130,7 @@ impl PendingRequests {
         let (sender, receiver) = oneshot::channel();
         let runtime = runtime_index();
         self.runtimes[runtime].pending.fetch_add(1, Relaxed);
-        self.requests.lock().insert(
-            id,
-            Pending {
-                runtime,
-                began_ms,
-                sender,
-            },
-        );
+        self.requests.lock().insert(id, Pending { runtime, began_ms, sender });
         receiver
     }
 
@@ -156,10 +149,7 @@ impl PendingRequests {
     /// the last results were returned.
     pub fn counts_of_this_runtime(&self) -> (usize, usize) {
         let runtime = &self.runtimes[runtime_index()];
-        (
-            runtime.pending.load(Relaxed),
-            runtime.recently_pending.load(Relaxed),
-        )
+        (runtime.pending.load(Relaxed), runtime.recently_pending.load(Relaxed))
     }
 
     /// The number of pending proposals.
@@ -169,11 +159,7 @@ impl PendingRequests {
 
     /// When the caller that has waited longest began to wait.
     pub fn oldest_ms(&self) -> Option<u64> {
-        self.requests
-            .lock()
-            .values()
-            .map(|pending| pending.began_ms)
-            .min()
+        self.requests.lock().values().map(|pending| pending.began_ms).min()
     }
 
     /// Calls `error(id, began_ms)` for each proposal, and fails those for which it returns `Some`. Returns
@@ -182,12 +168,7 @@ impl PendingRequests {
     /// Raft may have taken them, so the error must be one of [`ErrorKind::UNKNOWN_OUTCOME`].
     pub fn fail(&self, error: impl Fn(RequestId, u64) -> Option<ErrorKind>) -> u64 {
         // The list is copied, because `error` may take other locks.
-        let all: Vec<_> = self
-            .requests
-            .lock()
-            .iter()
-            .map(|(id, pending)| (*id, pending.began_ms))
-            .collect();
+        let all: Vec<_> = self.requests.lock().iter().map(|(id, pending)| (*id, pending.began_ms)).collect();
         let failure = |(id, began_ms)| {
             let error = error(id, began_ms)?;
             debug_assert!(ErrorKind::UNKNOWN_OUTCOME.contains(&error), "{error}");

@@ -53,10 +53,7 @@ impl ThreadCounts {
 
 impl Default for PrefixCounts {
     fn default() -> Self {
-        PrefixCounts {
-            threads: Sharded::new(Mutex::default),
-            usage: Mutex::default(),
-        }
+        PrefixCounts { threads: Sharded::new(Mutex::default), usage: Mutex::default() }
     }
 }
 
@@ -79,10 +76,7 @@ impl PrefixCounts {
         for thread in self.threads.iter() {
             let counted = std::mem::replace(
                 &mut *thread.lock(),
-                ThreadCounts {
-                    prefixes: usage.prefixes().clone(),
-                    ..ThreadCounts::default()
-                },
+                ThreadCounts { prefixes: usage.prefixes().clone(), ..ThreadCounts::default() },
             );
             usage.add_activity(now_ms, &counted.prefixes, &counted.activity);
             usage.add_unlisted(now_ms, &counted.unlisted);

@@ -38,10 +38,7 @@ impl<T> Queue<T> {
     /// Creates a queue for at most `capacity` items.
     pub fn new(capacity: usize) -> Self {
         Queue {
-            state: Mutex::new(State {
-                items: VecDeque::new(),
-                closed: false,
-            }),
+            state: Mutex::new(State { items: VecDeque::new(), closed: false }),
             item_added: Condvar::new(),
             room_made: Condvar::new(),
             capacity,
@@ -110,11 +107,7 @@ impl<T> Queue<T> {
     pub fn drain(&self, out: &mut Vec<T>, deadline: Option<Instant>) -> bool {
         let mut state = self.state.lock();
         match deadline {
-            Some(deadline) => {
-                _ = self
-                    .item_added
-                    .wait_while_until(&mut state, State::is_idle, deadline)
-            }
+            Some(deadline) => _ = self.item_added.wait_while_until(&mut state, State::is_idle, deadline),
             None => self.item_added.wait_while(&mut state, State::is_idle),
         }
         self.take_all(state, out)

@@ -118,9 +118,7 @@ impl Replica {
 
     pub fn set_memory_limit(&self, limit: MemoryLimit) {
         self.metrics.memory_limit.set(limit.0.unwrap_or(0) as i64);
-        self.watches.send(Request::RevisionBytesMax(
-            limit.copied_response_bytes_max() as usize
-        ));
+        self.watches.send(Request::RevisionBytesMax(limit.copied_response_bytes_max() as usize));
     }
 
     /// A snapshot of the store for a long job. Reading it pauses while clients write.
@@ -136,15 +134,8 @@ impl Replica {
 
     /// A response header. Revision 0 stands for the current revision.
     pub fn header(&self, revision: i64) -> ResponseHeader {
-        let revision = if revision == 0 {
-            self.mvcc.current()
-        } else {
-            revision
-        };
-        ResponseHeader {
-            revision,
-            ..self.header_without_revision()
-        }
+        let revision = if revision == 0 { self.mvcc.current() } else { revision };
+        ResponseHeader { revision, ..self.header_without_revision() }
     }
 
     /// The response header of services that do not return a revision.

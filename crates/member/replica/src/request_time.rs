@@ -71,13 +71,7 @@ impl LoopTimes {
         let send = part(returned_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at)));
         let fsync = part(worked(&self.fsync_ns, start.fsync_ns));
         let apply = part(worked(&self.apply_ns, start.apply_ns));
-        TimeSpent {
-            total,
-            fsync,
-            apply,
-            send,
-            queue: left,
-        }
+        TimeSpent { total, fsync, apply, send, queue: left }
     }
 }
 
@@ -101,13 +95,8 @@ mod tests {
         loop_times.add_fsync(MS(300));
         loop_times.add_apply(MS(20));
         let spent = loop_times.time_spent(&start, Some(start.at + MS(390)), start.at + MS(400));
-        let expected = TimeSpent {
-            total: MS(400),
-            fsync: MS(300),
-            apply: MS(20),
-            send: MS(10),
-            queue: MS(70),
-        };
+        let expected =
+            TimeSpent { total: MS(400), fsync: MS(300), apply: MS(20), send: MS(10), queue: MS(70) };
         assert_eq!(spent, expected);
     }
 

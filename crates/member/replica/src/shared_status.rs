@@ -224,10 +224,7 @@ impl SharedStatus {
     /// Waits until every entry that is in the log now is applied, or was replaced by those of a new leader.
     pub async fn wait_log_applied(&self) {
         let last = self.raft().last;
-        wait_until(&self.applied_changed, || {
-            self.applied() >= last.min(self.raft().last)
-        })
-        .await;
+        wait_until(&self.applied_changed, || self.applied() >= last.min(self.raft().last)).await;
     }
 
     pub async fn wait_leader(&self) {
@@ -257,10 +254,7 @@ impl SharedStatus {
 
     /// Waits until the state of the downgrade differs from `known`.
     pub async fn downgrade_change(&self, known: &Downgrade) {
-        wait_until(&self.replicated_changed, || {
-            self.replicated().versions.downgrade() != known
-        })
-        .await;
+        wait_until(&self.replicated_changed, || self.replicated().versions.downgrade() != known).await;
     }
 
     /// Reports that this member was removed from its cluster.
@@ -333,11 +327,7 @@ mod tests {
     fn lone_leader_skips_the_read_index_only_if_it_has_applied_all_committed_entries() {
         for (lone_leader, applied, skips) in [(true, 9, true), (true, 8, false), (false, 9, false)] {
             let status = SharedStatus::default();
-            status.set_raft(RaftStatus {
-                lone_leader,
-                committed: 9,
-                ..RaftStatus::default()
-            });
+            status.set_raft(RaftStatus { lone_leader, committed: 9, ..RaftStatus::default() });
             status.set_applied(applied);
             assert_eq!(status.has_every_acknowledged_write(), skips);
         }
@@ -345,18 +335,9 @@ mod tests {
 
     #[test]
     fn write_is_unapplied_until_it_is_applied_or_replaced() {
-        let put = InternalRaftRequest {
-            put: Some(PutRequest::default()),
-            ..Default::default()
-        };
-        let empty = |index| Entry {
-            index,
-            ..Entry::default()
-        };
-        let write = |index| Entry {
-            data: Some(put.encode_to_vec().into()),
-            ..empty(index)
-        };
+        let put = InternalRaftRequest { put: Some(PutRequest::default()), ..Default::default() };
+        let empty = |index| Entry { index, ..Entry::default() };
+        let write = |index| Entry { data: Some(put.encode_to_vec().into()), ..empty(index) };
         let status = SharedStatus::default();
         status.record_entries(&[empty(1)]);
         assert!(!status.has_unapplied_write());
@@ -378,10 +359,7 @@ mod tests {
         for (last_later, applied) in [(20, 9), (7, 7)] {
             let status = SharedStatus::default();
             let set_last = |last| {
-                status.set_raft(RaftStatus {
-                    last,
-                    ..RaftStatus::default()
-                });
+                status.set_raft(RaftStatus { last, ..RaftStatus::default() });
             };
             set_last(9);
             let mut waiting = std::pin::pin!(status.wait_log_applied());
@@ -399,24 +377,14 @@ mod tests {
     async fn wait_leaderless_starts_again_with_each_leader() {
         let status = Arc::new(SharedStatus::default());
         let set_leader = |leader: Option<u64>| {
-            status.set_raft(RaftStatus {
-                leader: leader.map(MemberId),
-                ..RaftStatus::default()
-            });
+            status.set_raft(RaftStatus { leader: leader.map(MemberId), ..RaftStatus::default() });
         };
         let second = Duration::from_secs(1);
         let waiting = {
             let status = status.clone();
             tokio::spawn(async move { status.wait_leaderless(3 * second).await })
         };
-        for (leader, wait) in [
-            (Some(1), 9),
-            (None, 2),
-            (Some(2), 9),
-            (None, 2),
-            (Some(1), 1),
-            (None, 2),
-        ] {
+        for (leader, wait) in [(Some(1), 9), (None, 2), (Some(2), 9), (None, 2), (Some(1), 1), (None, 2)] {
             set_leader(leader);
             tokio::time::sleep(wait * second).await;
             assert!(!waiting.is_finished());

@@ -57,10 +57,7 @@ pub struct SnapshotSender {
 
 impl SnapshotSender {
     pub(crate) fn new(sources: Sources) -> Self {
-        SnapshotSender {
-            sources,
-            permits: Arc::new(Semaphore::new(SENDING_MAX)),
-        }
+        SnapshotSender { sources, permits: Arc::new(Semaphore::new(SENDING_MAX)) }
     }
 
     /// Sends the missing changes for `message`, a `MsgSnap`, and returns `None`. If the member does not
@@ -94,11 +91,7 @@ impl SnapshotSender {
         if self.permits.available_permits() == 0 {
             SENDING.delays();
         }
-        self.permits
-            .clone()
-            .acquire_owned()
-            .await
-            .map_err(|_| SendError::Stopping)
+        self.permits.clone().acquire_owned().await.map_err(|_| SendError::Stopping)
     }
 
     /// Prepares the database for `message`, a `MsgSnap`. Waits while [`SENDING_MAX`] others are being sent. A
@@ -106,10 +99,7 @@ impl SnapshotSender {
     async fn prepare(&self, message: Message) -> Result<OutgoingSnapshot, SendError> {
         let permit = self.permit().await?;
         let (store, finished) = (self.sources.store.clone(), self.sources.compactions.finished());
-        let transfer = self
-            .sources
-            .transfers
-            .begin(MemberId(message.to), Content::Database);
+        let transfer = self.sources.transfers.begin(MemberId(message.to), Content::Database);
         let frozen = tasks::run_blocking(move || freeze(&store, finished, message)).await;
         let (message, export) = frozen.map_err(|_| SendError::Stopping)??;
         let (chunk_sender, chunks) = mpsc::channel(CHUNKS_MAX);

@@ -28,14 +28,7 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         lineage::determine(&config, &options, &data, for_loops.machine.membership())?;
     let (replica, watch_loop) =
         handle::create(config, &options, data, &for_loops, lineages, &channels, started)?;
-    let running = threads::run(
-        replica,
-        channels,
-        for_loops,
-        watch_loop,
-        options.tokens,
-        unconfirmed,
-    )?;
+    let running = threads::run(replica, channels, for_loops, watch_loop, options.tokens, unconfirmed)?;
     if running.unconfirmed.is_none() {
         running.replica.take_part();
     }

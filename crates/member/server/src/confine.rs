@@ -161,10 +161,7 @@ pub fn confine_if_enabled(config: &Config) {
 /// Tries Landlock in a child process if a system call filter is active, because the filter may kill the caller.
 fn probe_under_filter() -> Result<(), String> {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    if status
-        .lines()
-        .any(|line| line.split_whitespace().eq(["Seccomp:", "0"]))
-    {
+    if status.lines().any(|line| line.split_whitespace().eq(["Seccomp:", "0"])) {
         return Ok(());
     }
     let child = env::current_exe().and_then(|program| Command::new(program).arg(PROBE_COMMAND).status());
@@ -173,9 +170,7 @@ fn probe_under_filter() -> Result<(), String> {
         Ok(status) if status.code() == Some(PROBE_REFUSED.into()) => {
             Err("a system call filter refuses Landlock, or this kernel has none".into())
         }
-        Ok(status) => Err(format!(
-            "a system call filter ends a process that uses Landlock ({status})"
-        )),
+        Ok(status) => Err(format!("a system call filter ends a process that uses Landlock ({status})")),
         Err(error) => Err(format!("cannot try Landlock in a child process: {error}")),
     }
 }
@@ -183,15 +178,9 @@ fn probe_under_filter() -> Result<(), String> {
 /// Makes all three system calls of Landlock. It is the whole work of a process with the argument [`PROBE_COMMAND`].
 pub fn probe_landlock() -> ExitCode {
     // The end by the filter's signal is expected, and should leave no core file.
-    let no_core = Rlimit {
-        current: Some(0),
-        maximum: Some(0),
-    };
+    let no_core = Rlimit { current: Some(0), maximum: Some(0) };
     let _ = setrlimit(Resource::Core, no_core);
-    let paths = AllowedPaths {
-        read: [PathBuf::from("/")].into(),
-        ..AllowedPaths::default()
-    };
+    let paths = AllowedPaths { read: [PathBuf::from("/")].into(), ..AllowedPaths::default() };
     match paths.confine(None) {
         Ok(Confined::Fully | Confined::Partly) => ExitCode::SUCCESS,
         Ok(Confined::NotAtAll) | Err(_) => ExitCode::from(PROBE_REFUSED),
@@ -226,9 +215,7 @@ impl AllowedPaths {
     fn of(config: &Config) -> Self {
         let mut paths = AllowedPaths::default();
         paths.data(config);
-        paths
-            .write
-            .extend(config.rotated_log_files.iter().map(|file| directory_of(file)));
+        paths.write.extend(config.rotated_log_files.iter().map(|file| directory_of(file)));
         if let Some(logging::Destination::File(file)) = &config.audit_log
             && Path::new(file).is_file()
         {
@@ -243,40 +230,28 @@ impl AllowedPaths {
             paths.pair(tls.identity.as_ref());
             paths.trust(&tls.trust);
         }
-        let urls = [
-            &config.listen_peer_urls,
-            &config.listen_client_urls,
-            &config.listen_client_http_urls,
-        ];
+        let urls = [&config.listen_peer_urls, &config.listen_client_urls, &config.listen_client_http_urls];
         let sockets = urls
             .into_iter()
             .flatten()
             .chain(&config.listen_metrics_urls)
             .filter(|url| url.scheme().is_unix())
             .map(Url::address);
-        paths
-            .remove
-            .extend(sockets.map(|path| directory_of(Path::new(path))));
-        paths
-            .system
-            .extend(SYSTEM_PATHS.iter().chain(&KERNEL_STATISTICS).map(PathBuf::from));
+        paths.remove.extend(sockets.map(|path| directory_of(Path::new(path))));
+        paths.system.extend(SYSTEM_PATHS.iter().chain(&KERNEL_STATISTICS).map(PathBuf::from));
         for file in RESOLVER_FILES {
             paths.system.extend(directories_of_resolver_file(Path::new(file)));
         }
         if let Some(archive) = &config.archive {
             // A file that is missing is an error of the archive alone.
             let files = archive.key_file.iter().cloned().chain(bucket::credential_files());
-            paths
-                .system
-                .extend(files.flat_map(|file| directories_of_file(&file)));
+            paths.system.extend(files.flat_map(|file| directories_of_file(&file)));
         }
         if config.enable_pprof {
             // Profiles read the names of functions from the binary and its libraries.
             paths.system.extend(LIBRARIES.iter().map(PathBuf::from));
             let program = env::current_exe();
-            paths
-                .system
-                .extend(program.iter().map(|program| directory_of(program)));
+            paths.system.extend(program.iter().map(|program| directory_of(program)));
         }
         paths
     }
@@ -286,8 +261,7 @@ impl AllowedPaths {
         let member = config.member_dir();
         let below = ["snap", "kv"].map(|name| member.join(name));
         self.write.extend([config.data_dir.clone(), member]);
-        self.write
-            .extend(below.into_iter().filter(|directory| directory.exists()));
+        self.write.extend(below.into_iter().filter(|directory| directory.exists()));
         let log = config.wal_path();
         // An error is reported later, when the storage is opened.
         if !Storage::is_initialized(&disk::RealDisk, &replica::data_dir_of(config)).unwrap_or(true) {
@@ -330,17 +304,11 @@ impl AllowedPaths {
 
     /// The directory of the archive is open already, because a call with its path may hang.
     fn confine(&self, archive: Option<fs::File>) -> Result<Confined, ConfineError> {
-        let mut rules = Ruleset::default()
-            .handle_access(AccessFs::from_all(VERSION))?
-            .create()?;
-        let needed = [
-            (&self.write, WRITE),
-            (&self.create, CREATE),
-            (&self.remove, AccessFs::RemoveFile.into()),
-        ];
-        for (path, access) in needed
-            .iter()
-            .flat_map(|(paths, access)| paths.iter().map(move |path| (path, *access)))
+        let mut rules = Ruleset::default().handle_access(AccessFs::from_all(VERSION))?.create()?;
+        let needed =
+            [(&self.write, WRITE), (&self.create, CREATE), (&self.remove, AccessFs::RemoveFile.into())];
+        for (path, access) in
+            needed.iter().flat_map(|(paths, access)| paths.iter().map(move |path| (path, *access)))
         {
             rules = rules.add_rule(rule(PathFd::new(path)?, path, access))?;
         }
@@ -364,11 +332,7 @@ impl AllowedPaths {
 /// Creates a rule. Access rights for directories are left out if the path is a file, because Landlock rejects
 /// them.
 fn rule(open: PathFd, path: &Path, access: BitFlags<AccessFs>) -> PathBeneath<PathFd> {
-    let access = if path.is_dir() {
-        access
-    } else {
-        access & AccessFs::from_file(VERSION)
-    };
+    let access = if path.is_dir() { access } else { access & AccessFs::from_file(VERSION) };
     PathBeneath::new(open, access)
 }
 
@@ -389,10 +353,7 @@ fn directories_of_file(file: &Path) -> BTreeSet<PathBuf> {
             _ => at = next,
         }
     }
-    let parents: Vec<_> = found
-        .iter()
-        .filter_map(|directory| private_parent(directory))
-        .collect();
+    let parents: Vec<_> = found.iter().filter_map(|directory| private_parent(directory)).collect();
     found.extend(parents);
     found
 }
@@ -412,18 +373,14 @@ fn directories_of_resolver_file(file: &Path) -> BTreeSet<PathBuf> {
 fn private_parent(path: &Path) -> Option<PathBuf> {
     let path = path.canonicalize().ok()?;
     let parent = path.parent()?;
-    let is_shared = parent
-        .parent()
-        .is_none_or(|above| SHARED_PARENTS.iter().any(|shared| Path::new(shared) == above));
+    let is_shared =
+        parent.parent().is_none_or(|above| SHARED_PARENTS.iter().any(|shared| Path::new(shared) == above));
     (!is_shared).then(|| parent.to_owned())
 }
 
 /// The components of a path in reverse order.
 fn parts(path: &Path) -> Vec<PathBuf> {
-    path.components()
-        .rev()
-        .map(|part| PathBuf::from(part.as_os_str()))
-        .collect()
+    path.components().rev().map(|part| PathBuf::from(part.as_os_str())).collect()
 }
 
 /// The directory of `path`. Returns the file itself if it is in the root directory, because a rule for that
@@ -431,11 +388,7 @@ fn parts(path: &Path) -> Vec<PathBuf> {
 fn directory_of(path: &Path) -> PathBuf {
     match path.parent() {
         Some(directory) if directory.as_os_str().is_empty() => ".".into(),
-        Some(directory)
-            if directory
-                .canonicalize()
-                .is_ok_and(|directory| directory.parent().is_some()) =>
-        {
+        Some(directory) if directory.canonicalize().is_ok_and(|directory| directory.parent().is_some()) => {
             directory.into()
         }
         _ => path.to_owned(),
@@ -461,12 +414,8 @@ mod tests {
         let root = dir.path().canonicalize().unwrap();
         let relative = |name: &str| {
             let found = directories_of_file(&root.join(name));
-            let inside = found
-                .iter()
-                .map(|directory| directory.strip_prefix(&root).unwrap());
-            inside
-                .map(|directory| directory.to_str().unwrap().to_owned())
-                .collect::<Vec<_>>()
+            let inside = found.iter().map(|directory| directory.strip_prefix(&root).unwrap());
+            inside.map(|directory| directory.to_str().unwrap().to_owned()).collect::<Vec<_>>()
         };
         create_file(&root, "plain/tls.crt");
         // The empty path is the parent directory of `plain`.
@@ -501,10 +450,7 @@ mod tests {
         let link = root.join("a/etc/resolv.conf");
         symlink("../../run/systemd/resolve/stub-resolv.conf", &link).unwrap();
         let found = directories_of_resolver_file(&link);
-        assert_eq!(
-            found,
-            ["a", "a/etc", "run/systemd"].map(|name| root.join(name)).into()
-        );
+        assert_eq!(found, ["a", "a/etc", "run/systemd"].map(|name| root.join(name)).into());
         let link = root.join("a/etc/elsewhere");
         symlink("/no-such-directory/resolv.conf", &link).unwrap();
         assert!(!directories_of_resolver_file(&link).contains(Path::new("/")));
@@ -544,17 +490,11 @@ mod tests {
             write: [data.clone()].into(),
             read: [certs.clone(), dir.path().join("missing")].into(),
             remove: [sockets.clone()].into(),
-            system: SYSTEM_PATHS
-                .iter()
-                .chain(&KERNEL_STATISTICS)
-                .map(PathBuf::from)
-                .collect(),
+            system: SYSTEM_PATHS.iter().chain(&KERNEL_STATISTICS).map(PathBuf::from).collect(),
         };
         let thread = std::thread::spawn(move || match paths.confine(None).unwrap() {
             Confined::NotAtAll => eprintln!("this kernel has no Landlock"),
-            _ => std::thread::spawn(move || check(&data, &certs, &other, &sockets))
-                .join()
-                .unwrap(),
+            _ => std::thread::spawn(move || check(&data, &certs, &other, &sockets)).join().unwrap(),
         });
         thread.join().unwrap();
     }
@@ -563,13 +503,7 @@ mod tests {
     fn denied(result: io::Result<()>) {
         let error = result.expect_err("it is allowed").kind();
         // If nothing may be created in the target directory, a rename fails as if it were on another disk.
-        assert!(
-            matches!(
-                error,
-                io::ErrorKind::PermissionDenied | io::ErrorKind::CrossesDevices
-            ),
-            "{error}"
-        );
+        assert!(matches!(error, io::ErrorKind::PermissionDenied | io::ErrorKind::CrossesDevices), "{error}");
     }
 
     fn check(data: &Path, certs: &Path, other: &Path, sockets: &Path) {

@@ -35,10 +35,7 @@ pub async fn follow_limit(replica: Arc<Replica>) {
     while let Some(used) = diagnostics::process::resident_bytes() {
         let limit = diagnostics::cgroup::memory_limit();
         if limit != replica.memory_limit().0 {
-            tracing::info!(
-                "limit-bytes" = limit,
-                "the memory limit of the cgroup has changed"
-            );
+            tracing::info!("limit-bytes" = limit, "the memory limit of the cgroup has changed");
             replica.set_memory_limit(MemoryLimit(limit));
         }
         let is_near = limit.is_some_and(|limit| is_near_limit(used, limit, has_warned));

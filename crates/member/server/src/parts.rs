@@ -51,12 +51,8 @@ impl Parts {
             .archive
             .clone()
             .map(|config| Arc::new(Archiver::new(config, replica.clone(), runtime, times.clone())));
-        let insight = Arc::new(Insight::new(
-            replica.clone(),
-            audit.clone(),
-            archiver.clone(),
-            waiting.clone(),
-        ));
+        let insight =
+            Arc::new(Insight::new(replica.clone(), audit.clone(), archiver.clone(), waiting.clone()));
         let refetch_order = Arc::new(OrderSlot::default());
         let services = Arc::new(Services::new(grpc_api::Parts {
             replica: replica.clone(),
@@ -80,11 +76,7 @@ impl Parts {
             calls: services.clone(),
         };
         Parts {
-            timekeeper: Timekeeper {
-                replica: replica.clone(),
-                times,
-                archiver: archiver.clone(),
-            },
+            timekeeper: Timekeeper { replica: replica.clone(), times, archiver: archiver.clone() },
             first_user: FirstUser {
                 replica: replica.clone(),
                 access: access.clone(),

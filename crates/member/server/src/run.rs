@@ -142,12 +142,8 @@ struct Process<'a> {
 impl<'a> Process<'a> {
     /// Binds the ports, reads the keys, and confines the process.
     fn start(mut config: Config, ready: Box<dyn FnOnce() + 'a>, stop: Stop<'a>) -> Result<Self, RunError> {
-        let audit_log = config
-            .audit_log
-            .as_ref()
-            .map(QueuedLog::open)
-            .transpose()
-            .map_err(RunError::AuditLog)?;
+        let audit_log =
+            config.audit_log.as_ref().map(QueuedLog::open).transpose().map_err(RunError::AuditLog)?;
         make_auto_tls_certificates(&mut config)?;
         let has_data = has_data(&config)?;
         // As in etcd. An empty cluster with the ID of the real one could displace it.

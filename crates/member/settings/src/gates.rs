@@ -115,9 +115,8 @@ impl Gates {
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut gates = Gates::default();
         for item in text.split(',').map(str::trim).filter(|item| !item.is_empty()) {
-            let (name, value) = item
-                .split_once('=')
-                .ok_or_else(|| format!("missing bool value for {item}"))?;
+            let (name, value) =
+                item.split_once('=').ok_or_else(|| format!("missing bool value for {item}"))?;
             let (name, value) = (name.trim(), value.trim());
             let gate = Gate::ALL.iter().find(|gate| gate.name() == name);
             if gate.is_none() && !NEXT_RELEASE.contains(&name) {
@@ -134,10 +133,7 @@ impl Gates {
     }
 
     fn setting(&self, gate: Gate) -> Option<bool> {
-        self.set
-            .iter()
-            .rev()
-            .find_map(|(set, on)| (*set == gate).then_some(*on))
+        self.set.iter().rev().find_map(|(set, on)| (*set == gate).then_some(*on))
     }
 }
 
@@ -176,10 +172,7 @@ mod tests {
     fn feature_gate_errors_match_etcd() {
         let error = |text| Gates::parse(text).unwrap_err();
         assert_eq!(error("X=true"), "unrecognized feature gate: X");
-        assert_eq!(
-            error("CompactHashCheck"),
-            "missing bool value for CompactHashCheck"
-        );
+        assert_eq!(error("CompactHashCheck"), "missing bool value for CompactHashCheck");
         assert_eq!(
             error("CompactHashCheck=y"),
             "invalid value of CompactHashCheck=y, err: strconv.ParseBool: parsing \"y\": invalid syntax"

@@ -235,10 +235,7 @@ impl Default for Config {
             listen_client_http_urls: vec![],
             listen_metrics_urls: vec![],
             client_tls: Tls::default(),
-            peer_tls: Tls {
-                checks_address: true,
-                ..Tls::default()
-            },
+            peer_tls: Tls { checks_address: true, ..Tls::default() },
             self_signed_cert_validity: 1,
             initial_advertise_peer_urls: url("http://localhost:2380"),
             advertise_client_urls: url("http://localhost:2379"),
@@ -418,9 +415,7 @@ impl Config {
     }
 
     pub fn wal_path(&self) -> PathBuf {
-        self.wal_dir
-            .clone()
-            .unwrap_or_else(|| self.member_dir().join("wal"))
+        self.wal_dir.clone().unwrap_or_else(|| self.member_dir().join("wal"))
     }
 
     /// The election timeout in ticks.
@@ -441,10 +436,7 @@ impl Config {
 
     /// `--initial-advertise-peer-urls`, as a list of members has them.
     pub fn peer_urls(&self) -> Vec<String> {
-        self.initial_advertise_peer_urls
-            .iter()
-            .map(ToString::to_string)
-            .collect()
+        self.initial_advertise_peer_urls.iter().map(ToString::to_string).collect()
     }
 
     /// How long a request may take before it fails. This is enough for a short stall of the disk and two
@@ -455,11 +447,7 @@ impl Config {
 
     /// Checks `--initial-cluster`. Only a member without data needs it.
     pub fn check_initial_cluster(&self) -> Result<(), InitialClusterError> {
-        check_initial_cluster(
-            &self.name,
-            &self.initial_cluster,
-            &self.initial_advertise_peer_urls,
-        )
+        check_initial_cluster(&self.name, &self.initial_cluster, &self.initial_advertise_peer_urls)
     }
 
     /// Logs the configuration with which the member starts. Tools parse this line.
@@ -596,9 +584,7 @@ mod tests {
         assert_eq!(config.peer_source_ip(), None);
         config.feature_gates.set(Gate::SetMemberLocalAddr, true);
         assert_eq!(config.peer_source_ip(), Some(IpAddr::from([10, 0, 0, 7])));
-        config
-            .initial_advertise_peer_urls
-            .retain(|url| !url.host().starts_with("10."));
+        config.initial_advertise_peer_urls.retain(|url| !url.host().starts_with("10."));
         assert_eq!(config.peer_source_ip(), None);
     }
 

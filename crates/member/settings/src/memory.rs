@@ -102,10 +102,7 @@ mod tests {
     #[test]
     fn memory_budgets_follow_the_limit() {
         assert_eq!(budgets(None), [u64::MAX; 8]);
-        assert_eq!(
-            budgets(Some(128 << 20)),
-            [8, 32, 2, 16, 32, 16, 112, 56].map(|mib: u64| mib << 20)
-        );
+        assert_eq!(budgets(Some(128 << 20)), [8, 32, 2, 16, 32, 16, 112, 56].map(|mib: u64| mib << 20));
         assert_eq!(MemoryLimit(None).requests_bytes(), None);
         assert_eq!(MemoryLimit(Some(128 << 20)).requests_bytes(), Some(4 << 20));
         assert_eq!(MemoryLimit(Some(128 << 20)).waiting_requests_bytes(), 16 << 20);

@@ -44,9 +44,9 @@ impl NameSet {
                 Some(("http", authority)) => {
                     authority.strip_suffix(":80").map(|host| format!("http://{host}"))
                 }
-                Some(("https", authority)) => authority
-                    .strip_suffix(":443")
-                    .map(|host| format!("https://{host}")),
+                Some(("https", authority)) => {
+                    authority.strip_suffix(":443").map(|host| format!("https://{host}"))
+                }
                 _ => None,
             };
             [Some(lowercase), without_port].into_iter().flatten()
@@ -125,10 +125,7 @@ mod tests {
             "https://ui.example https://b.example",
         ] {
             let error = NameSet::origins(&format!("http://a,{origin}")).unwrap_err();
-            assert!(
-                error.starts_with(&format!("{origin:?} is not an origin; ")),
-                "{error}"
-            );
+            assert!(error.starts_with(&format!("{origin:?} is not an origin; ")), "{error}");
         }
     }
 

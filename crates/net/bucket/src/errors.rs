@@ -20,10 +20,7 @@ const CURES: [(&[&str], &str); 13] = [
         &["NoSuchBucket", "ContainerNotFound", "404 Not Found"],
         "the bucket does not exist; create it, or correct the URL",
     ),
-    (
-        &["RequestTimeTooSkewed"],
-        "the clock of this machine is wrong; set it",
-    ),
+    (&["RequestTimeTooSkewed"], "the clock of this machine is wrong; set it"),
     (
         &["InvalidObjectState", "BlobArchived"],
         "the object is in cold storage; bring it back, and exempt this prefix from the rule that has moved it",
@@ -44,10 +41,7 @@ const CURES: [(&[&str], &str); 13] = [
         &[NO_AUTHORITIES, "UnknownIssuer"],
         "the endpoint's certificate is not signed by a trusted CA; install ca-certificates, or set SSL_CERT_FILE",
     ),
-    (
-        &["external_account"],
-        "credentials of type external_account are not supported; use a service account",
-    ),
+    (&["external_account"], "credentials of type external_account are not supported; use a service account"),
     (
         &[
             "InvalidAccessKeyId",
@@ -67,27 +61,16 @@ const CURES: [(&[&str], &str); 13] = [
         &["169.254.169.254", "metadata.google.internal", "token request"],
         "no credentials were found; set them in the variables *",
     ),
-    (
-        &["status code: 5", "status code: 429", "status code: 408"],
-        "the storage is failing or overloaded",
-    ),
-    (
-        &[NO_PROGRESS],
-        "the storage does not respond; check the network, and the endpoint in the variables *",
-    ),
+    (&["status code: 5", "status code: 429", "status code: 408"], "the storage is failing or overloaded"),
+    (&[NO_PROGRESS], "the storage does not respond; check the network, and the endpoint in the variables *"),
 ];
 
 pub(crate) fn explain(location: &Location, what: &str, error: &object_store::Error) -> archive::Error {
     let variables = location.variables();
-    let secrets = variables
-        .iter()
-        .filter(|it| it.is_secret() && it.value.len() >= SECRET_LEN_MIN);
+    let secrets = variables.iter().filter(|it| it.is_secret() && it.value.len() >= SECRET_LEN_MIN);
     let text = one_line(&secrets.fold(with_causes(error), |text, it| text.replace(&it.value, "***")));
     let start: String = text.chars().take(TEXT_CHARS_MAX).collect();
-    archive::Error::Bucket(format!(
-        "cannot {what} {location}: {} ({start})",
-        cure(location, &text)
-    ))
+    archive::Error::Bucket(format!("cannot {what} {location}: {} ({start})", cure(location, &text)))
 }
 
 /// Whether the same request may succeed later without a change by the operator.
@@ -102,12 +85,7 @@ pub(crate) fn is_transient(location: &Location, error: &object_store::Error) -> 
         "HTTP error",
         NO_PROGRESS,
     ];
-    let lasting = [
-        "501 Not Implemented",
-        "certificate",
-        "169.254.169.254",
-        "metadata.google.internal",
-    ];
+    let lasting = ["501 Not Implemented", "certificate", "169.254.169.254", "metadata.google.internal"];
     matches!(location, Location::Cloud(_)) && has(&transient) && !has(&lasting)
 }
 
@@ -146,13 +124,9 @@ fn cure(location: &Location, text: &str) -> String {
         };
         return cure.to_owned();
     };
-    let found = CURES
-        .iter()
-        .find(|(words, _)| words.iter().any(|word| text.contains(word)));
-    let cure = found.map_or(
-        "check the endpoint and the region in the variables *, and the network",
-        |(_, cure)| cure,
-    );
+    let found = CURES.iter().find(|(words, _)| words.iter().any(|word| text.contains(word)));
+    let cure = found
+        .map_or("check the endpoint and the region in the variables *, and the network", |(_, cure)| cure);
     cure.replace('*', &format!("{prefix}*"))
 }
 
@@ -161,10 +135,7 @@ mod tests {
     use super::*;
 
     fn failure(text: &str) -> (Location, object_store::Error) {
-        let error = object_store::Error::Generic {
-            store: "S3",
-            source: text.into(),
-        };
+        let error = object_store::Error::Generic { store: "S3", source: text.into() };
         (Location::parse("s3://b/p").unwrap(), error)
     }
 
@@ -192,10 +163,7 @@ mod tests {
     fn bucket_error_has_the_cure_even_if_its_cause_is_cut_off() {
         let (location, error) = failure(&format!("{} 403 Forbidden", "name, ".repeat(200)));
         let text = explain(&location, "remove from", &error).to_string();
-        assert!(
-            text.contains("the permission is missing") && !text.contains("403"),
-            "{text}"
-        );
+        assert!(text.contains("the permission is missing") && !text.contains("403"), "{text}");
     }
 
     #[test]

@@ -99,10 +99,8 @@ impl Objects {
 
     /// `what` is the verb for an error.
     fn call<T>(&self, what: &str, request: impl AsyncFn() -> object_store::Result<T>) -> Result<T, Error> {
-        let (runtime, mut is_closed) = (
-            self.runtime.as_ref().ok_or(Error::Interrupted)?,
-            self.is_closed.subscribe(),
-        );
+        let (runtime, mut is_closed) =
+            (self.runtime.as_ref().ok_or(Error::Interrupted)?, self.is_closed.subscribe());
         let call = async {
             tokio::select! {
                 biased;
@@ -138,10 +136,7 @@ impl Objects {
 
     async fn put(&self, name: &str, content: Bytes) -> object_store::Result<()> {
         let bytes = content.len() as u64;
-        let put = self
-            .store
-            .put_opts(&Path::from(name), content.into(), PutMode::Create.into())
-            .await?;
+        let put = self.store.put_opts(&Path::from(name), content.into(), PutMode::Create.into()).await?;
         let mut written = self.written.lock();
         if written.len() < WRITTEN_MAX {
             written.push((name.to_owned(), tag(bytes, put.e_tag)));
@@ -246,10 +241,9 @@ impl Bucket for Objects {
     fn get(&self, name: &str) -> Result<Option<Bytes>, Error> {
         self.call("read from", async || {
             match in_time(STALL_MAX, self.store.get(&Path::from(name))).await {
-                Ok(object) if object.meta.size > OBJECT_BYTES_MAX => Ok(Err(Error::Damaged {
-                    name: name.to_owned(),
-                    problem: "it exceeds 1 GiB",
-                })),
+                Ok(object) if object.meta.size > OBJECT_BYTES_MAX => {
+                    Ok(Err(Error::Damaged { name: name.to_owned(), problem: "it exceeds 1 GiB" }))
+                }
                 // As a stream, a file would be read in pieces of 8 KiB.
                 Ok(object) if matches!(self.location, Location::Directory(_)) => {
                     Ok(Ok(Some(in_time(STALL_MAX, object.bytes()).await?)))
@@ -292,16 +286,11 @@ impl Bucket for Objects {
     }
 
     fn top_level(&self) -> Result<Vec<String>, Error> {
-        let listed = self.call("list", async || {
-            in_time(STALL_MAX, self.store.list_with_delimiter(None)).await
-        })?;
+        let listed =
+            self.call("list", async || in_time(STALL_MAX, self.store.list_with_delimiter(None)).await)?;
         let objects = listed.objects.into_iter().map(|object| object.location);
         // Some tools create an object with the name of the prefix itself.
-        Ok(objects
-            .chain(listed.common_prefixes)
-            .map(String::from)
-            .filter(|name| !name.is_empty())
-            .collect())
+        Ok(objects.chain(listed.common_prefixes).map(String::from).filter(|name| !name.is_empty()).collect())
     }
 
     fn remove(&self, names: &[String]) -> Result<(), Error> {
@@ -377,10 +366,7 @@ mod tests {
         std::fs::write(dir.path().join("a/b/2"), "other").unwrap();
         assert_ne!(list("a/b/1", true)[0].tag, listed[0].tag);
         assert_eq!(bucket.remove(&["c".into(), "d".into()]), Ok(()));
-        assert_eq!(
-            (bucket.get("c"), bucket.top_level()),
-            (Ok(None), Ok(vec!["a".into()]))
-        );
+        assert_eq!((bucket.get("c"), bucket.top_level()), (Ok(None), Ok(vec!["a".into()])));
         bucket.close();
         assert_eq!(bucket.get("c"), Err(Error::Interrupted));
     }

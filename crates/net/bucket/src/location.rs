@@ -168,9 +168,7 @@ fn client_options(variables: &[Variable]) -> Result<ClientOptions, String> {
             let invalid = |error: String| format!("cannot read the file that {CA_BUNDLE} names: {error}");
             let pem = std::fs::read(value).map_err(|error| invalid(error.to_string()))?;
             let authorities = Certificate::from_pem_bundle(&pem).map_err(|it| invalid(it.to_string()))?;
-            options = authorities
-                .into_iter()
-                .fold(options, ClientOptions::with_root_certificate);
+            options = authorities.into_iter().fold(options, ClientOptions::with_root_certificate);
         } else if let Some(Ok(key)) = name.split_once('_').map(|(_, key)| key.to_lowercase().parse()) {
             options = options.with_config(key, value);
         }
@@ -186,10 +184,7 @@ fn build(
     let retry = RetryConfig {
         max_retries: RETRIES_MAX,
         retry_timeout: RETRY_TIMEOUT,
-        backoff: BackoffConfig {
-            init_backoff: RETRY_PAUSE_MIN,
-            ..BackoffConfig::default()
-        },
+        backoff: BackoffConfig { init_backoff: RETRY_PAUSE_MIN, ..BackoffConfig::default() },
     };
     macro_rules! build {
         ($builder:expr) => {{
@@ -231,11 +226,7 @@ impl DnsResolver for Dialer {
     fn resolve(&self, host: &str) -> DnsFuture {
         let host = host.to_owned();
         Box::pin(async move {
-            Ok(dialer::addresses(&host, 0)
-                .await?
-                .iter()
-                .map(|address| address.ip())
-                .collect())
+            Ok(dialer::addresses(&host, 0).await?.iter().map(|address| address.ip()).collect())
         })
     }
 }
@@ -246,16 +237,8 @@ mod tests {
 
     #[test]
     fn archive_url_is_a_directory_or_a_bucket_without_credentials() {
-        assert_eq!(
-            Location::parse("file:///a%20b/c"),
-            Ok(Location::Directory("/a b/c".into()))
-        );
-        for url in [
-            "s3://bucket",
-            "s3://my.bucket/a/b/",
-            "gs://bucket/a",
-            "az://container/a",
-        ] {
+        assert_eq!(Location::parse("file:///a%20b/c"), Ok(Location::Directory("/a b/c".into())));
+        for url in ["s3://bucket", "s3://my.bucket/a/b/", "gs://bucket/a", "az://container/a"] {
             assert_eq!(Location::parse(url).unwrap().to_string(), url);
         }
         for url in [
@@ -270,10 +253,7 @@ mod tests {
             "s3://k:secret@b",
             "az://c?sig=secret",
         ] {
-            assert!(
-                Location::parse(url).is_err_and(|error| !error.contains("secret")),
-                "{url}"
-            );
+            assert!(Location::parse(url).is_err_and(|error| !error.contains("secret")), "{url}");
         }
     }
 }

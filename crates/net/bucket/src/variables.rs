@@ -6,26 +6,12 @@ use std::env;
 use url::Url;
 
 /// The ends of the names of variables that have a URL.
-const URLS: [&str; 6] = [
-    "_ENDPOINT",
-    "_URL",
-    "_URL_S3",
-    "_URL_STS",
-    "_FULL_URI",
-    "_AUTHORITY_HOST",
-];
+const URLS: [&str; 6] = ["_ENDPOINT", "_URL", "_URL_S3", "_URL_STS", "_FULL_URI", "_AUTHORITY_HOST"];
 /// The ends of the names of variables that become a part of a host name.
 const HOST_PARTS: [&str; 2] = ["_REGION", "_ACCOUNT_NAME"];
 /// The ends of the names of variables that have a path or several lines, and are in no request.
-const FREE_TEXTS: [&str; 7] = [
-    "_FILE",
-    "_PATH",
-    "_BUNDLE",
-    "_CERTIFICATE",
-    "SERVICE_ACCOUNT",
-    "SERVICE_ACCOUNT_KEY",
-    "_CREDENTIALS",
-];
+const FREE_TEXTS: [&str; 7] =
+    ["_FILE", "_PATH", "_BUNDLE", "_CERTIFICATE", "SERVICE_ACCOUNT", "SERVICE_ACCOUNT_KEY", "_CREDENTIALS"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Variable {

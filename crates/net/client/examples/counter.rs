@@ -4,9 +4,7 @@
 use client::{Client, Config, Error, Isolation};
 
 fn main() -> Result<(), Error> {
-    let endpoint = std::env::args()
-        .nth(1)
-        .unwrap_or_else(|| "127.0.0.1:2379".to_owned());
+    let endpoint = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:2379".to_owned());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Error::Config(error.to_string()))?;
     println!("{}", runtime.block_on(count(&endpoint))?);

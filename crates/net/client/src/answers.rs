@@ -40,11 +40,7 @@ impl Client {
 
     /// Reads keys, as a stream of partial responses.
     pub fn range_stream(&self, mut request: RangeRequest) -> RangeStream {
-        let prefixed = self
-            .core
-            .namespace
-            .as_ref()
-            .map_or(Ok(()), |namespace| request.add_prefix(namespace));
+        let prefixed = self.core.namespace.as_ref().map_or(Ok(()), |namespace| request.add_prefix(namespace));
         RangeStream {
             refused: prefixed.err(),
             answers: self.answers("/etcdserverpb.KV/RangeStream", request),
@@ -73,12 +69,7 @@ impl Client {
     }
 
     fn answers<Q, A>(&self, path: &'static str, request: Q) -> Answers<Q, A> {
-        Answers {
-            client: self.clone(),
-            path,
-            request,
-            state: State::NotSent,
-        }
+        Answers { client: self.clone(), path, request, state: State::NotSent }
     }
 }
 
@@ -137,9 +128,7 @@ where
                 Err(failure) => failure,
             };
             attempt += 1;
-            self.client
-                .recover(self.path, failure, Retry::Always, attempt, generation, deadline)
-                .await?;
+            self.client.recover(self.path, failure, Retry::Always, attempt, generation, deadline).await?;
         }
     }
 

@@ -113,8 +113,7 @@ impl Client {
                 Err(failure) => failure,
             };
             attempt += 1;
-            self.recover(path, failure, retry, attempt, token_generation, deadline)
-                .await?;
+            self.recover(path, failure, retry, attempt, token_generation, deadline).await?;
         }
     }
 
@@ -157,10 +156,7 @@ impl Client {
         if let Some(deadline) = deadline {
             request.set_timeout(deadline.saturating_duration_since(Instant::now()));
         }
-        let response = self
-            .grpc()
-            .unary(request, PathAndQuery::from_static(path), EncodedCodec)
-            .await;
+        let response = self.grpc().unary(request, PathAndQuery::from_static(path), EncodedCodec).await;
         Ok(response?)
     }
 
@@ -212,9 +208,7 @@ impl Client {
             let request = Bytes::from(request.encode_to_vec());
             let mut attempt = 0;
             loop {
-                let response = self
-                    .attempt("/etcdserverpb.Auth/Authenticate", request.clone(), None)
-                    .await;
+                let response = self.attempt("/etcdserverpb.Auth/Authenticate", request.clone(), None).await;
                 let error = match response {
                     Ok(response) => return decode(response.into_inner()),
                     Err(failure) => Error::from(failure),

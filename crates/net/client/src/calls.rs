@@ -199,8 +199,7 @@ impl Client {
 
     /// Carries out a transaction that has the same effect when it is repeated.
     pub(crate) async fn repeatable_txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
-        self.call_with_keys("/etcdserverpb.KV/Txn", request, Retry::Always)
-            .await
+        self.call_with_keys("/etcdserverpb.KV/Txn", request, Retry::Always).await
     }
 }
 

@@ -51,9 +51,7 @@ impl Channel {
 
     /// Replaces the endpoints. Connections to those that stay are kept.
     pub fn set_endpoints(&self, endpoints: Vec<Endpoint>) {
-        self.0
-            .subchannels
-            .send_modify(|current| *current = subchannels(endpoints, current, &self.0.dialer));
+        self.0.subchannels.send_modify(|current| *current = subchannels(endpoints, current, &self.0.dialer));
     }
 
     /// A channel to these endpoints only. It shares existing connections.
@@ -68,22 +66,14 @@ impl Channel {
 
     /// A channel to the same endpoints, whose connections a member accepts even while it is out of service.
     pub fn for_operator(&self) -> Self {
-        let dialer = Dialer {
-            is_operator: true,
-            ..Dialer::clone(&self.0.dialer)
-        };
+        let dialer = Dialer { is_operator: true, ..Dialer::clone(&self.0.dialer) };
         let subchannels = self.0.subchannels.borrow();
         let endpoints = subchannels.iter().map(|it| it.endpoint.clone());
         Channel::new(endpoints.collect(), Arc::new(dialer))
     }
 
     pub fn endpoints(&self) -> Vec<String> {
-        self.0
-            .subchannels
-            .borrow()
-            .iter()
-            .map(|subchannel| subchannel.endpoint.to_string())
-            .collect()
+        self.0.subchannels.borrow().iter().map(|subchannel| subchannel.endpoint.to_string()).collect()
     }
 
     /// The number of endpoints.
@@ -97,24 +87,18 @@ impl Channel {
         if subchannels.iter().any(|subchannel| subchannel.sender().is_some()) {
             return None;
         }
-        subchannels
-            .iter()
-            .find_map(|subchannel| match &*subchannel.state.borrow() {
-                State::Down(Some(cause)) => Some(Unreachable {
-                    endpoint: subchannel.endpoint.to_string(),
-                    cause: cause.clone(),
-                }),
-                _ => None,
-            })
+        subchannels.iter().find_map(|subchannel| match &*subchannel.state.borrow() {
+            State::Down(Some(cause)) => {
+                Some(Unreachable { endpoint: subchannel.endpoint.to_string(), cause: cause.clone() })
+            }
+            _ => None,
+        })
     }
 
     /// Waits until a member is connected, or until the last attempt to connect has failed for each of them.
     pub async fn reached(&self) -> Result<(), Unreachable> {
         let subchannels = self.0.subchannels.borrow().clone();
-        let mut states: Vec<_> = subchannels
-            .iter()
-            .map(|subchannel| subchannel.state.subscribe())
-            .collect();
+        let mut states: Vec<_> = subchannels.iter().map(|subchannel| subchannel.state.subscribe()).collect();
         loop {
             let mut down = 0;
             for state in &mut states {
@@ -137,13 +121,8 @@ impl Channel {
     fn next_connected(&self) -> Option<(Arc<Subchannel>, Arc<SendRequest>)> {
         let subchannels = self.0.subchannels.borrow();
         let next_index = self.0.next_index.fetch_add(1, Ordering::Relaxed);
-        let order = subchannels
-            .iter()
-            .cycle()
-            .skip(next_index % subchannels.len().max(1));
-        order
-            .take(subchannels.len())
-            .find_map(|subchannel| Some((subchannel.clone(), subchannel.sender()?)))
+        let order = subchannels.iter().cycle().skip(next_index % subchannels.len().max(1));
+        order.take(subchannels.len()).find_map(|subchannel| Some((subchannel.clone(), subchannel.sender()?)))
     }
 
     /// The next connected member in turn, as soon as there is one.
@@ -154,10 +133,8 @@ impl Channel {
         loop {
             let mut news = self.0.subchannels.subscribe();
             let subchannels = news.borrow_and_update().clone();
-            let mut states: Vec<_> = subchannels
-                .iter()
-                .map(|subchannel| subchannel.state.subscribe())
-                .collect();
+            let mut states: Vec<_> =
+                subchannels.iter().map(|subchannel| subchannel.state.subscribe()).collect();
             // Changes from now on are reported, so none is missed.
             if let Some(ready) = self.next_connected() {
                 return ready;
@@ -178,11 +155,7 @@ impl Channel {
                 Ok(response) if !is_grpc(&response) => return Err(subchannel.not_grpc(response.status())),
                 Ok(response) => {
                     let has_status = has_status(response.headers());
-                    return Ok(response.map(|body| ResponseBody {
-                        body,
-                        subchannel,
-                        has_status,
-                    }));
+                    return Ok(response.map(|body| ResponseBody { body, subchannel, has_status }));
                 }
                 Err(mut error) => match error.take_message() {
                     Some(unsent) => {
@@ -261,11 +234,8 @@ impl Subchannel {
             state: watch::Sender::new(State::Down(None)),
             task: parking_lot::Mutex::new(None),
         });
-        let task = tasks::spawn(keep_connected(
-            subchannel.endpoint.clone(),
-            subchannel.state.clone(),
-            dialer,
-        ));
+        let task =
+            tasks::spawn(keep_connected(subchannel.endpoint.clone(), subchannel.state.clone(), dialer));
         *subchannel.task.lock() = Some(task);
         subchannel
     }
@@ -291,11 +261,7 @@ impl Subchannel {
     /// Sets the scheme and the authority of a request to those of the endpoint.
     fn set_target(&self, request: &mut Request<Body>) {
         let path = request.uri().path_and_query().cloned();
-        let scheme = if self.endpoint.is_secure {
-            Scheme::HTTPS
-        } else {
-            Scheme::HTTP
-        };
+        let scheme = if self.endpoint.is_secure { Scheme::HTTPS } else { Scheme::HTTP };
         let mut parts = http::uri::Parts::default();
         parts.scheme = Some(scheme);
         parts.authority = Some(self.endpoint.authority.clone());
@@ -306,12 +272,7 @@ impl Subchannel {
 
     /// The failure of a call that may have been carried out.
     fn lost(&self, cause: String) -> Lost {
-        Lost {
-            endpoint: self.endpoint.to_string(),
-            cause,
-            is_unprocessed: false,
-            is_not_etcd: false,
-        }
+        Lost { endpoint: self.endpoint.to_string(), cause, is_unprocessed: false, is_not_etcd: false }
     }
 
     /// The failure of a call whose response is plain HTTP.
@@ -321,10 +282,7 @@ impl Subchannel {
     /// port. Only its refusals prove that the call had no effect.
     fn not_grpc(&self, status: StatusCode) -> Lost {
         let is_temporary = status.is_server_error()
-            || matches!(
-                status,
-                StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS
-            );
+            || matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS);
         Lost {
             is_unprocessed: !is_temporary && !status.is_success(),
             is_not_etcd: !is_temporary,
@@ -376,11 +334,7 @@ async fn keep_connected(endpoint: Endpoint, state: watch::Sender<State>, dialer:
                 let begin = Instant::now();
                 debug!(%endpoint, "connected");
                 offer(&endpoint, connection, &state).await;
-                failures = if begin.elapsed() < STABLE_AFTER {
-                    failures + 1
-                } else {
-                    0
-                };
+                failures = if begin.elapsed() < STABLE_AFTER { failures + 1 } else { 0 };
             }
             Err(cause) => {
                 info!(%endpoint, %cause, "cannot connect");
@@ -415,10 +369,7 @@ fn pause(failures: u32, chance: &mut Rng) -> Duration {
         return Duration::ZERO;
     }
     let growth = 1.6_f64.powi(failures.min(32) as i32 - 1);
-    PAUSE
-        .mul_f64(growth)
-        .min(PAUSE_MAX)
-        .mul_f64(0.8 + 0.4 * chance.f64())
+    PAUSE.mul_f64(growth).min(PAUSE_MAX).mul_f64(0.8 + 0.4 * chance.f64())
 }
 
 /// The body of a response. It keeps the subchannel on which it arrives. If it ends without a status, as an
@@ -499,18 +450,9 @@ mod tests {
     fn reconnect_wait_grows_up_to_ten_seconds() {
         let mut chance = Rng::with_seed(7);
         assert_eq!(pause(0, &mut chance), Duration::ZERO);
-        for (failures, millis) in [
-            (1, 100.0),
-            (2, 160.0),
-            (3, 256.0),
-            (12, 10_000.0),
-            (u32::MAX, 10_000.0),
-        ] {
+        for (failures, millis) in [(1, 100.0), (2, 160.0), (3, 256.0), (12, 10_000.0), (u32::MAX, 10_000.0)] {
             let wait = pause(failures, &mut chance).as_secs_f64() * 1000.0;
-            assert!(
-                (0.8 * millis..1.2 * millis + 1.0).contains(&wait),
-                "{failures}: {wait}"
-            );
+            assert!((0.8 * millis..1.2 * millis + 1.0).contains(&wait), "{failures}: {wait}");
         }
     }
 }

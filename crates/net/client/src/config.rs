@@ -58,10 +58,7 @@ pub struct Config {
 impl Config {
     /// The default configuration for a cluster with these endpoints.
     pub fn new(endpoints: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        Config {
-            endpoints: endpoints.into_iter().map(Into::into).collect(),
-            ..Self::default()
-        }
+        Config { endpoints: endpoints.into_iter().map(Into::into).collect(), ..Self::default() }
     }
 }
 
@@ -119,10 +116,7 @@ mod tests {
 
     #[test]
     fn user_debug_output_hides_secrets() {
-        let password = User::Password {
-            name: "root".into(),
-            password: "s3cret".into(),
-        };
+        let password = User::Password { name: "root".into(), password: "s3cret".into() };
         for user in [password, User::Token("s3cret".into())] {
             assert!(!format!("{user:?}").contains("s3cret"));
         }

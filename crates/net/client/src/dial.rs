@@ -78,11 +78,7 @@ impl Dialer {
     pub async fn dial(&self, endpoint: &Endpoint, overdue: impl FnOnce(Cause)) -> Result<Connection, Cause> {
         let is_accepted = AtomicBool::new(false);
         let cause = || {
-            if is_accepted.load(Relaxed) {
-                Cause::Io(SILENT_SERVER.into())
-            } else {
-                Cause::Timeout
-            }
+            if is_accepted.load(Relaxed) { Cause::Io(SILENT_SERVER.into()) } else { Cause::Timeout }
         };
         let mut attempt = pin!(async {
             let socket = self.open_socket(&endpoint.address).await?;
@@ -93,9 +89,7 @@ impl Dialer {
             return connected;
         }
         overdue(cause());
-        timeout(ATTEMPT_MIN.saturating_sub(self.timeout), attempt)
-            .await
-            .unwrap_or_else(|_| Err(cause()))
+        timeout(ATTEMPT_MIN.saturating_sub(self.timeout), attempt).await.unwrap_or_else(|_| Err(cause()))
     }
 
     async fn handshake(&self, endpoint: &Endpoint, socket: Box<dyn Socket>) -> Result<Connection, Cause> {
@@ -131,21 +125,14 @@ impl Dialer {
     async fn start_http2(&self, socket: Box<dyn Socket>) -> Result<Connection, Cause> {
         let (first_byte, mut first_byte_read) = oneshot::channel();
         let last_error = Arc::new(Mutex::new(None));
-        let socket = ObservedSocket {
-            socket,
-            first_byte: Some(first_byte),
-            last_error: last_error.clone(),
-        };
+        let socket = ObservedSocket { socket, first_byte: Some(first_byte), last_error: last_error.clone() };
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder
             .timer(TokioTimer::new())
             .max_concurrent_streams(self.is_operator.then_some(OPERATOR_MARK))
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
-            .keep_alive_interval(
-                self.keep_alive_interval
-                    .map(|time| time.max(KEEP_ALIVE_INTERVAL_MIN)),
-            )
+            .keep_alive_interval(self.keep_alive_interval.map(|time| time.max(KEEP_ALIVE_INTERVAL_MIN)))
             .keep_alive_timeout(match self.keep_alive_timeout {
                 Duration::ZERO => KEEP_ALIVE_TIMEOUT,
                 time => time,
@@ -248,11 +235,7 @@ impl Dialer {
                 Err(error) => is_tls(&error) && !matches!(self.tls_cause(&error), Cause::PlainServer),
             })
         };
-        timeout(DIAGNOSIS_TIMEOUT, diagnosis)
-            .await
-            .ok()
-            .flatten()
-            .unwrap_or(false)
+        timeout(DIAGNOSIS_TIMEOUT, diagnosis).await.ok().flatten().unwrap_or(false)
     }
 
     /// Whether a server that does not understand TLS understands plain HTTP/2, or responds in HTTP/1.
@@ -283,13 +266,8 @@ impl Dialer {
         }
         let addresses = dialer::addresses(host, port)
             .await
-            .map_err(|error| Cause::UnknownName {
-                name: error.name,
-                reason: error.problem.to_string(),
-            })?;
-        let socket = dialer::connect_any(None, &addresses)
-            .await
-            .map_err(|error| io_cause(&error))?;
+            .map_err(|error| Cause::UnknownName { name: error.name, reason: error.problem.to_string() })?;
+        let socket = dialer::connect_any(None, &addresses).await.map_err(|error| io_cause(&error))?;
         socket.set_nodelay(true).map_err(|error| io_cause(&error))?;
         Ok(Box::new(socket))
     }
@@ -397,9 +375,6 @@ mod tests {
             1
         };
         assert_eq!(within(Duration::ZERO, work).await, Some(1));
-        assert_eq!(
-            within(Duration::from_nanos(1), std::future::pending::<()>()).await,
-            None
-        );
+        assert_eq!(within(Duration::from_nanos(1), std::future::pending::<()>()).await, None);
     }
 }

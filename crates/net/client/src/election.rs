@@ -31,9 +31,7 @@ impl Session {
     /// Waits to become the leader, and proclaims `value`. A session that is the leader already only proclaims
     /// the value.
     pub async fn campaign(&self, name: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Result<Office, Error> {
-        let (position, grant) = self
-            .enter_queue(name.as_ref(), value.into(), IfLocked::Wait)
-            .await?;
+        let (position, grant) = self.enter_queue(name.as_ref(), value.into(), IfLocked::Wait).await?;
         position.keep();
         Ok(Office {
             client: self.client.clone(),
@@ -88,11 +86,7 @@ impl Client {
     /// Returns the key and the value of the leader, or [`Error::NobodyElected`].
     pub async fn elected(&self, name: impl AsRef<[u8]>) -> Result<RangeResponse, Error> {
         let response = self.range(Queue::of(name.as_ref()).first()).await?;
-        if response.kvs.is_empty() {
-            Err(Error::NobodyElected)
-        } else {
-            Ok(response)
-        }
+        if response.kvs.is_empty() { Err(Error::NobodyElected) } else { Ok(response) }
     }
 
     /// Follows an election: returns the leader now, and then each new leader and each new value.
@@ -184,10 +178,7 @@ impl Followed {
             Some(Watched::WholeQueue(_)) => self.watch_leader(kv.key.clone(), kv.mod_revision).await?,
             _ => {}
         }
-        let header = ResponseHeader {
-            revision: kv.mod_revision,
-            ..header
-        };
+        let header = ResponseHeader { revision: kv.mod_revision, ..header };
         Ok(Some(elected(Some(header), kv)))
     }
 
@@ -211,11 +202,7 @@ impl Followed {
     }
 
     async fn watch_leader(&mut self, key: Bytes, seen: i64) -> Result<(), Error> {
-        let create = WatchCreateRequest {
-            key,
-            start_revision: seen + 1,
-            ..WatchCreateRequest::default()
-        };
+        let create = WatchCreateRequest { key, start_revision: seen + 1, ..WatchCreateRequest::default() };
         self.unread.clear();
         self.watched = Some(Watched::Leader(self.client.watch(create).await?));
         Ok(())
@@ -224,9 +211,5 @@ impl Followed {
 
 /// A response that contains only the leader, and not how many sessions are waiting in the queue.
 fn elected(header: Option<ResponseHeader>, kv: KeyValue) -> RangeResponse {
-    RangeResponse {
-        header,
-        kvs: vec![kv],
-        ..RangeResponse::default()
-    }
+    RangeResponse { header, kvs: vec![kv], ..RangeResponse::default() }
 }

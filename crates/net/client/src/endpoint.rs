@@ -44,9 +44,7 @@ const DEFAULT_HOST: &str = "localhost";
 /// a superfluous comma creates.
 pub fn written_endpoints(texts: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<String> {
     let cleaned = texts.into_iter().map(|text| {
-        let text = text
-            .as_ref()
-            .trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '\''));
+        let text = text.as_ref().trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '\''));
         match split_unix(text) {
             Some(_) => text.to_owned(),
             None => without_user(text),
@@ -83,19 +81,11 @@ impl Endpoint {
             // `localhost` is used.
             Address::Unix(path) => {
                 let file = path.file_name()?.to_str()?;
-                let authority = file
-                    .parse()
-                    .unwrap_or_else(|_| Authority::from_static(DEFAULT_HOST));
+                let authority = file.parse().unwrap_or_else(|_| Authority::from_static(DEFAULT_HOST));
                 (file.split_once(':').map_or(file, |(host, _)| host), authority)
             }
         };
-        Some(Endpoint {
-            text: text.to_owned(),
-            is_secure,
-            server_name: name.to_owned(),
-            authority,
-            address,
-        })
+        Some(Endpoint { text: text.to_owned(), is_secure, server_name: name.to_owned(), authority, address })
     }
 }
 
@@ -107,11 +97,7 @@ impl fmt::Display for Endpoint {
 
 /// The scheme and the path of a Unix socket.
 fn split_unix(text: &str) -> Option<(&str, &str)> {
-    let is_unix = |scheme: &str| {
-        ["unix", "unixs"]
-            .iter()
-            .any(|known| scheme.eq_ignore_ascii_case(known))
-    };
+    let is_unix = |scheme: &str| ["unix", "unixs"].iter().any(|known| scheme.eq_ignore_ascii_case(known));
     text.split_once(':').filter(|(scheme, _)| is_unix(scheme))
 }
 
@@ -137,9 +123,7 @@ fn net(text: &str, is_url: bool) -> Option<Address> {
 
 /// The host of an authority that has no port.
 fn without_port(authority: &str) -> Option<&str> {
-    let address = authority
-        .strip_prefix('[')
-        .and_then(|rest| rest.strip_suffix(']'));
+    let address = authority.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     let name = Some(authority).filter(|name| !name.is_empty() && !name.contains(':'));
     address.or(name)
 }
@@ -173,19 +157,7 @@ mod tests {
             assert_eq!(endpoint.is_secure, is_secure, "{text}");
             assert_eq!(endpoint.to_string(), text);
         }
-        for text in [
-            "",
-            "ftp://a:1",
-            "http://",
-            "unix:",
-            "a b",
-            "a:x",
-            "a:",
-            "a:1:2",
-            ":",
-            "::1:1",
-            "[::1",
-        ] {
+        for text in ["", "ftp://a:1", "http://", "unix:", "a b", "a:x", "a:", "a:1:2", ":", "::1:1", "[::1"] {
             assert_eq!(parse(text, false), None, "{text}");
         }
     }
@@ -212,19 +184,13 @@ mod tests {
             assert_eq!(endpoint.is_secure, is_secure, "{text}");
         }
         let zone = parse("https://[fe80::1%25eth0]:1", false).unwrap();
-        assert_eq!(
-            (zone.authority.as_str(), zone.server_name.as_str()),
-            ("[fe80::1]:1", "fe80::1")
-        );
+        assert_eq!((zone.authority.as_str(), zone.server_name.as_str()), ("[fe80::1]:1", "fe80::1"));
     }
 
     #[test]
     fn endpoint_list_drops_empty_entries_and_passwords() {
         let list = "a:1,, \"http://root:secret@b:2\", unix:///run/etcd@1.sock,".split(',');
-        assert_eq!(
-            written_endpoints(list),
-            ["a:1", "http://b:2", "unix:///run/etcd@1.sock"]
-        );
+        assert_eq!(written_endpoints(list), ["a:1", "http://b:2", "unix:///run/etcd@1.sock"]);
     }
 
     #[test]

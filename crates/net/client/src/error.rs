@@ -215,18 +215,12 @@ fn lost(status: &Status) -> Option<Lost> {
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Self {
         match failure {
-            Failure::Lost(Lost {
-                endpoint,
-                cause,
-                is_not_etcd: true,
-                is_unprocessed,
-            }) => match (is_unprocessed, Cause::NotGrpc(cause)) {
-                (true, cause) => Error::Unreachable(Unreachable { endpoint, cause }),
-                (false, cause) => Error::Lost {
-                    endpoint,
-                    cause: cause.to_string(),
-                },
-            },
+            Failure::Lost(Lost { endpoint, cause, is_not_etcd: true, is_unprocessed }) => {
+                match (is_unprocessed, Cause::NotGrpc(cause)) {
+                    (true, cause) => Error::Unreachable(Unreachable { endpoint, cause }),
+                    (false, cause) => Error::Lost { endpoint, cause: cause.to_string() },
+                }
+            }
             Failure::Lost(Lost { endpoint, cause, .. }) => Error::Lost { endpoint, cause },
             Failure::Status(status) => Error::Server {
                 code: status.code(),
@@ -241,9 +235,7 @@ fn too_large(message: &str) -> Option<String> {
     let sizes = message.strip_prefix("Error, decoded message length too large: found ")?;
     let (size, max) = sizes.split_once(" bytes, the limit is: ")?;
     let max = max.strip_suffix(" bytes")?;
-    Some(format!(
-        "grpc: received message larger than max ({size} vs. {max})"
-    ))
+    Some(format!("grpc: received message larger than max ({size} vs. {max})"))
 }
 
 impl From<Status> for Error {

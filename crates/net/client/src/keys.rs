@@ -26,19 +26,11 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
 }
 
 pub fn get(key: Bytes) -> RangeRequest {
-    RangeRequest {
-        key,
-        ..RangeRequest::default()
-    }
+    RangeRequest { key, ..RangeRequest::default() }
 }
 
 pub fn put(key: Bytes, value: Bytes, lease: i64) -> PutRequest {
-    PutRequest {
-        key,
-        value,
-        lease,
-        ..PutRequest::default()
-    }
+    PutRequest { key, value, lease, ..PutRequest::default() }
 }
 
 /// Compares the revision of a key's last change with `revision`.
@@ -53,7 +45,5 @@ pub fn compare_mod_revision(key: Bytes, result: CompareResult, revision: i64) ->
 }
 
 pub fn op(request: Request) -> RequestOp {
-    RequestOp {
-        request: Some(request),
-    }
+    RequestOp { request: Some(request) }
 }

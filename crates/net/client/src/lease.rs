@@ -67,9 +67,7 @@ impl KeepAlive {
         }
         let next = self.confirmations.recv().await;
         self.is_over = !matches!(next, Some(Ok(_)));
-        self.until = next
-            .as_ref()
-            .and_then(|next| next.as_ref().ok().map(|(_, until)| *until));
+        self.until = next.as_ref().and_then(|next| next.as_ref().ok().map(|(_, until)| *until));
         next.map(|next| next.map(|(response, _)| response))
     }
 
@@ -89,12 +87,7 @@ impl Client {
             // That keeper has just ended, so the loop starts another.
             command = unsent;
         }
-        Ok(KeepAlive {
-            lease,
-            confirmations,
-            until: None,
-            is_over: false,
-        })
+        Ok(KeepAlive { lease, confirmations, until: None, is_over: false })
     }
 
     /// Renews a lease once.
@@ -202,10 +195,8 @@ impl Keeper {
 
     /// Schedules the renewals again that the previous stream has not confirmed.
     fn reschedule_unconfirmed(&mut self) {
-        let unconfirmed = self
-            .leases
-            .iter_mut()
-            .filter_map(|(id, lease)| lease.renewal_sent.take().map(|_| *id));
+        let unconfirmed =
+            self.leases.iter_mut().filter_map(|(id, lease)| lease.renewal_sent.take().map(|_| *id));
         self.due.extend(unconfirmed);
     }
 
@@ -323,10 +314,7 @@ impl Keeper {
         if error.is_transient() {
             return;
         }
-        let unconfirmed = self
-            .leases
-            .iter()
-            .filter(|(_, lease)| lease.renewal_sent.is_some());
+        let unconfirmed = self.leases.iter().filter(|(_, lease)| lease.renewal_sent.is_some());
         match unconfirmed.map(|(id, _)| *id).collect::<Vec<_>>()[..] {
             [culprit] => self.end(culprit, error),
             _ => self.one_at_a_time = true,

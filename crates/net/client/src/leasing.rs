@@ -156,10 +156,7 @@ impl State {
             owned.used = self.counter;
             return match &owned.response {
                 Some(response) => Read::Cached(response.clone()),
-                None => Read::Refresh {
-                    revision: owned.revision,
-                    version: owned.version,
-                },
+                None => Read::Refresh { revision: owned.revision, version: owned.version },
             };
         }
         self.revoked.retain(|_, since| since.elapsed() < REACQUIRE_DELAY);
@@ -185,21 +182,12 @@ impl State {
             return None;
         }
         self.counter += 1;
-        let owned = Owned {
-            revision,
-            response: cacheable(response),
-            version: 0,
-            used: self.counter,
-        };
+        let owned = Owned { revision, response: cacheable(response), version: 0, used: self.counter };
         self.owned.insert(key.clone(), owned);
         if self.owned.len() <= KEYS_MAX {
             return None;
         }
-        let oldest = self
-            .owned
-            .iter()
-            .min_by_key(|(_, owned)| owned.used)
-            .map(|(key, _)| key.clone())?;
+        let oldest = self.owned.iter().min_by_key(|(_, owned)| owned.used).map(|(key, _)| key.clone())?;
         let owned = self.owned.remove(&oldest)?;
         Some((oldest, owned.revision))
     }
@@ -225,11 +213,7 @@ impl State {
             if let Some(wanted) = self.acquiring.get_mut(key) {
                 *wanted = kv.mod_revision.max(*wanted);
             }
-            if self
-                .owned
-                .get(key)
-                .is_some_and(|owned| owned.revision < kv.mod_revision)
-            {
+            if self.owned.get(key).is_some_and(|owned| owned.revision < kv.mod_revision) {
                 self.owned.remove(key);
                 self.must_check_lease |= is_gone;
                 self.revoked.insert(key.to_vec().into(), Instant::now());
@@ -254,10 +238,7 @@ impl State {
             }
         }
         if target.end.is_empty() {
-            self.owned
-                .get_mut(&target.key)
-                .into_iter()
-                .for_each(Owned::forget)
+            self.owned.get_mut(&target.key).into_iter().for_each(Owned::forget)
         } else {
             let covered = self.owned.iter_mut().filter(|(key, _)| target.covers(key));
             covered.for_each(|(_, owned)| owned.forget());
@@ -301,9 +282,7 @@ impl Drop for WriteGuard<'_> {
             state.writes.remove(number);
         }
         if !self.is_settled {
-            let lost = state
-                .owned
-                .extract_if(|key, _| self.targets.iter().any(|target| target.covers(key)));
+            let lost = state.owned.extract_if(|key, _| self.targets.iter().any(|target| target.covers(key)));
             for (key, owned) in lost {
                 self.shared.release(&key, owned.revision);
             }
@@ -334,19 +313,11 @@ struct Target {
 
 impl Target {
     fn put(put: &PutRequest) -> Self {
-        Target {
-            key: put.key.clone(),
-            end: Bytes::new(),
-            is_leased: put.lease != 0,
-        }
+        Target { key: put.key.clone(), end: Bytes::new(), is_leased: put.lease != 0 }
     }
 
     fn deletion(delete: &DeleteRangeRequest) -> Self {
-        Target {
-            key: delete.key.clone(),
-            end: delete.range_end.clone(),
-            is_leased: false,
-        }
+        Target { key: delete.key.clone(), end: delete.range_end.clone(), is_leased: false }
     }
 
     /// Collects what both branches of a transaction write.
@@ -414,10 +385,7 @@ impl Shared {
     fn release(&self, key: &[u8], revision: i64) {
         if let Ok(runtime) = Handle::try_current() {
             let inside = self.owner_key(key);
-            tasks::spawn_on(
-                &runtime,
-                delete_owner_key(self.client.clone(), inside, revision + 1),
-            );
+            tasks::spawn_on(&runtime, delete_owner_key(self.client.clone(), inside, revision + 1));
         }
     }
 
@@ -449,25 +417,15 @@ impl Shared {
 impl Leasing {
     /// Creates a client with a cache. All clients that write the same keys have to use the same prefix.
     pub fn new(client: &Client, prefix: impl Into<Bytes>) -> Self {
-        let shared = Arc::new(Shared {
-            client: client.clone(),
-            prefix: prefix.into(),
-            state: Mutex::default(),
-        });
+        let shared =
+            Arc::new(Shared { client: client.clone(), prefix: prefix.into(), state: Mutex::default() });
         let task = tasks::spawn(keep(shared.clone()));
-        Leasing {
-            client: client.clone(),
-            shared,
-            _task: Arc::new(Task(task)),
-        }
+        Leasing { client: client.clone(), shared, _task: Arc::new(Task(task)) }
     }
 
     /// The same cache, with calls by another client, for example on behalf of another user.
     pub fn by(&self, client: &Client) -> Self {
-        Leasing {
-            client: client.clone(),
-            ..self.clone()
-        }
+        Leasing { client: client.clone(), ..self.clone() }
     }
 
     /// Reads keys. A single key is read from memory if it is owned.
@@ -526,17 +484,10 @@ impl Leasing {
 
     /// Reads a key, and acquires it if no client owns it.
     async fn acquire(&self, session: &Arc<Session>, key: &Bytes) -> Result<RangeResponse, Error> {
-        let _guard = AcquireGuard {
-            shared: &self.shared,
-            key,
-        };
+        let _guard = AcquireGuard { shared: &self.shared, key };
         let inside = self.shared.owner_key(key);
         let read = op(Request::RequestRange(get(key.clone())));
-        let own = op(Request::RequestPut(put(
-            inside.clone(),
-            Bytes::new(),
-            session.lease(),
-        )));
+        let own = op(Request::RequestPut(put(inside.clone(), Bytes::new(), session.lease())));
         let txn = TxnRequest {
             compare: vec![is_created_at(inside.clone(), 0), is_without_lease(key.clone())],
             success: vec![read.clone(), own],
@@ -591,11 +542,7 @@ impl Leasing {
                 failure.push(op(Request::RequestRange(get(key.clone()))));
                 compare.push(is_created_before(key, end, *owned + 1));
             }
-            let txn = TxnRequest {
-                compare,
-                success,
-                failure,
-            };
+            let txn = TxnRequest { compare, success, failure };
             let response = self.client.txn(txn).await?;
             writing.is_settled = true;
             if response.succeeded {
@@ -611,10 +558,7 @@ impl Leasing {
     /// Waits until no other client owns a key in a range, which is given as owner keys. Returns a revision;
     /// owner keys that are created from now on are newer.
     async fn revoke_range(&self, key: Bytes, end: Bytes) -> Result<i64, Error> {
-        let range = RangeRequest {
-            range_end: end,
-            ..get(key)
-        };
+        let range = RangeRequest { range_end: end, ..get(key) };
         let owners = self.client.range(range).await?.kvs;
         let newest = owners.iter().map(|kv| kv.create_revision).max();
         let own = self.shared.own_lease();
@@ -627,10 +571,7 @@ impl Leasing {
     /// Asks the owner to delete its owner key, and waits until that is done. If the owner key no longer
     /// exists or is a new one, there is nothing to wait for.
     async fn revoke(&self, owner: KeyValue) -> Result<(), Error> {
-        let ask = PutRequest {
-            ignore_lease: true,
-            ..put(owner.key.clone(), Bytes::from_static(REVOKE), 0)
-        };
+        let ask = PutRequest { ignore_lease: true, ..put(owner.key.clone(), Bytes::from_static(REVOKE), 0) };
         let txn = TxnRequest {
             compare: vec![is_created_at(owner.key.clone(), owner.create_revision)],
             success: vec![op(Request::RequestPut(ask))],
@@ -690,10 +631,7 @@ async fn serve(client: &Client, shared: &Shared) -> Result<Infallible, Error> {
 
 /// Deletes an owner key if it was created before `revision`.
 async fn delete_owner_key(client: Client, key: Bytes, revision: i64) {
-    let delete = DeleteRangeRequest {
-        key: key.clone(),
-        ..DeleteRangeRequest::default()
-    };
+    let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
     let txn = TxnRequest {
         compare: vec![is_created_before(key, Bytes::new(), revision)],
         success: vec![op(Request::RequestDeleteRange(delete))],
@@ -751,8 +689,5 @@ fn is_without_lease(key: Bytes) -> Compare {
 
 /// The error if the response to a transaction does not have the parts that were requested.
 fn incomplete_response() -> Error {
-    Error::Server {
-        code: Code::Internal,
-        message: "incomplete transaction response".into(),
-    }
+    Error::Server { code: Code::Internal, message: "incomplete transaction response".into() }
 }

@@ -176,18 +176,12 @@ impl Client {
             lease_keepers: Workers::default(),
             watchers: AtomicU64::new(0),
         };
-        Client {
-            core: Arc::new(core),
-            ..self.clone()
-        }
+        Client { core: Arc::new(core), ..self.clone() }
     }
 
     /// The same client, with a timeout for each call.
     pub fn with_timeout(&self, timeout: Duration) -> Self {
-        Client {
-            timeout: Some(timeout),
-            ..self.clone()
-        }
+        Client { timeout: Some(timeout), ..self.clone() }
     }
 
     /// The timeout of each call, if there is one.
@@ -197,10 +191,7 @@ impl Client {
 
     /// The same client, whose calls fail at members that know no leader. This includes reads and watches.
     pub fn requiring_leader(&self) -> Self {
-        Client {
-            requires_leader: true,
-            ..self.clone()
-        }
+        Client { requires_leader: true, ..self.clone() }
     }
 
     /// Waits until a member is connected, or until the last attempt to connect has failed for each of them.
@@ -212,10 +203,7 @@ impl Client {
     /// The same client, which sends this token instead of its own: for calls on behalf of another user. With
     /// `None`, it calls as its own user again.
     pub fn on_behalf_of(&self, token: Option<MetadataValue<Ascii>>) -> Self {
-        Client {
-            token,
-            ..self.clone()
-        }
+        Client { token, ..self.clone() }
     }
 
     /// The token that [`Client::on_behalf_of`] has set.
@@ -232,9 +220,7 @@ impl Client {
     /// Forwards a gRPC call unchanged to the next member in turn, once one is connected.
     pub async fn forward(&self, request: http::Request<Body>) -> Result<http::Response<Body>, Error> {
         let response = self.core.channel.clone().call(request).await;
-        Ok(response
-            .map_err(|lost| Error::from(error::Failure::Lost(lost)))?
-            .map(Body::new))
+        Ok(response.map_err(|lost| Error::from(error::Failure::Lost(lost)))?.map(Body::new))
     }
 
     /// The endpoints in use, as they were configured.
@@ -312,9 +298,7 @@ fn dialer(http_proxy: HttpProxy, config: &Config, endpoints: &[Endpoint]) -> Res
     let needs_tls = config.tls.is_some() || endpoints.iter().any(|endpoint| endpoint.is_secure);
     let tls = needs_tls.then(|| tls::Client::new(&settings, tls::HTTP2));
     Ok(Dialer {
-        tls: tls
-            .transpose()
-            .map_err(|error| Error::Config(error.to_string()))?,
+        tls: tls.transpose().map_err(|error| Error::Config(error.to_string()))?,
         server_name: config.server_name.clone(),
         has_identity: settings.client_identity.is_some() || settings.identity.is_some(),
         timeout: config.dial_timeout,
@@ -336,14 +320,9 @@ fn endpoints(
     let parse = |text: &String, default_tls| {
         Endpoint::parse(text, default_tls).ok_or_else(|| Error::Config(format!("{INVALID_ENDPOINT}{text:?}")))
     };
-    let first = texts
-        .first()
-        .ok_or_else(|| Error::Config("no endpoints".into()))?;
+    let first = texts.first().ok_or_else(|| Error::Config("no endpoints".into()))?;
     let default_tls = parse(first, default_tls)?.is_secure;
-    let mut endpoints = texts
-        .iter()
-        .map(|text| parse(text, default_tls))
-        .collect::<Result<Vec<_>, _>>()?;
+    let mut endpoints = texts.iter().map(|text| parse(text, default_tls)).collect::<Result<Vec<_>, _>>()?;
     endpoints.dedup();
     Ok(endpoints)
 }
@@ -367,15 +346,9 @@ mod tests {
     fn endpoints_without_a_scheme_use_tls_like_the_first() {
         let are_secure = |list: &str, default_tls| {
             let endpoints = endpoints(list.split(','), default_tls).expect("endpoints");
-            endpoints
-                .iter()
-                .map(|endpoint| endpoint.is_secure)
-                .collect::<Vec<_>>()
+            endpoints.iter().map(|endpoint| endpoint.is_secure).collect::<Vec<_>>()
         };
-        assert_eq!(
-            are_secure("https://a:1,b:1,http://c:1", false),
-            [true, true, false]
-        );
+        assert_eq!(are_secure("https://a:1,b:1,http://c:1", false), [true, true, false]);
         assert_eq!(are_secure("http://a:1,b:1", true), [false, false]);
         assert_eq!(are_secure("a:1,,b:1", true), [true, true]);
     }

@@ -79,17 +79,15 @@ impl Login {
         if self.generation() != generation {
             return Ok(());
         }
-        let request = AuthenticateRequest {
-            name: name.clone(),
-            password: password.clone(),
-        };
+        let request = AuthenticateRequest { name: name.clone(), password: password.clone() };
         let token = match sign_in(request).await {
             Ok(response) => Some(parse(&response.token)?),
             // While authentication is disabled, no token is needed.
-            Err(Error::Server {
-                code: Code::FailedPrecondition,
-                message,
-            }) if ErrorKind::from_text(&message) == Some(ErrorKind::AuthNotEnabled) => None,
+            Err(Error::Server { code: Code::FailedPrecondition, message })
+                if ErrorKind::from_text(&message) == Some(ErrorKind::AuthNotEnabled) =>
+            {
+                None
+            }
             Err(error) => return Err(error),
         };
         *self.token.write() = token;
@@ -99,9 +97,8 @@ impl Login {
 }
 
 fn parse(token: &str) -> Result<MetadataValue<Ascii>, Error> {
-    let mut token: MetadataValue<Ascii> = token
-        .parse()
-        .map_err(|_| Error::Config("the token contains invalid characters".into()))?;
+    let mut token: MetadataValue<Ascii> =
+        token.parse().map_err(|_| Error::Config("the token contains invalid characters".into()))?;
     token.set_sensitive(true);
     Ok(token)
 }

@@ -132,9 +132,7 @@ impl RemovePrefix for RangeResponse {
 
 impl RemovePrefix for RangeStreamResponse {
     fn remove_prefix(&mut self, namespace: &Namespace) {
-        self.range_response
-            .iter_mut()
-            .for_each(|range| range.remove_prefix(namespace));
+        self.range_response.iter_mut().for_each(|range| range.remove_prefix(namespace));
     }
 }
 

@@ -41,10 +41,8 @@ impl Session {
         if_locked: IfLocked,
     ) -> Result<(QueuePosition, Grant), Error> {
         let contender = Contender::new(Queue::of(name), self.lease(), value);
-        let mut position = QueuePosition {
-            client: self.client.clone(),
-            state: State::Contending(Box::new(contender)),
-        };
+        let mut position =
+            QueuePosition { client: self.client.clone(), state: State::Contending(Box::new(contender)) };
         let (mut response, outcome) = oneshot::channel();
         tasks::spawn(async move {
             let granted = position.contend(&mut response, if_locked).await;
@@ -56,8 +54,7 @@ impl Session {
             // If the caller has stopped waiting, this drops the position, which leaves the queue.
             drop(response.send(granted.map(|grant| (position, grant))));
         });
-        self.during(async { outcome.await.unwrap_or(Err(Error::Closed)) })
-            .await
+        self.during(async { outcome.await.unwrap_or(Err(Error::Closed)) }).await
     }
 }
 
@@ -77,10 +74,7 @@ impl QueuePosition {
                     Err(error) => return Err(error),
                 },
                 Step::Wait { .. } if if_locked == IfLocked::Fail => return Err(Error::Locked),
-                Step::Wait {
-                    keys: [older, own],
-                    from,
-                } => {
+                Step::Wait { keys: [older, own], from } => {
                     tokio::select! {
                         deleted = self.client.wait_for_deletion(older, from - 1) => deleted?,
                         deleted = self.client.wait_for_deletion(own, from - 1) => deleted?,
@@ -126,10 +120,8 @@ impl QueuePosition {
 impl Drop for QueuePosition {
     fn drop(&mut self) {
         let state = std::mem::replace(&mut self.state, State::Left);
-        let (false, Ok(runtime)) = (
-            matches!(state, State::Left),
-            tokio::runtime::Handle::try_current(),
-        ) else {
+        let (false, Ok(runtime)) = (matches!(state, State::Left), tokio::runtime::Handle::try_current())
+        else {
             return;
         };
         let client = self.client.clone();

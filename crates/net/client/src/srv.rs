@@ -41,13 +41,9 @@ impl Target {
     pub fn parse(endpoint: &str) -> Option<Self> {
         let endpoint = Endpoint::parse(written_endpoints([endpoint]).first()?, false)?;
         match endpoint.address {
-            Address::Net { host, port } => Some(Target {
-                host,
-                port,
-                priority: 0,
-                weight: 0,
-                is_secure: endpoint.is_secure,
-            }),
+            Address::Net { host, port } => {
+                Some(Target { host, port, priority: 0, weight: 0, is_secure: endpoint.is_secure })
+            }
             Address::Unix(_) => None,
         }
     }
@@ -85,18 +81,13 @@ pub async fn members(dns: &Dns, domain: &str, name: &str) -> Result<Vec<Target>,
         let (secure, plain) = (secure.to_string(), plain.to_string());
         return Err(SrvError { secure, plain });
     }
-    let secure = secure.into_iter().flatten().map(|target| Target {
-        is_secure: true,
-        ..target
-    });
+    let secure = secure.into_iter().flatten().map(|target| Target { is_secure: true, ..target });
     Ok(secure.chain(plain.into_iter().flatten()).collect())
 }
 
 async fn service(dns: &Dns, domain: &str, service: &str, name: &str) -> Result<Vec<Target>, NameError> {
     let hyphen = if name.is_empty() { "" } else { "-" };
-    let found = dns
-        .services(&format!("_{service}{hyphen}{name}._tcp.{domain}"))
-        .await?;
+    let found = dns.services(&format!("_{service}{hyphen}{name}._tcp.{domain}")).await?;
     let mut targets: Vec<_> = found
         .into_iter()
         .map(|found| Target {
@@ -134,9 +125,7 @@ mod tests {
         let server = DnsServer::start(loopback, records).await.unwrap();
         let found = members(&Dns::at(server.address), "example.com", name).await;
         let show = |target: &Target| format!("{} {} {}", target.url(), target.priority, target.weight);
-        found
-            .map(|found| found.iter().map(show).collect())
-            .map_err(|error| error.to_string())
+        found.map(|found| found.iter().map(show).collect()).map_err(|error| error.to_string())
     }
 
     #[tokio::test]
@@ -146,17 +135,11 @@ mod tests {
             weighted(SSL, (1, 0), "m2.example.com.", 2379),
         ];
         let plain = vec![weighted(PLAIN, (0, 0), "m3.example.com.", 4001)];
-        let of_tls = [
-            "https://m2.example.com:2379 1 0",
-            "https://m1.example.com:2379 2 5",
-        ];
+        let of_tls = ["https://m2.example.com:2379 1 0", "https://m1.example.com:2379 2 5"];
         assert_eq!(look_up(secure.clone(), "").await.unwrap(), of_tls);
         let of_none = ["http://m3.example.com:4001 0 0"];
         assert_eq!(look_up(plain.clone(), "").await.unwrap(), of_none);
-        assert_eq!(
-            look_up([plain, secure].concat(), "").await.unwrap(),
-            [&of_tls[..], &of_none].concat()
-        );
+        assert_eq!(look_up([plain, secure].concat(), "").await.unwrap(), [&of_tls[..], &of_none].concat());
     }
 
     #[tokio::test]
@@ -178,21 +161,13 @@ mod tests {
         ];
         let found = look_up(records.clone(), "blue").await.unwrap();
         assert_eq!(found, ["https://blue.example.com:1 0 0"]);
-        assert_eq!(
-            look_up(records, "").await.unwrap(),
-            ["https://green.example.com:1 0 0"]
-        );
+        assert_eq!(look_up(records, "").await.unwrap(), ["https://green.example.com:1 0 0"]);
     }
 
     #[test]
     fn srv_lookup_shuffles_members_of_one_priority() {
-        let target = |port: u16| Target {
-            host: "m".into(),
-            port,
-            priority: port / 10,
-            weight: 0,
-            is_secure: false,
-        };
+        let target =
+            |port: u16| Target { host: "m".into(), port, priority: port / 10, weight: 0, is_secure: false };
         let mut chance = Rng::with_seed(7);
         let mut orders = std::collections::BTreeSet::new();
         for _ in 0..100 {
@@ -205,13 +180,7 @@ mod tests {
 
     #[test]
     fn srv_target_puts_ipv6_addresses_in_brackets() {
-        let target = Target {
-            host: "::1".into(),
-            port: 1,
-            priority: 0,
-            weight: 0,
-            is_secure: true,
-        };
+        let target = Target { host: "::1".into(), port: 1, priority: 0, weight: 0, is_secure: true };
         assert_eq!(target.url(), "https://[::1]:1");
     }
 }

@@ -165,10 +165,7 @@ impl Stm {
             // The member lags behind the one that served the first read. It serves a linearizable read when it
             // has the revision.
             Err(error) if error.kind() == Some(ErrorKind::FutureRev) => {
-                let linearizable = RangeRequest {
-                    serializable: false,
-                    ..request
-                };
+                let linearizable = RangeRequest { serializable: false, ..request };
                 self.client.range(linearizable).await?
             }
             response => response?,
@@ -187,10 +184,7 @@ impl Stm {
             return Ok(());
         }
         let success = keys.iter().map(|key| op(Request::RequestRange(get(key.clone()))));
-        let txn = TxnRequest {
-            success: success.collect(),
-            ..TxnRequest::default()
-        };
+        let txn = TxnRequest { success: success.collect(), ..TxnRequest::default() };
         let response = self.client.repeatable_txn(txn).await?;
         self.prefetch(keys, response);
         Ok(())
@@ -213,10 +207,7 @@ impl Stm {
         let txn = TxnRequest {
             compare: self.conditions(),
             success: self.operations(),
-            failure: keys
-                .iter()
-                .map(|key| op(Request::RequestRange(get(key.clone()))))
-                .collect(),
+            failure: keys.iter().map(|key| op(Request::RequestRange(get(key.clone())))).collect(),
         };
         let response = self.client.txn(txn).await?;
         if response.succeeded {

@@ -25,10 +25,7 @@ impl Client {
             .filter(|member| !member.name.is_empty() && !member.is_learner);
         let endpoints: Vec<String> = members.flat_map(|member| member.client_ur_ls).collect();
         if endpoints != self.endpoints() {
-            info!(
-                endpoints = endpoints.join(","),
-                "members of the cluster have changed"
-            );
+            info!(endpoints = endpoints.join(","), "members of the cluster have changed");
         }
         self.set_endpoints(&endpoints)
     }
@@ -47,12 +44,7 @@ async fn sync_periodically(core: Weak<Core>, interval: Duration) {
         let Some(core) = core.upgrade() else {
             return;
         };
-        let client = Client {
-            core,
-            timeout: None,
-            requires_leader: false,
-            token: None,
-        };
+        let client = Client { core, timeout: None, requires_leader: false, token: None };
         match timeout(SYNC_TIMEOUT, client.sync()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => info!(%error, "cannot update the member list"),

@@ -47,10 +47,7 @@ impl HttpProxy {
             return None;
         }
         let to = dialer::join_host_port(host, port);
-        let matcher = Matcher::builder()
-            .https(self.url.as_str())
-            .no(self.exceptions_at(port))
-            .build();
+        let matcher = Matcher::builder().https(self.url.as_str()).no(self.exceptions_at(port)).build();
         let uri: Uri = format!("https://{to}").parse().ok()?;
         let proxy = matcher.intercept(&uri)?;
         Some(Tunnel { proxy, to })
@@ -73,12 +70,7 @@ impl HttpProxy {
 /// Leaves out the user and the password in the proxy's URL.
 impl fmt::Debug for HttpProxy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "HttpProxy({:?}, but for {:?})",
-            without_user(&self.url),
-            self.exceptions
-        )
+        write!(f, "HttpProxy({:?}, but for {:?})", without_user(&self.url), self.exceptions)
     }
 }
 
@@ -104,9 +96,7 @@ impl Tunnel {
         let (host, port) = dialer::split_host_port(&self.proxy())
             .map(|(host, port)| (host.to_owned(), port))
             .unwrap_or_default();
-        let socket = dialer::connect(&host, port)
-            .await
-            .map_err(|error| error.to_string())?;
+        let socket = dialer::connect(&host, port).await.map_err(|error| error.to_string())?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(socket)).await.map_err(said)?;
         tasks::spawn(async move {
             let _ = connection.with_upgrades().await;
@@ -158,11 +148,7 @@ mod tests {
         }
         let at_another_port = proxy("http://proxy:3128", exceptions).tunnel("other", 2380);
         assert!(at_another_port.is_some());
-        assert!(
-            proxy("http://proxy:3128", "*")
-                .tunnel("members.example", 2379)
-                .is_none()
-        );
+        assert!(proxy("http://proxy:3128", "*").tunnel("members.example", 2379).is_none());
         assert!(proxy("", "").tunnel("members.example", 2379).is_none());
     }
 

@@ -115,13 +115,7 @@ impl Client {
             }
         };
         let created = created.await.unwrap_or(Err(Error::Closed))?;
-        Ok(Watcher {
-            created,
-            events: receiver,
-            id,
-            hub,
-            is_over: false,
-        })
+        Ok(Watcher { created, events: receiver, id, hub, is_over: false })
     }
 
     fn hub(&self) -> mpsc::Sender<Command> {
@@ -331,8 +325,7 @@ impl Hub {
     fn cancel(&mut self, watch_id: i64) {
         self.by_watch_id.remove(&watch_id);
         let cancel = WatchCancelRequest { watch_id };
-        self.unsent
-            .push_back(request(RequestUnion::CancelRequest(cancel)));
+        self.unsent.push_back(request(RequestUnion::CancelRequest(cancel)));
     }
 
     /// Processes a response. An error ends the stream for all watchers.
@@ -519,9 +512,7 @@ fn half_read(id: u64, events: mpsc::Sender<Event>) -> BoxFuture<'static, u64> {
 }
 
 fn request(union: RequestUnion) -> WatchRequest {
-    WatchRequest {
-        request_union: Some(union),
-    }
+    WatchRequest { request_union: Some(union) }
 }
 
 fn revision(response: &WatchResponse) -> i64 {
@@ -532,9 +523,7 @@ fn revision(response: &WatchResponse) -> i64 {
 fn cancel_error(response: WatchResponse) -> Error {
     match (response.compact_revision, parse_status(&response.cancel_reason)) {
         (0, Some(error)) => error,
-        (0, None) => Error::WatchCanceled {
-            reason: response.cancel_reason,
-        },
+        (0, None) => Error::WatchCanceled { reason: response.cancel_reason },
         (revision, _) => Error::Compacted { revision },
     }
 }
@@ -543,13 +532,8 @@ fn cancel_error(response: WatchResponse) -> Error {
 /// servers put into a field of the response.
 fn parse_status(text: &str) -> Option<Error> {
     let (code, message) = text.strip_prefix("rpc error: code = ")?.split_once(" desc = ")?;
-    let code = (0..=16)
-        .map(tonic::Code::from_i32)
-        .find(|known| format!("{known:?}") == code)?;
-    Some(Error::Server {
-        code,
-        message: message.to_owned(),
-    })
+    let code = (0..=16).map(tonic::Code::from_i32).find(|known| format!("{known:?}") == code)?;
+    Some(Error::Server { code, message: message.to_owned() })
 }
 
 fn pause(failures: u32) -> Duration {
@@ -578,10 +562,7 @@ mod tests {
             }
         );
         let reason = "mvcc: watcher range is empty".to_owned();
-        assert_eq!(
-            cancel_error(response(&reason, 0)),
-            Error::WatchCanceled { reason }
-        );
+        assert_eq!(cancel_error(response(&reason, 0)), Error::WatchCanceled { reason });
         assert_eq!(cancel_error(response("", 7)), Error::Compacted { revision: 7 });
     }
 
@@ -614,10 +595,7 @@ mod tests {
             }),
             fragment,
             events: vec![Event {
-                kv: Some(KeyValue {
-                    mod_revision,
-                    ..KeyValue::default()
-                }),
+                kv: Some(KeyValue { mod_revision, ..KeyValue::default() }),
                 ..Event::default()
             }],
             ..WatchResponse::default()

@@ -51,12 +51,7 @@ pub struct Acceptors {
 impl Acceptors {
     /// Connections will run on `runtimes`. Those of [`Port::Client`] count their load in `client_loads`, if any.
     pub fn new(runtimes: Arc<ConnectionRuntimes>, limits: Limits, client_loads: Option<ClientLoads>) -> Self {
-        Acceptors {
-            runtimes,
-            limits: Arc::new(limits),
-            stopping: watch::channel(false).0,
-            client_loads,
-        }
+        Acceptors { runtimes, limits: Arc::new(limits), stopping: watch::channel(false).0, client_loads }
     }
 
     /// Starts the accept loop of a listener. `url` names it in the log.
@@ -90,10 +85,7 @@ impl Acceptors {
     /// after a timeout.
     pub async fn stop(self) {
         self.stopping.send_replace(true);
-        if timeout(self.limits.shutdown_timeout, self.stopping.closed())
-            .await
-            .is_err()
-        {
+        if timeout(self.limits.shutdown_timeout, self.stopping.closed()).await.is_err() {
             tracing::debug!("some client connections were not closed in time");
         }
     }
@@ -121,10 +113,7 @@ pub struct ConnectionLimit {
 impl ConnectionLimit {
     pub fn new(max: usize) -> Self {
         let max = max.min(Semaphore::MAX_PERMITS);
-        ConnectionLimit {
-            permits: Arc::new(Semaphore::new(max)),
-            address_limit: AddressLimit::new(max),
-        }
+        ConnectionLimit { permits: Arc::new(Semaphore::new(max)), address_limit: AddressLimit::new(max) }
     }
 }
 
@@ -164,10 +153,7 @@ impl Acceptor {
             let Some(address_permit) = self.connection_limit.address_limit.acquire(from.ip()) else {
                 continue;
             };
-            let permits = ConnectionPermits {
-                _permit: permit,
-                _address_permit: Some(address_permit),
-            };
+            let permits = ConnectionPermits { _permit: permit, _address_permit: Some(address_permit) };
             self.spawn_connection(permits, stream.into_std(), Some(from), TcpStream::from_std);
         }
         Ok(())
@@ -176,10 +162,7 @@ impl Acceptor {
     async fn accept_unix(&mut self, listener: std::os::unix::net::UnixListener) -> io::Result<()> {
         let listener = UnixListener::from_std(listener)?;
         while let Some(((stream, _), permit)) = self.accept_next(|| listener.accept()).await {
-            let permits = ConnectionPermits {
-                _permit: permit,
-                _address_permit: None,
-            };
+            let permits = ConnectionPermits { _permit: permit, _address_permit: None };
             self.spawn_connection(permits, stream.into_std(), None, UnixStream::from_std);
         }
         Ok(())
@@ -195,10 +178,7 @@ impl Acceptor {
                 limits::CONNECTIONS.reached(None);
             }
             let accepted = async {
-                let permit = Arc::clone(&self.connection_limit.permits)
-                    .acquire_owned()
-                    .await
-                    .ok()?;
+                let permit = Arc::clone(&self.connection_limit.permits).acquire_owned().await.ok()?;
                 Some((accept().await, permit))
             };
             let (result, permit) = tokio::select! {
@@ -246,9 +226,7 @@ impl Acceptor {
             service.set_local_address(socket.local_address());
             let client = |tls: Option<TlsClient>| Client {
                 address,
-                load: client_loads
-                    .as_ref()
-                    .map(|loads| loads.open(address, tls.as_ref())),
+                load: client_loads.as_ref().map(|loads| loads.open(address, tls.as_ref())),
                 tls,
                 ..Client::default()
             };
@@ -273,10 +251,8 @@ impl Acceptor {
                         common_name: certificate.common_name().map(Arc::from),
                         selected_http2: socket.get_ref().1.alpn_protocol() == Some(b"h2"),
                     };
-                    let client = Client {
-                        may_stay_unused: certificate.certificate.is_some(),
-                        ..client(Some(tls))
-                    };
+                    let client =
+                        Client { may_stay_unused: certificate.certificate.is_some(), ..client(Some(tls)) };
                     serve_connection(socket, client, service, &limits, guard).await;
                 }
                 Ok(Err(error)) => log_rejection(port, from, &error),
@@ -360,31 +336,17 @@ fn log_rejection(port: Port, from: Option<SocketAddr>, error: &io::Error) {
     let text = tls::describe(error);
     match (error.kind(), port) {
         (io::ErrorKind::UnexpectedEof, Port::Peer) => {
-            tracing::debug!(
-                "remote-addr" = from,
-                error = text,
-                "rejected connection on peer endpoint"
-            );
+            tracing::debug!("remote-addr" = from, error = text, "rejected connection on peer endpoint");
         }
         (io::ErrorKind::UnexpectedEof, _) => {
-            tracing::debug!(
-                "remote-addr" = from,
-                error = text,
-                "rejected connection on client endpoint"
-            );
+            tracing::debug!("remote-addr" = from, error = text, "rejected connection on client endpoint");
         }
         (_, Port::Peer) => {
-            tracing::warn!(
-                "remote-addr" = from,
-                error = text,
-                "rejected connection on peer endpoint"
-            );
+            tracing::warn!("remote-addr" = from, error = text, "rejected connection on peer endpoint");
         }
-        (_, _) => tracing::warn!(
-            "remote-addr" = from,
-            error = text,
-            "rejected connection on client endpoint"
-        ),
+        (_, _) => {
+            tracing::warn!("remote-addr" = from, error = text, "rejected connection on client endpoint")
+        }
     }
 }
 
@@ -415,21 +377,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = |name| dir.path().join(name);
         let hosts: Vec<_> = (0..500).map(|n| format!("node-{n}.cluster.example")).collect();
-        let template = Template {
-            hosts: hosts.clone(),
-            ..Template::new("node", 1)
-        };
+        let template = Template { hosts: hosts.clone(), ..Template::new("node", 1) };
         let authority = Authority::new("ca").unwrap();
         certificates::write(&path("ca"), authority.pem()).unwrap();
-        authority
-            .sign(&template)
-            .unwrap()
-            .write(dir.path(), "node")
-            .unwrap();
-        let identity = Identity {
-            cert: path("node.pem"),
-            key: path("node.key"),
-        };
+        authority.sign(&template).unwrap().write(dir.path(), "node").unwrap();
+        let identity = Identity { cert: path("node.pem"), key: path("node.key") };
         let settings = Settings {
             identity: Some(identity.clone()),
             trust: Trust::Authorities(path("ca")),

@@ -45,10 +45,7 @@ impl AddressLimit {
             return None;
         }
         *known += 1;
-        Some(AddressPermit {
-            limit: self.clone(),
-            address,
-        })
+        Some(AddressPermit { limit: self.clone(), address })
     }
 }
 
@@ -82,10 +79,7 @@ mod tests {
         assert!(limit.acquire(one).is_none());
         assert!(limit.acquire(other).is_some());
         drop(permits);
-        assert!(
-            limit.connections.lock().is_empty(),
-            "addresses without connections are removed"
-        );
+        assert!(limit.connections.lock().is_empty(), "addresses without connections are removed");
         assert!(limit.acquire(one).is_some());
     }
 

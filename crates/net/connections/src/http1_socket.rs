@@ -20,11 +20,7 @@ pub struct Http1Socket<S> {
 impl<S: AsyncRead + Unpin> Http1Socket<S> {
     /// The connection ends if the socket accepts no data within `write_timeout`.
     pub fn new(socket: S, write_timeout: Duration, half_close: HalfClose) -> Self {
-        Http1Socket {
-            socket: TimedSocket::new(socket, write_timeout),
-            half_close,
-            ahead: None,
-        }
+        Http1Socket { socket: TimedSocket::new(socket, write_timeout), half_close, ahead: None }
     }
 
     /// Checks whether the client has closed its side. While a response is being made, nothing else

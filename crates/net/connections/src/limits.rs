@@ -66,10 +66,8 @@ pub(super) static CONNECTIONS: Limit = Limit::new(
     "new ones wait; close unused ones, or raise the limit of open files (LimitNOFILE)",
 );
 /// The time limit of a TLS handshake.
-pub(super) static HANDSHAKE: Limit = Limit::new(
-    "TLS handshake",
-    "check the network, and the load of client and server",
-);
+pub(super) static HANDSHAKE: Limit =
+    Limit::new("TLS handshake", "check the network, and the load of client and server");
 pub(super) static STREAMS: Limit = Limit::new(
     "streams of a connection",
     "further calls of this client wait; close unused watchers, or raise --max-concurrent-streams (0 is no limit)",
@@ -79,10 +77,8 @@ pub(super) static FRAMES: Limit = Limit::new(
     "have the client ping and cancel less often; --log-level=debug shows the kind of frames",
 );
 pub(super) static HEADERS: Limit = Limit::new("request headers", "send a shorter token, or less metadata");
-pub(super) static STALLED_REQUEST: Limit = Limit::new(
-    "a request that makes no progress",
-    "check the network, and whether the client hangs",
-);
+pub(super) static STALLED_REQUEST: Limit =
+    Limit::new("a request that makes no progress", "check the network, and whether the client hangs");
 pub(super) static STALLED_RESPONSE: Limit = Limit::new(
     "a response over HTTP/2 that its client does not read",
     "have the client read on; save a backup to a file before a slow program gets it",
@@ -95,17 +91,12 @@ pub(super) static REQUEST_MEMORY: Limit = Limit::new(
     "memory of requests",
     "have clients send fewer large requests at once, or raise the memory limit",
 );
-pub(super) static MESSAGE: Limit = Limit::new(
-    "gRPC message",
-    "have the client send smaller ones, or raise --max-request-bytes",
-);
+pub(super) static MESSAGE: Limit =
+    Limit::new("gRPC message", "have the client send smaller ones, or raise --max-request-bytes");
 
 /// Logs headers or trailers that refuse a gRPC message for its size, in the words of grpc-go or of tonic.
 pub(crate) fn log_oversized_message(response: &http::HeaderMap) {
-    let texts = [
-        "grpc: received message",
-        "Error, decoded message length too large",
-    ];
+    let texts = ["grpc: received message", "Error, decoded message length too large"];
     // A success has no text, and its status need not be parsed.
     if response.contains_key(tonic::Status::GRPC_MESSAGE)
         && let Some(status) = tonic::Status::from_header_map(response)
@@ -168,13 +159,7 @@ impl Limits {
 /// Raises the limit of open files as far as the system allows, and returns it.
 pub fn raise_file_limit() -> u64 {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let raised = setrlimit(
-        Resource::Nofile,
-        Rlimit {
-            current: maximum,
-            maximum,
-        },
-    );
+    let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     let limit = if raised.is_ok() { maximum } else { current };
     limit.unwrap_or(u64::MAX)
 }

@@ -69,10 +69,7 @@ pub struct BodySender(Arc<Mutex<Received>>);
 impl BodySender {
     /// Creates a body for a call with this waker.
     pub fn new(call: Waker) -> (Self, Http2Body) {
-        let received = Arc::new(Mutex::new(Received {
-            call: Some(call),
-            ..Received::default()
-        }));
+        let received = Arc::new(Mutex::new(Received { call: Some(call), ..Received::default() }));
         (BodySender(Arc::clone(&received)), Http2Body(received))
     }
 

@@ -33,14 +33,8 @@ struct Progress {
 
 impl Uploads {
     pub fn new(timeout: Duration) -> Self {
-        let progress = Progress {
-            latest: Instant::now(),
-            bytes_since: 0,
-        };
-        Uploads {
-            timeout,
-            progress: Arc::new(Mutex::new(progress)),
-        }
+        let progress = Progress { latest: Instant::now(), bytes_since: 0 };
+        Uploads { timeout, progress: Arc::new(Mutex::new(progress)) }
     }
 
     /// Counts data for which the server has waited.
@@ -76,12 +70,7 @@ pub struct RequestBody {
 
 impl RequestBody {
     pub fn new(body: NetworkBody, uploads: &Uploads, may_pause: bool) -> Self {
-        RequestBody {
-            body,
-            may_pause,
-            uploads: uploads.clone(),
-            waiting: None,
-        }
+        RequestBody { body, may_pause, uploads: uploads.clone(), waiting: None }
     }
 
     fn has_stalled(&mut self, context: &mut Context<'_>) -> bool {

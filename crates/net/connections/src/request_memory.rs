@@ -68,10 +68,7 @@ impl RequestMemory {
             return Ok(permit);
         }
         let held = units(decoder.waiting_bytes() as u64);
-        let _place = self
-            .free_for_waiting
-            .try_acquire_many(held)
-            .map_err(|_| self.refuse())?;
+        let _place = self.free_for_waiting.try_acquire_many(held).map_err(|_| self.refuse())?;
         REQUEST_MEMORY.delays();
         let acquiring = Arc::clone(&self.free).acquire_many_owned(needed);
         let acquired = tokio::time::timeout(TIMEOUT, acquiring).await;
@@ -131,11 +128,7 @@ enum State {
 
 impl Share {
     pub fn new(memory: &Arc<RequestMemory>, decoder: Decoder) -> Self {
-        Share {
-            memory: Arc::clone(memory),
-            decoder,
-            state: Mutex::new(State::Arriving(None)),
-        }
+        Share { memory: Arc::clone(memory), decoder, state: Mutex::new(State::Arriving(None)) }
     }
 
     /// Waits until more may be read of a request of at most `size` bytes, of which `arrived` take memory so
@@ -189,11 +182,7 @@ mod tests {
     const BYTES: usize = 2 * UNCOUNTED_BYTES_MAX;
 
     fn shares<const N: usize>() -> [Share; N] {
-        let memory = Arc::new(RequestMemory::new(
-            BYTES as u64,
-            BYTES as u64,
-            Status::unknown("full"),
-        ));
+        let memory = Arc::new(RequestMemory::new(BYTES as u64, BYTES as u64, Status::unknown("full")));
         std::array::from_fn(|_| Share::new(&memory, Decoder::Direct))
     }
 

@@ -54,25 +54,13 @@ impl ConnectionRuntimes {
         let runtimes = (0..ordinary + for_large_responses)
             .map(|number| ConnectionRuntime::start(number, on_idle))
             .collect::<io::Result<_>>()?;
-        Ok(ConnectionRuntimes {
-            runtimes,
-            ordinary,
-            next: AtomicUsize::new(0),
-        })
+        Ok(ConnectionRuntimes { runtimes, ordinary, next: AtomicUsize::new(0) })
     }
 
     /// Serves all connections on the caller's runtime, which continues when this is dropped.
     pub fn current() -> Self {
-        let runtime = ConnectionRuntime {
-            handle: Handle::current(),
-            stop: None,
-            thread: None,
-        };
-        ConnectionRuntimes {
-            runtimes: vec![runtime],
-            ordinary: 1,
-            next: AtomicUsize::new(0),
-        }
+        let runtime = ConnectionRuntime { handle: Handle::current(), stop: None, thread: None };
+        ConnectionRuntimes { runtimes: vec![runtime], ordinary: 1, next: AtomicUsize::new(0) }
     }
 
     /// The number of cores that this process may use.
@@ -171,16 +159,10 @@ impl ConnectionRuntime {
             .build()?;
         let handle = runtime.handle().clone();
         let (stop, stopped) = oneshot::channel();
-        let thread = std::thread::Builder::new()
-            .name(format!("connections-{number}"))
-            .spawn(move || {
-                let _ = runtime.block_on(stopped);
-            })?;
-        Ok(ConnectionRuntime {
-            handle,
-            stop: Some(stop),
-            thread: Some(thread),
-        })
+        let thread = std::thread::Builder::new().name(format!("connections-{number}")).spawn(move || {
+            let _ = runtime.block_on(stopped);
+        })?;
+        Ok(ConnectionRuntime { handle, stop: Some(stop), thread: Some(thread) })
     }
 }
 

@@ -53,16 +53,9 @@ async fn serve(
     mut guard: ConnectionGuard,
 ) {
     let may_stay_unused = client.may_stay_unused || limits.allows_unused_connections;
-    let timeout = if may_stay_unused {
-        limits.request_head_timeout
-    } else {
-        limits.first_request_timeout
-    };
+    let timeout = if may_stay_unused { limits.request_head_timeout } else { limits.first_request_timeout };
     let deadline = Instant::now() + timeout;
-    let mut socket = CountedSocket {
-        socket,
-        load: client.load.clone(),
-    };
+    let mut socket = CountedSocket { socket, load: client.load.clone() };
     let uploads = Uploads::new(limits.stall_timeout);
 
     let is_out_of_service = service.is_out_of_service();
@@ -86,15 +79,8 @@ async fn serve(
         // gRPC clients connect before they have a call, and may keep spare connections.
         let deadline = Some(deadline).filter(|_| !may_stay_unused);
         let (address, has_request) = (client.address, Arc::default());
-        let mut connection = Http2Connection::new(
-            socket,
-            read,
-            limits,
-            service,
-            client,
-            uploads,
-            Arc::clone(&has_request),
-        );
+        let mut connection =
+            Http2Connection::new(socket, read, limits, service, client, uploads, Arc::clone(&has_request));
         return serve_http2(&mut connection, address, &has_request, limits, guard, deadline).await;
     }
     if client.tls.as_ref().is_some_and(|tls| tls.selected_http2) {
@@ -147,9 +133,7 @@ async fn serve_http1(
     let (has_request, mut guard) = (Arc::clone(&service.has_request), service.guard.clone());
     let half_close = service.half_close.clone();
     let socket = Http1Socket::new(socket, limits.stall_timeout, half_close);
-    let connection = limits
-        .http1_builder(&*service.service)
-        .serve_connection(TokioIo::new(socket), service);
+    let connection = limits.http1_builder(&*service.service).serve_connection(TokioIo::new(socket), service);
     let mut connection = pin!(connection.with_upgrades());
     let close_timeout = limits.first_request_timeout / CLOSE_TIMEOUT_DIVISOR;
     let remaining_time = tokio::select! {
@@ -173,10 +157,7 @@ async fn serve_http1(
 /// Logs at level debug only, because healthy clients open spare connections, and connect again when they have a request.
 fn log_unused(address: Option<ClientAddress>) {
     let address = address.map(|address| address.0.to_string());
-    tracing::debug!(
-        "remote-addr" = address,
-        "closed a connection that had no request in time"
-    );
+    tracing::debug!("remote-addr" = address, "closed a connection that had no request in time");
 }
 
 /// Returns at the deadline for the first request, if there was none.
@@ -194,10 +175,7 @@ async fn no_request(has_request: &AtomicBool, address: Option<ClientAddress>, de
 /// that the client may not read any more.
 fn log_revoked(address: Option<ClientAddress>) {
     let from = address.map_or_else(|| "@".to_owned(), |address| address.0.to_string());
-    tracing::info!(
-        "remote-addr" = from,
-        "closed a connection: its certificate is revoked"
-    );
+    tracing::info!("remote-addr" = from, "closed a connection: its certificate is revoked");
 }
 
 type HyperResult = Result<Response<ResponseBody>, Infallible>;

@@ -60,17 +60,11 @@ impl ResponseBody {
     }
 
     pub fn stream(body: impl Body<Data = Bytes, Error = Status> + Send + 'static) -> Self {
-        ResponseBody {
-            body: UnsyncBoxBody::new(body),
-            is_grpc: false,
-        }
+        ResponseBody { body: UnsyncBoxBody::new(body), is_grpc: false }
     }
 
     pub fn grpc(body: impl Body<Data = Bytes, Error = Status> + Send + 'static) -> Self {
-        ResponseBody {
-            is_grpc: true,
-            ..ResponseBody::stream(body)
-        }
+        ResponseBody { is_grpc: true, ..ResponseBody::stream(body) }
     }
 }
 

@@ -55,10 +55,7 @@ pub struct TlsAcceptor {
 impl Security {
     /// Combines the settings of two URLs with the same address.
     pub fn and(self, other: Security) -> Self {
-        Security {
-            plain: self.plain || other.plain,
-            tls: self.tls.or(other.tls),
-        }
+        Security { plain: self.plain || other.plain, tls: self.tls.or(other.tls) }
     }
 }
 
@@ -150,11 +147,7 @@ fn listen(address: SocketAddr, reuse_port: bool) -> io::Result<BoundSocket> {
     // Some sandboxes lack this option.
     #[cfg(target_os = "linux")]
     let _ = socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
-    socket.set_tcp_keepalive(
-        &TcpKeepalive::new()
-            .with_time(TCP_KEEPALIVE)
-            .with_interval(TCP_KEEPALIVE),
-    )?;
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(TCP_KEEPALIVE).with_interval(TCP_KEEPALIVE))?;
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;

@@ -9,10 +9,8 @@ use logging::Limit;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-static BLOCKED_SOCKET: Limit = Limit::new(
-    "a socket that accepts no data",
-    "check the network, and whether the client hangs",
-);
+static BLOCKED_SOCKET: Limit =
+    Limit::new("a socket that accepts no data", "check the network, and whether the client hangs");
 
 /// A socket whose writes fail when it has accepted nothing for a time.
 pub struct TimedSocket<S> {
@@ -24,11 +22,7 @@ pub struct TimedSocket<S> {
 
 impl<S> TimedSocket<S> {
     pub fn new(socket: S, timeout: Duration) -> Self {
-        TimedSocket {
-            socket,
-            timeout,
-            timer: None,
-        }
+        TimedSocket { socket, timeout, timer: None }
     }
 
     /// Whether the last write has to wait.

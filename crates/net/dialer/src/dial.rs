@@ -34,9 +34,7 @@ pub fn connect_any(from: Option<IpAddr>, addresses: &[SocketAddr]) -> BoxFuture<
             .filter(|to| from.is_none_or(|from| from.is_ipv4() == to.is_ipv4()))
             .collect();
         let attempts = alternate(usable).into_iter().map(|to| connect_one(from, to));
-        race(attempts, HEAD_START)
-            .await
-            .unwrap_or_else(|| Err(io::ErrorKind::AddrNotAvailable.into()))
+        race(attempts, HEAD_START).await.unwrap_or_else(|| Err(io::ErrorKind::AddrNotAvailable.into()))
     })
 }
 
@@ -55,9 +53,8 @@ async fn connect_one(from: Option<IpAddr>, to: SocketAddr) -> io::Result<TcpStre
 /// Alternates between the families, beginning with that of the first address. Each family keeps its order.
 fn alternate(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let first_is_v4 = addresses.first().is_some_and(SocketAddr::is_ipv4);
-    let (first, second): (Vec<_>, Vec<_>) = addresses
-        .into_iter()
-        .partition(|address| address.is_ipv4() == first_is_v4);
+    let (first, second): (Vec<_>, Vec<_>) =
+        addresses.into_iter().partition(|address| address.is_ipv4() == first_is_v4);
     let mut second = second.into_iter();
     let mut mixed = Vec::new();
     for address in first {
@@ -111,11 +108,7 @@ mod tests {
         let race =
             async |attempts: &[Result<i32, i32>]| race(attempts.iter().copied().map(ready), long).await;
         assert_eq!(race(&[Err(1), Ok(2), Ok(3)]).await, Some(Ok(2)));
-        assert_eq!(
-            race(&[Err(1), Err(2)]).await,
-            Some(Err(1)),
-            "the first failure is told"
-        );
+        assert_eq!(race(&[Err(1), Err(2)]).await, Some(Err(1)), "the first failure is told");
         assert_eq!(race(&[]).await, None);
     }
 
@@ -161,14 +154,8 @@ mod tests {
         let addresses =
             |texts: &[&str]| -> Vec<SocketAddr> { texts.iter().map(|text| text.parse().unwrap()).collect() };
         for (found, tried) in [
-            (
-                &["[::1]:1", "[::2]:1", "1.1.1.1:1"][..],
-                &["[::1]:1", "1.1.1.1:1", "[::2]:1"][..],
-            ),
-            (
-                &["1.1.1.1:1", "[::1]:1", "[::2]:1"],
-                &["1.1.1.1:1", "[::1]:1", "[::2]:1"],
-            ),
+            (&["[::1]:1", "[::2]:1", "1.1.1.1:1"][..], &["[::1]:1", "1.1.1.1:1", "[::2]:1"][..]),
+            (&["1.1.1.1:1", "[::1]:1", "[::2]:1"], &["1.1.1.1:1", "[::1]:1", "[::2]:1"]),
             (&["1.1.1.1:1", "2.2.2.2:1"], &["1.1.1.1:1", "2.2.2.2:1"]),
             (&[], &[]),
         ] {

@@ -70,11 +70,8 @@ impl Dns {
 
     /// Returns the names of an address, without the dots at their ends.
     pub async fn names(&self, address: IpAddr) -> Result<Vec<String>, NameError> {
-        let names: Vec<_> = self
-            .entries()
-            .filter(|(ip, _)| *ip == address)
-            .map(|(_, name)| without_dot(name))
-            .collect();
+        let names: Vec<_> =
+            self.entries().filter(|(ip, _)| *ip == address).map(|(_, name)| without_dot(name)).collect();
         if names.is_empty() && address.is_loopback() {
             return Ok(vec!["localhost".into()]);
         }
@@ -86,10 +83,7 @@ impl Dns {
             Record::Name(name) => Some(name),
             _ => None,
         };
-        or_else(
-            records.map(|records| records.into_iter().filter_map(name).collect()),
-            names,
-        )
+        or_else(records.map(|records| records.into_iter().filter_map(name).collect()), names)
     }
 
     /// Looks up the servers of a service such as `_etcd-client._tcp.example.com`. Their order has no meaning.
@@ -145,9 +139,8 @@ impl Dns {
 
     async fn look_up_full_names(&self, name: &str, types: &[RecordType]) -> Result<Vec<Record>, NameError> {
         let mut problem = Problem::NoSuchHost;
-        let in_dns = self
-            .full_names(name)
-            .filter(|full| !NOT_IN_DNS.contains(&top_level_domain(full).as_str()));
+        let in_dns =
+            self.full_names(name).filter(|full| !NOT_IN_DNS.contains(&top_level_domain(full).as_str()));
         // A name that is invalid in the DNS has no records.
         for full in in_dns.filter_map(|full| Name::parse(&full)) {
             match self.records(&full, types).await {
@@ -156,20 +149,13 @@ impl Dns {
                 Err(_) => {}
             }
         }
-        Err(NameError {
-            name: name.to_owned(),
-            problem,
-        })
+        Err(NameError { name: name.to_owned(), problem })
     }
 
     /// The full names that a name may stand for, in the order in which to try them.
     fn full_names(&self, name: &str) -> impl Iterator<Item = String> {
         let (is_full, dots) = (name.ends_with('.'), name.matches('.').count());
-        let itself = if is_full {
-            name.to_owned()
-        } else {
-            format!("{name}.")
-        };
+        let itself = if is_full { name.to_owned() } else { format!("{name}.") };
         let search = if is_full { &[] } else { &self.search[..] };
         let mut names: Vec<_> = search.iter().map(|domain| format!("{itself}{domain}.")).collect();
         let place = if dots >= self.ndots { 0 } else { names.len() };
@@ -195,12 +181,7 @@ fn reverse_name(address: IpAddr) -> String {
         }
         IpAddr::V6(v6) => {
             let digits = format!("{:032x}", u128::from(v6));
-            digits
-                .chars()
-                .rev()
-                .flat_map(|digit| [digit, '.'])
-                .chain("ip6.arpa.".chars())
-                .collect()
+            digits.chars().rev().flat_map(|digit| [digit, '.']).chain("ip6.arpa.".chars()).collect()
         }
     }
 }

@@ -78,11 +78,7 @@ pub async fn addresses(host: &str, port: u16) -> Result<Vec<SocketAddr>, NameErr
 
 /// Chooses the address to listen on: the first one of IPv4 if there is any, as in Go.
 pub fn listen_address(addresses: &[SocketAddr]) -> Option<SocketAddr> {
-    addresses
-        .iter()
-        .find(|address| address.is_ipv4())
-        .or(addresses.first())
-        .copied()
+    addresses.iter().find(|address| address.is_ipv4()).or(addresses.first()).copied()
 }
 
 /// Splits `host:port`, and removes the brackets around an address.
@@ -97,10 +93,7 @@ pub fn split_host_port(authority: &str) -> Option<(&str, u16)> {
 
 /// Parses a host that is an address.
 fn parse_address(host: &str, port: u16) -> Option<SocketAddr> {
-    let host = host
-        .strip_prefix('[')
-        .and_then(|host| host.strip_suffix(']'))
-        .unwrap_or(host);
+    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     match host.split_once('%') {
         Some((ip, zone)) => Some(SocketAddrV6::new(ip.parse().ok()?, port, 0, interface_index(zone)?).into()),
         None => Some(SocketAddr::new(host.parse().ok()?, port)),
@@ -137,11 +130,7 @@ fn any_address(to: IpAddr) -> IpAddr {
 
 /// Writes `host:port`, with an IPv6 address in brackets.
 pub fn join_host_port(host: &str, port: u16) -> String {
-    if host.contains(':') {
-        format!("[{host}]:{port}")
-    } else {
-        format!("{host}:{port}")
-    }
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 #[cfg(test)]
@@ -159,15 +148,7 @@ mod tests {
         ] {
             assert_eq!(parse_address(host, 1), Some(address.parse().unwrap()), "{host}");
         }
-        for host in [
-            "localhost",
-            "",
-            "127.1",
-            "[127.0.0.1",
-            "127.0.0.1%lo",
-            "fe80::1%",
-            "fe80::1%none",
-        ] {
+        for host in ["localhost", "", "127.1", "[127.0.0.1", "127.0.0.1%lo", "fe80::1%", "fe80::1%none"] {
             assert_eq!(parse_address(host, 1), None, "{host}");
         }
     }

@@ -24,12 +24,7 @@ pub fn sort(addresses: &mut [IpAddr], source: impl Fn(IpAddr) -> Option<IpAddr>)
 fn rank(to: IpAddr, from: IpAddr) -> (bool, bool, Reverse<u8>, Scope) {
     let ((precedence, label), (_, own)) = (policy(to), policy(from));
     let scope = scope(to);
-    (
-        scope != self::scope(from),
-        label != own,
-        Reverse(precedence),
-        scope,
-    )
+    (scope != self::scope(from), label != own, Reverse(precedence), scope)
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -87,21 +82,12 @@ mod tests {
     #[test]
     fn order_matches_the_examples_of_rfc_6724() {
         for [first, second] in [
-            [
-                ("2001:db8:1::1", "2001:db8:1::2"),
-                ("198.51.100.121", "169.254.13.78"),
-            ],
+            [("2001:db8:1::1", "2001:db8:1::2"), ("198.51.100.121", "169.254.13.78")],
             [("198.51.100.121", "198.51.100.117"), ("2001:db8:1::1", "fe80::1")],
             [("2001:db8:1::1", "2001:db8:1::2"), ("10.1.2.3", "10.1.2.4")],
-            [
-                ("2002:c633:6401::1", "2002:c633:6401::2"),
-                ("2001:db8:1::1", "2002:c633:6401::2"),
-            ],
+            [("2002:c633:6401::1", "2002:c633:6401::2"), ("2001:db8:1::1", "2002:c633:6401::2")],
             [("fe80::1", "fe80::2"), ("2001:db8:1::1", "2001:db8:1::2")],
-            [
-                ("2001:db8:1::1", "2001:db8:1::2"),
-                ("2002:c633:6401::1", "2002:c633:6401::2"),
-            ],
+            [("2001:db8:1::1", "2001:db8:1::2"), ("2002:c633:6401::1", "2002:c633:6401::2")],
         ] {
             let expected = [first.0, second.0];
             assert_eq!(sorted(&[first, second]), expected);
@@ -115,20 +101,13 @@ mod tests {
             sorted(&[("2001:db8::1", "-"), ("10.0.0.1", "10.0.0.2"), ("::1", "-")]),
             ["10.0.0.1", "2001:db8::1", "::1"]
         );
-        assert_eq!(
-            sorted(&[("::1", "::1"), ("127.0.0.1", "127.0.0.1")]),
-            ["::1", "127.0.0.1"]
-        );
+        assert_eq!(sorted(&[("::1", "::1"), ("127.0.0.1", "127.0.0.1")]), ["::1", "127.0.0.1"]);
     }
 
     #[test]
     fn order_puts_private_ipv6_after_ipv4_and_is_stable() {
         assert_eq!(
-            sorted(&[
-                ("fd00::1", "fd00::2"),
-                ("10.0.0.9", "10.0.0.1"),
-                ("10.0.0.3", "10.0.0.1")
-            ]),
+            sorted(&[("fd00::1", "fd00::2"), ("10.0.0.9", "10.0.0.1"), ("10.0.0.3", "10.0.0.1")]),
             ["10.0.0.9", "10.0.0.3", "fd00::1"]
         );
     }

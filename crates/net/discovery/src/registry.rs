@@ -72,10 +72,7 @@ pub struct Registry {
 impl Registry {
     /// No members yet, of a cluster of this size.
     pub fn new(size: usize) -> Self {
-        Self {
-            size,
-            entries: Vec::new(),
-        }
+        Self { size, entries: Vec::new() }
     }
 
     /// The size of the cluster.
@@ -96,9 +93,7 @@ impl Registry {
         if self.entries.iter().any(|known| known.key == entry.key) {
             return Err(Rejected::Duplicate);
         }
-        let place = self
-            .entries
-            .partition_point(|known| known.created <= entry.created);
+        let place = self.entries.partition_point(|known| known.created <= entry.created);
         self.entries.insert(place, entry);
         Ok(())
     }
@@ -120,10 +115,7 @@ impl Registry {
 
     /// The values of the cluster's members.
     pub fn members(&self) -> Vec<String> {
-        self.cluster_members()
-            .iter()
-            .map(|entry| entry.value.clone())
-            .collect()
+        self.cluster_members().iter().map(|entry| entry.value.clone()).collect()
     }
 }
 
@@ -132,11 +124,7 @@ mod tests {
     use super::*;
 
     fn entry(id: u64, value: &str, created: i64) -> Entry {
-        Entry {
-            key: member_key("t", MemberId(id)),
-            value: value.to_owned(),
-            created,
-        }
+        Entry { key: member_key("t", MemberId(id)), value: value.to_owned(), created }
     }
 
     fn registry(size: usize, entries: &[Entry]) -> Registry {
@@ -150,24 +138,15 @@ mod tests {
     #[test]
     fn registry_keys_are_those_of_etcd() {
         let token = "8A591FAB-1D72-41FA-BDF2-A27162FDA1E0";
-        assert_eq!(
-            size_key(token),
-            "/_etcd/registry/8A591FAB-1D72-41FA-BDF2-A27162FDA1E0/_config/size"
-        );
+        assert_eq!(size_key(token), "/_etcd/registry/8A591FAB-1D72-41FA-BDF2-A27162FDA1E0/_config/size");
         assert_eq!(members_prefix("fakeToken"), "/_etcd/registry/fakeToken/members");
-        assert_eq!(
-            member_key("fakeToken", MemberId(0xabc)),
-            "/_etcd/registry/fakeToken/members/abc"
-        );
+        assert_eq!(member_key("fakeToken", MemberId(0xabc)), "/_etcd/registry/fakeToken/members/abc");
     }
 
     #[test]
     fn registry_cleans_tokens_as_go_cleans_paths() {
         for (token, key) in [
-            (
-                "https://discovery.etcd.io/3e86",
-                "/_etcd/registry/https:/discovery.etcd.io/3e86/members",
-            ),
+            ("https://discovery.etcd.io/3e86", "/_etcd/registry/https:/discovery.etcd.io/3e86/members"),
             ("/a//b/", "/_etcd/registry/a/b/members"),
             ("a/./b/../c", "/_etcd/registry/a/c/members"),
             ("../../../x", "/x/members"),
@@ -181,16 +160,7 @@ mod tests {
     fn registry_size_is_a_positive_number() {
         assert_eq!(parse_size(b"3"), Some(3));
         assert_eq!(parse_size(b"+3"), Some(3));
-        let bad = [
-            "",
-            "0",
-            "-1",
-            "3\n",
-            " 3",
-            "three",
-            "9223372036854775808",
-            "\u{663}",
-        ];
+        let bad = ["", "0", "-1", "3\n", " 3", "three", "9223372036854775808", "\u{663}"];
         for bad in bad {
             assert_eq!(parse_size(bad.as_bytes()), None, "{bad:?}");
         }
@@ -219,9 +189,7 @@ mod tests {
     fn registry_rejects_members_beyond_cluster_size() {
         for size in 1..5 {
             for registered in 0..6_u64 {
-                let entries: Vec<_> = (0..registered)
-                    .map(|n| entry(n, "m=http://m:1", n as i64))
-                    .collect();
+                let entries: Vec<_> = (0..registered).map(|n| entry(n, "m=http://m:1", n as i64)).collect();
                 let registry = registry(size, &entries);
                 for seeker in 0..7_u64 {
                     let seeker = member_key("t", MemberId(seeker));
@@ -250,10 +218,7 @@ mod tests {
         let mut registry = registry(2, &[entry(1, "a=http://a:1", 7)]);
         // The event of a deleted key has no value.
         assert_eq!(registry.add(entry(2, "", 0)), Err(Rejected::Invalid));
-        assert_eq!(
-            registry.add(entry(1, "a=http://other:1", 7)),
-            Err(Rejected::Duplicate)
-        );
+        assert_eq!(registry.add(entry(1, "a=http://other:1", 7)), Err(Rejected::Duplicate));
         assert_eq!((registry.len(), registry.size()), (1, 2));
         assert_eq!(registry.members(), ["a=http://a:1"]);
     }

@@ -142,12 +142,7 @@ impl<'a> Service<'a> {
             .iter()
             .map(|text| endpoint(text, settings.tls.is_some()))
             .collect::<Result<Vec<_>, _>>()?;
-        Ok(Self {
-            settings,
-            endpoints,
-            endpoint_index: 0,
-            failures: 0,
-        })
+        Ok(Self { settings, endpoints, endpoint_index: 0, failures: 0 })
     }
 
     async fn join(&mut self, key: &str, own: &str) -> Result<Vec<String>, JoinError> {
@@ -173,10 +168,7 @@ impl<'a> Service<'a> {
         let token = &self.settings.token;
         let (size_key, prefix) = (size_key(token), members_prefix(token));
         let read = async |client: Client| {
-            let request = RangeRequest {
-                key: size_key.clone().into(),
-                ..RangeRequest::default()
-            };
+            let request = RangeRequest { key: size_key.clone().into(), ..RangeRequest::default() };
             let size = client.range(request).await?;
             let request = RangeRequest {
                 key: prefix.clone().into(),
@@ -208,11 +200,7 @@ impl<'a> Service<'a> {
             client.put(request).await
         };
         self.call_with_retries("register member itself", put).await?;
-        info!(
-            "memberKey" = key,
-            "memberInfo" = own,
-            "register member itself successfully"
-        );
+        info!("memberKey" = key, "memberInfo" = own, "register member itself successfully");
         Ok(())
     }
 
@@ -236,9 +224,9 @@ impl<'a> Service<'a> {
         while !registry.is_complete() {
             // The watcher would wait for its endpoint to return, while another one may serve.
             let next = match timeout(CONNECTION_CHECK_INTERVAL, watcher.next()).await {
-                Ok(events) => events
-                    .unwrap_or(Err(Error::Closed))
-                    .map(|events| add_members(registry, events)),
+                Ok(events) => {
+                    events.unwrap_or(Err(Error::Closed)).map(|events| add_members(registry, events))
+                }
                 Err(_) => client.reached().await.map_err(Error::Unreachable),
             };
             if next.is_err() {
@@ -280,14 +268,9 @@ impl<'a> Service<'a> {
 
     /// Makes a call at the current endpoint.
     async fn attempt<T>(&self, call: impl AsyncFn(Client) -> Result<T, Error>) -> Result<T, Failed> {
-        let time = self
-            .settings
-            .dial_timeout
-            .saturating_add(self.settings.request_timeout);
+        let time = self.settings.dial_timeout.saturating_add(self.settings.request_timeout);
         let work = async { call(self.connect().await?).await.map_err(Failed::Temporary) };
-        timeout(time, work)
-            .await
-            .unwrap_or(Err(Failed::Temporary(Error::Deadline(None))))
+        timeout(time, work).await.unwrap_or(Err(Failed::Temporary(Error::Deadline(None))))
     }
 
     /// Connects to the current endpoint, and authenticates if there are credentials.
@@ -295,17 +278,10 @@ impl<'a> Service<'a> {
         let settings = self.settings;
         let endpoint = &self.endpoints[self.endpoint_index % self.endpoints.len()];
         let (scheme, authority) = (endpoint.scheme_str().unwrap_or_default(), endpoint.authority());
-        let tls = settings
-            .tls
-            .clone()
-            .filter(|_| matches!(scheme, "https" | "unixs"));
+        let tls = settings.tls.clone().filter(|_| matches!(scheme, "https" | "unixs"));
         let credentials = settings.credentials.clone();
         let config = Config {
-            tls: tls.map(|Tls { identity, trust }| tls::Settings {
-                identity,
-                trust,
-                ..Default::default()
-            }),
+            tls: tls.map(|Tls { identity, trust }| tls::Settings { identity, trust, ..Default::default() }),
             user: credentials.map(|Credentials { user, password }| User::Password { name: user, password }),
             dial_timeout: settings.dial_timeout.saturating_add(settings.request_timeout),
             keep_alive_interval: settings.keepalive_interval,
@@ -313,26 +289,16 @@ impl<'a> Service<'a> {
             max_attempts: 1,
             ..Config::new(authority.map(|authority| format!("{scheme}://{authority}")))
         };
-        let client = Client::connect(config)
-            .await
-            .map_err(|error| match (error, &settings.credentials) {
-                (Error::Config(problem), _) => Failed::Permanent(JoinError::Tls(problem)),
-                (
-                    Error::Server {
-                        code: Code::InvalidArgument,
-                        message,
-                    },
-                    Some(credentials),
-                ) => Failed::Permanent(JoinError::Credentials {
-                    user: credentials.user.clone(),
-                    reason: message,
-                }),
-                (error, _) => Failed::Temporary(error),
-            })?;
+        let client = Client::connect(config).await.map_err(|error| match (error, &settings.credentials) {
+            (Error::Config(problem), _) => Failed::Permanent(JoinError::Tls(problem)),
+            (Error::Server { code: Code::InvalidArgument, message }, Some(credentials)) => {
+                Failed::Permanent(JoinError::Credentials { user: credentials.user.clone(), reason: message })
+            }
+            (error, _) => Failed::Temporary(error),
+        })?;
         let reached = timeout(settings.dial_timeout, client.reached()).await;
-        let reached = reached.map_or(Err(Error::Deadline(None)), |reached| {
-            reached.map_err(Error::Unreachable)
-        });
+        let reached =
+            reached.map_or(Err(Error::Deadline(None)), |reached| reached.map_err(Error::Unreachable));
         reached.map_err(Failed::Temporary)?;
         Ok(client)
     }
@@ -385,17 +351,9 @@ fn add_members(registry: &mut Registry, response: WatchResponse) {
 fn add_member(registry: &mut Registry, member: KeyValue) {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     let (key, value) = (text(&member.key), text(&member.value));
-    let entry = Entry {
-        key: key.clone(),
-        value: value.clone(),
-        created: member.create_revision,
-    };
+    let entry = Entry { key: key.clone(), value: value.clone(), created: member.create_revision };
     match registry.add(entry) {
-        Ok(()) => info!(
-            "memberKey" = key,
-            "memberInfo" = value,
-            "found peer from discovery service"
-        ),
+        Ok(()) => info!("memberKey" = key, "memberInfo" = value, "found peer from discovery service"),
         Err(reason) => warn!("memberKey" = key, "memberInfo" = value, "{reason}"),
     }
 }
@@ -430,10 +388,7 @@ mod tests {
 
     #[test]
     fn credentials_debug_output_hides_the_password() {
-        let credentials = Credentials {
-            user: "root".into(),
-            password: "s3cret".into(),
-        };
+        let credentials = Credentials { user: "root".into(), password: "s3cret".into() };
         assert!(!format!("{credentials:?}").contains("s3cret"));
     }
 }

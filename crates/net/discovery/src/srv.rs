@@ -138,10 +138,7 @@ async fn list(
         Ok(targets) => targets,
         Err(problem) => {
             let problem = format!("error querying DNS SRV records for _{service} {problem}");
-            return Listed {
-                problems: vec![problem],
-                ..Listed::default()
-            };
+            return Listed { problems: vec![problem], ..Listed::default() };
         }
     };
     // The priority is the first field that is compared.
@@ -166,11 +163,7 @@ fn name_members(
     let mut listed = Listed::default();
     let mut numbers = (0..).map(|number: u32| number.to_string());
     for (target, addresses) in targets {
-        let url = format!(
-            "{}://{}",
-            scheme.as_str(),
-            dialer::join_host_port(&target.host, target.port)
-        );
+        let url = format!("{}://{}", scheme.as_str(), dialer::join_host_port(&target.host, target.port));
         let own_scheme = addresses.map(|found| found.iter().find_map(|address| own.get(address)));
         let name = match own_scheme {
             Err(problem) => Err(problem.to_string()),
@@ -196,19 +189,13 @@ fn name_members(
 async fn own_addresses(dns: &Dns, advertised: &[PeerUrl]) -> Result<HashMap<SocketAddr, Scheme>, SrvError> {
     let mut own = HashMap::new();
     for url in advertised {
-        let addresses = dns
-            .addresses(&url.host, url.port)
-            .await
-            .map_err(SrvError::Advertised)?;
+        let addresses = dns.addresses(&url.host, url.port).await.map_err(SrvError::Advertised)?;
         own.extend(addresses.into_iter().map(|address| (address, url.scheme)));
     }
     Ok(own)
 }
 
 fn show(members: &[(String, String)]) -> String {
-    let pairs: Vec<String> = members
-        .iter()
-        .map(|(name, url)| format!("{name}={url}"))
-        .collect();
+    let pairs: Vec<String> = members.iter().map(|(name, url)| format!("{name}={url}")).collect();
     pairs.join(",")
 }

@@ -21,10 +21,7 @@ pub struct Deadline {
 
 impl Clone for Deadline {
     fn clone(&self) -> Self {
-        Deadline {
-            at: self.at,
-            timer: None,
-        }
+        Deadline { at: self.at, timer: None }
     }
 }
 
@@ -83,11 +80,7 @@ fn parse(text: &str) -> Result<Duration, String> {
         _ => return Err(format!("transport: timeout unit is not recognized: {text:?}")),
     };
     let digits = &text[..text.len() - 1];
-    match digits
-        .bytes()
-        .all(|byte| byte.is_ascii_digit())
-        .then(|| digits.parse())
-    {
+    match digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse()) {
         Some(Ok(count)) => Ok(unit(count)),
         _ => Err(format!("strconv.ParseUint: parsing {digits:?}: invalid syntax")),
     }
@@ -112,16 +105,10 @@ mod tests {
         for (text, problem) in [
             ("", "transport: timeout string is too short: \"\""),
             ("S", "transport: timeout string is too short: \"S\""),
-            (
-                "123456789S",
-                "transport: timeout string is too long: \"123456789S\"",
-            ),
+            ("123456789S", "transport: timeout string is too long: \"123456789S\""),
             ("10", "transport: timeout unit is not recognized: \"10\""),
             ("1s", "transport: timeout unit is not recognized: \"1s\""),
-            (
-                "1\u{e4}",
-                "transport: timeout unit is not recognized: \"1\u{e4}\"",
-            ),
+            ("1\u{e4}", "transport: timeout unit is not recognized: \"1\u{e4}\""),
             ("-1S", "strconv.ParseUint: parsing \"-1\": invalid syntax"),
             ("+1S", "strconv.ParseUint: parsing \"+1\": invalid syntax"),
             ("1.5S", "strconv.ParseUint: parsing \"1.5\": invalid syntax"),

@@ -28,15 +28,8 @@ pub enum Problem {
 pub fn decompress(message: &[u8], bytes_max: usize) -> Result<Vec<u8>, Problem> {
     let mut decompressed = Vec::new();
     let limit = (bytes_max as u64).saturating_add(1);
-    MultiGzDecoder::new(message)
-        .take(limit)
-        .read_to_end(&mut decompressed)
-        .map_err(Problem::Damaged)?;
-    if decompressed.len() > bytes_max {
-        Err(Problem::TooLarge)
-    } else {
-        Ok(decompressed)
-    }
+    MultiGzDecoder::new(message).take(limit).read_to_end(&mut decompressed).map_err(Problem::Damaged)?;
+    if decompressed.len() > bytes_max { Err(Problem::TooLarge) } else { Ok(decompressed) }
 }
 
 impl Problem {
@@ -63,18 +56,9 @@ mod tests {
         let compressed = compress(&message).unwrap();
         assert!(compressed.len() < message.len() / 10);
         assert_eq!(decompress(&compressed, message.len()).unwrap(), message);
-        assert!(matches!(
-            decompress(&compressed, message.len() - 1),
-            Err(Problem::TooLarge)
-        ));
-        assert!(matches!(
-            decompress(&compressed[..compressed.len() / 2], 1 << 20),
-            Err(Problem::Damaged(_))
-        ));
-        assert!(matches!(
-            decompress(b"no gzip", 1 << 20),
-            Err(Problem::Damaged(_))
-        ));
+        assert!(matches!(decompress(&compressed, message.len() - 1), Err(Problem::TooLarge)));
+        assert!(matches!(decompress(&compressed[..compressed.len() / 2], 1 << 20), Err(Problem::Damaged(_))));
+        assert!(matches!(decompress(b"no gzip", 1 << 20), Err(Problem::Damaged(_))));
     }
 
     #[test]

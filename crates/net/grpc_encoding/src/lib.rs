@@ -90,11 +90,7 @@ pub fn serve<B, F>(
     };
     let compresses_response = decompression.is_some();
     let request = request.map(|body| RequestBody::new(body, deadline.clone(), decompression));
-    Serving(State::Handled {
-        response: handler(request),
-        deadline,
-        compresses_response,
-    })
+    Serving(State::Handled { response: handler(request), deadline, compresses_response })
 }
 
 fn refused<F>(refusal: Response<Body>) -> Serving<F> {
@@ -120,11 +116,7 @@ pub struct Serving<F>(State<F>);
 
 enum State<F> {
     Refused(Option<Response<Body>>),
-    Handled {
-        response: F,
-        deadline: Option<Deadline>,
-        compresses_response: bool,
-    },
+    Handled { response: F, deadline: Option<Deadline>, compresses_response: bool },
 }
 
 impl<F> Future for Serving<F>
@@ -136,11 +128,9 @@ where
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let (response, deadline, compresses_response) = match &mut self.0 {
             State::Refused(refusal) => return Poll::Ready(Ok(refusal.take().unwrap_or_default())),
-            State::Handled {
-                response,
-                deadline,
-                compresses_response,
-            } => (response, deadline, *compresses_response),
+            State::Handled { response, deadline, compresses_response } => {
+                (response, deadline, *compresses_response)
+            }
         };
         let Poll::Ready(Ok(response)) = Pin::new(response).poll(context) else {
             let has_passed = deadline.as_mut().is_some_and(|deadline| deadline.poll(context));
@@ -168,9 +158,7 @@ fn finish(
         return response;
     }
     if compresses_response {
-        response
-            .headers_mut()
-            .insert(ENCODING, HeaderValue::from_static(GZIP));
+        response.headers_mut().insert(ENCODING, HeaderValue::from_static(GZIP));
     }
     let compression = compresses_response.then(Messages::compressing);
     response.map(|body| Body::new(ResponseBody::new(body, deadline, compression)))

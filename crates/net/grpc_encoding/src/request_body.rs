@@ -56,13 +56,7 @@ type BoxError = Box<dyn Error + Send + Sync>;
 
 impl<B> RequestBody<B> {
     pub(crate) fn new(body: B, deadline: Option<Deadline>, decompression: Option<Messages>) -> Self {
-        RequestBody {
-            body,
-            deadline,
-            decompression,
-            last: None,
-            memory: None,
-        }
+        RequestBody { body, deadline, decompression, last: None, memory: None }
     }
 
     /// Makes a call with one message wait before it reads or decompresses a large one.
@@ -70,12 +64,7 @@ impl<B> RequestBody<B> {
         if let Some(messages) = &mut self.decompression {
             messages.reserve = Some(reserve.clone());
         }
-        self.memory = Some(Memory {
-            reserve,
-            message_bytes_max,
-            received_bytes: 0,
-            needed: None,
-        });
+        self.memory = Some(Memory { reserve, message_bytes_max, received_bytes: 0, needed: None });
     }
 }
 
@@ -106,15 +95,8 @@ where
                 ready!((memory.reserve)(context, memory.received_bytes, size))?;
             }
             let Poll::Ready(frame) = Pin::new(&mut this.body).poll_frame(context) else {
-                let has_passed = this
-                    .deadline
-                    .as_mut()
-                    .is_some_and(|deadline| deadline.poll(context));
-                return if has_passed {
-                    Poll::Ready(Some(Err(exceeded().into())))
-                } else {
-                    Poll::Pending
-                };
+                let has_passed = this.deadline.as_mut().is_some_and(|deadline| deadline.poll(context));
+                return if has_passed { Poll::Ready(Some(Err(exceeded().into()))) } else { Poll::Pending };
             };
             if let (Some(memory), Some(Ok(frame))) = (&mut this.memory, &frame)
                 && let Some(data) = frame.data_ref()

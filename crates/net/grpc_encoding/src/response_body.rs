@@ -24,12 +24,7 @@ pub struct ResponseBody {
 
 impl ResponseBody {
     pub fn new(body: Body, deadline: Option<Deadline>, compression: Option<Messages>) -> Self {
-        ResponseBody {
-            body: Some(body),
-            deadline,
-            compression,
-            trailers: None,
-        }
+        ResponseBody { body: Some(body), deadline, compression, trailers: None }
     }
 
     /// Ends the body with this error.
@@ -78,10 +73,7 @@ impl HttpBody for ResponseBody {
             Poll::Ready(Ok(frame)) => frame,
             Poll::Ready(Err(error)) => Some(self.end(&error)),
             Poll::Pending => {
-                let has_passed = self
-                    .deadline
-                    .as_mut()
-                    .is_some_and(|deadline| deadline.poll(context));
+                let has_passed = self.deadline.as_mut().is_some_and(|deadline| deadline.poll(context));
                 if has_passed {
                     Some(self.end(&exceeded()))
                 } else {

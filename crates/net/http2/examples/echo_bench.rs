@@ -39,13 +39,7 @@ impl Client {
         let mut unsent = BytesMut::from(&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..]);
         push_frame(&mut unsent, 4, 0, 0, &[]);
         push_frame(&mut unsent, 8, 0, 0, &0x7000_0000_u32.to_be_bytes());
-        Client {
-            unsent,
-            calls: 0,
-            awaited: 0,
-            reader: None,
-            received: 0,
-        }
+        Client { unsent, calls: 0, awaited: 0, reader: None, received: 0 }
     }
 
     fn push_call(&mut self) {
@@ -151,18 +145,13 @@ async fn serve_http2(socket: &mut Client) {
         stream_window: 1 << 20,
         connection_window: 1 << 20,
         header_bytes_max: 16 << 10,
-        frame_limits: FrameLimits {
-            burst: 1 << 20,
-            per_sec: 1 << 20,
-            ping_interval_min: None,
-        },
+        frame_limits: FrameLimits { burst: 1 << 20, per_sec: 1 << 20, ping_interval_min: None },
     });
     let mut unread = Vec::with_capacity(64 << 10);
     while socket.read_buf(&mut unread).await.is_ok_and(|count| count > 0) {
         let mut input = &unread[..];
-        while let Some(event) = connection
-            .receive(&mut input, Duration::ZERO)
-            .expect("the client follows the protocol")
+        while let Some(event) =
+            connection.receive(&mut input, Duration::ZERO).expect("the client follows the protocol")
         {
             match event {
                 Event::Request { stream, .. } => connection.set_tag(stream, 0),
@@ -183,10 +172,7 @@ async fn serve_http2(socket: &mut Client) {
         while connection.refill_output() || !connection.output().is_empty() {
             let mut slices = [IoSlice::new(&[]); 8];
             let count = connection.output().slices(&mut slices);
-            let written = socket
-                .write_vectored(&slices[..count])
-                .await
-                .expect("the client reads");
+            let written = socket.write_vectored(&slices[..count]).await.expect("the client reads");
             connection.output().advance(written);
         }
     }
@@ -194,9 +180,7 @@ async fn serve_http2(socket: &mut Client) {
 
 /// One task for the connection, and the calls handled in it, which is the least that crate `h2` needs.
 async fn serve_h2(socket: &mut Client) {
-    let mut connection = h2::server::handshake(socket)
-        .await
-        .expect("the client follows the protocol");
+    let mut connection = h2::server::handshake(socket).await.expect("the client follows the protocol");
     while let Some(call) = connection.accept().await {
         let (request, mut respond) = call.expect("the client follows the protocol");
         tokio::spawn(async move {
@@ -206,12 +190,9 @@ async fn serve_h2(socket: &mut Client) {
                 received.extend_from_slice(&data);
                 let _ = body.flow_control().release_capacity(data.len());
             }
-            let head = Response::builder()
-                .header("content-type", "application/grpc")
-                .body(());
-            let mut response = respond
-                .send_response(head.expect("a valid head"), false)
-                .expect("an open stream");
+            let head = Response::builder().header("content-type", "application/grpc").body(());
+            let mut response =
+                respond.send_response(head.expect("a valid head"), false).expect("an open stream");
             let _ = response.send_data(received.freeze(), false);
             let trailers = HeaderMap::from_iter([(
                 http::HeaderName::from_static("grpc-status"),
@@ -233,9 +214,6 @@ async fn main() {
         }
         let took = cpu_time() - before;
         assert!(client.received > CALLS * MESSAGE.len(), "each call was answered");
-        println!(
-            "{name}: {:.2} µs per call",
-            took.as_secs_f64() * 1e6 / CALLS as f64
-        );
+        println!("{name}: {:.2} µs per call", took.as_secs_f64() * 1e6 / CALLS as f64);
     }
 }

@@ -64,19 +64,10 @@ const KEEPALIVE_PING: [u8; 8] = [0; 8];
 #[derive(Debug, PartialEq, Eq)]
 pub enum Event<'a> {
     /// A request begins. The driver gives the stream a tag with [`Connection::set_tag`].
-    Request {
-        stream: StreamId,
-        head: Arc<RequestHead>,
-        is_end: bool,
-    },
+    Request { stream: StreamId, head: Arc<RequestHead>, is_end: bool },
     /// A part of a request, maybe an empty one at its end. The driver calls [`Connection::release`] when it has
     /// used the data.
-    Data {
-        stream: StreamId,
-        tag: usize,
-        data: &'a [u8],
-        is_end: bool,
-    },
+    Data { stream: StreamId, tag: usize, data: &'a [u8], is_end: bool },
     /// The client has canceled the request, or has violated the protocol on its stream.
     Reset { tag: usize },
 }
@@ -282,12 +273,7 @@ impl Connection {
         if head.has(flag::END_HEADERS) {
             return self.header_block(head.stream, payload, is_end);
         }
-        self.block = Some(Block {
-            stream: head.stream,
-            bytes: payload.to_vec(),
-            is_end,
-            continuations: 0,
-        });
+        self.block = Some(Block { stream: head.stream, bytes: payload.to_vec(), is_end, continuations: 0 });
         Ok(None)
     }
 
@@ -299,10 +285,7 @@ impl Connection {
         // A block without end would use ever more memory (CVE-2024-27316).
         block.continuations += 1;
         if block.continuations > CONTINUATIONS_MAX {
-            return Err(ConnectionError::new(
-                ErrorCode::EnhanceYourCalm,
-                "too_many_continuations",
-            ));
+            return Err(ConnectionError::new(ErrorCode::EnhanceYourCalm, "too_many_continuations"));
         }
         block.bytes.extend_from_slice(payload);
         if head.has(flag::END_HEADERS) {
@@ -324,10 +307,7 @@ impl Connection {
             .decode(block, bytes_max)
             .map_err(|_| ConnectionError::new(ErrorCode::Compression, "malformed header block"))?;
         if fields.size > ABUSIVE_HEADERS_FACTOR * bytes_max {
-            return Err(ConnectionError::new(
-                ErrorCode::EnhanceYourCalm,
-                "header_list_way_too_large",
-            ));
+            return Err(ConnectionError::new(ErrorCode::EnhanceYourCalm, "header_list_way_too_large"));
         }
         if let Some(stream) = self.streams.get(&id) {
             return match (stream.is_receiving, is_end && fields.are_trailers) {
@@ -339,13 +319,10 @@ impl Connection {
         if id <= self.last_stream {
             return match (self.recent_resets.contains(&id), id == self.last_stream) {
                 (true, _) => Ok(None),
-                (false, true) => Err(ConnectionError::new(
-                    ErrorCode::StreamClosed,
-                    "headers on a closed stream",
-                )),
-                (false, false) => Err(ConnectionError::protocol(
-                    "streams must be opened in ascending order",
-                )),
+                (false, true) => {
+                    Err(ConnectionError::new(ErrorCode::StreamClosed, "headers on a closed stream"))
+                }
+                (false, false) => Err(ConnectionError::protocol("streams must be opened in ascending order")),
             };
         }
         self.last_stream = id;
@@ -377,11 +354,7 @@ impl Connection {
             stall: Some(Stall::default()),
         };
         self.streams.insert(id, stream);
-        Ok(Some(Event::Request {
-            stream: id,
-            head,
-            is_end,
-        }))
+        Ok(Some(Event::Request { stream: id, head, is_end }))
     }
 
     fn data<'a>(&mut self, head: Head, payload: &'a [u8]) -> Result<Option<Event<'a>>, ConnectionError> {
@@ -395,10 +368,7 @@ impl Connection {
         let length = payload.len() as i64;
         self.receive_window -= length;
         if self.receive_window < 0 {
-            return Err(ConnectionError::new(
-                ErrorCode::FlowControl,
-                "data exceeds the connection's window",
-            ));
+            return Err(ConnectionError::new(ErrorCode::FlowControl, "data exceeds the connection's window"));
         }
         let Some(stream) = self.streams.get_mut(&id) else {
             self.release(CONNECTION, payload.len());
@@ -414,12 +384,8 @@ impl Connection {
             None => true,
         };
         let error = match stream {
-            Stream {
-                is_receiving: false, ..
-            } => Some(ErrorCode::StreamClosed),
-            Stream {
-                receive_window: ..0, ..
-            } => Some(ErrorCode::FlowControl),
+            Stream { is_receiving: false, .. } => Some(ErrorCode::StreamClosed),
+            Stream { receive_window: ..0, .. } => Some(ErrorCode::FlowControl),
             _ => (!is_within_length).then_some(ErrorCode::Protocol),
         };
         if let Some(error) = error {
@@ -454,12 +420,7 @@ impl Connection {
             self.release(CONNECTION, data.len());
             return Ok(None);
         };
-        Ok(Some(Event::Data {
-            stream: id,
-            tag,
-            data,
-            is_end,
-        }))
+        Ok(Some(Event::Data { stream: id, tag, data, is_end }))
     }
 
     /// Handles a part of a request on a stream that is closed. The client may not know that yet.
@@ -504,10 +465,7 @@ impl Connection {
                 return Err(ConnectionError::protocol("the window increment is 0"));
             }
             if self.send_window > WINDOW_MAX {
-                return Err(ConnectionError::new(
-                    ErrorCode::FlowControl,
-                    "the window is too large",
-                ));
+                return Err(ConnectionError::new(ErrorCode::FlowControl, "the window is too large"));
             }
             self.send_blocked();
             return Ok(None);
@@ -549,20 +507,12 @@ impl Connection {
                 _ => {}
             }
             if window > WINDOW_MAX {
-                return Err(ConnectionError::new(
-                    ErrorCode::FlowControl,
-                    "INITIAL_WINDOW_SIZE is too large",
-                ));
+                return Err(ConnectionError::new(ErrorCode::FlowControl, "INITIAL_WINDOW_SIZE is too large"));
             }
         }
         // Goes before any data that needs the new settings, because the client applies them when it receives this.
-        self.output
-            .append(|out| out.extend_from_slice(&Head::bytes(0, kind::SETTINGS, flag::ACK, 0)));
-        if window == self.client_window {
-            Ok(())
-        } else {
-            self.set_client_window(window)
-        }
+        self.output.append(|out| out.extend_from_slice(&Head::bytes(0, kind::SETTINGS, flag::ACK, 0)));
+        if window == self.client_window { Ok(()) } else { self.set_client_window(window) }
     }
 
     /// Applies a new initial window to all streams.
@@ -654,12 +604,7 @@ impl Connection {
         let size = settings.connection_window.max(INITIAL_WINDOW as u32);
         widen(&mut self.unreleased, &mut self.receive_window, size, CONNECTION);
         if let Some(stream) = self.streams.get_mut(&id).filter(|stream| stream.is_receiving) {
-            widen(
-                &mut stream.unreleased,
-                &mut stream.receive_window,
-                settings.stream_window,
-                id,
-            );
+            widen(&mut stream.unreleased, &mut stream.receive_window, settings.stream_window, id);
         }
     }
 
@@ -777,20 +722,14 @@ impl Connection {
 }
 
 fn write_settings(out: &mut Vec<u8>, settings: &Settings) {
-    let values = [
-        (3u16, settings.streams_max),
-        (4, settings.stream_window),
-        (6, settings.header_bytes_max as u32),
-    ];
+    let values =
+        [(3u16, settings.streams_max), (4, settings.stream_window), (6, settings.header_bytes_max as u32)];
     out.extend_from_slice(&Head::bytes(6 * values.len(), kind::SETTINGS, 0, 0));
     for (name, value) in values {
         out.extend_from_slice(&name.to_be_bytes());
         out.extend_from_slice(&value.to_be_bytes());
     }
-    if let Some(more) = settings
-        .connection_window
-        .checked_sub(INITIAL_WINDOW as u32)
-        .filter(|more| *more > 0)
+    if let Some(more) = settings.connection_window.checked_sub(INITIAL_WINDOW as u32).filter(|more| *more > 0)
     {
         out.extend_from_slice(&Head::bytes(4, kind::WINDOW_UPDATE, 0, 0));
         out.extend_from_slice(&more.to_be_bytes());
@@ -801,26 +740,17 @@ fn check_length(is_right: bool) -> Result<(), ConnectionError> {
     if is_right {
         Ok(())
     } else {
-        Err(ConnectionError::new(
-            ErrorCode::FrameSize,
-            "a frame has the wrong length",
-        ))
+        Err(ConnectionError::new(ErrorCode::FrameSize, "a frame has the wrong length"))
     }
 }
 
 fn check_stream(is_right: bool) -> Result<(), ConnectionError> {
-    if is_right {
-        Ok(())
-    } else {
-        Err(ConnectionError::protocol("a frame on the wrong stream"))
-    }
+    if is_right { Ok(()) } else { Err(ConnectionError::protocol("a frame on the wrong stream")) }
 }
 
 /// Priorities are ignored, but a stream must not depend on itself.
 fn check_dependency(stream: StreamId, payload: &[u8]) -> Result<(), ConnectionError> {
-    let dependency = payload
-        .first_chunk()
-        .map(|bytes| u32::from_be_bytes(*bytes) & !(1 << 31));
+    let dependency = payload.first_chunk().map(|bytes| u32::from_be_bytes(*bytes) & !(1 << 31));
     if dependency == Some(stream) {
         Err(ConnectionError::protocol("a stream depends on itself"))
     } else {

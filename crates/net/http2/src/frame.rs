@@ -113,10 +113,9 @@ pub fn without_padding(head: Head, payload: &[u8]) -> Result<&[u8], ConnectionEr
     if !head.has(flag::PADDED) {
         return Ok(payload);
     }
-    let (padding, rest) = payload.split_first().ok_or(ConnectionError::new(
-        ErrorCode::FrameSize,
-        "a padded frame has no padding length",
-    ))?;
+    let (padding, rest) = payload
+        .split_first()
+        .ok_or(ConnectionError::new(ErrorCode::FrameSize, "a padded frame has no padding length"))?;
     let length = rest
         .len()
         .checked_sub(usize::from(*padding))

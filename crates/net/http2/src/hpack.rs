@@ -18,10 +18,7 @@ const FIELD_BYTES: usize = 32;
 
 impl Field {
     const fn fixed(name: &'static [u8], value: &'static [u8]) -> Self {
-        Field {
-            name: Bytes::from_static(name),
-            value: Bytes::from_static(value),
-        }
+        Field { name: Bytes::from_static(name), value: Bytes::from_static(value) }
     }
 
     pub fn size(&self) -> usize {
@@ -263,10 +260,7 @@ impl HeaderBlock<'_> {
     pub fn status(&mut self, status: u16) {
         match status {
             200 => write_integer(self.out, 0x80, 7, STATUS_OK),
-            _ => self.field(
-                b":status",
-                &[100, 10, 1].map(|unit| b'0' + (status / unit % 10) as u8),
-            ),
+            _ => self.field(b":status", &[100, 10, 1].map(|unit| b'0' + (status / unit % 10) as u8)),
         }
     }
 
@@ -331,22 +325,14 @@ mod tests {
     /// RFC 7541, C.3 and C.4: the same requests with and without Huffman coding.
     #[test]
     fn hpack_decodes_the_requests_of_the_rfc() {
-        let plain: [&[u8]; 2] = [
-            b"\x82\x86\x84\x41\x0fwww.example.com",
-            b"\x82\x86\x84\xbe\x58\x08no-cache",
-        ];
+        let plain: [&[u8]; 2] = [b"\x82\x86\x84\x41\x0fwww.example.com", b"\x82\x86\x84\xbe\x58\x08no-cache"];
         let coded: [&[u8]; 2] = [
             b"\x82\x86\x84\x41\x8c\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff",
             b"\x82\x86\x84\xbe\x58\x86\xa8\xeb\x10\x64\x9c\xbf",
         ];
         for [first, second] in [plain, coded] {
             let mut decoder = Decoder::default();
-            let common = [
-                ":method: GET",
-                ":scheme: http",
-                ":path: /",
-                ":authority: www.example.com",
-            ];
+            let common = [":method: GET", ":scheme: http", ":path: /", ":authority: www.example.com"];
             assert_eq!(decode(&mut decoder, first).unwrap(), common);
             let with_cache = [&common[..], &["cache-control: no-cache"]].concat();
             assert_eq!(decode(&mut decoder, second).unwrap(), with_cache);
@@ -379,11 +365,7 @@ mod tests {
             &[0x3f, 0xe2, 0x1f],
             &[0x41, 5, b'a'],
         ] {
-            assert_eq!(
-                decode(&mut Decoder::default(), block),
-                Err(Malformed),
-                "{block:x?}"
-            );
+            assert_eq!(decode(&mut Decoder::default(), block), Err(Malformed), "{block:x?}");
         }
     }
 
@@ -397,12 +379,7 @@ mod tests {
             block.fixed("content-type", "application/grpc");
             block.fixed("grpc-status", "0");
             block.field(b"x", b"y");
-            let expected = [
-                ":status: 200",
-                "content-type: application/grpc",
-                "grpc-status: 0",
-                "x: y",
-            ];
+            let expected = [":status: 200", "content-type: application/grpc", "grpc-status: 0", "x: y"];
             assert_eq!(decode(&mut decoder, &out).unwrap(), expected);
             out.len()
         };
@@ -411,9 +388,6 @@ mod tests {
         assert_eq!(send(&mut encoder), 3 + 5);
         encoder.set_table_size(0);
         send(&mut encoder);
-        assert!(
-            send(&mut encoder) > 40,
-            "nothing is remembered in a table of no size"
-        );
+        assert!(send(&mut encoder) > 40, "nothing is remembered in a table of no size");
     }
 }

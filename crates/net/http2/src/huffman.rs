@@ -121,10 +121,7 @@ mod tests {
             ("f1e3c2e5f23a6ba0ab90f4ff", "www.example.com"),
             ("a8eb10649cbf", "no-cache"),
             ("25a849e95ba97d7f", "custom-key"),
-            (
-                "d07abe941054d444a8200595040b8166e082a62d1bff",
-                "Mon, 21 Oct 2013 20:13:21 GMT",
-            ),
+            ("d07abe941054d444a8200595040b8166e082a62d1bff", "Mon, 21 Oct 2013 20:13:21 GMT"),
             ("", ""),
         ] {
             assert_eq!(decode(&hex(code)).as_deref(), Some(text.as_bytes()), "{code}");
@@ -136,11 +133,7 @@ mod tests {
         // `0` is 00000, followed by three bits of padding.
         assert_eq!(decode(&[0b0000_0111]).as_deref(), Some(&b"0"[..]));
         assert_eq!(decode(&[0b0000_0110]), None);
-        assert_eq!(
-            decode(&[0b0000_0111, 0xff]),
-            None,
-            "a byte of padding is too much"
-        );
+        assert_eq!(decode(&[0b0000_0111, 0xff]), None, "a byte of padding is too much");
         assert_eq!(decode(&[0xff; 4]), None, "the end is no character");
     }
 }

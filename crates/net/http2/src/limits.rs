@@ -26,11 +26,7 @@ impl FrameLimits {
     /// Limits that normal clients do not reach. Like etcd, the server limits pings only if a minimum time between them
     /// is configured.
     pub fn usual(ping_interval_min: Option<Duration>) -> Self {
-        FrameLimits {
-            burst: 20_000,
-            per_sec: 1_000,
-            ping_interval_min,
-        }
+        FrameLimits { burst: 20_000, per_sec: 1_000, ping_interval_min }
     }
 }
 
@@ -77,10 +73,10 @@ impl Budget {
             self.refilled = now;
             self.earn((passed * f64::from(self.limits.per_sec)) as u32);
         }
-        self.left = self.left.checked_sub(frames).ok_or(ConnectionError::new(
-            ErrorCode::EnhanceYourCalm,
-            "too_many_idle_frames",
-        ))?;
+        self.left = self
+            .left
+            .checked_sub(frames)
+            .ok_or(ConnectionError::new(ErrorCode::EnhanceYourCalm, "too_many_idle_frames"))?;
         Ok(())
     }
 
@@ -127,11 +123,8 @@ impl Budget {
 mod tests {
     use super::*;
 
-    const LIMITS: FrameLimits = FrameLimits {
-        burst: 10,
-        per_sec: 5,
-        ping_interval_min: Some(Duration::from_secs(5)),
-    };
+    const LIMITS: FrameLimits =
+        FrameLimits { burst: 10, per_sec: 5, ping_interval_min: Some(Duration::from_secs(5)) };
 
     #[test]
     fn frame_limits_refill_with_time_and_responses() {

@@ -98,10 +98,7 @@ impl Output {
             return self.append(|buffer| buffer.extend_from_slice(data));
         }
         self.length += data.len();
-        self.chunks.push_back(Chunk {
-            before: std::mem::take(&mut self.after_chunks),
-            data: data.clone(),
-        });
+        self.chunks.push_back(Chunk { before: std::mem::take(&mut self.after_chunks), data: data.clone() });
     }
 }
 

@@ -22,13 +22,8 @@ pub struct RequestHead {
 }
 
 /// Fields that describe a connection of HTTP/1.1.
-const OF_CONNECTIONS: [&[u8]; 5] = [
-    b"connection",
-    b"keep-alive",
-    b"proxy-connection",
-    b"transfer-encoding",
-    b"upgrade",
-];
+const OF_CONNECTIONS: [&[u8]; 5] =
+    [b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"];
 
 /// A longer header block is not kept for the next request. Blocks that repeat an earlier one mostly consist of indexes.
 const KEPT_BLOCK_BYTES_MAX: usize = 64;
@@ -88,10 +83,7 @@ struct Collector {
 
 impl Collector {
     fn new(size_max: usize) -> Self {
-        Collector {
-            size_max,
-            ..Collector::default()
-        }
+        Collector { size_max, ..Collector::default() }
     }
 
     fn add(&mut self, field: Field) {
@@ -198,12 +190,7 @@ mod tests {
 
     #[test]
     fn request_heads_have_each_pseudo_field_once_and_first() {
-        let good = [
-            (":method", "POST"),
-            (":scheme", "http"),
-            (":path", "/a"),
-            ("te", "trailers"),
-        ];
+        let good = [(":method", "POST"), (":scheme", "http"), (":path", "/a"), ("te", "trailers")];
         let parsed = head(&good).unwrap();
         assert_eq!((&parsed.method[..], &parsed.path[..]), (&b"POST"[..], &b"/a"[..]));
         assert_eq!(parsed.fields.len(), 1);
@@ -226,12 +213,7 @@ mod tests {
 
     #[test]
     fn request_heads_may_have_one_empty_authority() {
-        let good = [
-            (":method", "POST"),
-            (":scheme", "http"),
-            (":path", "/a"),
-            (":authority", ""),
-        ];
+        let good = [(":method", "POST"), (":scheme", "http"), (":path", "/a"), (":authority", "")];
         assert_eq!(head(&good).unwrap().authority, "");
         assert_eq!(head(&[&good[..], &[(":authority", "h")]].concat()), None);
     }
@@ -246,14 +228,7 @@ mod tests {
         assert_eq!(length(&[]), Some(None));
         assert_eq!(length(&["7"]), Some(Some(7)));
         assert_eq!(length(&["7", "7"]), Some(Some(7)));
-        for bad in [
-            &["7", "8"][..],
-            &["+7"],
-            &["-7"],
-            &[""],
-            &["7 "],
-            &["99999999999999999999"],
-        ] {
+        for bad in [&["7", "8"][..], &["+7"], &["-7"], &[""], &["7 "], &["99999999999999999999"]] {
             assert_eq!(length(bad), None, "{bad:?}");
         }
     }

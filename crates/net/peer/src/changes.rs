@@ -53,11 +53,7 @@ impl Transport {
     /// Returns `None` if the member is unknown.
     pub fn changes_sender(&self, to: MemberId) -> Option<ChangesSender> {
         let peer = self.find(to)?;
-        Some(ChangesSender {
-            tracker: SendTracker::new(&peer),
-            peer,
-            began: Instant::now(),
-        })
+        Some(ChangesSender { tracker: SendTracker::new(&peer), peer, began: Instant::now() })
     }
 }
 
@@ -74,9 +70,7 @@ impl ChangesSender {
         let peer = &self.peer;
         let len = body.len();
         let failed = ChangesError::Failed;
-        let url = peer
-            .url()
-            .ok_or_else(|| failed("the peer has no URL".to_owned()))?;
+        let url = peer.url().ok_or_else(|| failed("the peer has no URL".to_owned()))?;
         let mut request = peer.request(CHANGES_PATH, "application/protobuf", full_body(body));
         if let Ok(to) = HeaderValue::try_from(peer.id.to_string()) {
             request.headers_mut().insert(RAFT_TO, to);

@@ -129,11 +129,7 @@ impl Client {
             Ok(Response::from_parts(head, body.to_bytes()))
         };
         // An `async fn` would be compiled again in each crate that awaits it.
-        Box::pin(async move {
-            tokio::time::timeout(timeout, work)
-                .await
-                .unwrap_or(Err(CallError::TimedOut))
-        })
+        Box::pin(async move { tokio::time::timeout(timeout, work).await.unwrap_or(Err(CallError::TimedOut)) })
     }
 
     /// Sends a request and returns as soon as the head of the response has arrived.
@@ -218,11 +214,7 @@ impl Connector {
     /// `timeout` limits the time for connecting, including the TLS handshake. `tls` is for `https` and
     /// `unixs`.
     pub fn new(tls: Option<tls::Client>, timeout: Duration) -> Self {
-        Self {
-            tls,
-            timeout,
-            from: None,
-        }
+        Self { tls, timeout, from: None }
     }
 
     /// Sets the local address for connections; `None` leaves the choice to the system.
@@ -238,9 +230,7 @@ impl Connector {
         let scheme = url.scheme_str().unwrap_or_default();
         let socket: Socket = match scheme {
             "http" | "https" => {
-                let port = authority
-                    .port_u16()
-                    .unwrap_or(if scheme == "http" { 80 } else { 443 });
+                let port = authority.port_u16().unwrap_or(if scheme == "http" { 80 } else { 443 });
                 let socket = dialer::connect_from(self.from, host, port).await?;
                 socket.set_nodelay(true)?;
                 let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE);
@@ -255,10 +245,7 @@ impl Connector {
             return Ok(socket);
         }
         let tls = self.tls.as_ref().ok_or_else(|| {
-            io::Error::new(
-                ErrorKind::InvalidInput,
-                format!("cannot connect to {url}: TLS is not configured"),
-            )
+            io::Error::new(ErrorKind::InvalidInput, format!("cannot connect to {url}: TLS is not configured"))
         })?;
         Ok(Box::new(tls.connect(host, socket).await?))
     }

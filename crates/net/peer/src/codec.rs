@@ -89,10 +89,7 @@ pub struct Encoder {
 
 impl Encoder {
     pub fn new(codec: Codec) -> Self {
-        Encoder {
-            codec,
-            position: Position::default(),
-        }
+        Encoder { codec, position: Position::default() }
     }
 
     /// Appends a message to `out`.
@@ -123,13 +120,9 @@ impl Encoder {
     /// Appends a link heartbeat to `out`.
     pub fn heartbeat(&self, out: &mut BytesMut) {
         match self.codec {
-            Codec::Message => put_block(
-                &Message {
-                    r#type: MessageType::MsgHeartbeat as i32,
-                    ..Default::default()
-                },
-                out,
-            ),
+            Codec::Message => {
+                put_block(&Message { r#type: MessageType::MsgHeartbeat as i32, ..Default::default() }, out)
+            }
             Codec::MsgApp => out.put_u8(HEARTBEAT),
         }
     }
@@ -195,11 +188,7 @@ enum Frame {
     /// Before the number of entries.
     Count,
     /// Before an entry, or after the last one. The remaining entries may have `bytes_left` bytes together.
-    Entries {
-        entries_left: u64,
-        bytes_left: u64,
-        entries: Vec<Entry>,
-    },
+    Entries { entries_left: u64, bytes_left: u64, entries: Vec<Entry> },
     /// In a message.
     Message,
 }
@@ -275,29 +264,18 @@ impl Decoder {
                 if entries_left > MAX_ENTRIES {
                     return Err(DecodeError::TooLong(entries_left));
                 }
-                self.frame = Frame::Entries {
-                    entries_left,
-                    bytes_left: MAX_MESSAGE_BYTES,
-                    entries: Vec::new(),
-                };
+                self.frame =
+                    Frame::Entries { entries_left, bytes_left: MAX_MESSAGE_BYTES, entries: Vec::new() };
                 Ok(Step::More)
             }
-            Frame::Entries {
-                entries_left: 0,
-                entries,
-                ..
-            } => {
+            Frame::Entries { entries_left: 0, entries, .. } => {
                 let Some(commit) = self.buffer.number() else {
                     return Ok(Step::Wait);
                 };
                 let entries = std::mem::take(entries);
                 Ok(Step::Message(Box::new(self.append(entries, commit))))
             }
-            Frame::Entries {
-                entries_left,
-                bytes_left,
-                entries,
-            } => {
+            Frame::Entries { entries_left, bytes_left, entries } => {
                 let Some(entry) = self.buffer.block(*bytes_left)? else {
                     return Ok(Step::Wait);
                 };

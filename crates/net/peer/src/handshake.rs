@@ -77,11 +77,7 @@ impl Version {
 
 /// A header's value; empty if the header is missing or not text.
 pub(crate) fn text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
-    headers
-        .get(name)
-        .map(HeaderValue::to_str)
-        .and_then(Result::ok)
-        .unwrap_or_default()
+    headers.get(name).map(HeaderValue::to_str).and_then(Result::ok).unwrap_or_default()
 }
 
 /// The headers of every request that this member makes.
@@ -145,10 +141,7 @@ pub(crate) fn check(
 /// Parses an ID in Go's format, which is hexadecimal.
 pub(crate) fn parse_id(text: &str) -> Option<MemberId> {
     let is_hex = text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    u64::from_str_radix(text, 16)
-        .ok()
-        .filter(|_| is_hex)
-        .map(MemberId)
+    u64::from_str_radix(text, 16).ok().filter(|_| is_hex).map(MemberId)
 }
 
 /// The member that sent a request.

@@ -126,9 +126,7 @@ pub trait Incoming: Send + Sync + 'static {
     /// Handles a request of a member that sends changes instead of a database. This method may wait for the
     /// disk.
     fn receive_changes(&self, _request: Bytes) -> Result<ChangesReceived, ChangesError> {
-        Err(ChangesError::NeedsDatabase(
-            "only databases are supported".to_owned(),
-        ))
+        Err(ChangesError::NeedsDatabase("only databases are supported".to_owned()))
     }
     /// The value of [`LINEAGE_HEADER`] for this member's requests and responses.
     fn lineage(&self) -> Option<HeaderValue> {

@@ -34,10 +34,7 @@ const WRITE_BYTES: usize = 1 << 20;
 
 /// Whether a message must not wait for others.
 pub(crate) fn is_urgent(message: &Message) -> bool {
-    matches!(
-        message.r#type(),
-        MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResp
-    )
+    matches!(message.r#type(), MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResp)
 }
 
 /// The outcome of sending a message.
@@ -220,9 +217,7 @@ impl Stream {
     fn write(&mut self) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let written = self.buffer.split().freeze();
         self.peer.metrics.sent(written.len());
-        self.heartbeat
-            .as_mut()
-            .reset(tokio::time::Instant::now() + LINK_HEARTBEAT);
+        self.heartbeat.as_mut().reset(tokio::time::Instant::now() + LINK_HEARTBEAT);
         Poll::Ready(Some(Ok(Frame::data(written))))
     }
 }

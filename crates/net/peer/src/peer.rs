@@ -130,10 +130,7 @@ impl Peer {
             shared,
             metrics,
             connect_requests: Default::default(),
-            urls: Mutex::new(Urls {
-                all: urls.to_vec(),
-                current: 0,
-            }),
+            urls: Mutex::new(Urls { all: urls.to_vec(), current: 0 }),
             message: Outbox::new(write_timeout),
             msgapp: Outbox::new(write_timeout),
             post_queue: PostQueue::new(POSTS_MAX),
@@ -203,10 +200,7 @@ impl Peer {
     pub fn update(&self, all: &[String]) {
         let mut urls = self.urls.lock();
         if urls.all != all {
-            *urls = Urls {
-                all: all.to_vec(),
-                current: 0,
-            };
+            *urls = Urls { all: all.to_vec(), current: 0 };
             self.connect_now();
         }
     }
@@ -348,11 +342,7 @@ impl Peer {
 
     /// Posts a message in a task. Returns false if too many messages are waiting.
     fn post(self: &Arc<Self>, message: Message) -> bool {
-        let post_queue = if is_urgent(&message) {
-            &self.urgent_post_queue
-        } else {
-            &self.post_queue
-        };
+        let post_queue = if is_urgent(&message) { &self.urgent_post_queue } else { &self.post_queue };
         let Ok(message_permit) = post_queue.message_permits.clone().try_acquire_owned() else {
             return false;
         };
@@ -376,14 +366,9 @@ impl Peer {
         let len = body.len();
         let url = self.url().ok_or("the peer has no URL")?;
         let request = self.request("/raft", "application/protobuf", body);
-        let response = self
-            .shared
-            .client
-            .call(&url, request, POST_TIMEOUT, RESPONSE_BYTES_MAX)
-            .await;
-        let result = response
-            .map_err(|error| error.to_string())
-            .and_then(|response| self.check_response(&response));
+        let response = self.shared.client.call(&url, request, POST_TIMEOUT, RESPONSE_BYTES_MAX).await;
+        let result =
+            response.map_err(|error| error.to_string()).and_then(|response| self.check_response(&response));
         match &result {
             Ok(()) => self.metrics.sent(len),
             Err(_) => self.switch_url(&url),
@@ -426,16 +411,10 @@ impl Peer {
         let cluster = handshake::text(headers, CLUSTER_ID);
         match text {
             handshake::INCOMPATIBLE_VERSION => {
-                format!(
-                    "the peer has an incompatible version: {version:?}, this member has {}",
-                    ours.0
-                )
+                format!("the peer has an incompatible version: {version:?}, this member has {}", ours.0)
             }
             handshake::CLUSTER_MISMATCH => {
-                format!(
-                    "the peer belongs to another cluster: {cluster}, this member to {}",
-                    ours.1
-                )
+                format!("the peer belongs to another cluster: {cluster}, this member to {}", ours.1)
             }
             other => format!("the peer refused the request: {other}"),
         }
@@ -444,9 +423,7 @@ impl Peer {
     /// Reports in a task whether a snapshot has arrived.
     pub fn report_snapshot(&self, arrived: bool) {
         let (shared, id) = (self.shared.clone(), self.id);
-        tasks::spawn_on(&self.shared.handle, async move {
-            shared.incoming.snapshot_sent(id, arrived)
-        });
+        tasks::spawn_on(&self.shared.handle, async move { shared.incoming.snapshot_sent(id, arrived) });
     }
 }
 

@@ -39,11 +39,7 @@ pub(crate) async fn probe(peer: Arc<Peer>) {
 async fn request_time(peer: &Peer, url: &str) -> Result<Option<Timestamp>, CallError> {
     let mut request = Request::new(Bytes::new());
     *request.uri_mut() = http::Uri::from_static("/raft/probing");
-    let response = peer
-        .shared
-        .client
-        .call(url, request, STREAM_TIMEOUT, RESPONSE_BYTES_MAX)
-        .await?;
+    let response = peer.shared.client.call(url, request, STREAM_TIMEOUT, RESPONSE_BYTES_MAX).await?;
     let response: Option<serde_json::Value> = serde_json::from_slice(response.body()).ok();
     Ok(response.and_then(|response| response["Now"].as_str()?.parse().ok()))
 }
@@ -51,10 +47,7 @@ async fn request_time(peer: &Peer, url: &str) -> Result<Option<Timestamp>, CallE
 fn check_drift(peer: &Peer, peer_time: Option<Timestamp>, took: Duration) {
     let Some(peer_time) = peer_time else { return };
     // The peer has read its clock about halfway through the request.
-    let drift = Timestamp::now()
-        .duration_since(peer_time)
-        .unsigned_abs()
-        .saturating_sub(took / 2);
+    let drift = Timestamp::now().duration_since(peer_time).unsigned_abs().saturating_sub(took / 2);
     if drift > DRIFT {
         tracing::warn!(
             "remote-peer-id" = %peer.id,

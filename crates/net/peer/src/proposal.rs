@@ -59,10 +59,7 @@ impl Proposer {
         let response = client.call(url, request, timeout, RESPONSE_BYTES_MAX).await?;
         match response.status() {
             StatusCode::OK | StatusCode::NO_CONTENT => Ok(()),
-            status => Err(format!(
-                "{status}: {}",
-                String::from_utf8_lossy(response.body()).trim_end()
-            )),
+            status => Err(format!("{status}: {}", String::from_utf8_lossy(response.body()).trim_end())),
         }
     }
 }

@@ -41,21 +41,13 @@ pub(crate) async fn read(peer: Arc<Peer>, codec: Codec) {
                 let began = Instant::now();
                 let reason = read_messages(&peer, codec, body).await;
                 // A stream that ends soon after it was opened counts as a failure.
-                failed = if began.elapsed() < STREAM_TIMEOUT {
-                    failed + 1
-                } else {
-                    0
-                };
+                failed = if began.elapsed() < STREAM_TIMEOUT { failed + 1 } else { 0 };
                 peer.log_stream(codec, Some(&reason));
             }
             Err(error) => {
                 peer.switch_url(&url);
                 peer.log_once(&format!("{error} ({url})"));
-                refused = if matches!(error, CallError::Refused) {
-                    refused + 1
-                } else {
-                    0
-                };
+                refused = if matches!(error, CallError::Refused) { refused + 1 } else { 0 };
                 if refused >= peer.url_count() {
                     peer.report_refused();
                 }
@@ -87,9 +79,7 @@ async fn open_stream(peer: &Arc<Peer>, codec: Codec, url: &str) -> Result<Incomi
     let shared = &peer.shared;
     let mut request = Request::new(full_body(Bytes::new()));
     let target = format!("{}{}", path(codec), shared.config.id);
-    *request.uri_mut() = target
-        .parse()
-        .map_err(|_| CallError::Broken("invalid path".to_owned()))?;
+    *request.uri_mut() = target.parse().map_err(|_| CallError::Broken("invalid path".to_owned()))?;
     *request.headers_mut() = shared.headers();
     if let Ok(to) = HeaderValue::try_from(peer.id.to_string()) {
         request.headers_mut().insert(RAFT_TO, to);

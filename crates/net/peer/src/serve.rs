@@ -97,11 +97,7 @@ fn check(shared: &Shared, message: &Message) -> Result<(), Rejection> {
     if shared.incoming.is_removed(MemberId(message.from)) {
         return Err(Rejection::Removed);
     }
-    if message.to == shared.config.id.0 {
-        Ok(())
-    } else {
-        Err(Rejection::Mismatch)
-    }
+    if message.to == shared.config.id.0 { Ok(()) } else { Err(Rejection::Mismatch) }
 }
 
 /// Accepts a message that came without a database.
@@ -141,10 +137,7 @@ impl Transport {
         let logged = &self.shared.logged_refusals;
         let checked = handshake::check(&self.shared.config, &head.headers, logged);
         if let (Err(CLUSTER_MISMATCH), Some(id)) = (checked, handshake::sender(&head.headers)) {
-            let (urls, lineage) = (
-                handshake::sender_urls(&head.headers),
-                head.headers.get(LINEAGE_HEADER),
-            );
+            let (urls, lineage) = (handshake::sender_urls(&head.headers), head.headers.get(LINEAGE_HEADER));
             self.shared.incoming.other_cluster(id, urls, lineage);
         }
         let mut response = match checked {
@@ -169,9 +162,7 @@ impl Transport {
     fn admits_sender(&self, head: &Parts) -> bool {
         handshake::sender(&head.headers).is_none_or(|id| {
             let urls = handshake::sender_urls(&head.headers);
-            self.shared
-                .incoming
-                .admits(id, urls, head.headers.get(LINEAGE_HEADER))
+            self.shared.incoming.admits(id, urls, head.headers.get(LINEAGE_HEADER))
         })
     }
 
@@ -213,10 +204,7 @@ impl Transport {
 
     fn open_stream(&self, head: &Parts) -> HttpResponse {
         let path = head.uri.path();
-        let (codec, from) = match (
-            path.strip_prefix(MESSAGE_STREAM),
-            path.strip_prefix(MSGAPP_STREAM),
-        ) {
+        let (codec, from) = match (path.strip_prefix(MESSAGE_STREAM), path.strip_prefix(MSGAPP_STREAM)) {
             (Some(from), _) => (Codec::Message, from),
             (_, Some(from)) => (Codec::MsgApp, from),
             _ => return error_response(StatusCode::NOT_FOUND, "invalid path"),
@@ -413,9 +401,7 @@ fn no_content() -> HttpResponse {
 fn error_response(status: StatusCode, text: &str) -> HttpResponse {
     let mut error_response = response(status, "text/plain; charset=utf-8", format!("{text}\n"));
     let nosniff = HeaderValue::from_static("nosniff");
-    error_response
-        .headers_mut()
-        .insert(X_CONTENT_TYPE_OPTIONS, nosniff);
+    error_response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, nosniff);
     error_response
 }
 

@@ -55,9 +55,7 @@ impl Body for Database {
             return Poll::Ready(None);
         }
         let portion = ready!(self.body.poll_recv(context));
-        let left = portion
-            .as_ref()
-            .and_then(|portion| self.left.checked_sub(portion.len() as u64));
+        let left = portion.as_ref().and_then(|portion| self.left.checked_sub(portion.len() as u64));
         Poll::Ready(Some(match (portion, left) {
             (Some(portion), Some(left)) => {
                 self.left = left;
@@ -141,17 +139,9 @@ async fn post(peer: &Peer, message: &Message, len: u64, body: mpsc::Receiver<Byt
     let mut envelope = BytesMut::new();
     put_block(message, &mut envelope);
     let sent = envelope.len();
-    let database = Database {
-        envelope: Some(envelope.freeze()),
-        body,
-        left: len,
-    };
+    let database = Database { envelope: Some(envelope.freeze()), body, left: len };
     let url = peer.url().ok_or("the peer has no URL")?;
-    let request = peer.request(
-        "/raft/snapshot",
-        "application/octet-stream",
-        database.boxed_unsync(),
-    );
+    let request = peer.request("/raft/snapshot", "application/octet-stream", database.boxed_unsync());
     let exchange = async {
         let response = peer.shared.client.send(&url, request).await?;
         let (head, body) = response.into_parts();
@@ -164,9 +154,7 @@ async fn post(peer: &Peer, message: &Message, len: u64, body: mpsc::Receiver<Byt
     };
     let result = exchange.await;
     match &result {
-        Ok(()) => peer
-            .metrics
-            .sent(usize::try_from(len).unwrap_or(usize::MAX).saturating_add(sent)),
+        Ok(()) => peer.metrics.sent(usize::try_from(len).unwrap_or(usize::MAX).saturating_add(sent)),
         Err(_) => peer.switch_url(&url),
     }
     result
@@ -225,10 +213,7 @@ impl Receiver {
                 Some(Ok(frame)) => Portion::Bytes(frame.into_data().unwrap_or_default()),
             };
         }
-        writer
-            .await
-            .map_err(|error| error.to_string())?
-            .map_err(|error| error.to_string())
+        writer.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     }
 
     fn write(
@@ -242,10 +227,7 @@ impl Receiver {
         let temporary = disk::with_suffix(&announced, &format!(".{number}.tmp"));
         let written =
             write_file(&*self.disk, &temporary, received, &*self.metrics).and_then(|(file, len)| {
-                let message = self
-                    .incoming
-                    .inspect(message, &temporary)
-                    .map_err(io::Error::other)?;
+                let message = self.incoming.inspect(message, &temporary).map_err(io::Error::other)?;
                 let path = self.incoming.snapshot_path(&message);
                 disk::publish(&*self.disk, &*file, &temporary, &path, disk::IfTaken::Replace)?;
                 self.metrics.database_saved(began.elapsed());

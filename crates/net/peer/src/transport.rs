@@ -99,11 +99,7 @@ impl Transport {
         }
         drop(members);
         for waker in wakers {
-            if bytes <= EAGER_BYTES_MAX {
-                tasks::wake_eagerly(waker)
-            } else {
-                waker.wake()
-            }
+            if bytes <= EAGER_BYTES_MAX { tasks::wake_eagerly(waker) } else { waker.wake() }
         }
         for id in unreachable {
             self.shared.report_unreachable(id);
@@ -165,10 +161,7 @@ impl Transport {
         timeout: Duration,
         body_limit: usize,
     ) -> Result<Response<Bytes>, CallError> {
-        self.shared
-            .client
-            .call(base_url, request, timeout, body_limit)
-            .await
+        self.shared.client.call(base_url, request, timeout, body_limit).await
     }
 
     /// Tells a member of another cluster that this one expects a peer at its URL: see [`Incoming::other_cluster`]. The
@@ -187,10 +180,7 @@ impl Transport {
         members.stopped = true;
         let peers = std::mem::take(&mut members.peers);
         let remotes = std::mem::take(&mut members.remotes);
-        peers
-            .values()
-            .chain(remotes.values())
-            .for_each(|peer| peer.stop());
+        peers.values().chain(remotes.values()).for_each(|peer| peer.stop());
     }
 
     /// Remembers the URLs of an unknown member.

@@ -51,16 +51,12 @@ impl Server {
     pub async fn connect(&self) -> Result<TcpStream, Error> {
         let connect = async {
             let addresses = dialer::addresses(&self.host, self.port).await?;
-            dialer::connect_any(None, &addresses)
-                .await
-                .map_err(|error| match error.kind() {
-                    io::ErrorKind::ConnectionRefused => Error::Refused,
-                    _ => other(error),
-                })
+            dialer::connect_any(None, &addresses).await.map_err(|error| match error.kind() {
+                io::ErrorKind::ConnectionRefused => Error::Refused,
+                _ => other(error),
+            })
         };
-        timeout(self.connect_timeout, connect)
-            .await
-            .unwrap_or(Err(Error::Timeout))
+        timeout(self.connect_timeout, connect).await.unwrap_or(Err(Error::Timeout))
     }
 
     /// Requests a path by HTTP/1.1. `authorization` is the value of the header of that name.
@@ -77,12 +73,7 @@ impl Server {
         Box::pin(async move {
             let socket = self.connect().await?;
             let socket: Box<dyn Socket> = match &self.tls {
-                Some(tls) => Box::new(
-                    tls.client
-                        .connect(&tls.server_name, socket)
-                        .await
-                        .map_err(other)?,
-                ),
+                Some(tls) => Box::new(tls.client.connect(&tls.server_name, socket).await.map_err(other)?),
                 None => Box::new(socket),
             };
             exchange(socket, request?).await
@@ -101,10 +92,7 @@ impl Server {
                 return Ok(Vec::new());
             };
             let chain = socket.get_ref().1.peer_certificates().unwrap_or_default();
-            Ok(chain
-                .iter()
-                .filter_map(|der| tls::Certificate::read(der).ok())
-                .collect())
+            Ok(chain.iter().filter_map(|der| tls::Certificate::read(der).ok()).collect())
         })
     }
 
@@ -126,14 +114,8 @@ async fn exchange(
     // The connection's errors also reach the sender. It is closed when the sender and the body are dropped.
     tasks::spawn(async move { drop(connection.await) });
     let (head, body) = sender.send_request(request).await.map_err(other)?.into_parts();
-    let body = Limited::new(body, BODY_BYTES_MAX)
-        .collect()
-        .await
-        .map_err(other)?;
-    Ok(Response::from_parts(
-        head,
-        String::from_utf8_lossy(&body.to_bytes()).into_owned(),
-    ))
+    let body = Limited::new(body, BODY_BYTES_MAX).collect().await.map_err(other)?;
+    Ok(Response::from_parts(head, String::from_utf8_lossy(&body.to_bytes()).into_owned()))
 }
 
 fn other(error: impl ToString) -> Error {
@@ -148,12 +130,7 @@ mod tests {
     use super::*;
 
     fn server(host: &str, port: u16) -> Server {
-        Server {
-            host: host.to_owned(),
-            port,
-            tls: None,
-            connect_timeout: Duration::MAX,
-        }
+        Server { host: host.to_owned(), port, tls: None, connect_timeout: Duration::MAX }
     }
 
     /// The result of a request to a server that sends these bytes.
@@ -165,10 +142,7 @@ mod tests {
             let mut head = String::new();
             while socket.read_line(&mut head).await.unwrap() > 2 {}
             let host = server.authority();
-            assert_eq!(
-                head,
-                format!("GET /health HTTP/1.1\r\nhost: {host}\r\nauthorization: token\r\n\r\n")
-            );
+            assert_eq!(head, format!("GET /health HTTP/1.1\r\nhost: {host}\r\nauthorization: token\r\n\r\n"));
             socket.write_all(response.as_bytes()).await.unwrap();
         };
         tokio::join!(server.get("/health", Some("token")), serve).0
@@ -178,15 +152,9 @@ mod tests {
     async fn response_has_a_status_and_a_body() {
         let good = get_from("HTTP/1.0 200 OK\r\nA: b\r\n\r\n{}").await.unwrap();
         assert_eq!((good.status().as_u16(), good.body().as_str()), (200, "{}"));
-        let bad = get_from("HTTP/1.0 503 Service Unavailable\r\n\r\n")
-            .await
-            .unwrap();
+        let bad = get_from("HTTP/1.0 503 Service Unavailable\r\n\r\n").await.unwrap();
         assert_eq!(bad.status(), 503);
-        for incomplete in [
-            "",
-            "SSH-2.0\r\n",
-            "HTTP/1.0 200 OK\r\nContent-Length: 9\r\n\r\n{}",
-        ] {
+        for incomplete in ["", "SSH-2.0\r\n", "HTTP/1.0 200 OK\r\nContent-Length: 9\r\n\r\n{}"] {
             assert!(get_from(incomplete).await.is_err(), "{incomplete:?}");
         }
     }

@@ -77,10 +77,7 @@ pub async fn check_address(
     }
     if names.is_empty() {
         let valid: Vec<_> = addresses.iter().map(IpAddr::to_string).collect();
-        return Err(AddressError::WrongAddress {
-            valid: valid.join(", "),
-            address,
-        });
+        return Err(AddressError::WrongAddress { valid: valid.join(", "), address });
     }
     let cause = match timeout(LOOKUP_TIMEOUT, belongs_to_any(&dns(), address, &names)).await {
         Ok(Ok(true)) => return Ok(()),
@@ -88,11 +85,7 @@ pub async fn check_address(
         Ok(Err(error)) => error.to_string(),
         Err(_) => format!("DNS lookups did not end within {LOOKUP_TIMEOUT:?}"),
     };
-    Err(AddressError::Lookup {
-        names,
-        address,
-        cause,
-    })
+    Err(AddressError::Lookup { names, address, cause })
 }
 
 /// Whether the address belongs to one of the names. Fails if it is not known to, and a lookup has failed.
@@ -131,9 +124,7 @@ fn match_any(names: &[String], found: &[String]) -> bool {
         Some(domain) if domain.starts_with('.') => found.ends_with(domain),
         _ => name == found,
     };
-    names
-        .iter()
-        .any(|name| found.iter().any(|found| fits(name, found)))
+    names.iter().any(|name| found.iter().any(|found| fits(name, found)))
 }
 
 #[cfg(test)]
@@ -146,9 +137,7 @@ mod tests {
         let names: Vec<_> = names.iter().map(|name| (*name).to_owned()).collect();
         let key = KeyPair::generate().unwrap();
         let certificate = CertificateParams::new(names).unwrap().self_signed(&key).unwrap();
-        ClientCertificate {
-            certificate: Some(certificate.der().clone()),
-        }
+        ClientCertificate { certificate: Some(certificate.der().clone()) }
     }
 
     #[tokio::test]
@@ -159,19 +148,13 @@ mod tests {
         let check = |names: &'static [&str], address| async move {
             check_address(&presented(names), address, no_files).await
         };
-        assert_eq!(
-            check_address(&ClientCertificate::default(), here, no_files).await,
-            Ok(())
-        );
+        assert_eq!(check_address(&ClientCertificate::default(), here, no_files).await, Ok(()));
         assert_eq!(check(&[], here).await, Ok(()));
         assert_eq!(check(&["127.0.0.1", "::1"], here).await, Ok(()));
         assert_eq!(check(&["127.0.0.1"], mapped).await, Ok(()));
         assert_eq!(check(&["10.0.0.1", "localhost"], here).await, Ok(()));
         let elsewhere = check(&["10.0.0.1", "::1"], here).await.unwrap_err();
-        assert_eq!(
-            elsewhere.to_string(),
-            "x509: certificate is valid for 10.0.0.1, ::1, not 127.0.0.1"
-        );
+        assert_eq!(elsewhere.to_string(), "x509: certificate is valid for 10.0.0.1, ::1, not 127.0.0.1");
         let no_name = check(&["10.0.0.1", "keelson.invalid"], here).await.unwrap_err();
         assert_eq!(
             no_name.to_string(),
@@ -187,9 +170,7 @@ mod tests {
         let certificate = presented(&["a.example", "b.example", "m.localhost"]);
         let checked = timeout(Duration::from_secs(1), check_address(&certificate, here, dns)).await;
         assert_eq!(checked, Ok(Ok(())));
-        let error = check_address(&presented(&["a.example"]), here, dns)
-            .await
-            .unwrap_err();
+        let error = check_address(&presented(&["a.example"]), here, dns).await.unwrap_err();
         assert_eq!(
             error.to_string(),
             "tls: \"127.0.0.1\" does not match any of DNSNames [\"a.example\"] \
@@ -198,12 +179,7 @@ mod tests {
         let many: Vec<_> = (0..3 * LOOKUPS_MAX).map(|n| format!("m{n}.example")).collect();
         let many: Vec<_> = many.iter().map(String::as_str).collect();
         let error = check_address(&presented(&many), here, dns).await.unwrap_err();
-        assert!(
-            error
-                .to_string()
-                .ends_with("(DNS lookups did not end within 10s)"),
-            "{error}"
-        );
+        assert!(error.to_string().ends_with("(DNS lookups did not end within 10s)"), "{error}");
     }
 
     #[test]

@@ -151,10 +151,7 @@ impl Certificate {
                 self.may_sign = usage.flags & KEY_USAGES == 0 || usage.key_cert_sign()
             }
             ParsedExtension::ExtendedKeyUsage(usage) => {
-                let is_empty = *usage
-                    == ExtendedKeyUsage::from_der(EMPTY_SEQUENCE)
-                        .map_err(|_| Malformed)?
-                        .1;
+                let is_empty = *usage == ExtendedKeyUsage::from_der(EMPTY_SEQUENCE).map_err(|_| Malformed)?.1;
                 self.purposes = (!is_empty).then_some(Purposes {
                     client: usage.any || usage.client_auth,
                     server: usage.any || usage.server_auth,
@@ -250,11 +247,7 @@ pub fn serial_number(raw: &[u8]) -> Vec<u8> {
 /// The last common name, if there are several. If it can't be decoded, the certificate is rejected, since the
 /// name could be mistaken for another one.
 fn common_name(subject: &X509Name<'_>) -> Result<Option<String>, Malformed> {
-    subject
-        .iter_common_name()
-        .last()
-        .map(|name| decode_text(name.attr_value()).ok_or(Malformed))
-        .transpose()
+    subject.iter_common_name().last().map(|name| decode_text(name.attr_value()).ok_or(Malformed)).transpose()
 }
 
 /// Decodes a name in any of the string types that certificates use.

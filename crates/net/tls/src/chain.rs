@@ -95,11 +95,7 @@ pub fn format_time(seconds: i64) -> String {
 fn wrong_host(host: &str, names: &Names, common_name: &Option<String>) -> String {
     let addresses = names.addresses.iter().map(ToString::to_string);
     let is_address = host.parse::<IpAddr>().is_ok();
-    let known: Vec<_> = if is_address {
-        addresses.collect()
-    } else {
-        names.hosts.clone()
-    };
+    let known: Vec<_> = if is_address { addresses.collect() } else { names.hosts.clone() };
     match () {
         _ if !known.is_empty() => format!("certificate is valid for {}, not {host}", known.join(", ")),
         _ if is_address => {
@@ -165,10 +161,7 @@ impl Authorities {
         all.retain(|certificate| seen.insert(certificate.der.clone()));
         let mut by_subject = BTreeMap::<_, Vec<_>>::new();
         for (place, certificate) in all.iter().enumerate() {
-            by_subject
-                .entry(certificate.subject.clone())
-                .or_default()
-                .push(place);
+            by_subject.entry(certificate.subject.clone()).or_default().push(place);
         }
         Authorities { all, by_subject }
     }
@@ -182,11 +175,7 @@ impl Authorities {
     }
 
     fn of<'a>(&'a self, subject: &[u8]) -> impl Iterator<Item = &'a Certificate> {
-        self.by_subject
-            .get(subject)
-            .into_iter()
-            .flatten()
-            .map(|place| &self.all[*place])
+        self.by_subject.get(subject).into_iter().flatten().map(|place| &self.all[*place])
     }
 
     /// Checks the certificate `presented`. `others` are the intermediate certificates that came with it.
@@ -208,10 +197,7 @@ impl Authorities {
                 common_name: presented.common_name.clone(),
             });
         }
-        if self
-            .of(&presented.subject)
-            .any(|trusted| trusted.der == presented.der)
-        {
+        if self.of(&presented.subject).any(|trusted| trusted.der == presented.der) {
             return check_restrictions(&[presented], purpose);
         }
         let mut search = Search {
@@ -255,9 +241,7 @@ impl<'a> Search<'a> {
         };
         let trusted = self.trusted.of(&last.issuer).map(|candidate| (candidate, true));
         let others = self.others.iter().filter(|other| other.subject == last.issuer);
-        let mut candidates: Vec<_> = trusted
-            .chain(others.map(|candidate| (candidate, false)))
-            .collect();
+        let mut candidates: Vec<_> = trusted.chain(others.map(|candidate| (candidate, false))).collect();
         candidates.sort_by_key(|(candidate, is_trusted)| (!is_trusted, key_distance(candidate, last)));
         for (candidate, is_trusted) in candidates {
             self.signatures += 1;
@@ -305,10 +289,7 @@ impl<'a> Search<'a> {
             return Err(Fault::OldVersion);
         }
         let between = chain.len() - 1;
-        if candidate
-            .path_length
-            .is_some_and(|limit| between > limit as usize)
-        {
+        if candidate.path_length.is_some_and(|limit| between > limit as usize) {
             Err(Fault::PathLength)
         } else {
             Ok(())
@@ -351,9 +332,7 @@ pub fn check_validity(certificate: &Certificate, now: i64) -> Result<(), Refusal
 
 /// Checks that the policies, purposes and name constraints of the whole chain allow `purpose`.
 fn check_restrictions(chain: &[&Certificate], purpose: Purpose<'_>) -> Result<(), Refusal> {
-    let policies = chain
-        .iter()
-        .map(|link| (&link.policies, link.issuer == link.subject));
+    let policies = chain.iter().map(|link| (&link.policies, link.issuer == link.subject));
     if !policies::are_valid(&policies.collect::<Vec<_>>()) {
         return Err(Refusal::Policy);
     }

@@ -33,11 +33,7 @@ impl Client {
     /// A client that offers the protocols in `alpn`, and presents a certificate if the settings contain one.
     pub fn new(settings: &Settings, alpn: Alpn) -> Result<Self, TlsError> {
         settings.check(settings.identity.as_ref())?;
-        let identity = settings
-            .client_identity
-            .as_ref()
-            .or(settings.identity.as_ref())
-            .cloned();
+        let identity = settings.client_identity.as_ref().or(settings.identity.as_ref()).cloned();
         let mut files = BTreeSet::new();
         if let Some(Identity { cert, key }) = &identity {
             files.extend([cert.clone(), key.clone()]);
@@ -60,12 +56,10 @@ impl Client {
             // sends no name, and the verifier gets the host in another way.
             Err(_) => {
                 let mut config = ClientConfig::clone(&loaded.config);
-                config
-                    .dangerous()
-                    .set_certificate_verifier(Arc::new(ServerVerifier {
-                        host: Some(host.to_owned()),
-                        ..loaded.verifier.clone()
-                    }));
+                config.dangerous().set_certificate_verifier(Arc::new(ServerVerifier {
+                    host: Some(host.to_owned()),
+                    ..loaded.verifier.clone()
+                }));
                 (Arc::new(config), Ipv4Addr::UNSPECIFIED.into())
             }
         };
@@ -102,8 +96,5 @@ fn load(
     };
     config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
     config.resumption = Resumption::disabled();
-    Ok(Loaded {
-        config: Arc::new(config),
-        verifier,
-    })
+    Ok(Loaded { config: Arc::new(config), verifier })
 }

@@ -43,12 +43,10 @@ pub fn store_reason(refusal: Refusal) {
 /// Runs a handshake, and adds the reason that was stored by [`store_reason`] to its error.
 pub async fn with_reason<T>(handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let noted = async {
-        handshake
-            .await
-            .map_err(|error| match REFUSAL.with(RefCell::take) {
-                Some(refusal) => io::Error::new(error.kind(), Refused { error, refusal }),
-                None => error,
-            })
+        handshake.await.map_err(|error| match REFUSAL.with(RefCell::take) {
+            Some(refusal) => io::Error::new(error.kind(), Refused { error, refusal }),
+            None => error,
+        })
     };
     REFUSAL.scope(RefCell::default(), noted).await
 }
@@ -105,9 +103,7 @@ impl Flaw {
             (Flaw::InsecureAlgorithm, BadSignature::Insecure("").to_string()),
             (Flaw::Encoding, CertificateError::BadEncoding.to_string()),
         ];
-        texts
-            .into_iter()
-            .find_map(|(flaw, part)| text.contains(&part).then_some(flaw))
+        texts.into_iter().find_map(|(flaw, part)| text.contains(&part).then_some(flaw))
     }
 }
 

@@ -43,10 +43,8 @@ impl Contents {
     }
 
     fn parts_of(&self, file: &Path) -> Result<Parts, TlsError> {
-        let unreadable = |cause: &str| TlsError::Unreadable {
-            file: file.to_owned(),
-            cause: cause.to_owned(),
-        };
+        let unreadable =
+            |cause: &str| TlsError::Unreadable { file: file.to_owned(), cause: cause.to_owned() };
         match self.0.get(file) {
             Some(Ok(content)) => Ok(pem::read(content)),
             Some(Err(cause)) => Err(unreadable(cause)),
@@ -104,12 +102,10 @@ impl Contents {
                 return Ok(CertifiedKey::new(sort_chain(certificates, place), key));
             }
         }
-        Err(
-            match certificates.iter().find_map(|der| Certificate::read(der).err()) {
-                Some(cause) => unusable(&identity.cert, cause.to_string()),
-                None => TlsError::Mismatch(identity.clone()),
-            },
-        )
+        Err(match certificates.iter().find_map(|der| Certificate::read(der).err()) {
+            Some(cause) => unusable(&identity.cert, cause.to_string()),
+            None => TlsError::Mismatch(identity.clone()),
+        })
     }
 
     /// The trusted certificates in a file. Damaged blocks are skipped, but a certificate that can't be parsed
@@ -150,10 +146,7 @@ impl Contents {
     /// an unreadable one would be accepted.
     pub fn revoked(&self, file: &Path) -> Result<BTreeSet<Vec<u8>>, TlsError> {
         let parts = self.parts_of(file)?;
-        let no_list = |cause: String| TlsError::NoRevocations {
-            file: file.to_owned(),
-            cause,
-        };
+        let no_list = |cause: String| TlsError::NoRevocations { file: file.to_owned(), cause };
         if !parts.is_whole() || parts.of(Kind::RevocationList).next().is_none() {
             return Err(no_list(parts.explain(Kind::RevocationList, file)));
         }
@@ -169,19 +162,14 @@ impl Contents {
 fn revoked_serials(der: &[u8]) -> Option<Vec<Vec<u8>>> {
     let (_, list) = CertificateRevocationList::from_der(der).ok()?;
     let revoked = list.iter_revoked_certificates();
-    Some(
-        revoked
-            .map(|revoked| serial_number(revoked.raw_serial()))
-            .collect(),
-    )
+    Some(revoked.map(|revoked| serial_number(revoked.raw_serial())).collect())
 }
 
 /// Logs a warning if a certificate is not valid now or has a weak key.
 fn warn_of_problems(file: &Path, certificate: &Certificate) {
     let (file, name) = (file.display(), certificate.name());
-    let now = SystemTime::now()
-        .duration_since(SystemTime::UNIX_EPOCH)
-        .map_or(0, |time| time.as_secs() as i64);
+    let now =
+        SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |time| time.as_secs() as i64);
     if let Err(refusal) = check_validity(certificate, now) {
         warn!(
             %file,
@@ -237,11 +225,7 @@ pub fn comparison_commands(identity: &Identity) -> String {
 }
 
 fn missing(what: &'static str, file: &Path, parts: &Parts, wanted: Kind) -> TlsError {
-    TlsError::Missing {
-        what,
-        file: file.to_owned(),
-        cause: parts.explain(wanted, file),
-    }
+    TlsError::Missing { what, file: file.to_owned(), cause: parts.explain(wanted, file) }
 }
 
 fn unusable(file: &Path, cause: String) -> TlsError {

@@ -16,10 +16,7 @@ impl Names {
     pub fn match_host(&self, host: &str) -> bool {
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         if let Ok(address) = bare.unwrap_or(host).parse::<IpAddr>() {
-            return self
-                .addresses
-                .iter()
-                .any(|known| known.to_canonical() == address.to_canonical());
+            return self.addresses.iter().any(|known| known.to_canonical() == address.to_canonical());
         }
         let fits = |pattern: &String| {
             if is_host(host.strip_suffix('.').unwrap_or(host)) && is_pattern(pattern) {
@@ -46,8 +43,7 @@ fn is_pattern(name: &str) -> bool {
 
 fn is_host(name: &str) -> bool {
     let is_good = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '_');
-    name.split('.')
-        .all(|label| !label.is_empty() && !label.starts_with('-') && label.chars().all(is_good))
+    name.split('.').all(|label| !label.is_empty() && !label.starts_with('-') && label.chars().all(is_good))
 }
 
 /// The names that certificates below an authority may have (nameConstraints).
@@ -75,10 +71,7 @@ impl Constraints {
         }
         let (permitted, knows_permitted) = Subtrees::read(permitted.as_deref().unwrap_or_default())?;
         let (excluded, knows_excluded) = Subtrees::read(excluded.as_deref().unwrap_or_default())?;
-        Ok((
-            Constraints { permitted, excluded },
-            knows_permitted && knows_excluded,
-        ))
+        Ok((Constraints { permitted, excluded }, knows_permitted && knows_excluded))
     }
 
     /// Checks the names of a certificate. The error says which one is not allowed.
@@ -107,9 +100,8 @@ impl Constraints {
             })?;
         }
         for mail in &names.emails {
-            let (user, host) = mail
-                .rsplit_once('@')
-                .ok_or_else(|| format!("cannot parse rfc822Name {mail:?}"))?;
+            let (user, host) =
+                mail.rsplit_once('@').ok_or_else(|| format!("cannot parse rfc822Name {mail:?}"))?;
             self.check_syntax("rfc822Name", mail, host)?;
             let is_in = |subtree: &String| match subtree.rsplit_once('@') {
                 Some((known, subtree)) => known == user && subtree.eq_ignore_ascii_case(host),
@@ -121,11 +113,7 @@ impl Constraints {
     }
 
     fn check_syntax(&self, kind: &str, name: &str, host: &str) -> Result<(), String> {
-        if is_domain(host) {
-            Ok(())
-        } else {
-            Err(format!("cannot parse {kind} {name:?}"))
-        }
+        if is_domain(host) { Ok(()) } else { Err(format!("cannot parse {kind} {name:?}")) }
     }
 
     /// Checks that a name is in a permitted tree, if there are any, and in no excluded one.
@@ -234,13 +222,8 @@ fn covers(host: &str, domain: &str) -> bool {
 fn uri_host(uri: &str) -> Option<&str> {
     let (_, rest) = uri.split_once("//")?;
     let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
-    let place = rest[..end]
-        .rsplit_once('@')
-        .map_or(&rest[..end], |(_, place)| place);
-    let host = if place.ends_with(']') {
-        place
-    } else {
-        place.rsplit_once(':').map_or(place, |(host, _)| host)
-    };
+    let place = rest[..end].rsplit_once('@').map_or(&rest[..end], |(_, place)| place);
+    let host =
+        if place.ends_with(']') { place } else { place.rsplit_once(':').map_or(place, |(host, _)| host) };
     (!host.is_empty()).then_some(host)
 }

@@ -85,11 +85,7 @@ impl<'a> NewCertificate<'a> {
             Some(issuer) => params.signed_by(&key, &Issuer::from_params(&issuer.params, &issuer.key))?,
             None => params.self_signed(&key)?,
         };
-        Ok(IssuedCertificate {
-            params,
-            key,
-            certificate,
-        })
+        Ok(IssuedCertificate { params, key, certificate })
     }
 
     fn params(&self) -> Result<CertificateParams, IssueError> {
@@ -98,22 +94,16 @@ impl<'a> NewCertificate<'a> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(kind, name);
-        params.subject_alt_names = self
-            .hosts
-            .iter()
-            .map(|host| alternative_name(host))
-            .collect::<Result<_, _>>()?;
+        params.subject_alt_names =
+            self.hosts.iter().map(|host| alternative_name(host)).collect::<Result<_, _>>()?;
         params.not_before = time(self.validity.start)?.to_datetime();
         params.not_after = time(self.validity.end)?.to_datetime();
         params.key_usages = self.usage.to_vec();
         params.extended_key_usages = self.purpose.iter().cloned().collect();
         // Strict clients, such as Python 3.13, require both key IDs. `NoCa` would leave out the subject's.
         params.use_authority_key_identifier_extension = true;
-        params.is_ca = if self.is_authority {
-            IsCa::Ca(BasicConstraints::Unconstrained)
-        } else {
-            IsCa::ExplicitNoCa
-        };
+        params.is_ca =
+            if self.is_authority { IsCa::Ca(BasicConstraints::Unconstrained) } else { IsCa::ExplicitNoCa };
         Ok(params)
     }
 }
@@ -140,10 +130,7 @@ fn alternative_name(host: &str) -> Result<SanType, IssueError> {
     let host = host.trim_matches(['[', ']']);
     match host.parse::<IpAddr>() {
         Ok(address) => Ok(SanType::IpAddress(address)),
-        Err(_) => host
-            .try_into()
-            .map(SanType::DnsName)
-            .map_err(|_| IssueError::Host(host.to_owned())),
+        Err(_) => host.try_into().map(SanType::DnsName).map_err(|_| IssueError::Host(host.to_owned())),
     }
 }
 
@@ -162,16 +149,11 @@ mod tests {
     #[test]
     fn issued_certificates_lead_to_their_authority() {
         let validity = 1_000..4_102_444_800;
-        let authority = NewCertificate::authority("ca", validity.clone())
-            .issue(None)
-            .unwrap();
+        let authority = NewCertificate::authority("ca", validity.clone()).issue(None).unwrap();
         let hosts = ["localhost", "127.0.0.1", "[::1]"].map(str::to_owned);
         let member = NewCertificate::member("m1", &hosts, validity.clone());
         let member = read(&member.issue(Some(&authority)).unwrap());
-        assert_eq!(
-            (member.not_before, member.not_after),
-            (validity.start, validity.end)
-        );
+        assert_eq!((member.not_before, member.not_after), (validity.start, validity.end));
         assert_eq!(member.name(), "m1");
         assert!(member.key_id.is_some() && member.issuer_key_id.is_some());
         assert_eq!(member.issuer_key_id, read(&authority).key_id);
@@ -191,9 +173,7 @@ mod tests {
     #[test]
     fn host_names_of_new_certificates_are_ascii() {
         let hosts = ["münchen.example".to_owned()];
-        let refused = NewCertificate::member("m1", &hosts, 0..1)
-            .issue(None)
-            .unwrap_err();
+        let refused = NewCertificate::member("m1", &hosts, 0..1).issue(None).unwrap_err();
         assert_eq!(refused, IssueError::Host(hosts[0].clone()));
     }
 }

@@ -69,10 +69,7 @@ fn kind(key: &PrivateKeyDer<'_>) -> Option<String> {
         return rsa_kind(&elements(inside.data)?);
     }
     let mut names = names.into_iter().rev().filter_map(|name| name.oid().ok());
-    let (_, kind) = names.find_map(|name| {
-        UNSUPPORTED_KINDS
-            .iter()
-            .find(|(known, _)| *known == name.to_id_string())
-    })?;
+    let (_, kind) =
+        names.find_map(|name| UNSUPPORTED_KINDS.iter().find(|(known, _)| *known == name.to_id_string()))?;
     Some(kind.to_string())
 }

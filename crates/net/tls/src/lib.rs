@@ -127,10 +127,7 @@ impl fmt::Display for Settings {
         let path = |path: Option<&PathBuf>| path.map_or(String::new(), |path| path.display().to_string());
         let of = |identity: &Option<Identity>| {
             let identity = identity.as_ref();
-            (
-                path(identity.map(|identity| &identity.cert)),
-                path(identity.map(|identity| &identity.key)),
-            )
+            (path(identity.map(|identity| &identity.cert)), path(identity.map(|identity| &identity.key)))
         };
         let ((cert, key), (client_cert, client_key)) = (of(&self.identity), of(&self.client_identity));
         let authorities = match &self.trust {

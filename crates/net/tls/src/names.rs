@@ -20,10 +20,7 @@ pub struct Names {
 
 impl Names {
     pub(crate) fn read(names: &[GeneralName<'_>], raw: &[u8]) -> Result<Self, Malformed> {
-        let mut found = Names {
-            raw: Some(raw.to_vec()),
-            ..Names::default()
-        };
+        let mut found = Names { raw: Some(raw.to_vec()), ..Names::default() };
         for name in names {
             match name {
                 GeneralName::DNSName(name) => found.hosts.push(require_ascii(name)?),

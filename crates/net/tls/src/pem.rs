@@ -123,30 +123,20 @@ pub fn read(content: &[u8]) -> Parts {
 impl Parts {
     /// The DER of all parts of one kind.
     pub fn of(&self, kind: Kind) -> impl Iterator<Item = &[u8]> {
-        self.parts
-            .iter()
-            .filter(move |part| part.kind == kind)
-            .map(|part| part.der.as_slice())
+        self.parts.iter().filter(move |part| part.kind == kind).map(|part| part.der.as_slice())
     }
 
     pub fn certificates(&self) -> Vec<CertificateDer<'static>> {
-        self.of(Kind::Certificate)
-            .map(|der| der.to_vec().into())
-            .collect()
+        self.of(Kind::Certificate).map(|der| der.to_vec().into()).collect()
     }
 
     pub fn private_keys(&self) -> Vec<PrivateKeyDer<'static>> {
-        self.of(Kind::PrivateKey)
-            .filter_map(|der| PrivateKeyDer::try_from(der.to_vec()).ok())
-            .collect()
+        self.of(Kind::PrivateKey).filter_map(|der| PrivateKeyDer::try_from(der.to_vec()).ok()).collect()
     }
 
     /// Whether no part is cut off or damaged.
     pub fn is_whole(&self) -> bool {
-        !self
-            .parts
-            .iter()
-            .any(|part| matches!(part.kind, Kind::CutOff | Kind::Damaged))
+        !self.parts.iter().any(|part| matches!(part.kind, Kind::CutOff | Kind::Damaged))
     }
 
     /// Whether no more parts are cut off, and no more are damaged, than in `other`.
@@ -165,11 +155,7 @@ impl Parts {
         };
         let (what, fix) = explanation(found, wanted);
         let file = quoted(file);
-        if fix.is_empty() {
-            what.into()
-        } else {
-            format!("{what}; {}", fix.replace("FILE", &file))
-        }
+        if fix.is_empty() { what.into() } else { format!("{what}; {}", fix.replace("FILE", &file)) }
     }
 
     /// The kind of the part that explains best what went wrong.
@@ -180,10 +166,7 @@ impl Parts {
             Kind::PrivateKey => matches!(kind, Kind::EncryptedKey | Kind::CutOff | Kind::Damaged),
             _ => matches!(kind, Kind::TrustSettings | Kind::CutOff | Kind::Damaged),
         };
-        kinds()
-            .find(is_likely)
-            .or_else(|| kinds().find(is_relevant))
-            .or_else(|| kinds().next())
+        kinds().find(is_likely).or_else(|| kinds().find(is_relevant)).or_else(|| kinds().next())
     }
 }
 
@@ -204,10 +187,9 @@ fn explanation(found: Kind, wanted: Kind) -> (&'static str, &'static str) {
             "convert it with `puttygen FILE -O private-openssh -o ssh.key` and then `ssh-keygen -p -N '' -m \
              PKCS8 -f ssh.key`",
         ),
-        (Kind::OpenSshPublicKey, _) => (
-            "it is a public key in OpenSSH's own format",
-            "convert it with `ssh-keygen -e -m PKCS8 -f FILE`",
-        ),
+        (Kind::OpenSshPublicKey, _) => {
+            ("it is a public key in OpenSSH's own format", "convert it with `ssh-keygen -e -m PKCS8 -f FILE`")
+        }
         (Kind::Pkcs12, Kind::PrivateKey) => (
             "it is a PKCS#12 container",
             "extract the key with `openssl pkcs12 -in FILE -nocerts -noenc -out plain.key`",
@@ -243,18 +225,16 @@ fn explanation(found: Kind, wanted: Kind) -> (&'static str, &'static str) {
         ),
         (Kind::Html, _) => ("it is an HTML page, probably from a failed download", ""),
         (Kind::CutOff, _) => ("the file is incomplete: a BEGIN line has no END line", ""),
-        (Kind::Damaged, _) => (
-            "the text between BEGIN and END is damaged: characters are missing or have changed",
-            "",
-        ),
+        (Kind::Damaged, _) => {
+            ("the text between BEGIN and END is damaged: characters are missing or have changed", "")
+        }
         (Kind::Certificate, Kind::PrivateKey) => {
             ("it contains a certificate; was it given instead of the key?", "")
         }
         (Kind::Certificate, _) => ("it contains a certificate", ""),
-        (Kind::PrivateKey, Kind::Certificate) => (
-            "it contains a private key; was it given instead of the certificate?",
-            "",
-        ),
+        (Kind::PrivateKey, Kind::Certificate) => {
+            ("it contains a private key; was it given instead of the certificate?", "")
+        }
         (Kind::PrivateKey, _) => ("it contains a private key", ""),
         (Kind::PublicKey | Kind::RsaPublicKey, Kind::PrivateKey) => {
             ("it contains a public key, but the private key is needed", "")
@@ -277,11 +257,7 @@ fn explanation(found: Kind, wanted: Kind) -> (&'static str, &'static str) {
 pub fn quoted(file: &Path) -> String {
     let file = file.display().to_string();
     let is_plain = |letter: char| letter.is_alphanumeric() || "/._-+=:@%,".contains(letter);
-    if file.chars().all(is_plain) {
-        file
-    } else {
-        format!("'{}'", file.replace('\'', r"'\''"))
-    }
+    if file.chars().all(is_plain) { file } else { format!("'{}'", file.replace('\'', r"'\''")) }
 }
 
 /// Reads a DER part at the beginning. Returns it and the rest.
@@ -306,10 +282,7 @@ fn after_blocks(content: &[u8]) -> Option<&[u8]> {
 }
 
 fn part(kind: Kind, der: &[u8]) -> Part {
-    Part {
-        kind,
-        der: der.to_vec(),
-    }
+    Part { kind, der: der.to_vec() }
 }
 
 /// Recognizes formats of other tools by the beginning of the file.
@@ -398,10 +371,7 @@ fn decode_base64(text: &str) -> Option<Vec<u8>> {
     // Lines with a colon are headers. Quotes and commas remain if the lines were a list in JSON.
     let lines = text.lines().filter(|line| !line.contains(':'));
     let is_filling = |letter: &char| letter.is_whitespace() || "\"',-".contains(*letter);
-    let letters: String = lines
-        .flat_map(str::chars)
-        .filter(|letter| !is_filling(letter))
-        .collect();
+    let letters: String = lines.flat_map(str::chars).filter(|letter| !is_filling(letter)).collect();
     BASE64.decode(letters).ok().filter(|bytes| !bytes.is_empty())
 }
 
@@ -500,11 +470,7 @@ fn read_trusted(certificate: &[u8], settings: &[u8]) -> Part {
     let tags = children(settings).map(|children| tags(&children));
     // These are the tags of the alias and the key ID, which restrict nothing.
     let restricts = tags.is_none_or(|tags| tags.iter().any(|tag| !matches!(tag, 0x0c | 0x04)));
-    if restricts {
-        part(Kind::TrustSettings, &[])
-    } else {
-        part(classify(certificate), certificate)
-    }
+    if restricts { part(Kind::TrustSettings, &[]) } else { part(classify(certificate), certificate) }
 }
 
 /// The elements of a DER sequence.

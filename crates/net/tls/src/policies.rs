@@ -60,9 +60,7 @@ impl Policies {
 
     /// Whether a mapping contains `anyPolicy`, which is not allowed.
     fn maps_any(&self) -> bool {
-        self.mappings
-            .iter()
-            .any(|(issuer, subject)| issuer == ANY_POLICY || subject == ANY_POLICY)
+        self.mappings.iter().any(|(issuer, subject)| issuer == ANY_POLICY || subject == ANY_POLICY)
     }
 }
 
@@ -74,10 +72,7 @@ struct ActivePolicy {
 
 impl ActivePolicy {
     fn new(name: &[u8]) -> Self {
-        ActivePolicy {
-            name: name.to_vec(),
-            next: vec![name.to_vec()],
-        }
+        ActivePolicy { name: name.to_vec(), next: vec![name.to_vec()] }
     }
 }
 
@@ -152,10 +147,7 @@ fn apply_mappings(held: &mut Vec<ActivePolicy>, mappings: &[(Oid, Oid)], is_allo
         if let Some(held) = held.iter_mut().find(|held| held.name == *issuer) {
             held.next = names;
         } else if held.iter().any(|held| held.name == ANY_POLICY) {
-            held.push(ActivePolicy {
-                name: issuer.clone(),
-                next: names,
-            });
+            held.push(ActivePolicy { name: issuer.clone(), next: names });
         }
     }
 }

@@ -24,11 +24,7 @@ pub struct Protocols {
 
 impl Default for Protocols {
     fn default() -> Self {
-        Protocols {
-            min: Version::Tls12,
-            max: Version::Tls13,
-            suites: vec![],
-        }
+        Protocols { min: Version::Tls12, max: Version::Tls13, suites: vec![] }
     }
 }
 
@@ -52,10 +48,7 @@ pub enum SuiteError {
 const TLS13_NAMES: [(&str, CipherSuite); 3] = [
     ("TLS_AES_128_GCM_SHA256", CipherSuite::TLS13_AES_128_GCM_SHA256),
     ("TLS_AES_256_GCM_SHA384", CipherSuite::TLS13_AES_256_GCM_SHA384),
-    (
-        "TLS_CHACHA20_POLY1305_SHA256",
-        CipherSuite::TLS13_CHACHA20_POLY1305_SHA256,
-    ),
+    ("TLS_CHACHA20_POLY1305_SHA256", CipherSuite::TLS13_CHACHA20_POLY1305_SHA256),
 ];
 
 /// Insecure cipher suites that Go supports: those with RC4 or CBC, and those without forward secrecy.
@@ -86,14 +79,8 @@ impl Suite {
     /// Finds the cipher suites of a list, without the insecure ones. One must be left, because an empty list allows all.
     pub fn parse_list(names: &[String]) -> Result<Vec<Self>, SuiteError> {
         let safe = names.iter().filter(|name| !UNSAFE_NAMES.contains(&name.as_str()));
-        let suites = safe
-            .map(|name| Suite::parse(name))
-            .collect::<Result<Vec<_>, _>>()?;
-        if suites.is_empty() && !names.is_empty() {
-            Err(SuiteError::AllUnsafe)
-        } else {
-            Ok(suites)
-        }
+        let suites = safe.map(|name| Suite::parse(name)).collect::<Result<Vec<_>, _>>()?;
+        if suites.is_empty() && !names.is_empty() { Err(SuiteError::AllUnsafe) } else { Ok(suites) }
     }
 
     /// Logs the names that [`parse_list`](Self::parse_list) leaves out, if there are any.
@@ -120,15 +107,10 @@ impl Suite {
         if let Some((_, suite)) = TLS13_NAMES.iter().find(|(known, _)| *known == whole) {
             return Ok(Suite(*suite));
         }
-        let older = aws_lc_rs::ALL_CIPHER_SUITES
-            .iter()
-            .filter(|suite| suite.tls13().is_none());
+        let older = aws_lc_rs::ALL_CIPHER_SUITES.iter().filter(|suite| suite.tls13().is_none());
         let suites = older.map(SupportedCipherSuite::suite);
         let mut named = suites.filter(|suite| suite.as_str() == Some(&whole));
-        named
-            .next()
-            .map(Suite)
-            .ok_or_else(|| SuiteError::Unknown(name.to_owned()))
+        named.next().map(Suite).ok_or_else(|| SuiteError::Unknown(name.to_owned()))
     }
 }
 
@@ -141,9 +123,7 @@ impl Protocols {
         };
         provider.cipher_suites.retain(allowed);
         // Go prefers this suite too. AES-256, which rustls would offer first, has 14 rounds instead of 10.
-        provider
-            .cipher_suites
-            .sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+        provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
         Arc::new(provider)
     }
 
@@ -183,10 +163,7 @@ mod tests {
         assert_eq!(Suite::parse_list(&names), Ok(vec![Suite::parse(safe).unwrap()]));
         assert_eq!(Suite::parse_list(&[]), Ok(vec![]));
         let unknown = Suite::parse("TLS13_AES_128_GCM_SHA256").unwrap_err();
-        assert_eq!(
-            unknown.to_string(),
-            "unexpected TLS cipher suite \"TLS13_AES_128_GCM_SHA256\""
-        );
+        assert_eq!(unknown.to_string(), "unexpected TLS cipher suite \"TLS13_AES_128_GCM_SHA256\"");
     }
 
     #[test]
@@ -204,15 +181,8 @@ mod tests {
         let one = ["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"];
         assert_eq!(versions(Tls12, Tls13, &one), [&TLS13, &TLS12]);
         let suites = one.map(|name| Suite::parse(name).unwrap()).to_vec();
-        let provider = Protocols {
-            suites,
-            ..Protocols::default()
-        }
-        .provider();
-        let of_tls12 = provider
-            .cipher_suites
-            .iter()
-            .filter(|suite| suite.tls13().is_none());
+        let provider = Protocols { suites, ..Protocols::default() }.provider();
+        let of_tls12 = provider.cipher_suites.iter().filter(|suite| suite.tls13().is_none());
         assert_eq!(of_tls12.count(), 1);
     }
 }

@@ -44,10 +44,7 @@ impl<T: Send + Sync + 'static> Reloading<T> {
         Ok(Reloading {
             files,
             make,
-            contents: Mutex::new(LastContents {
-                read: contents.clone(),
-                used: contents,
-            }),
+            contents: Mutex::new(LastContents { read: contents.clone(), used: contents }),
             newest: watch::channel(newest).0,
         })
     }
@@ -71,9 +68,7 @@ impl<T: Send + Sync + 'static> Reloading<T> {
     /// contents it was made from, or nothing if that leaves no change.
     fn make_from_usable(&self, mut contents: Contents, used: &Contents) -> Option<(T, Contents)> {
         while contents != *used {
-            let made = contents
-                .check_complete(used)
-                .and_then(|()| (self.make)(&contents));
+            let made = contents.check_complete(used).and_then(|()| (self.make)(&contents));
             let error = match made {
                 Ok(value) => return Some((value, contents)),
                 Err(error) => error,

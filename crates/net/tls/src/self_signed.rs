@@ -40,10 +40,7 @@ pub fn self_signed(dir: &Path, hosts: &[String], years: u64) -> Result<Identity,
     if years == 0 {
         return Err(SelfSignedError::Validity);
     }
-    let identity = Identity {
-        cert: dir.join("cert.pem"),
-        key: dir.join("key.pem"),
-    };
+    let identity = Identity { cert: dir.join("cert.pem"), key: dir.join("key.pem") };
     // After a power loss, etcd and releases up to 0.4.0 may have left empty files.
     let has_content = |file: &Path| file.metadata().is_ok_and(|found| found.len() > 0);
     if has_content(&identity.cert) && has_content(&identity.key) {
@@ -54,20 +51,13 @@ pub fn self_signed(dir: &Path, hosts: &[String], years: u64) -> Result<Identity,
         move |cause| SelfSignedError::Write { file, cause }
     };
     disk::create_dir(&RealDisk, dir).map_err(write_error(dir))?;
-    let now = SystemTime::now()
-        .duration_since(SystemTime::UNIX_EPOCH)
-        .map_or(0, |time| time.as_secs() as i64);
+    let now =
+        SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |time| time.as_secs() as i64);
     let end = now + YEAR * years.min(YEARS_MAX) as i64;
     let not_after = format_time(end);
-    tracing::warn!(
-        "certificate-validity-bound-not-after" = not_after,
-        "automatically generate certificates"
-    );
+    tracing::warn!("certificate-validity-bound-not-after" = not_after, "automatically generate certificates");
     let issued = NewCertificate::self_signed("etcd", hosts, now..end).issue(None)?;
-    for (file, content) in [
-        (&identity.key, issued.key_pem()),
-        (&identity.cert, issued.certificate_pem()),
-    ] {
+    for (file, content) in [(&identity.key, issued.key_pem()), (&identity.cert, issued.certificate_pem())] {
         disk::replace_file(&RealDisk, file, &[IoSlice::new(content.as_bytes())])
             .map_err(write_error(file))?;
     }
@@ -124,10 +114,7 @@ mod tests {
     fn self_signed_certificate_rejects_zero_years() {
         let dir = tempfile::tempdir().unwrap();
         let refusal = self_signed(dir.path(), &[], 0).unwrap_err();
-        assert_eq!(
-            refusal.to_string(),
-            "selfSignedCertValidity is invalid,it should be greater than 0"
-        );
+        assert_eq!(refusal.to_string(), "selfSignedCertValidity is invalid,it should be greater than 0");
         assert!(self_signed(dir.path(), &[], u64::MAX).is_ok());
     }
 }

@@ -86,10 +86,7 @@ impl Server {
         let (settings, identity) = (settings.clone(), identity.clone());
         let make = move |contents: &Contents| load(&settings, &identity, alpn, contents);
         let loaded = Arc::new(Reloading::new(files, Box::new(make))?);
-        Ok(Server {
-            loaded,
-            has_revocation_list,
-        })
+        Ok(Server { loaded, has_revocation_list })
     }
 
     /// Does the handshake with a client. The caller has to set a timeout.
@@ -111,10 +108,7 @@ impl Server {
     /// read by every handshake and by [`Server::watch_revocations`].
     pub fn revocation_watch<S>(&self, stream: &TlsStream<S>) -> RevocationWatch {
         let presented = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        RevocationWatch {
-            loaded: self.loaded.subscribe(),
-            serials: Arc::new(serials(presented)),
-        }
+        RevocationWatch { loaded: self.loaded.subscribe(), serials: Arc::new(serials(presented)) }
     }
 
     /// Reads the files at an interval, so that revocations also reach open connections when there are no

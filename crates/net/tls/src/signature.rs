@@ -28,10 +28,7 @@ pub enum BadSignature {
 /// Insecure signature algorithms: the name, and how the object identifier begins.
 const INSECURE: [(&str, &[u8]); 4] = [
     ("MD5-RSA", &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x04]),
-    (
-        "SHA1-RSA",
-        &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x05],
-    ),
+    ("SHA1-RSA", &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x05]),
     ("ECDSA-SHA1", &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x01]),
     ("DSA-SHA1", &[0x2a, 0x86, 0x48, 0xce, 0x38, 0x04, 0x03]),
 ];
@@ -54,10 +51,8 @@ pub fn check(
 ) -> Result<(), BadSignature> {
     let is_named = |name: &AlgorithmIdentifier| *name.as_ref() == *signed.algorithm;
     if let Some(key) = key.small_rsa() {
-        let (_, scheme) = RSA
-            .iter()
-            .find(|(name, _)| is_named(name))
-            .ok_or_else(|| unknown(&signed.algorithm))?;
+        let (_, scheme) =
+            RSA.iter().find(|(name, _)| is_named(name)).ok_or_else(|| unknown(&signed.algorithm))?;
         let is_good = key.has_signed(*scheme, &signed.signed, &signed.signature);
         return is_good.then_some(()).ok_or(BadSignature::Wrong);
     }
@@ -65,9 +60,7 @@ pub fn check(
         is_named(&algorithm.signature_alg_id()) && *algorithm.public_key_alg_id().as_ref() == *key.algorithm
     });
     let fitting = fitting.next().ok_or_else(|| unknown(&signed.algorithm))?;
-    fitting
-        .verify_signature(&key.bits, &signed.signed, &signed.signature)
-        .map_err(|_| BadSignature::Wrong)
+    fitting.verify_signature(&key.bits, &signed.signed, &signed.signature).map_err(|_| BadSignature::Wrong)
 }
 
 fn unknown(algorithm: &[u8]) -> BadSignature {

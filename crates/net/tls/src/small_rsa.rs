@@ -73,20 +73,14 @@ impl SmallRsaKey {
             _ => return None,
         };
         let public = key.as_public_key().to_public_key_der().ok()?;
-        is_small(&key).then(|| SmallRsaKey {
-            key: Arc::new(key),
-            public: public.as_bytes().into(),
-        })
+        is_small(&key).then(|| SmallRsaKey { key: Arc::new(key), public: public.as_bytes().into() })
     }
 }
 
 impl SigningKey for SmallRsaKey {
     fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
         let scheme = SCHEMES.into_iter().find(|scheme| offered.contains(scheme))?;
-        Some(Box::new(SmallRsaSigner {
-            key: self.key.clone(),
-            scheme,
-        }))
+        Some(Box::new(SmallRsaSigner { key: self.key.clone(), scheme }))
     }
 
     fn public_key(&self) -> Option<SubjectPublicKeyInfoDer<'_>> {

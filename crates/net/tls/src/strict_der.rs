@@ -67,19 +67,11 @@ const SIGNED_PART: Form = Fields(
 const CERTIFICATE: Form = Fields(SEQUENCE, &[SIGNED_PART, ALGORITHM, BITS]);
 
 const SUBTREE: Form = Fields(SEQUENCE, &[GENERAL_NAME]);
-const NAME_CONSTRAINTS: Form = Fields(
-    SEQUENCE,
-    &[
-        Optional(0xa0, &List(0xa0, &SUBTREE)),
-        Optional(0xa1, &List(0xa1, &SUBTREE)),
-        End,
-    ],
-);
+const NAME_CONSTRAINTS: Form =
+    Fields(SEQUENCE, &[Optional(0xa0, &List(0xa0, &SUBTREE)), Optional(0xa1, &List(0xa1, &SUBTREE)), End]);
 const BASIC_CONSTRAINTS: Form = Fields(SEQUENCE, &[Optional(0x01, &BOOLEAN), Optional(0x02, &INTEGER)]);
-const POLICY_CONSTRAINTS: Form = Fields(
-    SEQUENCE,
-    &[Optional(0x80, &TAGGED_INTEGER), Optional(0x81, &TAGGED_INTEGER)],
-);
+const POLICY_CONSTRAINTS: Form =
+    Fields(SEQUENCE, &[Optional(0x80, &TAGGED_INTEGER), Optional(0x81, &TAGGED_INTEGER)]);
 
 /// The extensions whose values are used.
 static EXTENSIONS: [(Oid<'static>, Form); 11] = [
@@ -88,10 +80,7 @@ static EXTENSIONS: [(Oid<'static>, Form); 11] = [
     (oid::OID_X509_EXT_EXTENDED_KEY_USAGE, List(SEQUENCE, &OBJECT)),
     (oid::OID_X509_EXT_SUBJECT_ALT_NAME, List(SEQUENCE, &GENERAL_NAME)),
     (oid::OID_X509_EXT_NAME_CONSTRAINTS, NAME_CONSTRAINTS),
-    (
-        oid::OID_X509_EXT_CERTIFICATE_POLICIES,
-        List(SEQUENCE, &Fields(SEQUENCE, &[LARGE_OBJECT])),
-    ),
+    (oid::OID_X509_EXT_CERTIFICATE_POLICIES, List(SEQUENCE, &Fields(SEQUENCE, &[LARGE_OBJECT]))),
     (
         oid::OID_X509_EXT_POLICY_MAPPINGS,
         List(SEQUENCE, &Fields(SEQUENCE, &[UNCHECKED_OBJECT, UNCHECKED_OBJECT])),
@@ -99,10 +88,7 @@ static EXTENSIONS: [(Oid<'static>, Form); 11] = [
     (oid::OID_X509_EXT_POLICY_CONSTRAINTS, POLICY_CONSTRAINTS),
     (oid::OID_X509_EXT_INHIBIT_ANY_POLICY, INTEGER),
     (oid::OID_X509_EXT_SUBJECT_KEY_IDENTIFIER, BYTES),
-    (
-        oid::OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER,
-        Fields(SEQUENCE, &[Optional(0x80, &ANY)]),
-    ),
+    (oid::OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER, Fields(SEQUENCE, &[Optional(0x80, &ANY)])),
 ];
 
 /// Checks everything but the values of extensions.
@@ -112,9 +98,7 @@ pub fn is_certificate(der: &[u8]) -> bool {
 
 /// Checks the value of an extension.
 pub fn is_extension(extension: &X509Extension<'_>) -> bool {
-    EXTENSIONS
-        .iter()
-        .all(|(name, form)| *name != extension.oid || form.skip(extension.value).is_some())
+    EXTENSIONS.iter().all(|(name, form)| *name != extension.oid || form.skip(extension.value).is_some())
 }
 
 impl Form {
@@ -129,11 +113,7 @@ impl Form {
         let is_valid = match *self {
             Value(test) => test(tag, content),
             Fields(wanted, fields) => {
-                tag == wanted
-                    && fields
-                        .iter()
-                        .try_fold(content, |rest, field| field.skip(rest))
-                        .is_some()
+                tag == wanted && fields.iter().try_fold(content, |rest, field| field.skip(rest)).is_some()
             }
             List(wanted, form) => tag == wanted && form.fits_all(content),
             NonEmptyList(wanted, form) => tag == wanted && !content.is_empty() && form.fits_all(content),
@@ -152,11 +132,7 @@ impl Form {
 fn split_first(der: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (rest, element) = Any::from_der(der).ok()?;
     let length = element.data.len();
-    let extra_length_bytes = if length < 0x80 {
-        0
-    } else {
-        length.ilog(256) as usize + 1
-    };
+    let extra_length_bytes = if length < 0x80 { 0 } else { length.ilog(256) as usize + 1 };
     let is_shortest = der[0] & 0x1f != 0x1f && der.len() - rest.len() == 2 + extra_length_bytes + length;
     is_shortest.then_some((der[0], element.data, rest))
 }

@@ -34,11 +34,7 @@ fn check_allowed(allowed: &Allowed, certificate: &Certificate) -> Result<(), Err
         }
         Allowed::Hostnames(names) => names.iter().any(|name| certificate.names.match_host(name)),
     };
-    if is_allowed {
-        Ok(())
-    } else {
-        Err(CertificateError::NotValidForName.into())
-    }
+    if is_allowed { Ok(()) } else { Err(CertificateError::NotValidForName.into()) }
 }
 
 pub fn serials(presented: &[CertificateDer<'_>]) -> BTreeSet<Vec<u8>> {
@@ -65,14 +61,12 @@ fn rustls_error(refusal: Refusal, now: UnixTime, host: Option<&ServerName<'_>>) 
     let time = |time: i64| UnixTime::since_unix_epoch(std::time::Duration::from_secs(time.max(0) as u64));
     let error = match &refusal {
         Refusal::UnhandledExtension => CertificateError::UnhandledCriticalExtension,
-        Refusal::NotValidNow { now: at, limit } if at < limit => CertificateError::NotValidYetContext {
-            time: now,
-            not_before: time(*limit),
-        },
-        Refusal::NotValidNow { limit, .. } => CertificateError::ExpiredContext {
-            time: now,
-            not_after: time(*limit),
-        },
+        Refusal::NotValidNow { now: at, limit } if at < limit => {
+            CertificateError::NotValidYetContext { time: now, not_before: time(*limit) }
+        }
+        Refusal::NotValidNow { limit, .. } => {
+            CertificateError::ExpiredContext { time: now, not_after: time(*limit) }
+        }
         Refusal::Host { names, .. } => match host {
             Some(host) => CertificateError::NotValidForNameContext {
                 expected: host.to_owned(),
@@ -96,9 +90,7 @@ macro_rules! verify_handshake_signatures {
         verify_handshake_signatures!(verify_tls13_signature, check_tls13);
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            self.provider
-                .signature_verification_algorithms
-                .supported_schemes()
+            self.provider.signature_verification_algorithms.supported_schemes()
         }
     };
     ($method:ident, $check:ident) => {
@@ -109,12 +101,7 @@ macro_rules! verify_handshake_signatures {
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
             let (certificate, _) = read(certificate, &[])?;
-            $check(
-                &certificate.key,
-                message,
-                signed,
-                &self.provider.signature_verification_algorithms,
-            )
+            $check(&certificate.key, message, signed, &self.provider.signature_verification_algorithms)
         }
     };
 }
@@ -138,13 +125,7 @@ impl ClientVerifier {
         provider: Arc<CryptoProvider>,
     ) -> Self {
         let hints = authorities.iter().map(Certificate::distinguished_name).collect();
-        ClientVerifier {
-            authorities,
-            hints,
-            allowed,
-            revoked,
-            provider,
-        }
+        ClientVerifier { authorities, hints, allowed, revoked, provider }
     }
 }
 

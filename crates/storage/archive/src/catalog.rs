@@ -79,11 +79,7 @@ pub(crate) struct Catalog {
 impl Changes {
     /// The name of a new section follows from its number alone, so only one member can create it.
     pub fn single(sequence: u64) -> Self {
-        Changes {
-            first: sequence,
-            last: sequence,
-            ..Changes::default()
-        }
+        Changes { first: sequence, last: sequence, ..Changes::default() }
     }
 
     /// Parses the name of a listed object. Returns `None` if the object is not below `changes/`, or its name
@@ -131,11 +127,7 @@ impl BaseName {
 
 impl fmt::Display for BaseName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{:012}-{}-{}-{:x}",
-            self.sequence, self.secs, self.revision, self.member
-        )
+        write!(f, "{:012}-{}-{}-{:x}", self.sequence, self.secs, self.revision, self.member)
     }
 }
 
@@ -195,19 +187,10 @@ impl Catalog {
                 else {
                     return;
                 };
-                let at = self
-                    .bases
-                    .binary_search_by_key(&name, |it| it.name)
-                    .unwrap_or_else(|at| {
-                        self.bases.insert(
-                            at,
-                            Base {
-                                name,
-                                ..Base::default()
-                            },
-                        );
-                        at
-                    });
+                let at = self.bases.binary_search_by_key(&name, |it| it.name).unwrap_or_else(|at| {
+                    self.bases.insert(at, Base { name, ..Base::default() });
+                    at
+                });
                 let base = &mut self.bases[at];
                 base.written_secs = base.written_secs.max(secs);
                 base.parts.insert(number, Part { bytes, tag });
@@ -218,8 +201,7 @@ impl Catalog {
     }
 
     pub fn sort(&mut self) {
-        self.changes
-            .sort_unstable_by_key(|it| (it.first, Reverse(it.last), Reverse(it.level)));
+        self.changes.sort_unstable_by_key(|it| (it.first, Reverse(it.last), Reverse(it.level)));
         self.checks.sort();
     }
 
@@ -295,10 +277,7 @@ impl Catalog {
     /// Returns the names of objects that should exist but are not listed. For a run of missing sections, it
     /// names only the first.
     pub fn missing(&self) -> Vec<String> {
-        let parts = self
-            .bases
-            .iter()
-            .filter_map(|base| Some(base.part(base.missing_part()?)));
+        let parts = self.bases.iter().filter_map(|base| Some(base.part(base.missing_part()?)));
         let start = self
             .complete_bases()
             .find(|base| base.name.sequence >= self.listed_from)
@@ -333,28 +312,14 @@ mod tests {
         ];
         let mut catalog = Catalog::default();
         for name in names.iter().rev() {
-            catalog.add(&Listed {
-                name: format!("h/{name}"),
-                bytes: 1,
-                secs: 0,
-                tag: 0,
-            });
+            catalog.add(&Listed { name: format!("h/{name}"), bytes: 1, secs: 0, tag: 0 });
         }
         catalog.sort();
         let following: Vec<_> = catalog.following(1).map(|it| it.to_string()).collect();
         assert_eq!(following, names[3..5]);
-        assert_eq!(
-            (catalog.reach(1), catalog.reach(7), catalog.last_sequence()),
-            (6, 7, 9)
-        );
-        assert_eq!(
-            catalog.complete_bases().map(|it| it.part(0)).collect::<Vec<_>>(),
-            names[5..6]
-        );
-        assert_eq!(
-            catalog.missing(),
-            ["bases/000000000005-8-4-a/000000", "changes/0/000000000007"]
-        );
+        assert_eq!((catalog.reach(1), catalog.reach(7), catalog.last_sequence()), (6, 7, 9));
+        assert_eq!(catalog.complete_bases().map(|it| it.part(0)).collect::<Vec<_>>(), names[5..6]);
+        assert_eq!(catalog.missing(), ["bases/000000000005-8-4-a/000000", "changes/0/000000000007"]);
         assert_eq!(catalog.checks[0].to_string(), names[8]);
     }
 }

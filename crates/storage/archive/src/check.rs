@@ -20,31 +20,21 @@ impl HistoryDirectory {
         let summary = self.summary_of(&catalog)?;
         let (mut problems, mut done) = (summary.problems, 0);
         for span in &summary.spans {
-            let ends = span
-                .bases
-                .iter()
-                .skip(1)
-                .map(|next| next.name.sequence)
-                .chain([span.end.sequence]);
+            let ends = span.bases.iter().skip(1).map(|next| next.name.sequence).chain([span.end.sequence]);
             for (base, last_sequence) in span.bases.iter().zip(ends) {
                 let before = done;
                 let mut report = |read, _| {
                     done = before + read;
                     report(done.min(catalog.bytes), catalog.bytes)
                 };
-                let replayed = self.replay(
-                    &whole(&catalog, last_sequence),
-                    base,
-                    &mut |_| Ok(()),
-                    &mut report,
-                );
+                let replayed =
+                    self.replay(&whole(&catalog, last_sequence), base, &mut |_| Ok(()), &mut report);
                 if note_unreadable(replayed, &mut problems)?.is_none() {
                     // The replay has stopped at the first unreadable object, so the others are read one by
                     // one.
                     let parts = base.parts.keys().map(|number| self.read(&base.part(*number)));
-                    let changes = catalog
-                        .following(base.name.sequence)
-                        .take_while(|it| it.first <= last_sequence);
+                    let changes =
+                        catalog.following(base.name.sequence).take_while(|it| it.first <= last_sequence);
                     for read in parts.chain(changes.map(|it| self.read_changes(it))) {
                         note_unreadable(read, &mut problems)?;
                     }

@@ -104,9 +104,7 @@ impl Facts {
         let origin = meta_row(snapshot.tables(), ORIGIN_ROW).and_then(HistoryName::parse);
         let is_origin_here = records.is_empty() && meta_row(snapshot.tables(), URL_ROW) == Some(url);
         let here = records.iter().filter(|it| it.is_here).map(|it| it.history);
-        let vanished = here
-            .chain(origin.filter(|_| is_origin_here))
-            .find(|name| !is_listed(name));
+        let vanished = here.chain(origin.filter(|_| is_origin_here)).find(|name| !is_listed(name));
         let origin = origin.filter(is_listed);
         let (mut histories, mut predecessor) = (Vec::new(), None);
         for (history, catalog) in descent.histories() {
@@ -131,11 +129,7 @@ impl Facts {
                                 fit = Fit::Unknown;
                             }
                             if fit == Fit::Unknown && member.is_migrated && !descent.is_replaced(name) {
-                                let fork = |revision| Fork {
-                                    parent: name,
-                                    revision,
-                                    secs,
-                                };
+                                let fork = |revision| Fork { parent: name, revision, secs };
                                 predecessor = shared
                                     .filter(|it| *it > 0)
                                     .map(|it| (fork(it), Some(catalog.last_number())));
@@ -152,12 +146,7 @@ impl Facts {
                     Err(error) => return Err(error),
                 }
             };
-            histories.push(Candidate {
-                name,
-                tie,
-                fit,
-                is_replaced: descent.is_replaced(name),
-            });
+            histories.push(Candidate { name, tie, fit, is_replaced: descent.is_replaced(name) });
         }
         Ok(Facts {
             histories,
@@ -206,11 +195,7 @@ impl Head {
             None => (snapshot.changes_from(revision), Fit::Unknown),
         };
         let own = changes.next().transpose()?;
-        Ok(if own.as_ref().map(LastChange::from) == Some(last) {
-            Fit::Continues
-        } else {
-            otherwise
-        })
+        Ok(if own.as_ref().map(LastChange::from) == Some(last) { Fit::Continues } else { otherwise })
     }
 }
 
@@ -222,20 +207,12 @@ mod tests {
     use super::{Candidate, Choice, Facts, Fit, HistoryName, Tie};
 
     fn name(generation: u32) -> HistoryName {
-        HistoryName {
-            generation,
-            cluster_id: 1,
-            id: 7,
-        }
+        HistoryName { generation, cluster_id: 1, id: 7 }
     }
 
     fn facts(histories: &[(Tie, Fit)]) -> Facts {
-        let candidate = |(generation, &(tie, fit))| Candidate {
-            name: name(generation),
-            tie,
-            fit,
-            is_replaced: false,
-        };
+        let candidate =
+            |(generation, &(tie, fit))| Candidate { name: name(generation), tie, fit, is_replaced: false };
         Facts {
             histories: (1..).zip(histories).map(candidate).collect(),
             vanished: None,
@@ -251,47 +228,19 @@ mod tests {
         let table: [(&str, Histories, Choice); 15] = [
             ("an empty archive", &[], Begin),
             ("a restart", &[(Recorded, Continues)], Continue(first)),
-            (
-                "a new member in an outage",
-                &[(Recorded, Unknown)],
-                Continue(first),
-            ),
+            ("a new member in an outage", &[(Recorded, Unknown)], Continue(first)),
             ("no member has a record", &[(Lineage, Unknown)], Continue(first)),
             ("a return from etcd", &[(ClusterId, Continues)], Continue(first)),
             ("nothing confirms it", &[(ClusterId, Unknown)], Begin),
             ("the same flags", &[(ClusterId, Contradicts)], Foreign(first)),
             ("another cluster", &[other], Foreign(first)),
             ("a copy has written", &[(Recorded, Contradicts)], Leave(first)),
-            (
-                "a copy has left",
-                &[(Recorded, Unknown), (Lineage, Continues)],
-                Continue(first),
-            ),
-            (
-                "a member has left",
-                &[(Recorded, Continues), (Recorded, Unknown)],
-                Continue(second),
-            ),
-            (
-                "it is leaving",
-                &[(Recorded, Contradicts), (Lineage, Continues)],
-                Continue(second),
-            ),
-            (
-                "a third copy",
-                &[(Recorded, Contradicts), (Lineage, Unknown)],
-                Leave(first),
-            ),
-            (
-                "no way back",
-                &[(Lineage, Continues), (Recorded, Contradicts)],
-                Leave(second),
-            ),
-            (
-                "a restored cluster",
-                &[other, (Lineage, Unknown)],
-                Continue(second),
-            ),
+            ("a copy has left", &[(Recorded, Unknown), (Lineage, Continues)], Continue(first)),
+            ("a member has left", &[(Recorded, Continues), (Recorded, Unknown)], Continue(second)),
+            ("it is leaving", &[(Recorded, Contradicts), (Lineage, Continues)], Continue(second)),
+            ("a third copy", &[(Recorded, Contradicts), (Lineage, Unknown)], Leave(first)),
+            ("no way back", &[(Lineage, Continues), (Recorded, Contradicts)], Leave(second)),
+            ("a restored cluster", &[other, (Lineage, Unknown)], Continue(second)),
         ];
         for (case, histories, choice) in table {
             assert_eq!(facts(histories).choose(), choice, "{case}");

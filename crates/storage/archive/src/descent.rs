@@ -95,26 +95,16 @@ impl Archive {
             }
             (None, history) => history?,
         };
-        let skipped = descent
-            .histories()
-            .filter(|(_, it)| name.is_none() && !it.has_begun());
+        let skipped = descent.histories().filter(|(_, it)| name.is_none() && !it.has_begun());
         // A history with the lineage of its parent began as a copy, not with a restore.
         let restored = |(it, catalog): &(HistoryDirectory, Catalog)| {
             let ParentName { fork, first_revision } =
                 catalog.parent.filter(|name| name.fork.parent.id != it.name.id)?;
-            Some(RestoredHistory {
-                history: it.name,
-                fork,
-                first_revision,
-            })
+            Some(RestoredHistory { history: it.name, fork, first_revision })
         };
         Ok(Selection {
             history,
-            highest_revision: descent
-                .0
-                .iter()
-                .map(|(_, it)| it.highest_revision())
-                .fold(0, i64::max),
+            highest_revision: descent.0.iter().map(|(_, it)| it.highest_revision()).fold(0, i64::max),
             restored: descent.0.iter().filter_map(restored).collect(),
             skipped: skipped.map(|(it, _)| it.name).collect(),
         })
@@ -160,18 +150,13 @@ impl Descent {
             [(only, _)] => Ok(only.clone()),
             several => {
                 let described = Vec::from_iter(several.iter().map(|(it, catalog)| describe(it, catalog)));
-                Err(Error::Ambiguous {
-                    names: described.join("; "),
-                })
+                Err(Error::Ambiguous { names: described.join("; ") })
             }
         }
     }
 
     fn candidates(&self) -> Vec<&(HistoryDirectory, Catalog)> {
-        self.0
-            .iter()
-            .filter(|(it, catalog)| catalog.has_begun() && !self.is_replaced(it.name))
-            .collect()
+        self.0.iter().filter(|(it, catalog)| catalog.has_begun() && !self.is_replaced(it.name)).collect()
     }
 
     pub fn is_replaced(&self, name: HistoryName) -> bool {
@@ -238,11 +223,7 @@ impl Descent {
         sequence: u64,
     ) -> Result<(), Error> {
         let round = self.0.iter().map(|(_, it)| it.round()).max().unwrap_or(0);
-        let name = ReplacedName {
-            history,
-            sequence,
-            round: round.saturating_add(1),
-        };
+        let name = ReplacedName { history, sequence, round: round.saturating_add(1) };
         by.create(&name.to_string(), Vec::new()).map(drop)
     }
 }
@@ -260,10 +241,7 @@ impl HistoryDirectory {
         if others.is_empty() {
             return Err(error);
         }
-        Err(Error::Elsewhere {
-            error: Box::new(error),
-            names: join(others.iter().map(|it| it.name)),
-        })
+        Err(Error::Elsewhere { error: Box::new(error), names: join(others.iter().map(|it| it.name)) })
     }
 
     fn follow_parents(&self, target: Target) -> Result<(HistoryDirectory, Plan), Error> {
@@ -302,14 +280,7 @@ impl Fork {
 
     fn parse(text: &str) -> Option<(Fork, i64)> {
         let (parent, [revision, secs, number]) = name_and_numbers(text)?;
-        Some((
-            Fork {
-                parent,
-                revision,
-                secs,
-            },
-            number,
-        ))
+        Some((Fork { parent, revision, secs }, number))
     }
 }
 
@@ -328,11 +299,7 @@ impl fmt::Display for ParentName {
 impl ReplacedName {
     pub fn parse(text: &str) -> Option<Self> {
         let (history, [sequence, round]) = name_and_numbers(text)?;
-        Some(ReplacedName {
-            history,
-            sequence: sequence.unsigned_abs(),
-            round: round.unsigned_abs(),
-        })
+        Some(ReplacedName { history, sequence: sequence.unsigned_abs(), round: round.unsigned_abs() })
     }
 }
 
@@ -356,10 +323,7 @@ fn name_and_numbers<const N: usize>(mut text: &str) -> Option<(HistoryName, [i64
 }
 
 fn describe(history: &HistoryDirectory, catalog: &Catalog) -> String {
-    let parent = catalog
-        .parent
-        .map(|it| format!("{}, ", it.fork))
-        .unwrap_or_default();
+    let parent = catalog.parent.map(|it| format!("{}, ", it.fork)).unwrap_or_default();
     let time = moment::format(catalog.written_secs);
     format!("{} ({parent}last written at {time})", history.name)
 }

@@ -37,11 +37,7 @@ pub struct Keys {
 pub fn generate_key() -> String {
     #[allow(deprecated, reason = "every release of `age` reads this kind of key")]
     let key = age::x25519::Identity::generate();
-    format!(
-        "# public key: {}\n{}\n",
-        key.to_public(),
-        key.to_string().expose_secret()
-    )
+    format!("# public key: {}\n{}\n", key.to_public(), key.to_string().expose_secret())
 }
 
 impl Keys {
@@ -53,10 +49,7 @@ impl Keys {
             .and_then(|content| types::text::decode(&content))
             .map_err(|error| error.to_string())
             .and_then(|text| Keys::parse(&text));
-        keys.map_err(|problem| Error::KeyFile {
-            path: path.to_owned(),
-            problem,
-        })
+        keys.map_err(|problem| Error::KeyFile { path: path.to_owned(), problem })
     }
 
     fn parse(text: &str) -> Result<Keys, String> {
@@ -66,9 +59,7 @@ impl Keys {
         let parse = |text: &str| IdentityFile::from_buffer(text.as_bytes());
         let all =
             parse(&lines.join("\n")).map_err(|_| format!("it has a line that is no secret key: {CURE}"))?;
-        let first = lines
-            .iter()
-            .find(|line| !line.is_empty() && !line.starts_with('#'));
+        let first = lines.iter().find(|line| !line.is_empty() && !line.starts_with('#'));
         let recipient = first.and_then(|line| parse(line).ok()?.to_recipients().ok()?.pop());
         Ok(Keys {
             recipient: Some(recipient.ok_or(CURE)?),
@@ -80,15 +71,8 @@ impl Keys {
     /// Returns the public half of the key that encrypts new objects, or an empty string if there is no key.
     pub fn public_key(&self) -> String {
         #[allow(deprecated, reason = "`generate_key` makes this kind of key")]
-        let classic = self
-            .first
-            .parse()
-            .map(|key: age::x25519::Identity| key.to_public().to_string());
-        let post_quantum = |_| {
-            self.first
-                .parse()
-                .map(|key: age::pq::Identity| key.to_public().to_string())
-        };
+        let classic = self.first.parse().map(|key: age::x25519::Identity| key.to_public().to_string());
+        let post_quantum = |_| self.first.parse().map(|key: age::pq::Identity| key.to_public().to_string());
         classic.or_else(post_quantum).unwrap_or_default()
     }
 
@@ -123,16 +107,11 @@ impl Keys {
     }
 
     pub(crate) fn open(&self, name: &str, object: Bytes) -> Result<Bytes, Error> {
-        let wrong_key = |problem| Error::WrongKey {
-            name: name.to_owned(),
-            problem,
-        };
+        let wrong_key = |problem| Error::WrongKey { name: name.to_owned(), problem };
         let object = match self.recipient.is_some() {
             // If unencrypted objects were accepted, anyone who can write to the bucket could forge data.
             true if object.starts_with(MAGIC) => {
-                return Err(wrong_key(
-                    "it is not encrypted; read it without --archive-key-file",
-                ));
+                return Err(wrong_key("it is not encrypted; read it without --archive-key-file"));
             }
             false if object.starts_with(AGE_MAGIC) => {
                 return Err(wrong_key("it is encrypted; name its key with --archive-key-file"));
@@ -149,14 +128,9 @@ impl Keys {
     }
 
     fn decrypt(&self, object: Bytes) -> Result<Bytes, DecryptError> {
-        let identities = self
-            .identities
-            .iter()
-            .map(|identity| &**identity as &dyn Identity);
+        let identities = self.identities.iter().map(|identity| &**identity as &dyn Identity);
         let mut plain = Vec::with_capacity(object.len());
-        Decryptor::new_buffered(&object[..])?
-            .decrypt(identities)?
-            .read_to_end(&mut plain)?;
+        Decryptor::new_buffered(&object[..])?.decrypt(identities)?.read_to_end(&mut plain)?;
         Ok(plain.into())
     }
 }
@@ -193,9 +167,7 @@ pub fn is_secret_key(path: &Path) -> bool {
 }
 
 fn unpack(name: &str, object: &[u8]) -> Result<Bytes, Error> {
-    let parts = object
-        .split_first_chunk::<HEADER_LEN>()
-        .filter(|(header, _)| header.starts_with(MAGIC));
+    let parts = object.split_first_chunk::<HEADER_LEN>().filter(|(header, _)| header.starts_with(MAGIC));
     let (header, block) = parts.ok_or_else(|| Error::damaged(name, "it has no header"))?;
     let u32_at = |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
     if crc32c::crc32c(&object[12..]) != u32_at(8) || header[MAGIC.len()] < VERSION {
@@ -207,9 +179,7 @@ fn unpack(name: &str, object: &[u8]) -> Result<Bytes, Error> {
     let len = u32_at(12) as usize;
     let plain = (len / RATIO_MAX <= block.len()).then(|| lz4_flex::block::decompress(block, len).ok());
     let plain = plain.flatten().filter(|plain| plain.len() == len);
-    plain
-        .map(Bytes::from)
-        .ok_or_else(|| Error::damaged(name, "it cannot be decompressed"))
+    plain.map(Bytes::from).ok_or_else(|| Error::damaged(name, "it cannot be decompressed"))
 }
 
 #[cfg(test)]
@@ -231,10 +201,7 @@ mod tests {
             (keys(&old), &plain),
             (both.current(), &earlier),
         ] {
-            assert!(matches!(
-                keys.open("a", object.clone()),
-                Err(Error::WrongKey { .. })
-            ));
+            assert!(matches!(keys.open("a", object.clone()), Err(Error::WrongKey { .. })));
         }
     }
 

@@ -56,9 +56,6 @@ impl Findings {
     pub fn note_check(&mut self, history: &HistoryDirectory, catalog: &Catalog, base: &Base, sequence: u64) {
         history.archive.bucket.take_written();
         self.tags.clear();
-        self.checked = self
-            .compare_tags(history, catalog, base)
-            .is_ok()
-            .then_some(sequence);
+        self.checked = self.compare_tags(history, catalog, base).is_ok().then_some(sequence);
     }
 }

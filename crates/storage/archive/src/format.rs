@@ -141,11 +141,7 @@ impl Position {
 
 impl From<&Change> for LastChange {
     fn from(change: &Change) -> Self {
-        LastChange {
-            main: change.rev.main,
-            sub: change.rev.sub,
-            crc: crc32c::crc32c(&change.kv),
-        }
+        LastChange { main: change.rev.main, sub: change.rev.sub, crc: crc32c::crc32c(&change.kv) }
     }
 }
 
@@ -156,27 +152,14 @@ impl From<Kind> for Event {
 }
 
 impl From<Change> for Kind {
-    fn from(
-        Change {
-            rev, tombstone, kv, ..
-        }: Change,
-    ) -> Self {
-        Kind::Change(ArchivedChange {
-            main: rev.main,
-            sub: rev.sub,
-            tombstone,
-            kv,
-        })
+    fn from(Change { rev, tombstone, kv, .. }: Change) -> Self {
+        Kind::Change(ArchivedChange { main: rev.main, sub: rev.sub, tombstone, kv })
     }
 }
 
 impl From<TableChange> for Kind {
     fn from(TableChange { table, key, value }: TableChange) -> Self {
-        Kind::Row(Row {
-            table: table as u32,
-            key,
-            value,
-        })
+        Kind::Row(Row { table: table as u32, key, value })
     }
 }
 
@@ -222,11 +205,7 @@ impl Kind {
 pub(crate) fn rows_of(tables: &Tables, table: Table) -> impl Iterator<Item = Kind> {
     let rows = tables.get(&table).into_iter().flatten();
     rows.map(move |(key, value)| {
-        Kind::from(TableChange {
-            table,
-            key: key.clone(),
-            value: Some(value.clone()),
-        })
+        Kind::from(TableChange { table, key: key.clone(), value: Some(value.clone()) })
     })
 }
 
@@ -252,8 +231,6 @@ impl Section {
     }
 
     pub fn has_only_marks(&self) -> bool {
-        self.events
-            .iter()
-            .all(|event| matches!(event.kind, Some(Kind::Mark(_))))
+        self.events.iter().all(|event| matches!(event.kind, Some(Kind::Mark(_))))
     }
 }

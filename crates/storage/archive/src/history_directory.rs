@@ -65,13 +65,11 @@ impl HistoryDirectory {
         let mut last_check = None;
         if let Some(name) = catalog.checks.last() {
             let read = note_unreadable(self.read(&name.to_string()), &mut problems)?;
-            last_check = read
-                .and_then(|mut sections| sections.pop())
-                .map(|section| ArchiveCheck {
-                    secs: name.secs,
-                    revision: section.to.revision,
-                    failure: section.failure,
-                });
+            last_check = read.and_then(|mut sections| sections.pop()).map(|section| ArchiveCheck {
+                secs: name.secs,
+                revision: section.to.revision,
+                failure: section.failure,
+            });
         }
         Ok(Summary {
             repeated_secs: end.repeated_in(&spans).map(|it| [it.first, it.last]),
@@ -118,10 +116,7 @@ impl HistoryDirectory {
     /// second listing lacks it too.
     fn with_overlooked(&self, mut catalog: Catalog) -> Result<Catalog, Error> {
         let base = catalog.newest_base().map_or(0, |it| it.name.sequence);
-        let (reach, last) = (
-            catalog.reach(base).min(catalog.last_sequence()),
-            catalog.last_number(),
-        );
+        let (reach, last) = (catalog.reach(base).min(catalog.last_sequence()), catalog.last_number());
         if reach < last {
             let mut later = self.catalog_from(reach + 1)?.changes;
             later.retain(|it| it.first <= last);
@@ -162,14 +157,8 @@ impl HistoryDirectory {
         after: &str,
         take: &mut dyn FnMut(Listed) -> bool,
     ) -> Result<(), Error> {
-        let after = if after.is_empty() {
-            String::new()
-        } else {
-            self.path(after)
-        };
-        self.archive
-            .bucket
-            .list(self.path(dir).trim_end_matches('/'), &after, take)
+        let after = if after.is_empty() { String::new() } else { self.path(after) };
+        self.archive.bucket.list(self.path(dir).trim_end_matches('/'), &after, take)
     }
 
     pub(crate) fn head_of(&self, catalog: &Catalog) -> Result<Option<Head>, Error> {
@@ -187,9 +176,7 @@ impl HistoryDirectory {
     pub(crate) fn read_base_end(&self, base: &Base) -> Result<Position, Error> {
         let name = base.part(base.last_part.unwrap_or(0));
         let section = self.read(&name)?.pop();
-        section
-            .map(|it| it.to)
-            .ok_or_else(|| Error::damaged(&self.path(&name), "it has no section"))
+        section.map(|it| it.to).ok_or_else(|| Error::damaged(&self.path(&name), "it has no section"))
     }
 
     /// Finds the ranges of revisions that can be restored. Each begins with a base that the present keys can
@@ -229,14 +216,9 @@ impl HistoryDirectory {
     ) -> Result<Span, Error> {
         let start = base.name.sequence;
         let mut last = catalog.reach(start);
-        while let Some(changes) = catalog
-            .following(start)
-            .find(|it| it.last >= last)
-            .filter(|_| last > start)
+        while let Some(changes) = catalog.following(start).find(|it| it.last >= last).filter(|_| last > start)
         {
-            let position = self
-                .read_changes(changes)
-                .map(|it| it[(last - changes.first) as usize].to);
+            let position = self.read_changes(changes).map(|it| it[(last - changes.first) as usize].to);
             match note_unreadable(position, problems)? {
                 Some(position) if position.gap <= start => {
                     end = position;
@@ -251,11 +233,7 @@ impl HistoryDirectory {
         let first = base.mark();
         Ok(Span {
             first,
-            last: Mark {
-                secs: end.secs.max(first.secs),
-                revision: end.revision,
-                index: 0,
-            },
+            last: Mark { secs: end.secs.max(first.secs), revision: end.revision, index: 0 },
             bases: vec![base.clone()],
             end,
         })
@@ -272,11 +250,7 @@ impl HistoryDirectory {
     /// Encodes, encrypts and writes an object. Returns false if the name is taken.
     pub(crate) fn create(&self, name: &str, sections: Vec<Section>) -> Result<bool, Error> {
         let name = self.path(name);
-        let plain = Object {
-            name: name.clone(),
-            sections,
-        }
-        .encode_to_vec();
+        let plain = Object { name: name.clone(), sections }.encode_to_vec();
         let sealed = self.archive.keys()?.seal(&plain)?;
         drop(plain);
         self.archive.bucket.create(&name, sealed)
@@ -288,11 +262,7 @@ impl HistoryDirectory {
 
     pub(crate) fn read_with(&self, keys: &Keys, name: &str) -> Result<Vec<Section>, Error> {
         let name = self.path(name);
-        let sealed = self
-            .archive
-            .bucket
-            .get(&name)?
-            .ok_or_else(|| Error::Missing(name.clone()))?;
+        let sealed = self.archive.bucket.get(&name)?.ok_or_else(|| Error::Missing(name.clone()))?;
         let object = Object::decode(keys.open(&name, sealed)?)
             .map_err(|_| Error::damaged(&name, "it cannot be decoded"))?;
         if object.name != name {
@@ -344,11 +314,7 @@ fn level_from(level: u8, sequence: u64) -> (String, String) {
     let dir = format!("changes/{level}");
     // A merged object is named `first-last`. The dot sorts after the dash, so the listing skips the object
     // that begins with `sequence - 1`.
-    let after = format!(
-        "{dir}/{:012}{}",
-        sequence.saturating_sub(1),
-        if level > 0 { "." } else { "" }
-    );
+    let after = format!("{dir}/{:012}{}", sequence.saturating_sub(1), if level > 0 { "." } else { "" });
     (dir, after)
 }
 

@@ -17,21 +17,14 @@ impl HistoryName {
             return None;
         };
         let hex = |text| u64::from_str_radix(text, 16).ok();
-        let name = HistoryName {
-            generation: generation.parse().ok()?,
-            cluster_id: hex(cluster_id)?,
-            id: hex(id)?,
-        };
+        let name =
+            HistoryName { generation: generation.parse().ok()?, cluster_id: hex(cluster_id)?, id: hex(id)? };
         (name.to_string() == text).then_some(name)
     }
 }
 
 impl fmt::Display for HistoryName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{:03}-{:016x}-{:016x}",
-            self.generation, self.cluster_id, self.id
-        )
+        write!(f, "{:03}-{:016x}-{:016x}", self.generation, self.cluster_id, self.id)
     }
 }

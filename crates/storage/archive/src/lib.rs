@@ -74,11 +74,7 @@ pub struct Archive {
 impl Archive {
     /// The key file is read again for each object, so it can be replaced at any time.
     pub fn new(bucket: Arc<dyn Bucket>, key_file: Option<PathBuf>) -> Self {
-        Archive {
-            bucket,
-            key_file,
-            listed_max: 5000,
-        }
+        Archive { bucket, key_file, listed_max: 5000 }
     }
 
     /// Returns all histories, the oldest first. It skips the empty directory that a removed history may
@@ -89,12 +85,8 @@ impl Archive {
 
     /// Returns the names of all history directories, the oldest first.
     fn names(&self) -> Result<Vec<HistoryName>, Error> {
-        let mut names: Vec<_> = self
-            .bucket
-            .top_level()?
-            .iter()
-            .filter_map(|it| HistoryName::parse(it))
-            .collect();
+        let mut names: Vec<_> =
+            self.bucket.top_level()?.iter().filter_map(|it| HistoryName::parse(it)).collect();
         names.sort();
         Ok(names)
     }

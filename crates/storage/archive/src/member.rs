@@ -64,11 +64,7 @@ pub struct Settings {
 
 impl Settings {
     pub fn new(interval: Duration) -> Self {
-        Settings {
-            interval,
-            section_bytes: 8 << 20,
-            merged_objects: 50,
-        }
+        Settings { interval, section_bytes: 8 << 20, merged_objects: 50 }
     }
 
     /// Returns `count` times the upload interval. The interval counts as at most one second, so that a long

@@ -22,10 +22,7 @@ impl HistoryDirectory {
         secs: i64,
         repeated: RepeatedTimes,
     ) -> Result<Place, Error> {
-        let refusal = Error::RepeatedTime {
-            first: repeated.first,
-            last: repeated.last,
-        };
+        let refusal = Error::RepeatedTime { first: repeated.first, last: repeated.last };
         let (mut found, mut before) = (None, None);
         for changes in catalog.needed() {
             for section in self.read_changes(changes)? {

@@ -111,19 +111,10 @@ impl HistoryDirectory {
             Some(place) => span.end.sequence >= place.sequence,
             // The time in the name of a base is the end of its second, and more may have changed in that
             // second. So only the time of the last archived mark counts here.
-            None => target
-                .cmp(Mark {
-                    secs: span.end.secs,
-                    ..span.last
-                })
-                .is_le(),
+            None => target.cmp(Mark { secs: span.end.secs, ..span.last }).is_le(),
         };
         let has_target = |span: &&Span| span.bases.first().is_some_and(is_before) && is_after(span);
-        let span = spans
-            .iter()
-            .rev()
-            .find(has_target)
-            .ok_or_else(|| outside(target))?;
+        let span = spans.iter().rev().find(has_target).ok_or_else(|| outside(target))?;
         Ok(Plan {
             bases: span.bases.iter().filter(|it| is_before(it)).cloned().collect(),
             last_sequence: span.end.sequence,
@@ -150,16 +141,9 @@ impl HistoryDirectory {
         let mut objects = needed(&plan.catalog, base.name.sequence);
         let (mut done, total) = (0, base.bytes() + objects.iter().map(|it| it.bytes).sum::<u64>());
         let mut replay = Replay::new(base, plan, sink);
-        for numbers in base
-            .parts
-            .keys()
-            .copied()
-            .collect::<Vec<_>>()
-            .chunks(PARALLEL_READS)
-        {
-            for (number, part) in numbers
-                .iter()
-                .zip(in_parallel(numbers, |number| self.read(&base.part(*number))))
+        for numbers in base.parts.keys().copied().collect::<Vec<_>>().chunks(PARALLEL_READS) {
+            for (number, part) in
+                numbers.iter().zip(in_parallel(numbers, |number| self.read(&base.part(*number))))
             {
                 replay.base_part(&self.path(&base.part(*number)), part?)?;
                 done += base.parts[number].bytes;
@@ -169,9 +153,7 @@ impl HistoryDirectory {
         let mut unreadable = Vec::new();
         while !objects.is_empty() {
             let next: Vec<Changes> = objects.drain(..objects.len().min(PARALLEL_READS)).collect();
-            for (changes, read) in next
-                .iter()
-                .zip(in_parallel(&next, |changes| self.read_changes(*changes)))
+            for (changes, read) in next.iter().zip(in_parallel(&next, |changes| self.read_changes(*changes)))
             {
                 let sections = match read {
                     // The object may have been merged and removed in the meantime, or the objects that it was
@@ -189,10 +171,7 @@ impl HistoryDirectory {
                     read => read?,
                 };
                 let name = self.path(&changes.to_string());
-                for section in sections
-                    .into_iter()
-                    .filter(|it| it.to.sequence <= plan.last_sequence)
-                {
+                for section in sections.into_iter().filter(|it| it.to.sequence <= plan.last_sequence) {
                     if let Some(mark) = replay.section(&name, section)? {
                         return Ok(replay.reached(mark, false));
                     }
@@ -228,18 +207,9 @@ impl HistoryDirectory {
         let (history, plan) = self.locate(Target::of(request))?;
         let is_early =
             |base: &&Base| request.since_revision == 0 || base.name.revision <= request.since_revision;
-        let base = plan
-            .bases
-            .iter()
-            .rev()
-            .find(is_early)
-            .or(plan.bases.first())
-            .ok_or(Error::NoBase)?;
+        let base = plan.bases.iter().rev().find(is_early).or(plan.bases.first()).ok_or(Error::NoBase)?;
         let range = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
-        let empty = || ArchiveReadResponse {
-            first_revision: base.name.revision,
-            ..Default::default()
-        };
+        let empty = || ArchiveReadResponse { first_revision: base.name.revision, ..Default::default() };
         let (mut message, mut bytes) = (empty(), 0);
         let send = std::cell::RefCell::new(|message| send(message).then_some(()).ok_or(Error::Interrupted));
         let mut sink = |kind| {
@@ -266,10 +236,7 @@ impl HistoryDirectory {
         };
         // An empty message after each object shows whether the receiver is still there.
         let reached = history.replay(&plan, base, &mut sink, &mut |_, _| send.borrow_mut()(empty()))?;
-        send.borrow_mut()(ArchiveReadResponse {
-            revision: reached.mark.revision,
-            ..message
-        })
+        send.borrow_mut()(ArchiveReadResponse { revision: reached.mark.revision, ..message })
     }
 }
 
@@ -280,16 +247,11 @@ fn in_parallel<T: Sync, R: Send>(
     std::thread::scope(|scope| {
         let read = &read;
         let start = |item| {
-            std::thread::Builder::new()
-                .name("archive-read".into())
-                .spawn_scoped(scope, move || read(item))
+            std::thread::Builder::new().name("archive-read".into()).spawn_scoped(scope, move || read(item))
         };
         let threads: Vec<_> = items.iter().map(start).collect();
         let results = threads.into_iter().map(|thread| {
-            thread
-                .map_err(Error::of_store)?
-                .join()
-                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            thread.map_err(Error::of_store)?.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         });
         results.collect()
     })
@@ -297,11 +259,7 @@ fn in_parallel<T: Sync, R: Send>(
 
 impl Base {
     pub(crate) fn mark(&self) -> Mark {
-        Mark {
-            secs: self.name.secs,
-            revision: self.name.revision,
-            index: 0,
-        }
+        Mark { secs: self.name.secs, revision: self.name.revision, index: 0 }
     }
 }
 
@@ -325,15 +283,8 @@ impl Target {
 
     fn outside(self, spans: &[Span]) -> Error {
         self.between(
-            spans
-                .iter()
-                .rev()
-                .map(|span| span.last)
-                .find(|last| self.cmp(*last).is_ge()),
-            spans
-                .iter()
-                .map(|span| span.first)
-                .find(|first| self.cmp(*first).is_lt()),
+            spans.iter().rev().map(|span| span.last).find(|last| self.cmp(*last).is_ge()),
+            spans.iter().map(|span| span.first).find(|first| self.cmp(*first).is_lt()),
         )
     }
 
@@ -343,10 +294,7 @@ impl Target {
             Target::Revision(revision) => format!("revision {revision}"),
             Target::Time(secs) => moment::format(secs),
         };
-        Error::Outside {
-            wanted,
-            nearest: Nearest { before, after },
-        }
+        Error::Outside { wanted, nearest: Nearest { before, after } }
     }
 }
 
@@ -399,11 +347,7 @@ impl<'a> Replay<'a> {
     }
 
     fn mark_at(&self, secs: i64) -> Mark {
-        Mark {
-            secs,
-            revision: self.revision,
-            index: 0,
-        }
+        Mark { secs, revision: self.revision, index: 0 }
     }
 
     fn follow_tables(&mut self, section: &Section) {
@@ -456,9 +400,7 @@ impl<'a> Replay<'a> {
                 }
                 (Kind::Mark(mark), Target::Time(secs)) if mark.secs > secs => {
                     if self.revision != self.mark.revision {
-                        return Err(self
-                            .target
-                            .between(Some(self.mark), Some(self.mark_at(mark.secs))));
+                        return Err(self.target.between(Some(self.mark), Some(self.mark_at(mark.secs))));
                     }
                     self.doubt_untimed_rows();
                     return Ok(Some(Mark { secs, ..self.mark }));
@@ -516,7 +458,6 @@ impl<'a> Replay<'a> {
             Some(Kind::Row(row)) => row.table().is_some(),
             _ => true,
         };
-        kind.filter(|_| is_valid)
-            .ok_or_else(|| Error::damaged(name, "it has an invalid event"))
+        kind.filter(|_| is_valid).ok_or_else(|| Error::damaged(name, "it has an invalid event"))
     }
 }

@@ -79,10 +79,7 @@ impl HistoryDirectory {
         base: &Base,
         report: Report<'_>,
     ) -> Result<Restored, Error> {
-        let options = store::Options {
-            compression: false,
-            ..store::Options::default()
-        };
+        let options = store::Options { compression: false, ..store::Options::default() };
         let (store, empty) = Store::open(restore.disk.clone(), restore.dir, options)?;
         let (mut load, mut tables) = (store.load()?, Tables::new());
         let mut sink = |kind| match kind {
@@ -94,19 +91,11 @@ impl HistoryDirectory {
                 Ok(())
             }
         };
-        let Reached {
-            mark: reached,
-            mut has_tables,
-            is_end,
-            ..
-        } = self.replay(plan, base, &mut sink, report)?;
+        let Reached { mark: reached, mut has_tables, is_end, .. } =
+            self.replay(plan, base, &mut sink, report)?;
         let last_sequence = plan.catalog.last_number();
         let is_whole = restore.target == Target::Latest || is_end && plan.last_sequence == last_sequence;
-        let fork = Fork {
-            parent: self.name,
-            revision: reached.revision,
-            secs: reached.secs,
-        };
+        let fork = Fork { parent: self.name, revision: reached.revision, secs: reached.secs };
 
         // Alarms are about the disks of members that the new cluster does not have.
         tables.remove(&Table::Alarm);
@@ -114,13 +103,8 @@ impl HistoryDirectory {
         let meta = tables.entry(Table::Meta).or_default();
         meta.insert(URL_ROW.into(), self.archive.bucket.url().into());
         meta.insert(ORIGIN_ROW.into(), newest.to_string().into());
-        meta.insert(
-            FORK_ROW.into(),
-            fork.with(if is_whole { last_sequence } else { 0 }).into(),
-        );
-        let compacted = meta
-            .get(Head::SCHEDULED_COMPACT)
-            .and_then(|row| Revision::from_bolt_key(row));
+        meta.insert(FORK_ROW.into(), fork.with(if is_whole { last_sequence } else { 0 }).into());
+        let compacted = meta.get(Head::SCHEDULED_COMPACT).and_then(|row| Revision::from_bolt_key(row));
         let commit = Commit {
             applied_index: 1,
             term: 1,
@@ -134,35 +118,20 @@ impl HistoryDirectory {
         };
         let mut batch = Batch::default();
         for (table, rows) in &tables {
-            rows.iter()
-                .for_each(|(key, value)| batch.table(commit.revision, *table, key, Some(value)));
+            rows.iter().for_each(|(key, value)| batch.table(commit.revision, *table, key, Some(value)));
         }
         load.push(&batch.seal(commit.clone()))?;
         load.finish().and_then(|loaded| loaded.adopt(&empty.mvcc))?;
 
         for id in unknown_leases(&store, &empty.mvcc, &tables)? {
             has_tables = false;
-            let row = Lease {
-                id,
-                ttl: UNKNOWN_TTL_SECS,
-                remaining_ttl: 0,
-            };
-            batch.table(
-                commit.revision,
-                Table::Lease,
-                &id.to_be_bytes(),
-                Some(&row.encode_to_vec()),
-            );
+            let row = Lease { id, ttl: UNKNOWN_TTL_SECS, remaining_ttl: 0 };
+            batch.table(commit.revision, Table::Lease, &id.to_be_bytes(), Some(&row.encode_to_vec()));
         }
         store.append(batch.seal(commit.clone()));
         let snapshot = store.snapshot()?;
         let digest = state_transfer::digest_current(&snapshot, &empty.mvcc)?;
-        batch.table(
-            commit.revision,
-            Table::Meta,
-            RESTORED_DIGEST_ROW,
-            Some(&digest.to_be_bytes()),
-        );
+        batch.table(commit.revision, Table::Meta, RESTORED_DIGEST_ROW, Some(&digest.to_be_bytes()));
         store.append(batch.seal(commit));
         Ok(Restored {
             snapshot: store.snapshot()?,
@@ -183,9 +152,8 @@ fn unknown_leases(store: &Store, mvcc: &Arc<mvcc::Mvcc>, tables: &Tables) -> Res
     for change in snapshot.changes_with_lease() {
         let change = change?;
         let kv = KvFields::parse(&change.kv)?;
-        let is_known = tables
-            .get(&Table::Lease)
-            .is_some_and(|rows| rows.contains_key(&kv.lease.to_be_bytes()[..]));
+        let is_known =
+            tables.get(&Table::Lease).is_some_and(|rows| rows.contains_key(&kv.lease.to_be_bytes()[..]));
         if !is_known && view.get(kv.key)?.is_some_and(|key| key.mod_rev == change.rev) {
             unknown.insert(kv.lease);
         }

@@ -24,12 +24,7 @@ struct Placed {
 /// Whether the member has anything to upload after `head`. It reads no files, so it is cheap to call often.
 pub(crate) fn has_news(member: &Member<'_>, head: &Position) -> bool {
     let commit = member.store.appended();
-    let has_rows = || {
-        member
-            .store
-            .rows_after(head.index)
-            .is_none_or(|rows| !rows.is_empty())
-    };
+    let has_rows = || member.store.rows_after(head.index).is_none_or(|rows| !rows.is_empty());
     head.gap == 0
         || commit.revision > head.revision
         || commit.applied_index > head.index && has_rows()
@@ -52,17 +47,8 @@ pub(crate) fn next_section(
     head: &Position,
     bytes_max: usize,
 ) -> Result<Section, Error> {
-    let to = Position {
-        sequence: head.sequence + 1,
-        uploader: member.id,
-        ..*head
-    };
-    let mut section = Section {
-        from: *head,
-        to,
-        run: member.run,
-        ..Section::default()
-    };
+    let to = Position { sequence: head.sequence + 1, uploader: member.id, ..*head };
+    let mut section = Section { from: *head, to, run: member.run, ..Section::default() };
     match snapshot.all_changes_from(head.next()).filter(|_| head.gap > 0) {
         Some(changes) => section.fill(member, snapshot, changes, bytes_max)?,
         None => section.skip_to(snapshot, member.now().secs)?,
@@ -152,25 +138,14 @@ impl Section {
 /// instead. The current leases are then also written at the start, because the key changes may refer to them.
 fn rows_and_marks(member: &Member<'_>, snapshot: &Snapshot, head: &Position) -> (Vec<Placed>, bool) {
     let (commit, tables) = (snapshot.commit(), snapshot.tables());
-    let place = |revision, index| {
-        move |kind| Placed {
-            revision,
-            index,
-            kind,
-        }
-    };
+    let place = |revision, index| move |kind| Placed { revision, index, kind };
     let rows = member.store.rows_after(head.index);
     let has_each_row = rows.is_some();
     let mut placed: Vec<Placed> = match rows {
-        Some(rows) => rows
-            .into_iter()
-            .map(|row| place(row.revision, row.index)(row.change.into()))
-            .collect(),
+        Some(rows) => rows.into_iter().map(|row| place(row.revision, row.index)(row.change.into())).collect(),
         None => {
             let leases = rows_of(tables, Table::Lease).map(place(head.revision, head.index));
-            leases
-                .chain(all_rows(tables).map(place(commit.revision, commit.applied_index)))
-                .collect()
+            leases.chain(all_rows(tables).map(place(commit.revision, commit.applied_index))).collect()
         }
     };
     placed.extend(marks(member, head));
@@ -195,11 +170,7 @@ fn marks(member: &Member<'_>, head: &Position) -> Vec<Placed> {
     let after = marked_until(member, head);
     let timeline = member.timeline.lock();
     let later = timeline.marks_after(after).filter(|it| follows(it, head));
-    let place = |moment::timeline::Mark {
-                     secs,
-                     revision,
-                     index,
-                 }| Placed {
+    let place = |moment::timeline::Mark { secs, revision, index }| Placed {
         revision,
         index,
         kind: Kind::Mark(Mark { secs, revision }),

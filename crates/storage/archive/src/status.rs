@@ -69,10 +69,7 @@ impl Archived {
             if !is_current {
                 return Err(Error::Lagging);
             }
-            let head = summary
-                .head
-                .as_ref()
-                .ok_or(history.missing_section(end.sequence))?;
+            let head = summary.head.as_ref().ok_or(history.missing_section(end.sequence))?;
             if head.fit(member)? == Fit::Contradicts {
                 return Err(Error::Diverged(history.name.to_string()));
             }
@@ -129,9 +126,7 @@ fn is_shortened(member: &Member<'_>, catalog: &Catalog) -> bool {
 fn lag_secs(member: &Member<'_>, revision: i64, end: &Position, head: Option<&Head>) -> Result<i64, Error> {
     let first_lacking_row = match (member.store.rows_after(end.index), head) {
         (Some(rows), _) => rows.first().map(|row| row.index),
-        (None, Some(head)) => head
-            .has_other_tables(member)?
-            .then_some(end.index.saturating_add(1)),
+        (None, Some(head)) => head.has_other_tables(member)?.then_some(end.index.saturating_add(1)),
         (None, None) => None,
     };
     if revision <= end.revision && first_lacking_row.is_none() {
@@ -145,10 +140,7 @@ fn lag_secs(member: &Member<'_>, revision: i64, end: &Position, head: Option<&He
     let archived = Some(end.secs).filter(|secs| (1..=now).contains(secs));
     // The archive's time may come from another member's clock, so this member's first unarchived mark sets an
     // upper bound for it.
-    let latest = timeline
-        .marks()
-        .find(|mark| !is_archived(mark))
-        .map(|mark| mark.secs - 1);
+    let latest = timeline.marks().find(|mark| !is_archived(mark)).map(|mark| mark.secs - 1);
     let since = own.max(archived).into_iter().chain(latest).min();
     Ok(since.map_or(1, |secs| now.saturating_sub(secs).saturating_abs().max(1)))
 }

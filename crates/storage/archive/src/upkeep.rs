@@ -62,10 +62,7 @@ pub enum Repair {
 
 impl Upkeep {
     pub fn new(settings: Settings) -> Self {
-        Upkeep {
-            settings,
-            ..Upkeep::default()
-        }
+        Upkeep { settings, ..Upkeep::default() }
     }
 
     /// Requests a repair, which the next step does without waiting for the period to end.
@@ -208,39 +205,19 @@ impl Upkeep {
             Err(error) => return Err(error),
         };
         drop(snapshot);
-        let name = CheckName {
-            secs,
-            base: base.name,
-            has_failed: !failure.is_empty(),
-        };
+        let name = CheckName { secs, base: base.name, has_failed: !failure.is_empty() };
         history.create(
             &name.to_string(),
-            vec![Section {
-                to: position,
-                failure: failure.clone(),
-                ..Section::default()
-            }],
+            vec![Section { to: position, failure: failure.clone(), ..Section::default() }],
         )?;
-        end.findings
-            .lock()
-            .note_check(history, &catalog, base, position.sequence);
+        end.findings.lock().note_check(history, &catalog, base, position.sequence);
         if name.has_failed {
-            tracing::error!(
-                error = failure,
-                "the check of the archive has failed; a new base follows"
-            );
+            tracing::error!(error = failure, "the check of the archive has failed; a new base follows");
             base::write(member, uploader, &catalog, &self.settings)?;
         } else {
-            tracing::info!(
-                revision = position.revision,
-                "the archive restores what the store has"
-            );
+            tracing::info!(revision = position.revision, "the archive restores what the store has");
         }
-        Ok(ArchiveCheck {
-            secs,
-            revision: position.revision,
-            failure,
-        })
+        Ok(ArchiveCheck { secs, revision: position.revision, failure })
     }
 
     /// Removes merged and expired objects. A failure is logged and shown in the status but not returned,
@@ -261,21 +238,15 @@ impl Upkeep {
         // A member whose clock runs ahead must not expire objects early, so the earlier of its time and the
         // storage's is used. The storage's time is that of its newest object plus the time since.
         let passed = member.since(self.newest_object.1).as_secs();
-        let now = member
-            .now()
-            .secs
-            .min(catalog.written_secs.saturating_add_unsigned(passed));
+        let now = member.now().secs.min(catalog.written_secs.saturating_add_unsigned(passed));
         // While a copy of the cluster has a history of its own, either cluster may need this one. So nothing
         // expires until an operator has chosen between them. The status fails until then.
         let is_of_copy = |it: HistoryName| it != history.name && Some(it.id) == member.history_id;
         let has_rival = descent
             .histories()
             .any(|(it, catalog)| is_of_copy(it.name) && catalog.has_begun() && !descent.is_replaced(it.name));
-        let cutoff = if has_rival {
-            i64::MIN
-        } else {
-            now.saturating_sub_unsigned(member.retention.as_secs())
-        };
+        let cutoff =
+            if has_rival { i64::MIN } else { now.saturating_sub_unsigned(member.retention.as_secs()) };
         let mut result = merge::remove_covered(history, catalog, &self.covered).and_then(|()| {
             retention::remove_outdated(member, history, catalog, cutoff, &mut self.damaged_bases)
         });

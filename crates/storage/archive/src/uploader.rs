@@ -104,8 +104,7 @@ impl Uploader {
     /// notices another writer because the next name is taken. But after a loss, that writer skips so many
     /// numbers that the names would never collide.
     pub(crate) fn note_last_section(&mut self, member: &Member<'_>, sequence: u64) {
-        self.end
-            .take_if(|it| it.position.uploader == member.id && it.position.sequence < sequence);
+        self.end.take_if(|it| it.position.uploader == member.id && it.position.sequence < sequence);
     }
 
     /// Uploads what the archive lacks, unless another member is doing that. It makes no request if there is
@@ -215,10 +214,7 @@ impl Uploader {
                 return self.find_end(member).map(|_| None);
             }
             let is_of_other = (from.uploader, end.run) != (member.id, member.run);
-            self.findings
-                .lock()
-                .checked
-                .take_if(|it| is_gap || is_of_other && *it != from.sequence);
+            self.findings.lock().checked.take_if(|it| is_gap || is_of_other && *it != from.sequence);
             let name = Changes::single(to.sequence).to_string();
             if !end.history.create(&name, vec![section])? {
                 let now = self.refresh(member, end.clone(), true)?;
@@ -324,12 +320,7 @@ impl Uploader {
             id: member.history_id.unwrap_or(0),
         };
         let restored = descent.restored_from(member.snapshot()?.tables());
-        let facts = Facts::gather(
-            member,
-            &records,
-            (&self.archive.bucket.url(), &descent),
-            &self.left,
-        )?;
+        let facts = Facts::gather(member, &records, (&self.archive.bucket.url(), &descent), &self.left)?;
         let (name, parent) = match facts.choose() {
             Choice::Continue(name) => (name, restored),
             Choice::Begin => {
@@ -369,11 +360,7 @@ impl Uploader {
     fn leave(&mut self, parent: HistoryName) -> Fork {
         self.left.push(parent);
         let Position { revision, secs, .. } = self.seen_in(parent).unwrap_or_default();
-        Fork {
-            parent,
-            revision,
-            secs,
-        }
+        Fork { parent, revision, secs }
     }
 
     /// Returns `head`, unless sections after it were lost. In that case it returns a position beyond all
@@ -387,12 +374,7 @@ impl Uploader {
         // sections.
         let after_seen = seen.sequence + if seen.gap == 0 { 0 } else { UNSEEN_SECTIONS_MAX };
         let sequence = after_seen.max(catalog.last_number() + UNSEEN_SECTIONS_MAX);
-        Position {
-            sequence,
-            secs: head.secs,
-            repeated: head.repeated,
-            ..Position::default()
-        }
+        Position { sequence, secs: head.secs, repeated: head.repeated, ..Position::default() }
     }
 
     /// Returns a position that skips the unreadable last section with a gap. It returns `error` instead until
@@ -411,10 +393,7 @@ impl Uploader {
             return Err(error);
         }
         self.has_skipped_other_key |= has_other_key;
-        Ok(Position {
-            sequence,
-            ..Position::default()
-        })
+        Ok(Position { sequence, ..Position::default() })
     }
 }
 
@@ -456,7 +435,5 @@ fn record_parent(
     // The parent is written last, because its presence stops this function from being called again. So a
     // failed attempt is repeated in full.
     last_sequence.map_or(Ok(()), |it| descent.record_replaced(history, fork.parent, it))?;
-    history
-        .create(&ParentName { fork, first_revision }.to_string(), Vec::new())
-        .map(drop)
+    history.create(&ParentName { fork, first_revision }.to_string(), Vec::new()).map(drop)
 }

@@ -67,20 +67,12 @@ impl Reader {
         let second_at = iter::successors(Some(*PAGE_SIZES.start()), |size| Some(size * 2))
             .take_while(|size| PAGE_SIZES.contains(size));
         let metas = iter::once(0).chain(second_at).filter_map(|offset| {
-            let page = if offset == 0 {
-                first.clone()
-            } else {
-                read(&*file, offset, PAGE_HEADER + META).ok()?
-            };
+            let page =
+                if offset == 0 { first.clone() } else { read(&*file, offset, PAGE_HEADER + META).ok()? };
             parse_meta(&page[PAGE_HEADER..]).filter(|meta| offset == 0 || offset == meta.page_size)
         });
         let newest = metas.max_by_key(|meta| meta.txid).ok_or(ReadError::NoMeta)?;
-        Ok(Reader {
-            file,
-            page_size: newest.page_size,
-            root: newest.root,
-            high_water: newest.high_water,
-        })
+        Ok(Reader { file, page_size: newest.page_size, root: newest.root, high_water: newest.high_water })
     }
 
     /// The label that the file was written with. `None` if bbolt has changed the file since, because each of its commits
@@ -132,13 +124,8 @@ impl Reader {
 
     /// Returns the root page of a bucket: a page of the file, or an inline page after the bucket's header.
     fn bucket_root(&self, value: &Bytes) -> Result<Page, ReadError> {
-        let damaged = |what| ReadError::Damaged {
-            page: self.root,
-            what,
-        };
-        let root = value
-            .first_chunk::<8>()
-            .ok_or(damaged("a bucket without a root"))?;
+        let damaged = |what| ReadError::Damaged { page: self.root, what };
+        let root = value.first_chunk::<8>().ok_or(damaged("a bucket without a root"))?;
         match u64::from_le_bytes(*root) {
             0 if value.len() >= BUCKET_VALUE + PAGE_HEADER => Page::parse(value.slice(BUCKET_VALUE..)),
             0 => Err(damaged("an inline bucket without its page")),
@@ -151,9 +138,7 @@ impl Reader {
         if id >= self.high_water {
             return Err(damaged("past the end of the file"));
         }
-        let offset = id
-            .checked_mul(self.page_size)
-            .ok_or(damaged("past the end of the file"))?;
+        let offset = id.checked_mul(self.page_size).ok_or(damaged("past the end of the file"))?;
         let header = read(&*self.file, offset, PAGE_HEADER)?;
         if u64_at(&header, 0) != id {
             return Err(damaged("has the number of another page"));
@@ -167,10 +152,7 @@ impl Reader {
     }
 
     fn walk(&self, root: Page) -> Walk<'_> {
-        Walk {
-            reader: self,
-            path: vec![(root, 0)],
-        }
+        Walk { reader: self, path: vec![(root, 0)] }
     }
 }
 
@@ -187,12 +169,7 @@ impl Page {
         if PAGE_HEADER + count * ELEMENT > bytes.len() {
             return Err(damaged("too small for its number of elements"));
         }
-        Ok(Page {
-            id,
-            kind,
-            count,
-            bytes,
-        })
+        Ok(Page { id, kind, count, bytes })
     }
 
     fn child(&self, number: usize) -> u64 {
@@ -217,10 +194,7 @@ impl Page {
     }
 
     fn overrun(&self) -> ReadError {
-        ReadError::Damaged {
-            page: self.id,
-            what: "an element extends past the end of the page",
-        }
+        ReadError::Damaged { page: self.id, what: "an element extends past the end of the page" }
     }
 
     fn element(&self, number: usize) -> Result<Element, ReadError> {

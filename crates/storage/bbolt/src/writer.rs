@@ -55,8 +55,7 @@ impl Plan {
             self.close(&mut levels, level);
             level += 1;
         }
-        self.roots
-            .push((name.to_owned(), FIRST_DATA_PAGE + self.data_pages));
+        self.roots.push((name.to_owned(), FIRST_DATA_PAGE + self.data_pages));
         self.data_pages += levels[level].pages();
     }
 
@@ -81,11 +80,7 @@ impl Plan {
     }
 
     fn high_water(&self) -> u64 {
-        let elements: usize = self
-            .roots
-            .iter()
-            .map(|(name, _)| ELEMENT + name.len() + BUCKET_VALUE)
-            .sum();
+        let elements: usize = self.roots.iter().map(|(name, _)| ELEMENT + name.len() + BUCKET_VALUE).sum();
         self.root_leaf() + (PAGE_HEADER + elements).div_ceil(PAGE_SIZE) as u64
     }
 
@@ -155,13 +150,7 @@ impl Page {
 
 impl Writer {
     pub fn new(plan: Plan) -> Self {
-        Writer {
-            plan,
-            label: 0,
-            next_page: FIRST_DATA_PAGE,
-            bucket: None,
-            levels: vec![Page::default()],
-        }
+        Writer { plan, label: 0, next_page: FIRST_DATA_PAGE, bucket: None, levels: vec![Page::default()] }
     }
 
     /// Marks the file with a number other than 0, where bbolt reads nothing: see [`Reader::label`](crate::Reader::label).
@@ -188,11 +177,7 @@ impl Writer {
     pub fn bucket(&mut self, name: &str, out: &mut Vec<u8>) {
         self.end_bucket(out);
         let number = self.bucket.map_or(0, |last| last + 1);
-        assert_eq!(
-            self.plan.roots.get(number).map(|(name, _)| name.as_str()),
-            Some(name),
-            "bucket order"
-        );
+        assert_eq!(self.plan.roots.get(number).map(|(name, _)| name.as_str()), Some(name), "bucket order");
         self.bucket = Some(number);
     }
 
@@ -210,11 +195,7 @@ impl Writer {
     /// If the elements were not those planned: the metas, which are written first, would be wrong.
     pub fn finish(mut self, out: &mut Vec<u8>) {
         self.end_bucket(out);
-        assert_eq!(
-            self.next_page,
-            self.plan.root_leaf(),
-            "the number of written pages matches the plan"
-        );
+        assert_eq!(self.next_page, self.plan.root_leaf(), "the number of written pages matches the plan");
         for (name, root) in mem::take(&mut self.plan.roots) {
             // The root page, and a sequence of 0.
             let value: [u8; BUCKET_VALUE] = u128::from(root).to_le_bytes();
@@ -231,10 +212,7 @@ impl Writer {
             self.close(level, out);
             level += 1;
         }
-        assert_eq!(
-            self.next_page, self.plan.roots[number].1,
-            "the bucket's root page matches the plan"
-        );
+        assert_eq!(self.next_page, self.plan.roots[number].1, "the bucket's root page matches the plan");
         self.flush(level, out);
         self.levels.truncate(1);
     }
@@ -255,21 +233,11 @@ impl Writer {
 
     /// Writes the open page of a level, including overflow, and empties it.
     fn flush(&mut self, level: usize, out: &mut Vec<u8>) {
-        let kind = if level == 0 {
-            PageKind::Leaf
-        } else {
-            PageKind::Branch
-        };
+        let kind = if level == 0 { PageKind::Leaf } else { PageKind::Branch };
         let Page { fill, elements, data } = &mut self.levels[level];
         let pages = mem::take(fill).pages();
         let start = out.len();
-        page_header(
-            out,
-            self.next_page,
-            kind,
-            elements.len() as u16,
-            (pages - 1) as u32,
-        );
+        page_header(out, self.next_page, kind, elements.len() as u16, (pages - 1) as u32);
         let mut position = elements.len() * ELEMENT;
         for (flags, key_len, rest) in elements.drain(..) {
             match kind {

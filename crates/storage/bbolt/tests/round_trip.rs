@@ -27,11 +27,7 @@ fn write(buckets: &Buckets) -> Vec<u8> {
         }
     }
     writer.finish(&mut file);
-    assert_eq!(
-        file.len() as u64,
-        planned,
-        "the length is known before the first byte"
-    );
+    assert_eq!(file.len() as u64, planned, "the length is known before the first byte");
     file
 }
 
@@ -46,10 +42,7 @@ fn read(file: Arc<dyn File>, names: &[&str]) -> Result<Vec<Entries>, ReadError> 
     let reader = Reader::open(file)?;
     reader.buckets()?;
     let entries = |name: &&str| {
-        reader
-            .bucket(name)?
-            .map(|entry| entry.map(|(key, value)| (key.to_vec(), value.to_vec())))
-            .collect()
+        reader.bucket(name)?.map(|entry| entry.map(|(key, value)| (key.to_vec(), value.to_vec()))).collect()
     };
     names.iter().map(entries).collect()
 }
@@ -88,9 +81,7 @@ fn check_starts(reader: &Reader, name: &str, entries: &Entries) {
 
 /// `count` entries whose values have the given size.
 fn entries(count: u32, value: usize) -> Entries {
-    (0..count)
-        .map(|number| (number.to_be_bytes().to_vec(), vec![number as u8; value]))
-        .collect()
+    (0..count).map(|number| (number.to_be_bytes().to_vec(), vec![number as u8; value])).collect()
 }
 
 #[test]
@@ -122,10 +113,7 @@ fn root_of_a_single_overflowing_leaf_is_its_first_page() {
 #[test]
 fn round_trip_of_keys_longer_than_a_page() {
     let long = |number: u8| (vec![number; 9000], vec![number]);
-    check(&vec![
-        ("authUsers", (0..9).map(long).collect()),
-        ("key", entries(300, 50)),
-    ]);
+    check(&vec![("authUsers", (0..9).map(long).collect()), ("key", entries(300, 50))]);
 }
 
 #[test]

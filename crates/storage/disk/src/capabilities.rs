@@ -19,10 +19,7 @@ const SYNCING_WRITES: [u64; 6] = [
 /// EINVAL, and the system call filters of sandboxes EPERM or ENOSYS. If such an error has another cause, the
 /// simpler call that is tried next returns it again.
 pub(crate) fn is_unsupported(error: Errno) -> bool {
-    matches!(
-        error,
-        Errno::NOSYS | Errno::OPNOTSUPP | Errno::INVAL | Errno::PERM
-    )
+    matches!(error, Errno::NOSYS | Errno::OPNOTSUPP | Errno::INVAL | Errno::PERM)
 }
 
 /// Whether a write with `RWF_DSYNC` is durable on a file system of this `f_type`.
@@ -37,14 +34,7 @@ mod tests {
 
     #[test]
     fn disk_errors_are_not_taken_for_unsupported_calls() {
-        for error in [
-            Errno::IO,
-            Errno::NOSPC,
-            Errno::DQUOT,
-            Errno::ROFS,
-            Errno::AGAIN,
-            Errno::INTR,
-        ] {
+        for error in [Errno::IO, Errno::NOSPC, Errno::DQUOT, Errno::ROFS, Errno::AGAIN, Errno::INTR] {
             assert!(!is_unsupported(error), "{error}");
         }
         for error in [Errno::PERM, Errno::INVAL, Errno::NOSYS, Errno::OPNOTSUPP] {
@@ -60,9 +50,6 @@ mod tests {
         const SMB2: u64 = 0xfe53_4d42;
         assert!([FUSE, P9, NFS, SMB2].iter().all(|fs| !makes_writes_durable(*fs)));
         assert!(makes_writes_durable(0xef53));
-        assert!(
-            makes_writes_durable(0xffff_ffff_9123_683e),
-            "Btrfs with its sign extended"
-        );
+        assert!(makes_writes_durable(0xffff_ffff_9123_683e), "Btrfs with its sign extended");
     }
 }

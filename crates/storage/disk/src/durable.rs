@@ -52,10 +52,7 @@ pub fn create_dir(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let missing = missing_dirs(disk, dir)?;
     disk.create_dir_all(dir)?;
     // A process that was killed may have created it. A parent that this user cannot read cannot be synced.
-    let made = missing
-        .iter()
-        .map(AsRef::as_ref)
-        .chain(missing.is_empty().then_some(dir));
+    let made = missing.iter().map(AsRef::as_ref).chain(missing.is_empty().then_some(dir));
     for synced in made.map(|made| disk.sync_dir(parent(made))) {
         match synced {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}

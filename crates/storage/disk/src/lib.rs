@@ -154,11 +154,7 @@ pub fn missing_dirs(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Removes a directory and everything in it, if it exists.
 pub fn remove_dir_if_exists(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-    if disk.exists(dir)? {
-        disk.remove_dir_all(dir)
-    } else {
-        Ok(())
-    }
+    if disk.exists(dir)? { disk.remove_dir_all(dir) } else { Ok(()) }
 }
 
 /// For `map_err`: adds the path to an I/O error.

@@ -27,10 +27,7 @@ pub struct Pinned {
 
 impl Pinned {
     pub fn new(disk: Arc<dyn Disk>) -> Self {
-        Pinned {
-            disk,
-            pins: Mutex::default(),
-        }
+        Pinned { disk, pins: Mutex::default() }
     }
 
     /// Pins a directory if it exists. A file in it must stay open, or the file system may give its inode to another one.

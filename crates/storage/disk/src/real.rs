@@ -51,11 +51,7 @@ impl Disk for RealDisk {
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let file = fs::OpenOptions::new().read(true).open(path)?;
-        Ok(Arc::new(RealFile {
-            file,
-            syncs_writes: false,
-            is_locked: false.into(),
-        }))
+        Ok(Arc::new(RealFile { file, syncs_writes: false, is_locked: false.into() }))
     }
 
     fn open_writable(&self, path: &Path) -> io::Result<Arc<dyn File>> {
@@ -80,10 +76,7 @@ impl Disk for RealDisk {
 
     fn inode(&self, path: &Path) -> io::Result<Inode> {
         let metadata = fs::metadata(path)?;
-        Ok(Inode {
-            device: metadata.dev(),
-            number: metadata.ino(),
-        })
+        Ok(Inode { device: metadata.dev(), number: metadata.ino() })
     }
 
     fn rename(&self, from: &Path, to: &Path, taken: IfTaken) -> io::Result<()> {
@@ -141,11 +134,7 @@ impl RealFile {
     fn writable(file: fs::File) -> Self {
         let system = retry_on_intr(|| rustix::fs::fstatfs(&file));
         let syncs_writes = system.is_ok_and(|system| makes_writes_durable(system.f_type as u64));
-        RealFile {
-            file,
-            syncs_writes,
-            is_locked: false.into(),
-        }
+        RealFile { file, syncs_writes, is_locked: false.into() }
     }
 
     /// Like etcd, uses `flock` only where the other kind is missing. On NFS, a file cannot have both.
@@ -224,11 +213,7 @@ impl File for RealFile {
 
     fn write_synced_at(&self, parts: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
         let write = |some: &[IoSlice<'_>], at| platform::write_synced(&self.file, some, at);
-        let written = if self.syncs_writes {
-            write_all(parts, offset, write)
-        } else {
-            Err(Errno::OPNOTSUPP)
-        };
+        let written = if self.syncs_writes { write_all(parts, offset, write) } else { Err(Errno::OPNOTSUPP) };
         match written {
             Err(e) if is_unsupported(e) => {
                 self.write_at(parts, offset)?;
@@ -325,24 +310,16 @@ mod tests {
         // More parts than one call can write, and one that is empty.
         let parts = vec![IoSlice::new(b"ab"); PARTS_MAX + 1];
         file.write_at(&parts, 3).unwrap();
-        file.write_at(&[IoSlice::new(b""), IoSlice::new(b"xyz")], 0)
-            .unwrap();
+        file.write_at(&[IoSlice::new(b""), IoSlice::new(b"xyz")], 0).unwrap();
         let mut expect = b"xyz".to_vec();
         expect.extend(b"ab".repeat(PARTS_MAX + 1));
         assert_eq!(read_file(&*file).unwrap(), expect);
-        file.write_synced_at(&[IoSlice::new(b"--"), IoSlice::new(b"-")], 1)
-            .unwrap();
+        file.write_synced_at(&[IoSlice::new(b"--"), IoSlice::new(b"-")], 1).unwrap();
         expect[1..4].copy_from_slice(b"---");
         assert_eq!(read_file(&*file).unwrap(), expect);
         let mut past_the_end = [0; 4];
-        assert_eq!(
-            file.read_at(&mut past_the_end, expect.len() as u64 - 1).unwrap(),
-            1
-        );
-        assert!(
-            file.read_exact_at(&mut past_the_end, expect.len() as u64 - 1)
-                .is_err()
-        );
+        assert_eq!(file.read_at(&mut past_the_end, expect.len() as u64 - 1).unwrap(), 1);
+        assert!(file.read_exact_at(&mut past_the_end, expect.len() as u64 - 1).is_err());
     }
 
     #[test]
@@ -351,10 +328,7 @@ mod tests {
         let [a, b, c] = ["a", "b", "c"].map(|name| dir.path().join(name));
         replace_file(&RealDisk, &a, &[IoSlice::new(b"data")]).unwrap();
         RealDisk.create_new(&b).unwrap();
-        for refused in [
-            RealDisk.create_new(&a).map(drop),
-            RealDisk.rename(&b, &a, IfTaken::Fail),
-        ] {
+        for refused in [RealDisk.create_new(&a).map(drop), RealDisk.rename(&b, &a, IfTaken::Fail)] {
             assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::AlreadyExists);
         }
         RealDisk.rename(&a, &c, IfTaken::Fail).unwrap();
@@ -394,10 +368,7 @@ mod tests {
     #[test]
     fn allocated_space_is_zero_and_never_truncates() {
         let dir = tempfile::tempdir().unwrap();
-        for fill in [
-            RealFile::allocate as fn(&RealFile, u64) -> io::Result<()>,
-            |f, len| zero_fill(f, len),
-        ] {
+        for fill in [RealFile::allocate as fn(&RealFile, u64) -> io::Result<()>, |f, len| zero_fill(f, len)] {
             let path = dir.path().join("f");
             drop(RealDisk.create(&path).unwrap());
             let file = fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
@@ -461,11 +432,7 @@ mod tests {
         let path = dir.path().join("f");
         let file = RealDisk.create(&path).unwrap();
         assert!(file.try_lock().unwrap());
-        flock(
-            for_writing().open(&path).unwrap(),
-            FlockOperation::NonBlockingLockExclusive,
-        )
-        .unwrap();
+        flock(for_writing().open(&path).unwrap(), FlockOperation::NonBlockingLockExclusive).unwrap();
     }
 
     #[test]

@@ -27,11 +27,7 @@ struct RemovedFile {
 
 impl RemovedFile {
     fn new(file: Arc<dyn File>, read_handle: Option<Arc<dyn File>>) -> Self {
-        RemovedFile {
-            len: file.len().unwrap_or(0),
-            file,
-            read_handle,
-        }
+        RemovedFile { len: file.len().unwrap_or(0), file, read_handle }
     }
 
     fn has_readers(&self) -> bool {
@@ -62,11 +58,7 @@ impl RemovedFiles {
     /// The space that cannot be freed yet because the files have readers.
     pub fn bytes_in_use(&self) -> u64 {
         let files = self.0.lock();
-        files
-            .iter()
-            .filter(|file| file.has_readers())
-            .map(|file| file.len)
-            .sum()
+        files.iter().filter(|file| file.has_readers()).map(|file| file.len).sum()
     }
 
     /// Frees up to `bytes` of a file that has no readers. Returns whether there was one.
@@ -116,10 +108,7 @@ mod tests {
             fs::hard_link(&path, dir.path().join("backup")).unwrap();
         }
         fs::remove_file(&path).unwrap();
-        (
-            dir,
-            RemovedFiles(Mutex::new(vec![RemovedFile::new(file, read_handle)])),
-        )
+        (dir, RemovedFiles(Mutex::new(vec![RemovedFile::new(file, read_handle)])))
     }
 
     #[test]

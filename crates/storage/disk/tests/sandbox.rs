@@ -8,12 +8,8 @@ use disk::{Disk, RealDisk, read_file};
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, apply_filter};
 
 /// Calls that the standard library does not need for files.
-const NEWER_CALLS: [libc::c_long; 4] = [
-    libc::SYS_preadv2,
-    libc::SYS_pwritev2,
-    libc::SYS_pwritev,
-    libc::SYS_fallocate,
-];
+const NEWER_CALLS: [libc::c_long; 4] =
+    [libc::SYS_preadv2, libc::SYS_pwritev2, libc::SYS_pwritev, libc::SYS_fallocate];
 
 /// From now on, these calls return `error` in this thread.
 fn refuse_newer_calls(error: i32) {
@@ -29,10 +25,8 @@ fn refuse_newer_calls(error: i32) {
 fn use_a_file(dir: &Path) {
     let file = RealDisk.create(&dir.join("f")).unwrap();
     file.allocate(100).unwrap();
-    file.write_at(&[IoSlice::new(b"plain"), IoSlice::new(b"ly")], 10)
-        .unwrap();
-    file.write_synced_at(&[IoSlice::new(b"syn"), IoSlice::new(b"ced")], 50)
-        .unwrap();
+    file.write_at(&[IoSlice::new(b"plain"), IoSlice::new(b"ly")], 10).unwrap();
+    file.write_synced_at(&[IoSlice::new(b"syn"), IoSlice::new(b"ced")], 50).unwrap();
     let mut expected = vec![0; 100];
     expected[10..17].copy_from_slice(b"plainly");
     expected[50..56].copy_from_slice(b"synced");

@@ -50,20 +50,13 @@ mod tests {
 
     #[test]
     fn conf_state_json_matches_go() {
-        let state = ConfState {
-            voters: vec![1, u64::MAX],
-            learners: vec![3],
-            ..ConfState::default()
-        };
+        let state = ConfState { voters: vec![1, u64::MAX], learners: vec![3], ..ConfState::default() };
         assert_eq!(
             encode(&state),
             br#"{"voters":[1,18446744073709551615],"learners":[3],"auto_leave":false}"#
         );
         assert_eq!(decode(&encode(&state)), Some(state));
-        let one = ConfState {
-            voters: vec![1],
-            ..ConfState::default()
-        };
+        let one = ConfState { voters: vec![1], ..ConfState::default() };
         assert_eq!(decode(br#"{"voters":[1],"learners":null}"#), Some(one));
         assert_eq!(decode(b"{"), None);
     }

@@ -28,18 +28,11 @@ impl Database {
         let mut last = Revision::default();
         for row in source.rows(KEY_BUCKET)? {
             let (key, kv) = row?;
-            last = if kv.is_empty() {
-                source.skipped(&key, last)?
-            } else {
-                source.change(&key, &kv, last)?.0
-            };
+            last =
+                if kv.is_empty() { source.skipped(&key, last)? } else { source.change(&key, &kv, last)?.0 };
         }
         commit.revision = commit.revision.max(last.main).max(commit.compact_revision);
-        Ok(Database {
-            source,
-            commit,
-            tables,
-        })
+        Ok(Database { source, commit, tables })
     }
 
     /// The ID of the lineage, if this is a backup from a member that knew it.
@@ -81,7 +74,5 @@ pub fn is_blank(disk: &dyn Disk, path: &Path) -> Result<bool, ImportError> {
 pub fn auth_revision(tables: &Tables) -> u64 {
     let rows = tables.get(&Table::Auth);
     let row = rows.and_then(|rows| rows.get(AUTH_REVISION.as_bytes()));
-    row.and_then(|row| row[..].try_into().ok())
-        .map_or(1, u64::from_be_bytes)
-        .max(1)
+    row.and_then(|row| row[..].try_into().ok()).map_or(1, u64::from_be_bytes).max(1)
 }

@@ -42,13 +42,10 @@ impl Buckets {
         // The row must exist. An etcd member that receives this file while it is running would read a missing
         // row as 0, and count from there.
         let auth = tables.entry(Table::Auth).or_default();
-        auth.entry(AUTH_REVISION.into())
-            .or_insert(Bytes::from_static(&FIRST_AUTH_REVISION));
+        auth.entry(AUTH_REVISION.into()).or_insert(Bytes::from_static(&FIRST_AUTH_REVISION));
         let bump = rewrite::apply(change, &mut tables, snapshot.commit().revision);
-        let mut tables: BTreeMap<_, _> = Table::ALL
-            .iter()
-            .map(|table| (table.name(), tables.remove(table).unwrap_or_default()))
-            .collect();
+        let mut tables: BTreeMap<_, _> =
+            Table::ALL.iter().map(|table| (table.name(), tables.remove(table).unwrap_or_default())).collect();
         tables.insert(KEY_BUCKET, BTreeMap::new());
         Buckets { tables, bump }
     }
@@ -81,10 +78,7 @@ fn meta(snapshot: &Snapshot, finished: i64) -> BTreeMap<Bytes, Bytes> {
         row(CONF_STATE, &conf_state::encode(state));
     }
     if commit.compact_revision >= 0 {
-        row(
-            SCHEDULED_COMPACT,
-            &Revision::new(commit.compact_revision, 0).to_bolt_key(),
-        );
+        row(SCHEDULED_COMPACT, &Revision::new(commit.compact_revision, 0).to_bolt_key());
         let finished = finished.min(commit.compact_revision);
         if finished >= 0 {
             row(FINISHED_COMPACT, &Revision::new(finished, 0).to_bolt_key());
@@ -101,18 +95,13 @@ fn key_rows(snapshot: &Snapshot) -> impl Iterator<Item = Result<Change, ReadErro
         kv: Bytes::new(),
         offset: 0,
     });
-    insert(snapshot.changes(), bump_row.map(Ok), |row| {
-        row.as_ref().ok().map(|row| row.rev)
-    })
+    insert(snapshot.changes(), bump_row.map(Ok), |row| row.as_ref().ok().map(|row| row.rev))
 }
 
 /// The sizes of the keys and values of [`key_rows`].
 fn key_sizes(snapshot: &Snapshot) -> impl Iterator<Item = (usize, usize)> {
-    let bump_row = mvcc::bump_row(snapshot.tables()).map(|rev| ChangeSize {
-        rev,
-        tombstone: false,
-        kv_len: 0,
-    });
+    let bump_row =
+        mvcc::bump_row(snapshot.tables()).map(|rev| ChangeSize { rev, tombstone: false, kv_len: 0 });
     insert(snapshot.sizes(), bump_row, |size| size.rev).map(|size| (key_len(size.tombstone), size.kv_len))
 }
 
@@ -167,12 +156,7 @@ impl Export {
     fn changed(snapshot: Snapshot, finished: i64, change: &rewrite::Change<'_>) -> Self {
         let buckets = Buckets::new(&snapshot, finished, change);
         let writer = bbolt::Writer::new(buckets.plan(&snapshot));
-        Export {
-            len: writer.file_len(),
-            snapshot,
-            buckets,
-            writer,
-        }
+        Export { len: writer.file_len(), snapshot, buckets, writer }
     }
 
     pub fn snapshot(&self) -> &Snapshot {
@@ -201,10 +185,7 @@ impl Export {
                 let change = change?;
                 write_bolt_key(&change, &mut key);
                 if (key.len(), change.kv.len()) != planned {
-                    let what = format!(
-                        "the record of revision {} does not match its index",
-                        change.rev.main
-                    );
+                    let what = format!("the record of revision {} does not match its index", change.rev.main);
                     return Err(ReadError::Damaged(what));
                 }
                 self.writer.put(&key, &change.kv, &mut pending);

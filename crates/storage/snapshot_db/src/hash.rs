@@ -50,12 +50,7 @@ pub fn open_keys(disk: &dyn Disk, path: &Path, report: Report<'_>) -> Result<Arc
         }
         let (rev, tombstone) = source.change(&key, &kv, last)?;
         let fields = KvFields::parse(&kv).map_err(|_| source.damaged(KEY_BUCKET, &key, "not a KeyValue"))?;
-        let change = Restored {
-            rev,
-            create_rev: fields.create_rev,
-            version: fields.version,
-            tombstone,
-        };
+        let change = Restored { rev, create_rev: fields.create_rev, version: fields.version, tombstone };
         index.restore(fields.key, change, compacted, &mut dropped);
         dropped.clear();
         last = rev;
@@ -80,12 +75,7 @@ impl Source {
                 Err(error) => return Some(Err(damaged(error))),
             };
             let rev = Revision::from_bolt_key(&key).filter(|_| !kv.is_empty())?;
-            Some(Ok(Change {
-                rev,
-                tombstone: key.len() > rev.to_bolt_key().len(),
-                kv,
-                offset: 0,
-            }))
+            Some(Ok(Change { rev, tombstone: key.len() > rev.to_bolt_key().len(), kv, offset: 0 }))
         });
         Ok(rows)
     }

@@ -48,12 +48,7 @@ pub enum ImportError {
         "cannot import {}: bucket {bucket}, key {}: {what}; the file is damaged: restore a backup, or remove \
          this member from its cluster, move its data directory aside, and add it again", file.display(), key.escape_ascii()
     )]
-    Damaged {
-        file: PathBuf,
-        bucket: String,
-        key: Vec<u8>,
-        what: &'static str,
-    },
+    Damaged { file: PathBuf, bucket: String, key: Vec<u8>, what: &'static str },
     /// The file is a bbolt database of another application.
     #[error(
         "cannot import {}: it is a bbolt database, but not etcd's: it has no bucket {KEY_BUCKET:?}", .0.display()
@@ -123,9 +118,7 @@ pub struct LogPosition {
 pub fn log_position(disk: &dyn Disk, db: &Path) -> Result<LogPosition, ImportError> {
     let source = Source::open(disk, db)?;
     let mut tables = source.tables()?;
-    let has_term = tables
-        .get(&Table::Meta)
-        .is_some_and(|rows| rows.contains_key(TERM.as_bytes()));
+    let has_term = tables.get(&Table::Meta).is_some_and(|rows| rows.contains_key(TERM.as_bytes()));
     let commit = source.take_commit(&mut tables, &LogPosition::default())?;
     Ok(LogPosition {
         index: Some(commit.applied_index),
@@ -211,23 +204,11 @@ impl Source {
     }
 
     pub fn open(disk: &dyn Disk, path: &Path) -> Result<Self, ImportError> {
-        let file = disk.open(path).map_err(|error| ImportError::Open {
-            file: path.to_owned(),
-            error,
-        })?;
-        let bytes = file.len().map_err(|error| ImportError::Open {
-            file: path.to_owned(),
-            error,
-        })?;
-        let reader = bbolt::Reader::open(file).map_err(|error| ImportError::Read {
-            file: path.to_owned(),
-            error,
-        })?;
-        Ok(Source {
-            path: path.to_owned(),
-            bytes,
-            reader,
-        })
+        let file = disk.open(path).map_err(|error| ImportError::Open { file: path.to_owned(), error })?;
+        let bytes = file.len().map_err(|error| ImportError::Open { file: path.to_owned(), error })?;
+        let reader =
+            bbolt::Reader::open(file).map_err(|error| ImportError::Read { file: path.to_owned(), error })?;
+        Ok(Source { path: path.to_owned(), bytes, reader })
     }
 
     /// Size of the database, without the checksum at the end of a backup.
@@ -237,17 +218,11 @@ impl Source {
 
     pub fn buckets(&self) -> Result<Vec<String>, ImportError> {
         let names = self.reader.buckets().map_err(|error| self.unread(error))?;
-        Ok(names
-            .iter()
-            .map(|name| String::from_utf8_lossy(name).into_owned())
-            .collect())
+        Ok(names.iter().map(|name| String::from_utf8_lossy(name).into_owned()).collect())
     }
 
     fn unread(&self, error: bbolt::ReadError) -> ImportError {
-        ImportError::Read {
-            file: self.path.to_owned(),
-            error,
-        }
+        ImportError::Read { file: self.path.to_owned(), error }
     }
 
     pub fn damaged(&self, bucket: &str, key: &[u8], what: &'static str) -> ImportError {
@@ -296,18 +271,11 @@ impl Source {
                 None if name == KEY_BUCKET => has_keys = true,
                 None if self.rows(&name)?.next().is_none() => {}
                 None => {
-                    return Err(ImportError::UnknownBucket {
-                        file: self.path.to_owned(),
-                        bucket: name,
-                    });
+                    return Err(ImportError::UnknownBucket { file: self.path.to_owned(), bucket: name });
                 }
             }
         }
-        if has_keys {
-            Ok(tables)
-        } else {
-            Err(ImportError::NotEtcd(self.path.to_owned()))
-        }
+        if has_keys { Ok(tables) } else { Err(ImportError::NotEtcd(self.path.to_owned())) }
     }
 
     /// Moves the index, term, conf state and compaction rows from bbolt's `meta` into a `Commit`. The caller
@@ -338,34 +306,21 @@ impl Source {
         let revision = |value: Option<&Bytes>, key: &'static str| match value {
             Some(value) => {
                 let revision = Revision::from_bolt_key(value).filter(|revision| revision.main >= 0);
-                revision.map_or(
-                    Err(damaged(key, "invalid revision")),
-                    |revision| Ok(revision.main),
-                )
+                revision.map_or(Err(damaged(key, "invalid revision")), |revision| Ok(revision.main))
             }
             None => Ok(-1),
         };
-        let finished = revision(
-            meta.remove(FINISHED_COMPACT.as_bytes()).as_ref(),
-            FINISHED_COMPACT,
-        )?;
+        let finished = revision(meta.remove(FINISHED_COMPACT.as_bytes()).as_ref(), FINISHED_COMPACT)?;
         let scheduled = revision(meta.get(SCHEDULED_COMPACT.as_bytes()), SCHEDULED_COMPACT)?;
         let file = || self.path.to_owned();
         match (index, position.index) {
             (Some(found), Some(given)) if found > given => {
-                return Err(ImportError::Ahead {
-                    file: file(),
-                    found,
-                    given,
-                });
+                return Err(ImportError::Ahead { file: file(), found, given });
             }
             _ => {}
         }
         Ok(Commit {
-            applied_index: position
-                .index
-                .or(index)
-                .ok_or_else(|| ImportError::NoLogPosition(file()))?,
+            applied_index: position.index.or(index).ok_or_else(|| ImportError::NoLogPosition(file()))?,
             term: position.term.or(term).unwrap_or_default(),
             conf_state: position.conf_state.clone().or(conf_state),
             revision: Revision::FIRST,
@@ -381,9 +336,8 @@ impl Source {
         commit: &Commit,
         position: &LogPosition,
     ) -> Result<(), ImportError> {
-        let has_version = tables
-            .get(&Table::Meta)
-            .is_some_and(|meta| meta.contains_key(STORAGE_VERSION.as_bytes()));
+        let has_version =
+            tables.get(&Table::Meta).is_some_and(|meta| meta.contains_key(STORAGE_VERSION.as_bytes()));
         let Some(group) = commit.conf_state.as_ref().filter(|_| !has_version) else {
             return Ok(());
         };
@@ -417,10 +371,9 @@ impl Source {
         let mut parts = version.split('.').map(|part| part.parse::<u64>().ok());
         match (parts.next().flatten(), parts.next().flatten()) {
             (Some(major), Some(minor)) if (major, minor) <= NEWEST => Ok(()),
-            (Some(_), Some(_)) => Err(ImportError::Newer {
-                file: self.path.to_owned(),
-                version: version.to_owned(),
-            }),
+            (Some(_), Some(_)) => {
+                Err(ImportError::Newer { file: self.path.to_owned(), version: version.to_owned() })
+            }
             _ => Err(self.damaged(Table::Meta.name(), STORAGE_VERSION.as_bytes(), "invalid version")),
         }
     }

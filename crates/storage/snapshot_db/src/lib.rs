@@ -53,9 +53,5 @@ const FINISHED_COMPACT: &str = "finishedCompactRev";
 /// that revision, even if no remaining change has it.
 fn compact_revision(key: &[u8], value: &[u8]) -> Option<i64> {
     let is_compaction = key == SCHEDULED_COMPACT.as_bytes() || key == FINISHED_COMPACT.as_bytes();
-    Some(
-        types::Revision::from_bolt_key(value)
-            .filter(|_| is_compaction)?
-            .main,
-    )
+    Some(types::Revision::from_bolt_key(value).filter(|_| is_compaction)?.main)
 }

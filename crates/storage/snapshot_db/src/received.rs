@@ -70,10 +70,7 @@ pub fn received_position(
     let index = found.index.unwrap_or(named.index);
     match index.cmp(&named.index) {
         Ordering::Equal => Ok(named),
-        Ordering::Less => Err(UnfitError::Behind {
-            found: index,
-            named: named.index,
-        }),
+        Ordering::Less => Err(UnfitError::Behind { found: index, named: named.index }),
         Ordering::Greater => {
             let group = group(disk, db, found.conf_state)?;
             let position = found.term.zip(group).map(|(term, group)| SnapshotMetadata {
@@ -81,10 +78,7 @@ pub fn received_position(
                 index,
                 term,
             });
-            position.ok_or(UnfitError::NoMembers {
-                found: index,
-                named: named.index,
-            })
+            position.ok_or(UnfitError::NoMembers { found: index, named: named.index })
         }
     }
 }
@@ -102,19 +96,12 @@ fn group(disk: &dyn Disk, db: &Path, saved: Option<ConfState>) -> Result<Option<
         return Ok(None);
     };
     let ids = |learners: bool| {
-        let mut ids: Vec<u64> = members
-            .iter()
-            .filter(|member| member.is_learner == learners)
-            .map(|member| member.id.0)
-            .collect();
+        let mut ids: Vec<u64> =
+            members.iter().filter(|member| member.is_learner == learners).map(|member| member.id.0).collect();
         ids.sort_unstable();
         ids
     };
-    let listed = ConfState {
-        voters: ids(false),
-        learners: ids(true),
-        ..ConfState::default()
-    };
+    let listed = ConfState { voters: ids(false), learners: ids(true), ..ConfState::default() };
     let is_certain = rows(Table::Meta).any(|(key, _)| key == STORAGE_VERSION.as_bytes())
         || saved.is_some_and(|mut saved| {
             saved.voters.sort_unstable();
@@ -140,9 +127,7 @@ pub fn remove_received(disk: &dyn Disk, snap_dir: &Path, upto: Index) -> io::Res
 
 /// Removes incomplete files of an earlier process. Must be called before a transfer can begin.
 pub fn remove_incomplete(disk: &dyn Disk, snap_dir: &Path) -> io::Result<()> {
-    remove(disk, snap_dir, |name| {
-        name.contains(SUFFIX) && name.ends_with(ARRIVING)
-    })
+    remove(disk, snap_dir, |name| name.contains(SUFFIX) && name.ends_with(ARRIVING))
 }
 
 fn remove(disk: &dyn Disk, dir: &Path, is_wanted: impl Fn(&str) -> bool) -> io::Result<()> {
@@ -167,10 +152,7 @@ mod tests {
     use crate::Export;
 
     fn voters(ids: &[u64]) -> ConfState {
-        ConfState {
-            voters: ids.to_vec(),
-            ..ConfState::default()
-        }
+        ConfState { voters: ids.to_vec(), ..ConfState::default() }
     }
 
     /// A database up to entry 309 of term 4, with members 1 and 2 in its bucket, and `saved` as its conf
@@ -200,31 +182,17 @@ mod tests {
     }
 
     fn named(index: Index) -> SnapshotMetadata {
-        SnapshotMetadata {
-            conf_state: Some(voters(&[1, 3])),
-            index,
-            term: 3,
-        }
+        SnapshotMetadata { conf_state: Some(voters(&[1, 3])), index, term: 3 }
     }
 
     #[test]
     fn received_database_must_not_be_older_than_its_snapshot() {
         let position = |disk: &SimDisk, index| received_position(disk, Path::new("/db"), named(index));
-        let own = SnapshotMetadata {
-            conf_state: Some(voters(&[1, 2])),
-            index: 309,
-            term: 4,
-        };
+        let own = SnapshotMetadata { conf_state: Some(voters(&[1, 2])), index: 309, term: 4 };
         let disk = database(true, &voters(&[1, 3]));
         assert_eq!(position(&disk, 209).unwrap(), own);
         assert_eq!(position(&disk, 309).unwrap(), named(309));
-        assert!(matches!(
-            position(&disk, 310),
-            Err(UnfitError::Behind {
-                found: 309,
-                named: 310
-            })
-        ));
+        assert!(matches!(position(&disk, 310), Err(UnfitError::Behind { found: 309, named: 310 })));
     }
 
     #[test]
@@ -241,18 +209,10 @@ mod tests {
     fn received_files_are_removed_after_install_or_at_next_start() {
         let (disk, dir) = (SimDisk::new(), Path::new("/snap"));
         disk.create_dir_all(dir).unwrap();
-        let kept = [
-            "0000000000000009.snap",
-            "0000000000000009-0000000000000001.snap",
-            "db",
-        ];
-        for name in [
-            "0000000000000009.snap.db",
-            "000000000000000a.snap.db",
-            "000000000000000a.snap.db.3.tmp",
-        ]
-        .iter()
-        .chain(&kept)
+        let kept = ["0000000000000009.snap", "0000000000000009-0000000000000001.snap", "db"];
+        for name in ["0000000000000009.snap.db", "000000000000000a.snap.db", "000000000000000a.snap.db.3.tmp"]
+            .iter()
+            .chain(&kept)
         {
             disk.create(&dir.join(name)).unwrap();
         }

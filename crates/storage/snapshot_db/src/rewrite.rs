@@ -63,10 +63,7 @@ pub fn rewrite(
     let bump = apply(change, &mut tables, last);
     let plan = plan(&source, &tables, bump)?;
     let tmp = disk::with_suffix(to, ".tmp");
-    let failed = |error| ImportError::Write {
-        path: tmp.clone(),
-        error,
-    };
+    let failed = |error| ImportError::Write { path: tmp.clone(), error };
     let file = disk.create(&tmp).map_err(failed)?;
     let mut writer = bbolt::Writer::new(plan);
     let (len, mut offset, mut pending) = (writer.file_len(), 0, Vec::new());
@@ -131,10 +128,7 @@ fn plan(source: &Source, tables: &Tables, bump: Option<Revision>) -> Result<bbol
     let mut plan = bbolt::Plan::new();
     for name in names() {
         if name != KEY_BUCKET {
-            plan.bucket(
-                name,
-                rows_of(tables, name).map(|(key, value)| (key.len(), value.len())),
-            );
+            plan.bucket(name, rows_of(tables, name).map(|(key, value)| (key.len(), value.len())));
             continue;
         }
         let failed = Cell::new(None);
@@ -162,26 +156,17 @@ pub(crate) fn apply(change: &Change<'_>, tables: &mut Tables, last: i64) -> Opti
         Change::Nothing => None,
         Change::StorageVersion(version) => {
             meta.remove(STORAGE_VERSION.as_bytes());
-            meta.extend(
-                version
-                    .clone()
-                    .map(|version| (row(STORAGE_VERSION), version.into())),
-            );
+            meta.extend(version.clone().map(|version| (row(STORAGE_VERSION), version.into())));
             None
         }
         Change::NewCluster(new_cluster) => {
             let voters = new_cluster.members.iter().map(|member| member.id.0);
-            let state = ConfState {
-                voters: voters.collect(),
-                ..Default::default()
-            };
+            let state = ConfState { voters: voters.collect(), ..Default::default() };
             let number = |number: u64| Bytes::copy_from_slice(&number.to_be_bytes());
             meta.insert(row(CONSISTENT_INDEX), number(new_cluster.index));
             meta.insert(row(TERM), number(new_cluster.term));
             meta.insert(row(CONF_STATE), conf_state::encode(&state).into());
-            let bump = new_cluster
-                .bump
-                .map(|bump| Revision::new(last.saturating_add(bump), 0));
+            let bump = new_cluster.bump.map(|bump| Revision::new(last.saturating_add(bump), 0));
             meta.extend(bump.map(|revision| {
                 let key = Bytes::copy_from_slice(&revision.to_bolt_key());
                 (row(SCHEDULED_COMPACT), key)
@@ -202,10 +187,7 @@ pub(crate) fn apply(change: &Change<'_>, tables: &mut Tables, last: i64) -> Opti
 /// its version on its own, and no member of this release would join it otherwise.
 fn lower_versions(tables: &mut Tables) {
     for (table, key) in [(Table::Meta, STORAGE_VERSION), (Table::Cluster, "clusterVersion")] {
-        let Some(row) = tables
-            .get_mut(&table)
-            .and_then(|rows| rows.get_mut(key.as_bytes()))
-        else {
+        let Some(row) = tables.get_mut(&table).and_then(|rows| rows.get_mut(key.as_bytes())) else {
             continue;
         };
         let version = std::str::from_utf8(row).ok().and_then(Version::parse);

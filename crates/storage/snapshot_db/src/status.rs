@@ -29,22 +29,14 @@ pub struct Status {
 /// Returns the release that wrote a file. Releases before 3.6 do not store it.
 pub fn storage_version(disk: &dyn Disk, path: &Path) -> Result<Option<String>, ImportError> {
     let tables = Source::open(disk, path)?.tables()?;
-    let version = tables
-        .get(&Table::Meta)
-        .and_then(|rows| rows.get(STORAGE_VERSION.as_bytes()));
+    let version = tables.get(&Table::Meta).and_then(|rows| rows.get(STORAGE_VERSION.as_bytes()));
     Ok(version.map(|version| String::from_utf8_lossy(version).into_owned()))
 }
 
 /// Reads the whole file, and so checks all its pages. `report` gets the progress.
 pub fn status(disk: &dyn Disk, path: &Path, report: Report<'_>) -> Result<Status, ImportError> {
     let source = Source::open(disk, path)?;
-    let mut status = Status {
-        hash: 0,
-        revision: 0,
-        keys: 0,
-        bytes: source.bytes(),
-        version: String::new(),
-    };
+    let mut status = Status { hash: 0, revision: 0, keys: 0, bytes: source.bytes(), version: String::new() };
     let mut living: HashSet<Bytes> = HashSet::new();
     let mut read = 0;
     for name in source.buckets()? {

@@ -57,16 +57,10 @@ pub fn encode(
             raft["isLearner"] = true.into();
         }
         let mut rows = Map::new();
-        rows.insert(
-            "raftAttributes".into(),
-            file(&format!("{path}/raftAttributes"), &raft.to_string()),
-        );
+        rows.insert("raftAttributes".into(), file(&format!("{path}/raftAttributes"), &raft.to_string()));
         if !member.name.is_empty() {
             let attributes = json!({ "name": member.name, "clientURLs": member.client_ur_ls });
-            rows.insert(
-                "attributes".into(),
-                file(&format!("{path}/attributes"), &attributes.to_string()),
-            );
+            rows.insert("attributes".into(), file(&format!("{path}/attributes"), &attributes.to_string()));
         }
         listed.insert(id, folder(&path, rows));
     }
@@ -85,9 +79,7 @@ pub fn encode(
     let mut top = Map::new();
     top.insert("0".into(), folder("/0", cluster));
     top.insert("1".into(), folder("/1", Map::new()));
-    json!({ "Root": folder("/", top), "CurrentIndex": 0, "CurrentVersion": 2 })
-        .to_string()
-        .into_bytes()
+    json!({ "Root": folder("/", top), "CurrentIndex": 0, "CurrentVersion": 2 }).to_string().into_bytes()
 }
 
 /// Reads the members from a v2 store. The list is empty if the data is not valid.
@@ -149,14 +141,8 @@ mod tests {
         assert_eq!(zero["version"]["Value"], "3.7.0");
         assert_eq!(zero["removed_members"]["Children"]["1f"]["Value"], "removed");
         let rows = &zero["members"]["Children"]["8e9e05c52164694d"]["Children"];
-        assert_eq!(
-            rows["raftAttributes"]["Value"],
-            r#"{"peerURLs":["http://localhost:2380"]}"#
-        );
+        assert_eq!(rows["raftAttributes"]["Value"], r#"{"peerURLs":["http://localhost:2380"]}"#);
         let attributes: Value = serde_json::from_str(rows["attributes"]["Value"].as_str().unwrap()).unwrap();
-        assert_eq!(
-            attributes,
-            json!({"name": "default", "clientURLs": ["http://localhost:2379"]})
-        );
+        assert_eq!(attributes, json!({"name": "default", "clientURLs": ["http://localhost:2379"]}));
     }
 }

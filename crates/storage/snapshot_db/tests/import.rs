@@ -100,10 +100,7 @@ fn hash_kv_of_a_file_matches_its_member() {
             }
             let newest = expected.hashes.last_key_value().unwrap();
             assert_eq!(hash(0).unwrap(), *newest.1);
-            assert!(matches!(
-                hash(newest.0 + 1),
-                Err(HashError::Range(RangeError::FutureRev))
-            ));
+            assert!(matches!(hash(newest.0 + 1), Err(HashError::Range(RangeError::FutureRev))));
         });
         assert_eq!(ops, []);
     }
@@ -116,10 +113,7 @@ fn import_uses_given_log_position_unless_the_file_is_newer() {
     let position = LogPosition {
         index: Some(found + 4),
         term: Some(9),
-        conf_state: Some(ConfState {
-            voters: vec![5],
-            ..ConfState::default()
-        }),
+        conf_state: Some(ConfState { voters: vec![5], ..ConfState::default() }),
         v2_members: Vec::new(),
     };
     let commit = import_db(&disk, &position).unwrap();
@@ -127,14 +121,8 @@ fn import_uses_given_log_position_unless_the_file_is_newer() {
     assert_eq!(commit.conf_state, position.conf_state);
 
     let (disk, _) = exported(5);
-    let position = LogPosition {
-        index: Some(found - 1),
-        ..LogPosition::default()
-    };
-    assert!(matches!(
-        import_db(&disk, &position),
-        Err(ImportError::Ahead { .. })
-    ));
+    let position = LogPosition { index: Some(found - 1), ..LogPosition::default() };
+    assert!(matches!(import_db(&disk, &position), Err(ImportError::Ahead { .. })));
     assert!(!disk.exists(Path::new(KV)).unwrap());
 }
 
@@ -146,10 +134,7 @@ fn import_is_atomic_and_can_be_repeated_after_a_crash() {
         || exported(3).0.after_crash(sim_disk::Keep::None),
         |disk| import_db(disk, &LogPosition::default()).is_ok(),
         |done, disk| {
-            assert!(
-                !done || disk.exists(Path::new(KV)).unwrap(),
-                "what is done is durable"
-            );
+            assert!(!done || disk.exists(Path::new(KV)).unwrap(), "what is done is durable");
             if !disk.exists(Path::new(KV)).unwrap() {
                 import_db(&disk, &LogPosition::default()).unwrap();
             }
@@ -220,18 +205,11 @@ fn load_refuses_content_older_than_the_store() {
     history(&mut member, 6);
     let before = seen(&member);
     let loaded = load(&*arc, Path::new(DB), &LogPosition::default(), &member.store).unwrap();
-    assert!(matches!(
-        loaded.adopt(&member.mvcc),
-        Err(store::LoadError::Older { .. })
-    ));
+    assert!(matches!(loaded.adopt(&member.mvcc), Err(store::LoadError::Older { .. })));
     assert_eq!(seen(&member), before);
     member.store.check();
     let files = disk.list(Path::new(KV)).unwrap();
-    assert_eq!(
-        files.iter().filter(|name| name.ends_with(".seg")).count(),
-        1,
-        "{files:?}"
-    );
+    assert_eq!(files.iter().filter(|name| name.ends_with(".seg")).count(), 1, "{files:?}");
 }
 
 /// Changes one byte in 13. bbolt's pages have no checksum, so not every change can be detected, but none may
@@ -276,24 +254,13 @@ fn import_refuses_foreign_and_newer_files() {
             let row = |(key, value): &(&str, &str)| (bytes(key), bytes(value));
             rows.iter().map(row).collect()
         };
-        let buckets = buckets
-            .iter()
-            .map(|(name, given)| ((*name).to_owned(), rows(given)));
+        let buckets = buckets.iter().map(|(name, given)| ((*name).to_owned(), rows(given)));
         file_of(&buckets.collect())
     };
     let index = ("consistent_index", "\0\0\0\0\0\0\0\x09");
-    assert!(matches!(
-        refusal(with(&[("containers", &[("a", "b")])])),
-        ImportError::UnknownBucket { .. }
-    ));
-    assert!(matches!(
-        refusal(with(&[("meta", &[index])])),
-        ImportError::NotEtcd(_)
-    ));
-    assert!(matches!(
-        refusal(with(&[("key", &[]), ("meta", &[])])),
-        ImportError::NoLogPosition(_)
-    ));
+    assert!(matches!(refusal(with(&[("containers", &[("a", "b")])])), ImportError::UnknownBucket { .. }));
+    assert!(matches!(refusal(with(&[("meta", &[index])])), ImportError::NotEtcd(_)));
+    assert!(matches!(refusal(with(&[("key", &[]), ("meta", &[])])), ImportError::NoLogPosition(_)));
     let newer = with(&[("key", &[]), ("meta", &[index, ("storageVersion", "3.9.0")])]);
     assert!(matches!(refusal(newer), ImportError::Newer { .. }));
     let strange = with(&[("key", &[]), ("meta", &[index, ("storageVersion", "new")])]);
@@ -315,25 +282,16 @@ fn import_of_3_5_takes_members_from_the_raft_group() {
         peer_urls: vec![format!("http://{id}")],
         ..state_machine::Member::default()
     };
-    let mut position = LogPosition {
-        v2_members: vec![member(1), member(2), member(9)],
-        ..LogPosition::default()
-    };
+    let mut position =
+        LogPosition { v2_members: vec![member(1), member(2), member(9)], ..LogPosition::default() };
     let error = import_db(&disk, &position).unwrap_err();
-    assert!(
-        error.to_string().contains("key 7"),
-        "the learner is nowhere: {error}"
-    );
+    assert!(error.to_string().contains("key 7"), "the learner is nowhere: {error}");
     position.v2_members.push(member(7));
     import_db(&disk, &position).unwrap();
     let snapshot = opened(&disk).store.snapshot().unwrap();
     let rows = &snapshot.tables()[&mvcc::Table::Members];
     let keys: Vec<_> = rows.keys().map(|key| &key[..]).collect();
-    assert_eq!(
-        keys,
-        [b"1", b"2", b"7"],
-        "neither the bucket's own row nor the stranger"
-    );
+    assert_eq!(keys, [b"1", b"2", b"7"], "neither the bucket's own row nor the stranger");
 }
 
 /// Changes a database of ours to what a release of etcd writes. 3.4 does not store the term and the conf
@@ -344,10 +302,7 @@ fn as_written_by(minor: u64, ours: &Buckets) -> Buckets {
     let cluster = buckets.get_mut("cluster").unwrap();
     cluster.insert(bytes("clusterVersion"), version.clone());
     if minor >= 6 {
-        cluster.insert(
-            bytes("downgrade"),
-            bytes(r#"{"target-version":"","enabled":false}"#),
-        );
+        cluster.insert(bytes("downgrade"), bytes(r#"{"target-version":"","enabled":false}"#));
     }
     let meta = buckets.get_mut("meta").unwrap();
     match minor {
@@ -365,18 +320,13 @@ fn as_written_by(minor: u64, ours: &Buckets) -> Buckets {
 fn databases_of_all_releases_survive_import_and_export() {
     let mut origin = opened(&SimDisk::new());
     history(&mut origin, 5);
-    for (table, row) in [
-        (mvcc::Table::Members, "members"),
-        (mvcc::Table::Cluster, "cluster"),
-    ] {
+    for (table, row) in [(mvcc::Table::Members, "members"), (mvcc::Table::Cluster, "cluster")] {
         origin.head.table_delete(table, row.as_bytes());
     }
     for (id, role) in [(1, ""), (2, ""), (7, r#""isLearner":true,"#)] {
         let member = format!(r#"{{"id":{id},"peerURLs":["http://{id}"],{role}"name":"m{id}"}}"#);
         let key = id.to_string();
-        origin
-            .head
-            .table_put(mvcc::Table::Members, key.as_bytes(), member.as_bytes());
+        origin.head.table_put(mvcc::Table::Members, key.as_bytes(), member.as_bytes());
     }
     origin.commit();
     let (disk, expected) = given_out(&origin);
@@ -410,12 +360,8 @@ fn databases_of_all_releases_survive_import_and_export() {
 /// Restores a member's backup with `--bump-revision=1000`, and returns the disk with the resulting file.
 fn bumped(member: &Member) -> SimDisk {
     let (disk, _) = given_out(member);
-    let change = Change::NewCluster(NewCluster {
-        members: &[],
-        index: member.index,
-        term: 3,
-        bump: Some(1000),
-    });
+    let change =
+        Change::NewCluster(NewCluster { members: &[], index: member.index, term: 3, bump: Some(1000) });
     snapshot_db::rewrite(&disk, Path::new(DB), Path::new(DB), &change, |_, _| {}).unwrap();
     disk
 }
@@ -435,10 +381,7 @@ fn bump_revision_leaves_the_hashes_of_etcd_in_members_and_their_files() {
         let of_file = snapshot_db::hash_kv(&disk, Path::new(DB), 0, &mut |_, _| {});
         assert_eq!(of_file.unwrap(), hash);
         let buckets = buckets_of(&disk);
-        assert_eq!(
-            buckets["key"].values().filter(|value| value.is_empty()).count(),
-            1
-        );
+        assert_eq!(buckets["key"].values().filter(|value| value.is_empty()).count(), 1);
         assert!(!buckets["meta"].contains_key(mvcc::BUMP_ROW));
         let restored = imported(&disk);
         assert_eq!(restored.mvcc.hash_kv(0).unwrap(), hash);
@@ -459,10 +402,7 @@ fn bump_revision_leaves_the_hashes_of_etcd_in_members_and_their_files() {
     member.delete("a", "z");
     check(&member, 3948068256, 2524124832);
     let at_compaction = member.mvcc.hash_compaction(1003, 1005, &|| {}).unwrap();
-    assert_eq!(
-        (at_compaction.hash, at_compaction.without_bump_row),
-        (3948068256, 2486014161)
-    );
+    assert_eq!((at_compaction.hash, at_compaction.without_bump_row), (3948068256, 2486014161));
     member.compact(1005);
     member.put("d", b"1", 0);
     check(&member, 995150813, 2586833442);
@@ -488,21 +428,13 @@ fn database_of_3_8_is_imported_and_restored_as_3_7() {
     let versions = [("meta", "storageVersion"), ("cluster", "clusterVersion")];
     let mut buckets = buckets_of(&disk);
     for (bucket, key) in versions {
-        buckets
-            .entry(bucket.to_owned())
-            .or_default()
-            .insert(bytes(key), bytes("3.8.0"));
+        buckets.entry(bucket.to_owned()).or_default().insert(bytes(key), bytes("3.8.0"));
     }
     let file = disk.create(Path::new(DB)).unwrap();
     file.write_at(&[IoSlice::new(&file_of(&buckets))], 0).unwrap();
     import_db(&disk, &LogPosition::default()).unwrap();
 
-    let change = Change::NewCluster(NewCluster {
-        members: &[],
-        index: 1,
-        term: 1,
-        bump: None,
-    });
+    let change = Change::NewCluster(NewCluster { members: &[], index: 1, term: 1, bump: None });
     snapshot_db::rewrite(&disk, Path::new(DB), Path::new(DB), &change, |_, _| {}).unwrap();
     for (bucket, key) in versions {
         assert_eq!(buckets_of(&disk)[bucket][key.as_bytes()], "3.7.0");

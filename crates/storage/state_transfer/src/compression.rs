@@ -25,9 +25,7 @@ pub(crate) fn compress(records: &[u8]) -> Option<Bytes> {
 
 /// Returns `None` unless this is a valid block that decompresses to `plain_len` bytes.
 pub(crate) fn decompress(block: &[u8], plain_len: u64) -> Option<Bytes> {
-    let len = usize::try_from(plain_len)
-        .ok()
-        .filter(|len| *len <= PLAIN_BYTES_MAX)?;
+    let len = usize::try_from(plain_len).ok().filter(|len| *len <= PLAIN_BYTES_MAX)?;
     let records = block::decompress(block, len).ok()?;
     (records.len() == len).then(|| records.into())
 }

@@ -154,12 +154,8 @@ pub fn digest_current(snapshot: &Snapshot, mvcc: &Arc<Mvcc>) -> Result<u64, Rang
 /// Returns the digest that a restore from an archive has left, as a non-negative number, or 0 if there is
 /// none.
 pub fn restored_digest(tables: &Tables) -> i64 {
-    let row = tables
-        .get(&Table::Meta)
-        .and_then(|rows| rows.get(RESTORED_DIGEST_ROW));
-    let digest = row
-        .and_then(|row| row[..].try_into().ok())
-        .map_or(0, u64::from_be_bytes);
+    let row = tables.get(&Table::Meta).and_then(|rows| rows.get(RESTORED_DIGEST_ROW));
+    let digest = row.and_then(|row| row[..].try_into().ok()).map_or(0, u64::from_be_bytes);
     (digest >> 1) as i64
 }
 

@@ -113,11 +113,7 @@ pub(crate) struct TableEntry {
 
 impl From<Revision> for Position {
     fn from(rev: Revision) -> Self {
-        Position {
-            version: VERSION,
-            main: rev.main,
-            sub: rev.sub,
-        }
+        Position { version: VERSION, main: rev.main, sub: rev.sub }
     }
 }
 
@@ -159,12 +155,7 @@ impl End {
                 value: value.clone(),
             })
         });
-        End {
-            message,
-            commit,
-            tables: rows.collect(),
-            ..End::default()
-        }
+        End { message, commit, tables: rows.collect(), ..End::default() }
     }
 
     pub fn tables(&self) -> Result<Tables, FormatError> {
@@ -238,15 +229,9 @@ mod tests {
     #[test]
     fn members_with_version_1_get_no_compressed_parts() {
         let position = Revision::new(7, 2);
-        let old = Position {
-            version: 1,
-            ..position.into()
-        };
+        let old = Position { version: 1, ..position.into() };
         for (body, accepts_compression) in [(encode(&old), false), (encode_position(position), true)] {
-            let expected = Recipient {
-                position,
-                accepts_compression,
-            };
+            let expected = Recipient { position, accepts_compression };
             assert_eq!(decode_position(body), Ok(expected));
         }
     }

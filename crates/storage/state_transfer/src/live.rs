@@ -23,10 +23,7 @@ impl LiveList {
     pub fn push(&mut self, size: ChangeSize) {
         let ChangeSize { rev, .. } = size;
         let has_sub = rev.sub > 0;
-        encode_varint(
-            ((rev.main - self.last) as u64) << 1 | u64::from(has_sub),
-            &mut self.bytes,
-        );
+        encode_varint(((rev.main - self.last) as u64) << 1 | u64::from(has_sub), &mut self.bytes);
         if has_sub {
             encode_varint(rev.sub.into(), &mut self.bytes);
         }
@@ -42,16 +39,8 @@ pub(crate) struct Checksum(pub u64);
 
 impl Checksum {
     pub fn add(&mut self, size: ChangeSize) {
-        let ChangeSize {
-            rev,
-            tombstone,
-            kv_len,
-        } = size;
-        for word in [
-            rev.main as u64,
-            rev.sub.into(),
-            (kv_len as u64) << 1 | u64::from(tombstone),
-        ] {
+        let ChangeSize { rev, tombstone, kv_len } = size;
+        for word in [rev.main as u64, rev.sub.into(), (kv_len as u64) << 1 | u64::from(tombstone)] {
             self.0 = (self.0.rotate_left(23) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         }
     }
@@ -105,11 +94,7 @@ mod tests {
         let revisions = revisions.map(|(main, sub)| Revision::new(main, sub));
         let mut list = LiveList::default();
         for rev in revisions {
-            list.push(ChangeSize {
-                rev,
-                tombstone: false,
-                kv_len: 1,
-            });
+            list.push(ChangeSize { rev, tombstone: false, kv_len: 1 });
         }
         let parsed = LiveChanges::parse(list.bytes.clone().into()).unwrap();
         assert!(parsed.iter().eq(revisions));

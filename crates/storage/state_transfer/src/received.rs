@@ -58,10 +58,7 @@ pub struct Progress {
 
 impl Progress {
     fn amount(self) -> Amount {
-        Amount {
-            done: self.received,
-            total: self.total,
-        }
+        Amount { done: self.received, total: self.total }
     }
 
     pub fn percent(self) -> u64 {
@@ -109,10 +106,7 @@ fn part_name(next: Revision) -> String {
 
 fn position_of(name: &str) -> Option<Revision> {
     let (main, sub) = name.strip_suffix(PART)?.split_once('-')?;
-    Some(Revision::new(
-        i64::from_str_radix(main, 16).ok()?,
-        u32::from_str_radix(sub, 16).ok()?,
-    ))
+    Some(Revision::new(i64::from_str_radix(main, 16).ok()?, u32::from_str_radix(sub, 16).ok()?))
 }
 
 fn index_of(name: &str) -> Option<Index> {
@@ -122,28 +116,19 @@ fn index_of(name: &str) -> Option<Index> {
 impl Received {
     /// Returns a handle for the received files of the store in `store_dir`.
     pub fn new(disk: Arc<dyn Disk>, store_dir: &Path) -> Received {
-        Received {
-            disk,
-            dir: store_dir.join(DIR),
-            turn: Mutex::default(),
-            progress: Mutex::default(),
-        }
+        Received { disk, dir: store_dir.join(DIR), turn: Mutex::default(), progress: Mutex::default() }
     }
 
     /// Handles the request of a leader.
     pub fn handle(&self, store: &Store, request: Bytes) -> Result<Handled, Refusal> {
         let _turn = self.turn.lock();
         // The position is cached, because listing the files for each part would take quadratic time.
-        let known = self
-            .progress(store.synced().revision)
-            .filter(|_| !request.is_empty());
+        let known = self.progress(store.synced().revision).filter(|_| !request.is_empty());
         let position = match known {
             Some(progress) => progress.position,
             None => self.clean(store).map_err(failed)?,
         };
-        self.progress
-            .lock()
-            .take_if(|progress| progress.position != position);
+        self.progress.lock().take_if(|progress| progress.position != position);
         let handled = |position, message| Ok(Handled { position, message });
         if request.is_empty() {
             return handled(position, None);
@@ -270,11 +255,7 @@ impl Received {
     /// has that state.
     fn discard(&self) -> io::Result<()> {
         *self.progress.lock() = None;
-        if self.names()?.iter().any(|name| index_of(name).is_some()) {
-            Ok(())
-        } else {
-            self.remove_all()
-        }
+        if self.names()?.iter().any(|name| index_of(name).is_some()) { Ok(()) } else { self.remove_all() }
     }
 
     /// Compares this member's live changes, stored and received, with the leader's list. The stored ones are
@@ -313,14 +294,10 @@ impl Received {
                 check(ChangeSize::from(&change), &change.kv).map_err(missing)?;
             }
         } else {
-            own.sizes()
-                .try_for_each(|size| check(size, &[]))
-                .map_err(missing)?;
+            own.sizes().try_for_each(|size| check(size, &[])).map_err(missing)?;
         }
-        self.for_each_change(own.commit().revision, |change| {
-            check(ChangeSize::from(&change), &change.kv)
-        })
-        .map_err(missing)?;
+        self.for_each_change(own.commit().revision, |change| check(ChangeSize::from(&change), &change.kv))
+            .map_err(missing)?;
         let has_other_contents = end.contents.is_some_and(|expected| expected != contents);
         match live.next() {
             Some(rev) => Err(missing(LoadError::Missing(rev))),
@@ -376,9 +353,8 @@ impl Received {
 
     fn read(&self, name: &str) -> Result<Request, LoadError> {
         let file = self.disk.open(&self.dir.join(name));
-        let bytes = file
-            .and_then(|file| disk::read_file(&*file))
-            .map_err(|error| self.unreadable(name, error))?;
+        let bytes =
+            file.and_then(|file| disk::read_file(&*file)).map_err(|error| self.unreadable(name, error))?;
         decode(bytes.into()).map_err(|error| self.damaged(name, error))
     }
 

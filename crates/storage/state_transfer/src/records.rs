@@ -42,10 +42,7 @@ pub fn record_requests(mut changes: &[ChangeSize]) -> Vec<Bytes> {
             && let Some(change) = changes.split_off_first()
         {
             bytes += change.kv_len;
-            records.push(Record {
-                position: change.rev.into(),
-                kv: Bytes::new(),
-            });
+            records.push(Record { position: change.rev.into(), kv: Bytes::new() });
         }
         requests.push(encode(&Records { records }));
     }
@@ -75,8 +72,5 @@ pub fn read_records(store: &Store, request: Bytes) -> Result<Bytes, FormatError>
 /// The `KeyValue`s in a response.
 pub fn decode_records(response: Bytes) -> Result<BTreeMap<Revision, Bytes>, FormatError> {
     let Records { records } = decode(response)?;
-    Ok(records
-        .into_iter()
-        .map(|it| (it.position.revision(), it.kv))
-        .collect())
+    Ok(records.into_iter().map(|it| (it.position.revision(), it.kv)).collect())
 }

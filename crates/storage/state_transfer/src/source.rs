@@ -30,14 +30,7 @@ pub struct Source {
 impl Source {
     /// `compresses` is whether the receiving member accepts compressed parts.
     pub fn new(snapshot: Snapshot, compresses: bool) -> Source {
-        Source {
-            snapshot,
-            rest: None,
-            part_bytes: PART_BYTES,
-            compresses,
-            read_bytes: 0,
-            sent_bytes: 0,
-        }
+        Source { snapshot, rest: None, part_bytes: PART_BYTES, compresses, read_bytes: 0, sent_bytes: 0 }
     }
 
     /// Ends parts at this size, if it is below the usual one.

@@ -56,12 +56,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     read(&mvcc, keys);
     store.close()?;
     drop((store, mvcc));
-    let checkpoint = fs::read_dir(&dir)?
-        .flatten()
-        .find(|entry| entry.file_name().to_string_lossy().starts_with("index-"));
-    let checkpoint = checkpoint
-        .and_then(|entry| entry.metadata().ok())
-        .map_or(0, |data| data.len());
+    let checkpoint =
+        fs::read_dir(&dir)?.flatten().find(|entry| entry.file_name().to_string_lossy().starts_with("index-"));
+    let checkpoint = checkpoint.and_then(|entry| entry.metadata().ok()).map_or(0, |data| data.len());
     println!("{:<34}{:>10.1} MB", "index checkpoint", checkpoint as f64 / 1e6);
     start_in_new_process(&dir)?;
     fs::remove_dir_all(&dir)?;
@@ -88,11 +85,7 @@ fn start(dir: &Path) -> Result<(), Box<dyn std::error::Error>> {
     let (_store, recovered) = timed("  time", || open(dir, true))?;
     let (memory, keys) = (resident_bytes()? - before, recovered.mvcc.keys());
     println!("{:<34}{:>10.1} MB", "  memory", memory as f64 / 1e6);
-    println!(
-        "{:<34}{:>10.1} bytes",
-        "  memory per key",
-        memory as f64 / keys as f64
-    );
+    println!("{:<34}{:>10.1} bytes", "  memory per key", memory as f64 / keys as f64);
     Ok(())
 }
 
@@ -116,10 +109,7 @@ fn key(n: u64) -> String {
 }
 
 fn open(dir: &Path, maintained: bool) -> Result<(Arc<Store>, Recovered), store::OpenError> {
-    let options = Options {
-        compression: maintained,
-        ..Options::default()
-    };
+    let options = Options { compression: maintained, ..Options::default() };
     Store::open(Arc::new(RealDisk), dir, options)
 }
 
@@ -154,10 +144,7 @@ fn read(mvcc: &Arc<Mvcc>, keys: u64) {
             assert_eq!(found.kvs.len(), 1);
         }
     });
-    let list = RangeOptions {
-        limit: LIST,
-        ..RangeOptions::new(KeyRange::All)
-    };
+    let list = RangeOptions { limit: LIST, ..RangeOptions::new(KeyRange::All) };
     timed("10 lists of 100,000 keys", || {
         for _ in 0..10 {
             mvcc.range(&list, Wait::Yes).expect("no damage");
@@ -169,11 +156,7 @@ fn timed<T>(what: &str, work: impl FnOnce() -> T) -> T {
     let (started, cpu) = (Instant::now(), cpu_time());
     let result = work();
     let (wall, cpu) = (started.elapsed(), cpu_time() - cpu);
-    println!(
-        "{what:<34}{:>10.3} s{:>10.3} s CPU",
-        wall.as_secs_f64(),
-        cpu.as_secs_f64()
-    );
+    println!("{what:<34}{:>10.3} s{:>10.3} s CPU", wall.as_secs_f64(), cpu.as_secs_f64());
     result
 }
 
@@ -196,9 +179,6 @@ fn forget_cached(dir: &Path) -> std::io::Result<()> {
 /// Memory of this process.
 fn resident_bytes() -> std::io::Result<u64> {
     let statm = fs::read_to_string("/proc/self/statm")?;
-    let pages = statm
-        .split(' ')
-        .nth(1)
-        .and_then(|pages| pages.parse::<u64>().ok());
+    let pages = statm.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok());
     Ok(4096 * pages.unwrap_or(0))
 }

@@ -42,12 +42,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     scan(&store, head.revision());
 
     // Overwrite two of three keys, so that the first segments are mostly dead.
-    put(
-        &store,
-        &mut head,
-        (0..changes).filter(|n| n % 3 > 0).collect(),
-        value_len,
-    );
+    put(&store, &mut head, (0..changes).filter(|n| n % 3 > 0).collect(), value_len);
     head.compact(head.revision())?;
     publish(&store, &mut head, &mvcc, u64::MAX);
     compact(&store, &mvcc);
@@ -60,9 +55,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("{:<28} {:>10.1} MB", "  size", store.size() as f64 / 1e6);
 
     let snapshot = timed("snapshot", 1, || store.snapshot())?;
-    timed("  read", changes, || {
-        assert_eq!(snapshot.changes().filter(Result::is_ok).count() as u64, changes)
-    });
+    timed("  read", changes, || assert_eq!(snapshot.changes().filter(Result::is_ok).count() as u64, changes));
     Ok(())
 }
 
@@ -95,10 +88,7 @@ fn open(dir: &Path) -> Result<(Arc<Store>, Recovered), store::OpenError> {
 
 /// A key of 40 bytes; the same number gives the same key.
 fn key(n: u64) -> String {
-    format!(
-        "/registry/pods/{:08x}/{n:016x}",
-        n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32
-    )
+    format!("/registry/pods/{:08x}/{n:016x}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32)
 }
 
 /// Applies puts in batches while another thread syncs.
@@ -213,19 +203,7 @@ fn rewrite(store: &Store) {
             longest = longest.max(step.elapsed());
         }
     });
-    println!(
-        "{:<28} {:>10.1} MB in {steps} steps",
-        "  gave back",
-        (before - store.size()) as f64 / 1e6
-    );
-    println!(
-        "{:<28} {:>10.1} ms",
-        "  longest step",
-        longest.as_secs_f64() * 1e3
-    );
-    println!(
-        "{:<28} {:>10.1} %",
-        "  live",
-        100.0 * store.size_in_use() as f64 / store.size() as f64
-    );
+    println!("{:<28} {:>10.1} MB in {steps} steps", "  gave back", (before - store.size()) as f64 / 1e6);
+    println!("{:<28} {:>10.1} ms", "  longest step", longest.as_secs_f64() * 1e3);
+    println!("{:<28} {:>10.1} %", "  live", 100.0 * store.size_in_use() as f64 / store.size() as f64);
 }

@@ -70,11 +70,7 @@ pub(crate) fn decompress(body: &[u8], dictionary: &[u8], room: &mut BytesMut) ->
     if length / EXPANSION_MAX > block.len() {
         return Err(UNKNOWN);
     }
-    let mut out = if length <= room.len() {
-        room.split_to(length)
-    } else {
-        BytesMut::zeroed(length)
-    };
+    let mut out = if length <= room.len() { room.split_to(length) } else { BytesMut::zeroed(length) };
     match decompress_into_with_dict(block, &mut out, dictionary) {
         Ok(written) if written == length => Ok(out.freeze()),
         _ => Err(UNKNOWN),
@@ -98,9 +94,7 @@ pub(crate) fn choose_dictionary(samples: &[Bytes], bytes: u64) -> Vec<u8> {
     let trials = || samples.iter().skip(1).step_by(2);
     let before: usize = trials().map(Bytes::len).sum();
     let mut compressor = Compressor::new(&dictionary);
-    let after: usize = trials()
-        .map(|sample| sample.len().min(compressor.compress(sample).len() + 4))
-        .sum();
+    let after: usize = trials().map(|sample| sample.len().min(compressor.compress(sample).len() + 4)).sum();
     if 4 * after > 3 * before || before == 0 {
         return vec![];
     }

@@ -19,11 +19,7 @@ pub struct DiskError {
 impl DiskError {
     /// For `map_err`: adds the operation and its path to an I/O error.
     pub(crate) fn at<'a>(doing: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> Self + use<'a> {
-        move |source| DiskError {
-            doing,
-            path: path.to_owned(),
-            source,
-        }
+        move |source| DiskError { doing, path: path.to_owned(), source }
     }
 }
 
@@ -38,23 +34,13 @@ pub struct Damage {
 
 impl Damage {
     pub(crate) fn new(file: &Path, offset: u64, what: impl fmt::Display) -> Self {
-        Damage {
-            file: file.to_owned(),
-            offset,
-            what: what.to_string(),
-        }
+        Damage { file: file.to_owned(), offset, what: what.to_string() }
     }
 }
 
 impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{} is damaged at byte {}: {}",
-            self.file.display(),
-            self.offset,
-            self.what
-        )
+        write!(f, "{} is damaged at byte {}: {}", self.file.display(), self.offset, self.what)
     }
 }
 

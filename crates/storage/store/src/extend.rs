@@ -99,21 +99,14 @@ impl<'a> Extension<'a> {
         write_message(disk, &dir.join(&added.state_checkpoint), &state)?;
 
         let mut manifest = added.clone();
-        manifest
-            .segments
-            .splice(..0, self.kept.iter().map(Segment::entry));
+        manifest.segments.splice(..0, self.kept.iter().map(Segment::entry));
         manifest.set_version();
-        let dead = DeadFile {
-            segments: self.kept.iter().filter_map(Segment::dead_changes).collect(),
-        };
+        let dead = DeadFile { segments: self.kept.iter().filter_map(Segment::dead_changes).collect() };
         if !dead.segments.is_empty() {
             manifest.dead_checkpoint = files.checkpoint("dead", commit.revision)?;
             write_message(disk, &dir.join(&manifest.dead_checkpoint), &dead)?;
         }
-        let kept = KeptContent {
-            segments: self.kept,
-            index: index_without(mvcc, self.revision, &dropped),
-        };
+        let kept = KeptContent { segments: self.kept, index: index_without(mvcc, self.revision, &dropped) };
         Ok(Loaded {
             found: StoreFiles::read_after(kept, disk, dir, &added)?,
             files,

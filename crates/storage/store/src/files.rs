@@ -131,19 +131,13 @@ impl ManifestSegment {
 impl StateFile {
     /// The end of the records that the checkpoint includes.
     pub fn position(&self) -> Position {
-        Position {
-            segment_id: self.segment_id,
-            offset: self.segment_offset,
-        }
+        Position { segment_id: self.segment_id, offset: self.segment_offset }
     }
 }
 
 impl DeadFile {
     pub fn by_segment(self) -> HashMap<u64, BitSet> {
-        self.segments
-            .into_iter()
-            .map(|dead| (dead.segment_id, BitSet::from_words(dead.bits)))
-            .collect()
+        self.segments.into_iter().map(|dead| (dead.segment_id, BitSet::from_words(dead.bits))).collect()
     }
 }
 
@@ -156,15 +150,9 @@ impl Manifest {
         }
         let manifest: Manifest = read_message(disk, &path)?;
         if manifest.version > VERSION {
-            return Err(OpenError::Newer {
-                file: path,
-                version: manifest.version,
-                known: VERSION,
-            });
+            return Err(OpenError::Newer { file: path, version: manifest.version, known: VERSION });
         }
-        let ordered = manifest
-            .segments
-            .is_sorted_by(|a, b| a.first_revision <= b.first_revision);
+        let ordered = manifest.segments.is_sorted_by(|a, b| a.first_revision <= b.first_revision);
         let lengths = manifest.segments.split_last();
         let sealed = lengths
             .is_some_and(|(open, sealed)| open.is_open() && !sealed.iter().any(ManifestSegment::is_open));
@@ -226,9 +214,7 @@ pub(crate) fn segment_name(first_revision: i64, id: u64) -> String {
 /// The first revision and the ID in the name of a segment.
 pub(crate) fn parse_segment_name(name: &str) -> Option<(i64, u64)> {
     let (first, id) = name.strip_suffix(".seg")?.split_once('-')?;
-    i64::from_str_radix(first, 16)
-        .ok()
-        .zip(u64::from_str_radix(id, 16).ok())
+    i64::from_str_radix(first, 16).ok().zip(u64::from_str_radix(id, 16).ok())
 }
 
 /// Name of a checkpoint. Tables can change without a new revision, so the name needs the ID to be unique.
@@ -238,9 +224,7 @@ pub(crate) fn checkpoint_name(kind: &str, revision: i64, id: u64) -> String {
 
 /// Whether this is a file of the store, which may be removed if the manifest does not name it.
 pub(crate) fn is_store_file(name: &str) -> bool {
-    [".seg", ".ckpt", ".tmp"]
-        .iter()
-        .any(|ending| name.ends_with(ending))
+    [".seg", ".ckpt", ".tmp"].iter().any(|ending| name.ends_with(ending))
 }
 
 pub(crate) fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, DiskError> {

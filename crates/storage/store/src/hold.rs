@@ -65,9 +65,7 @@ impl Store {
         let sealed = self.state.read().sealed.clone();
         let revision = self.held_after();
         let held = sealed.iter().filter(|segment| segment.ends_after(revision));
-        held.map(|segment| segment.extent(i64::MAX))
-            .map(|extent| extent.payload - extent.live)
-            .sum()
+        held.map(|segment| segment.extent(i64::MAX)).map(|extent| extent.payload - extent.live).sum()
     }
 
     pub(crate) fn held_after(&self) -> i64 {

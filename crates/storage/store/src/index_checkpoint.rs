@@ -101,12 +101,7 @@ pub(crate) struct KeysPart {
 impl KeysPart {
     /// Adds the next key. `changes` is not empty.
     pub fn push(&mut self, key: KeyParts<'_>, changes: &[Restored]) {
-        let KeysPart {
-            bytes,
-            last,
-            key: buf,
-            ..
-        } = self;
+        let KeysPart { bytes, last, key: buf, .. } = self;
         buf.clear();
         key.write_to(buf);
         let shared = last.iter().zip(&*buf).take_while(|(a, b)| a == b).count();
@@ -140,10 +135,7 @@ impl KeysPart {
     }
 
     pub fn into_part(self) -> IndexPart {
-        IndexPart {
-            keys: Some(self.bytes.into()),
-            ..IndexPart::default()
-        }
+        IndexPart { keys: Some(self.bytes.into()), ..IndexPart::default() }
     }
 }
 
@@ -225,10 +217,9 @@ impl IndexCheckpoint {
                         let added = restore_keys(&part, &mut index);
                         keys += added.ok_or_else(|| damaged("its keys have an unknown format"))?;
                     }
-                    IndexPart {
-                        segment: Some(segment),
-                        ..
-                    } => drop(segments.insert(segment.segment_id, segment)),
+                    IndexPart { segment: Some(segment), .. } => {
+                        drop(segments.insert(segment.segment_id, segment))
+                    }
                     IndexPart { end: Some(end), .. } if end.keys == keys => {
                         return Ok(IndexCheckpoint {
                             index: index.finish(),

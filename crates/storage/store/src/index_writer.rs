@@ -47,19 +47,12 @@ pub(crate) struct IndexCoverage {
 impl IndexCoverage {
     /// There is no checkpoint.
     pub fn none() -> IndexCoverage {
-        IndexCoverage {
-            revision: i64::MAX,
-            bytes: 0,
-            segments: HashSet::new(),
-        }
+        IndexCoverage { revision: i64::MAX, bytes: 0, segments: HashSet::new() }
     }
 
     /// There is a checkpoint that is wrong or could not be read. A later start might use it.
     pub fn unusable() -> IndexCoverage {
-        IndexCoverage {
-            revision: 0,
-            ..IndexCoverage::none()
-        }
+        IndexCoverage { revision: 0, ..IndexCoverage::none() }
     }
 
     /// Whether there is a checkpoint with the changes of this main revision.
@@ -140,11 +133,7 @@ impl Writer {
         self.abandon_index_job(store);
         let mut manifest = self.manifest.clone();
         manifest.index_checkpoint.clear();
-        let edit = Edit {
-            manifest,
-            state: None,
-            dead: None,
-        };
+        let edit = Edit { manifest, state: None, dead: None };
         self.edit(store, edit)?;
         self.index_coverage = IndexCoverage::none();
         Ok(())
@@ -167,10 +156,7 @@ impl Writer {
         let revision = mvcc.current();
         let name = checkpoint_name("index", revision, self.manifest.new_id());
         let path = store.dir.join(&name);
-        let file = store
-            .disk
-            .create(&path)
-            .map_err(DiskError::at("creating", &path))?;
+        let file = store.disk.create(&path).map_err(DiskError::at("creating", &path))?;
         Ok(IndexJob {
             name,
             path,
@@ -207,10 +193,7 @@ impl Writer {
 
     fn finish_checkpoint(&mut self, store: &Store, mut job: IndexJob) -> Result<(), RewriteError> {
         let end = IndexPart {
-            end: Some(IndexEnd {
-                revision: job.revision,
-                keys: job.keys,
-            }),
+            end: Some(IndexEnd { revision: job.revision, keys: job.keys }),
             ..IndexPart::default()
         };
         job.write([end], &|| {})?;
@@ -221,19 +204,12 @@ impl Writer {
         manifest.index_checkpoint = job.name;
         // A start does not read table records in the segments that the index checkpoint describes.
         let state = Some(store.state.read().end());
-        let edit = Edit {
-            manifest,
-            state,
-            dead: None,
-        };
+        let edit = Edit { manifest, state, dead: None };
         let staged = self.stage(store, edit)?;
         self.publish(store, staged)?;
         self.abandoned_index_bytes = 0;
-        self.index_coverage = IndexCoverage {
-            revision: job.revision,
-            bytes: job.len,
-            segments: job.segments,
-        };
+        self.index_coverage =
+            IndexCoverage { revision: job.revision, bytes: job.len, segments: job.segments };
         Ok(())
     }
 }
@@ -266,10 +242,7 @@ impl IndexJob {
             return Ok(false);
         };
         self.segments.insert(segment.id);
-        let piece = |changes| IndexPart {
-            segment: Some(changes),
-            ..IndexPart::default()
-        };
+        let piece = |changes| IndexPart { segment: Some(changes), ..IndexPart::default() };
         self.write(segment.changes().map(piece), pause)?;
         Ok(true)
     }
@@ -297,8 +270,7 @@ impl IndexJob {
                     pause();
                 }
             }
-            self.file
-                .write_at(&[IoSlice::new(&frame_head(length, crc)?)], self.len)?;
+            self.file.write_at(&[IoSlice::new(&frame_head(length, crc)?)], self.len)?;
             Ok(body + length as u64)
         };
         self.len = write().map_err(DiskError::at("writing", &self.path))?;
@@ -306,8 +278,6 @@ impl IndexJob {
     }
 
     fn sync(&self) -> Result<(), DiskError> {
-        self.file
-            .sync_data()
-            .map_err(DiskError::at("syncing", &self.path))
+        self.file.sync_data().map_err(DiskError::at("syncing", &self.path))
     }
 }

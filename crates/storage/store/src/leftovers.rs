@@ -28,18 +28,10 @@ pub(crate) fn unlisted_segments(
         if len.map_err(DiskError::at("opening", &path))? <= u64::from(SEGMENT_HEADER) {
             continue;
         }
-        if may_be_rewrite(manifest, first, id) {
-            rewrites.push(path)
-        } else {
-            others.push(path)
-        }
+        if may_be_rewrite(manifest, first, id) { rewrites.push(path) } else { others.push(path) }
     }
     // Beside other segments, a rewrite may be one of another store. It comes first, so that it is never left alone.
-    Ok(if others.is_empty() {
-        others
-    } else {
-        [rewrites, others].concat()
-    })
+    Ok(if others.is_empty() { others } else { [rewrites, others].concat() })
 }
 
 /// Whether a segment is newer than a sealed one that begins with the same revision.
@@ -55,24 +47,13 @@ mod tests {
 
     #[test]
     fn leftover_of_a_rewrite_is_newer_than_a_sealed_segment() {
-        let segment = |first_revision, id, length| ManifestSegment {
-            id,
-            first_revision,
-            length,
-            is_compressed: false,
-        };
-        let manifest = Manifest {
-            segments: vec![segment(2, 7, 900), segment(50, 4, 0)],
-            ..Manifest::default()
-        };
-        for (first, id, expected) in [
-            (2, 1, false),
-            (20, 2, false),
-            (2, 8, true),
-            (20, 8, false),
-            (50, 8, false),
-            (70, 5, false),
-        ] {
+        let segment =
+            |first_revision, id, length| ManifestSegment { id, first_revision, length, is_compressed: false };
+        let manifest =
+            Manifest { segments: vec![segment(2, 7, 900), segment(50, 4, 0)], ..Manifest::default() };
+        for (first, id, expected) in
+            [(2, 1, false), (20, 2, false), (2, 8, true), (20, 8, false), (50, 8, false), (70, 5, false)]
+        {
             assert_eq!(may_be_rewrite(&manifest, first, id), expected, "{first} {id}");
         }
     }

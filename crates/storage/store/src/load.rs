@@ -59,9 +59,7 @@ pub(crate) struct NewFiles<'a> {
 
 impl Drop for NewFiles<'_> {
     fn drop(&mut self) {
-        self.names
-            .iter()
-            .for_each(|name| remove_leftover(self.store, name));
+        self.names.iter().for_each(|name| remove_leftover(self.store, name));
         self.store.writer.lock().keeps_segments = false;
     }
 }
@@ -100,11 +98,7 @@ impl Store {
 
     /// Like [`load`](Self::load), for content whose changes are all after this main revision.
     pub(crate) fn load_after(&self, revision: i64) -> Result<Load<'_>, LoadError> {
-        let mut files = NewFiles {
-            store: self,
-            names: Vec::new(),
-            verification: self.verification.lock(),
-        };
+        let mut files = NewFiles { store: self, names: Vec::new(), verification: self.verification.lock() };
         let open = files.segment(revision + 1, vec![])?;
         Ok(Load {
             sealed: Vec::new(),
@@ -137,11 +131,8 @@ impl Load<'_> {
             return Ok(());
         }
         // Only the last commit of the store counts, so this one needs no applied index.
-        let batch = self.pending.seal(Commit {
-            revision: self.last.main,
-            compact_revision: -1,
-            ..Commit::default()
-        });
+        let batch =
+            self.pending.seal(Commit { revision: self.last.main, compact_revision: -1, ..Commit::default() });
         if self.is_segment_full() {
             self.seal(self.dictionary_for(&batch))?;
         }
@@ -150,10 +141,7 @@ impl Load<'_> {
         };
         let mut records = BytesMut::with_capacity(batch.bytes.len());
         for change in &batch.changes {
-            let record = StoredRecord {
-                kv: change.kv.clone(),
-                plain: None,
-            };
+            let record = StoredRecord { kv: change.kv.clone(), plain: None };
             record.encode(&mut records, change.rev, change.tombstone, Some(compressor));
         }
         self.write(&batch, &records)
@@ -165,10 +153,7 @@ impl Load<'_> {
         if !store.options.compression {
             return vec![];
         }
-        let samples = batch
-            .changes
-            .iter()
-            .step_by(batch.changes.len().div_ceil(SAMPLES));
+        let samples = batch.changes.iter().step_by(batch.changes.len().div_ceil(SAMPLES));
         let samples: Vec<_> = samples.map(|change| change.kv.clone()).collect();
         choose_dictionary(&samples, store.segment_target_of(self.size))
     }
@@ -226,28 +211,17 @@ impl<'a> Load<'a> {
     pub fn finish(self) -> Result<Loaded<'a>, LoadError> {
         let (files, segments, _) = self.into_segments()?;
         let store = files.store;
-        let mut manifest = Manifest {
-            segments,
-            ..Manifest::default()
-        };
+        let mut manifest = Manifest { segments, ..Manifest::default() };
         manifest.set_version();
         let found = StoreFiles::read(&*store.disk, &store.dir, &manifest)?;
-        Ok(Loaded {
-            files,
-            manifest,
-            found,
-            kept_revision: None,
-        })
+        Ok(Loaded { files, manifest, found, kept_revision: None })
     }
 
     /// Makes everything durable. Returns the files, the entries of the segments, and where the last one ends.
     pub(crate) fn into_segments(self) -> Result<(NewFiles<'a>, Vec<ManifestSegment>, Position), LoadError> {
         debug_assert!(self.pending.is_empty() && self.compressor.is_none());
         self.sync()?;
-        let end = Position {
-            segment_id: self.open.id,
-            offset: self.open.len,
-        };
+        let end = Position { segment_id: self.open.id, offset: self.open.len };
         let mut segments = self.sealed;
         segments.push(self.open.open_entry());
         Ok((self.files, segments, end))
@@ -272,19 +246,11 @@ impl Loaded<'_> {
     /// [`LoadError::Older`] if the store has a newer revision; then nothing has changed. After
     /// [`SyncError::Disk`] the process must exit, as after a failed sync.
     pub fn adopt(self, mvcc: &Mvcc) -> Result<Tables, LoadError> {
-        let Loaded {
-            mut files,
-            mut manifest,
-            found,
-            kept_revision,
-        } = self;
+        let Loaded { mut files, mut manifest, found, kept_revision } = self;
         let store = files.store;
         let commit = found.commit.clone();
         if commit.revision < mvcc.current() || commit.compact_revision < mvcc.compacted() {
-            return Err(LoadError::Older {
-                revision: commit.revision,
-                current: mvcc.current(),
-            });
+            return Err(LoadError::Older { revision: commit.revision, current: mvcc.current() });
         }
         let tables = store.write(|writer| {
             manifest.next_id = writer.manifest.next_id;
@@ -296,13 +262,7 @@ impl Loaded<'_> {
             let staged = manifest.stage(disk, dir).map_err(SyncError::retryable)?;
             files.names.clear();
             Manifest::publish(disk, dir, &*staged).map_err(SyncError::Disk)?;
-            let StoreParts {
-                state,
-                writer: next,
-                index,
-                size,
-                live,
-            } = found.into_parts(manifest);
+            let StoreParts { state, writer: next, index, size, live } = found.into_parts(manifest);
             mvcc.replace(index, commit.revision, commit.compact_revision, || {
                 mvcc.set_bump_row(mvcc::bump_row(&next.tables));
                 let mut old = store.state.write();

@@ -106,17 +106,10 @@ impl Compressor {
                 0
             };
             if len >= MATCH_MIN {
-                let before = source[..source_at]
-                    .iter()
-                    .rev()
-                    .zip(input[start..at].iter().rev());
+                let before = source[..source_at].iter().rev().zip(input[start..at].iter().rev());
                 let before = before.take_while(|(a, b)| a == b).count();
                 if len + before >= MATCH_WORTHWHILE {
-                    return Some(Match {
-                        at: at - before,
-                        len: len + before,
-                        distance: distance as u16,
-                    });
+                    return Some(Match { at: at - before, len: len + before, distance: distance as u16 });
                 }
             }
             at += tries >> SKIP_BITS;

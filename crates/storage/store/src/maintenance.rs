@@ -119,11 +119,7 @@ impl Maintenance {
             }
             let verified = store.verify_step(mvcc, pace.step_bytes);
             self.is_verifying = verified.as_ref().map_or(true, |it| it.has_more);
-            let pause = if self.is_verifying {
-                VERIFY_PAUSE
-            } else {
-                self.intervals.verification
-            };
+            let pause = if self.is_verifying { VERIFY_PAUSE } else { self.intervals.verification };
             self.verify_at = worker.now() + pause;
             findings.corrected_keys = verified.as_ref().map_or(0, |it| it.corrected_keys);
             findings.damage = verified.err();
@@ -180,19 +176,11 @@ mod tests {
     #[test]
     fn compression_gives_way_to_writes_unless_space_is_short() {
         let pause_us = |is_urgent, has_writes| {
-            let pace = Pace {
-                step_bytes: 1,
-                step_pause: Duration::from_millis(12),
-                is_urgent,
-            };
+            let pace = Pace { step_bytes: 1, step_pause: Duration::from_millis(12), is_urgent };
             compression_pause(pace, Duration::from_millis(2), has_writes).as_micros()
         };
         assert_eq!(
-            [
-                pause_us(false, true),
-                pause_us(false, false),
-                pause_us(true, true)
-            ],
+            [pause_us(false, true), pause_us(false, false), pause_us(true, true)],
             [70_000, 2_500, 12_000]
         );
     }

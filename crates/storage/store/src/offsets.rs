@@ -37,8 +37,6 @@ impl Offsets {
     pub fn is_valid(&self) -> bool {
         self.wraps.is_sorted()
             && self.wraps.last().is_none_or(|last| *last < self.low.len() as u64)
-            && (0..self.low.len())
-                .map(|i| self.get(i))
-                .is_sorted_by(|a, b| a < b)
+            && (0..self.low.len()).map(|i| self.get(i)).is_sorted_by(|a, b| a < b)
     }
 }

@@ -45,9 +45,7 @@ impl Values for Store {
         let mut found = Vec::new();
         let missing = self.find_in_memory(revs, &mut found);
         let mut bytes = found.iter().map(|kv| kv.len() as u64).sum();
-        self.find_in_segments(&missing, |segment, i| {
-            bytes += u64::from(segment.revisions.kv_len(i))
-        })?;
+        self.find_in_segments(&missing, |segment, i| bytes += u64::from(segment.revisions.kv_len(i)))?;
         Ok(bytes)
     }
 
@@ -67,9 +65,7 @@ impl Values for Store {
             locations: vec![],
         };
         let recent = self.plan_scan(&mut plan);
-        read_records(&plan.locations, Wait::Yes, |i, record| {
-            out.push(plan.locations[i].change(record))
-        })?;
+        read_records(&plan.locations, Wait::Yes, |i, record| out.push(plan.locations[i].change(record)))?;
         out.extend(recent);
         Ok(plan.full.then_some(plan.next))
     }
@@ -84,13 +80,8 @@ impl Store {
             let state = self.state.read();
             let cache = state.read_cache.read();
             // Cloning is an atomic operation, which makes the processor wait. Without one, the lookups overlap.
-            let find = |rev: &Revision| {
-                state
-                    .tail
-                    .find(*rev)
-                    .map(|change| &change.kv)
-                    .or_else(|| cache.get(*rev))
-            };
+            let find =
+                |rev: &Revision| state.tail.find(*rev).map(|change| &change.kv).or_else(|| cache.get(*rev));
             let found: Vec<_> = revs.iter().map(find).collect();
             missing.reserve(found.iter().filter(|kv| kv.is_none()).count());
             for (&rev, kv) in revs.iter().zip(found) {
@@ -142,9 +133,7 @@ impl Store {
     fn plan_scan(&self, plan: &mut Plan) -> Vec<Change> {
         loop {
             let sealed = Arc::clone(&self.state.read().sealed);
-            let start = sealed
-                .partition_point(|segment| segment.first <= plan.next.main)
-                .saturating_sub(1);
+            let start = sealed.partition_point(|segment| segment.first <= plan.next.main).saturating_sub(1);
             for segment in &sealed[start..] {
                 plan.take_segment(segment, None);
             }

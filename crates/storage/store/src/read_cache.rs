@@ -158,11 +158,7 @@ mod tests {
             for rev in revs.clone() {
                 cache.insert(rev, &Bytes::from_static(b"kv"));
             }
-            assert_eq!(
-                revs.filter_map(|rev| cache.read().get(rev).cloned()).count(),
-                4096,
-                "{size}"
-            );
+            assert_eq!(revs.filter_map(|rev| cache.read().get(rev).cloned()).count(), 4096, "{size}");
         }
     }
 
@@ -171,20 +167,14 @@ mod tests {
         let cache = ReadCache::default();
         let first = Revision::new(5, 0);
         cache.insert(first, &Bytes::from_static(b"first"));
-        assert_eq!(
-            cache.read().get(first).cloned(),
-            Some(Bytes::from_static(b"first"))
-        );
+        assert_eq!(cache.read().get(first).cloned(), Some(Bytes::from_static(b"first")));
         assert_eq!(cache.read().get(Revision::new(5, SLOTS as u32)).cloned(), None);
 
         for others in 1..=WAYS {
             let same_set = Revision::new(5 + (others * SLOTS) as i64, 0);
             cache.insert(same_set, &Bytes::from_static(b"other"));
             assert_eq!(cache.read().get(first).cloned().is_some(), others < WAYS);
-            assert_eq!(
-                cache.read().get(same_set).cloned(),
-                Some(Bytes::from_static(b"other"))
-            );
+            assert_eq!(cache.read().get(same_set).cloned(), Some(Bytes::from_static(b"other")));
         }
     }
 
@@ -209,8 +199,7 @@ mod tests {
         };
         let (hot, listed) = (2..1002, 2000..102_000);
         for revs in [&hot, &hot, &listed, &listed, &listed] {
-            revs.clone()
-                .for_each(|main| cache.offer(Revision::new(main, 0), b"kv"));
+            revs.clone().for_each(|main| cache.offer(Revision::new(main, 0), b"kv"));
         }
         assert_eq!(kept(hot), 1000);
         assert!(kept(listed) < 100, "only where tags collide");

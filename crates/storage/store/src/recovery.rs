@@ -117,11 +117,7 @@ impl Store {
         };
         let open = Segment::open(disk, dir, entry)?;
         let state: StateFile = load(disk, dir, &manifest.state_checkpoint)?.unwrap_or_default();
-        let start = if state.segment_id == open.id {
-            state.segment_offset
-        } else {
-            open.len
-        };
+        let start = if state.segment_id == open.id { state.segment_offset } else { open.len };
         let len = open.file.file.len().map_err(DiskError::at("measuring", dir))?;
         let commit = find_last_batch(&open.file, start..len.max(start))?.commit;
         let tables = to_tables(state.entries).map_err(|what| Damage::new(dir, 0, what))?;
@@ -164,10 +160,7 @@ impl UnopenedStore {
 
     /// The error for a raft log that begins at `replay_from`, after the end of this store.
     pub fn gap(&self, replay_from: u64) -> OpenError {
-        OpenError::Gap {
-            damage: self.end.clone(),
-            replay_from,
-        }
+        OpenError::Gap { damage: self.end.clone(), replay_from }
     }
 
     /// The segments in this directory that may be of another store, or of a load that a crash has interrupted.
@@ -218,11 +211,7 @@ impl UnopenedStore {
 
 fn lock(disk: &dyn Disk, dir: &Path) -> Result<Arc<dyn File>, OpenError> {
     let path = dir.join(LOCK);
-    let lock = if exists(disk, &path)? {
-        disk.open_writable(&path)
-    } else {
-        disk.create(&path)
-    };
+    let lock = if exists(disk, &path)? { disk.open_writable(&path) } else { disk.create(&path) };
     let lock = lock.map_err(DiskError::at("opening", &path))?;
     if lock.try_lock().map_err(DiskError::at("locking", &path))? {
         Ok(lock)
@@ -242,15 +231,9 @@ fn load_manifest(disk: &dyn Disk, dir: &Path) -> Result<Option<Manifest>, OpenEr
     }
     // A crash in `create` leaves at most a segment without records. If there is more, an existing store has lost its
     // manifest.
-    for name in names
-        .iter()
-        .filter(|name| is_store_file(name) && *name != MANIFEST_NEXT)
-    {
+    for name in names.iter().filter(|name| is_store_file(name) && *name != MANIFEST_NEXT) {
         let path = dir.join(name);
-        let len = disk
-            .open(&path)
-            .and_then(|file| file.len())
-            .map_err(DiskError::at("opening", &path))?;
+        let len = disk.open(&path).and_then(|file| file.len()).map_err(DiskError::at("opening", &path))?;
         if len > u64::from(SEGMENT_HEADER) {
             return Err(Damage::new(
                 &dir.join(MANIFEST),
@@ -265,12 +248,8 @@ fn load_manifest(disk: &dyn Disk, dir: &Path) -> Result<Option<Manifest>, OpenEr
 
 /// Creates an empty store.
 fn create(disk: &dyn Disk, dir: &Path) -> Result<Manifest, OpenError> {
-    let mut manifest = Manifest {
-        next_id: 1,
-        version: PLAIN_VERSION,
-        complete_after: Some(0),
-        ..Manifest::default()
-    };
+    let mut manifest =
+        Manifest { next_id: 1, version: PLAIN_VERSION, complete_after: Some(0), ..Manifest::default() };
     let first = Segment::create(disk, dir, Revision::FIRST + 1, manifest.new_id())?;
     manifest.segments.push(first.open_entry());
     Manifest::publish(disk, dir, &*manifest.stage(disk, dir)?)?;
@@ -318,10 +297,7 @@ impl StoreFiles {
         manifest: &Manifest,
     ) -> Result<StoreFiles, OpenError> {
         let damaged = |what| Damage::new(&dir.join(MANIFEST), 0, what);
-        let opened = manifest
-            .segments
-            .iter()
-            .map(|entry| Segment::open(disk, dir, entry));
+        let opened = manifest.segments.iter().map(|entry| Segment::open(disk, dir, entry));
         let segments = opened.collect::<Result<Vec<_>, _>>()?;
         let open = segments.last().ok_or_else(|| damaged("it lists no segments"))?;
         let file = Arc::clone(&open.file);
@@ -331,11 +307,8 @@ impl StoreFiles {
         let state: Option<StateFile> = load(disk, dir, &manifest.state_checkpoint)?;
         let checkpoint = state.as_ref().map(StateFile::position);
         let checkpoint_bytes = state.as_ref().map_or(0, |state| state.encoded_len() as u64);
-        let number = |position: Position| {
-            segments
-                .iter()
-                .position(|segment| segment.id == position.segment_id)
-        };
+        let number =
+            |position: Position| segments.iter().position(|segment| segment.id == position.segment_id);
         // Table records and commits before this position are in the checkpoint.
         let (start, start_at) = match checkpoint {
             None => (0, 0),
@@ -363,15 +336,8 @@ impl StoreFiles {
         let dead: Option<DeadFile> = load(disk, dir, &manifest.dead_checkpoint)?;
         let mut dead = dead.unwrap_or_default().by_segment();
         let limits = |number: usize| Limits {
-            end: if number == last {
-                end.offset
-            } else {
-                manifest.segments[number].length
-            },
-            next_first: manifest
-                .segments
-                .get(number + 1)
-                .map_or(i64::MAX, |next| next.first_revision),
+            end: if number == last { end.offset } else { manifest.segments[number].length },
+            next_first: manifest.segments.get(number + 1).map_or(i64::MAX, |next| next.first_revision),
             checkpoint_end: match number.cmp(&start) {
                 Ordering::Less => u64::MAX,
                 Ordering::Equal => start_at,
@@ -379,32 +345,20 @@ impl StoreFiles {
             },
             dead: dead.remove(&manifest.segments[number].id).unwrap_or_default(),
             // Table records after the state checkpoint have to be read.
-            changes: changes
-                .remove(&manifest.segments[number].id)
-                .filter(|_| number < start),
+            changes: changes.remove(&manifest.segments[number].id).filter(|_| number < start),
         };
         let limits: Vec<Limits> = (0..segments.len()).map(limits).collect();
         let bytes_since_checkpoint = limits.iter().map(Limits::bytes_after_checkpoint).sum();
 
         // Just after a seal the open segment has no commit, and the state checkpoint may be older than the last rewrite.
-        let compacted = end
-            .commit
-            .as_ref()
-            .map_or(manifest.rewritten_at, |commit| commit.compact_revision);
+        let compacted = end.commit.as_ref().map_or(manifest.rewritten_at, |commit| commit.compact_revision);
         let mut replay = Replay::new(state, compacted, index, indexed).map_err(damaged)?;
         replay.segments = kept.segments;
         replay.run(segments.into_iter().zip(limits).collect())?;
         // The length of all other files is known, so only the open segment can end too early.
         let too_short = |what| Damage::new(&file.path, end.offset, format_args!("{}, so {what}", end.why));
         replay.finish(manifest.rewritten_at).map_err(too_short)?;
-        let Replay {
-            segments: mut sealed,
-            index,
-            tables,
-            commit,
-            unread,
-            ..
-        } = replay;
+        let Replay { segments: mut sealed, index, tables, commit, unread, .. } = replay;
         let end = Damage::new(&file.path, end.offset, end.why);
         let open = sealed.pop().ok_or_else(|| damaged("it lists no segments"))?;
         Ok(StoreFiles {
@@ -419,10 +373,7 @@ impl StoreFiles {
             checkpoint,
             checkpoint_bytes,
             bytes_since_checkpoint,
-            index_coverage: IndexCoverage {
-                segments: unread,
-                ..index_coverage
-            },
+            index_coverage: IndexCoverage { segments: unread, ..index_coverage },
             unusable_checkpoint,
         })
     }
@@ -436,18 +387,10 @@ impl StoreFiles {
         mut manifest: Manifest,
         lock: Option<Arc<dyn File>>,
     ) -> UnopenedStore {
-        manifest
-            .complete_after
-            .get_or_insert(self.commit.compact_revision);
+        manifest.complete_after.get_or_insert(self.commit.compact_revision);
         let (end, file_len, synced_len) = (self.end.clone(), self.file_len, self.synced_len);
         let unusable_checkpoint = self.unusable_checkpoint.take();
-        let StoreParts {
-            state,
-            writer,
-            index,
-            size,
-            live,
-        } = self.into_parts(manifest);
+        let StoreParts { state, writer, index, size, live } = self.into_parts(manifest);
         let (commit, tables) = (state.synced.clone(), Tables::clone(&writer.tables));
         let verification = Verification::new(&state, &writer.index_coverage);
         let store = Arc::new(Store {
@@ -469,32 +412,13 @@ impl StoreFiles {
         let values: Arc<dyn Values> = store.clone();
         let mvcc = Mvcc::new(index, values, commit.revision, commit.compact_revision);
         mvcc.set_bump_row(mvcc::bump_row(&tables));
-        let recovered = Recovered {
-            mvcc,
-            commit,
-            tables,
-            cut: None,
-            unusable_checkpoint,
-        };
-        UnopenedStore {
-            store,
-            recovered,
-            end,
-            file_len,
-            synced_len,
-        }
+        let recovered = Recovered { mvcc, commit, tables, cut: None, unusable_checkpoint };
+        UnopenedStore { store, recovered, end, file_len, synced_len }
     }
 
     /// Returns what a store with these files has in memory.
     pub fn into_parts(self, manifest: Manifest) -> StoreParts {
-        let StoreFiles {
-            sealed,
-            open,
-            commit,
-            tables,
-            index,
-            ..
-        } = self;
+        let StoreFiles { sealed, open, commit, tables, index, .. } = self;
         let all = || sealed.iter().chain([&open]);
         let size = all().map(|segment| segment.len).sum();
         let live = all().map(Segment::live_bytes).sum();
@@ -523,13 +447,7 @@ impl StoreFiles {
             appended: commit,
             rewriting: None,
         };
-        StoreParts {
-            state,
-            writer,
-            index,
-            size,
-            live,
-        }
+        StoreParts { state, writer, index, size, live }
     }
 }
 
@@ -555,9 +473,5 @@ fn load_index(disk: &dyn Disk, dir: &Path, name: &str) -> (Option<IndexCheckpoin
 
 /// Reads a checkpoint. `name` is empty if there is none.
 fn load<M: Message + Default>(disk: &dyn Disk, dir: &Path, name: &str) -> Result<Option<M>, OpenError> {
-    if name.is_empty() {
-        Ok(None)
-    } else {
-        read_message(disk, &dir.join(name)).map(Some)
-    }
+    if name.is_empty() { Ok(None) } else { read_message(disk, &dir.join(name)).map(Some) }
 }

@@ -99,18 +99,12 @@ impl Store {
                 missing.insert(rev, i);
             }
         }
-        Some(Repair {
-            segment,
-            missing,
-            last_dead_tombstone,
-        })
+        Some(Repair { segment, missing, last_dead_tombstone })
     }
 
     /// Removes a segment that was replaced, or moves it aside if it is damaged.
     pub(crate) fn retire(&self, segment: &Segment) {
-        let (path, names) = (&segment.file.path, || {
-            self.disk.list(&self.dir).unwrap_or_default()
-        });
+        let (path, names) = (&segment.file.path, || self.disk.list(&self.dir).unwrap_or_default());
         let is_kept = segment.file.damage.is_found()
             && names().iter().filter(|name| name.ends_with(SET_ASIDE)).count() < SET_ASIDE_MAX;
         if is_kept {
@@ -219,26 +213,16 @@ fn unreadable(segment: &Segment, numbers: &[usize]) -> Vec<usize> {
         read_records(&locations, Wait::Yes, |_, _| {}).is_ok()
     };
     let suspects = numbers.chunks(CHECKED_TOGETHER).filter(|some| !is_intact(some));
-    suspects
-        .flatten()
-        .copied()
-        .filter(|i| !is_intact(&[*i]))
-        .collect()
+    suspects.flatten().copied().filter(|i| !is_intact(&[*i])).collect()
 }
 
 /// Whether the record of `kv` has the checksum or the body of the damaged one.
 fn is_proven(location: &RecordLocation, kv: &Bytes, compressor: Option<&mut Compressor>) -> bool {
     const CRC_LEN: usize = 4;
     let mut remains = vec![0; (location.bytes.end - location.bytes.start) as usize];
-    let read = location
-        .file
-        .file
-        .read_exact_at(&mut remains, location.bytes.start);
+    let read = location.file.file.read_exact_at(&mut remains, location.bytes.start);
     let mut record = BytesMut::new();
-    let copy = StoredRecord {
-        kv: kv.clone(),
-        plain: None,
-    };
+    let copy = StoredRecord { kv: kv.clone(), plain: None };
     copy.encode(&mut record, location.rev, location.tombstone, compressor);
     read.is_ok()
         && record.len() == remains.len()

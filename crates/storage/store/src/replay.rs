@@ -70,12 +70,7 @@ pub(crate) fn find_last_batch(open: &Arc<SegmentFile>, range: Range<u64>) -> Res
         }
     };
     let synced = starts.front().copied().unwrap_or(offset);
-    Ok(End {
-        offset,
-        synced,
-        commit,
-        why,
-    })
+    Ok(End { offset, synced, commit, why })
 }
 
 /// Which part of a segment to read, and which revisions it may have.
@@ -161,15 +156,7 @@ impl Replay {
     }
 
     fn add(&mut self, contents: SegmentContents) -> Result<(), OpenError> {
-        let SegmentContents {
-            segment,
-            keys,
-            changes,
-            tables,
-            commit,
-            is_unread,
-            ..
-        } = contents;
+        let SegmentContents { segment, keys, changes, tables, commit, is_unread, .. } = contents;
         if is_unread {
             self.unread.insert(segment.id);
         }
@@ -181,9 +168,7 @@ impl Replay {
                 self.dropped.push(change.rev);
             }
         }
-        tables
-            .iter()
-            .for_each(|change| apply_table_change(&mut self.tables, change));
+        tables.iter().for_each(|change| apply_table_change(&mut self.tables, change));
         if let Some(commit) = commit {
             if !follows(&commit, &self.commit) {
                 return Err(Damage::new(&segment.file.path, segment.len, OUT_OF_ORDER_COMMIT).into());
@@ -197,16 +182,8 @@ impl Replay {
     /// Compacts the index and counts live bytes as of the last commit. `rewritten_at`: the compact revision
     /// that the last rewrite relied on. An error says what the open segment has lost.
     pub fn finish(&mut self, rewritten_at: i64) -> Result<(), &'static str> {
-        let Commit {
-            revision,
-            compact_revision,
-            ..
-        } = self.commit;
-        let last = self
-            .segments
-            .iter()
-            .filter_map(|segment| segment.revisions.last())
-            .next_back();
+        let Commit { revision, compact_revision, .. } = self.commit;
+        let last = self.segments.iter().filter_map(|segment| segment.revisions.last()).next_back();
         if last.is_some_and(|last| revision < last.main) {
             return Err("the commit of a change in the store is missing");
         }
@@ -215,8 +192,7 @@ impl Replay {
         }
         let mut cursor = Cursor::default();
         while compact_revision > self.compacted && !cursor.is_done() {
-            self.index
-                .compact(compact_revision, &mut cursor, usize::MAX, &mut self.dropped);
+            self.index.compact(compact_revision, &mut cursor, usize::MAX, &mut self.dropped);
         }
         for rev in self.dropped.drain(..) {
             // The segment of a change that was in the index checkpoint may no longer exist.
@@ -231,11 +207,7 @@ impl Replay {
 
 /// The commit of an empty store.
 fn empty_commit() -> Commit {
-    Commit {
-        revision: Revision::FIRST,
-        compact_revision: -1,
-        ..Commit::default()
-    }
+    Commit { revision: Revision::FIRST, compact_revision: -1, ..Commit::default() }
 }
 
 const OUT_OF_ORDER_COMMIT: &str = "the commit is older than the one before it";
@@ -294,10 +266,7 @@ impl SegmentContents {
         if len < limits.end {
             return Err(Damage::new(path, len, "the file ends before the segment does").into());
         }
-        Ok(SegmentContents {
-            is_unread: true,
-            ..SegmentContents::new(segment)
-        })
+        Ok(SegmentContents { is_unread: true, ..SegmentContents::new(segment) })
     }
 
     fn read(segment: Segment, limits: &Limits) -> Result<SegmentContents, OpenError> {
@@ -323,12 +292,7 @@ impl SegmentContents {
     }
 
     fn sort(&mut self) {
-        let SegmentContents {
-            keys,
-            shared,
-            changes,
-            ..
-        } = self;
+        let SegmentContents { keys, shared, changes, .. } = self;
         let key = |at: &Range<usize>| &keys[at.clone()];
         for change in changes.iter_mut() {
             let rest = &key(&change.key)[*shared..];
@@ -339,20 +303,12 @@ impl SegmentContents {
         }
         changes.sort_unstable_by(|a, b| {
             let by_key = || key(&a.key).cmp(key(&b.key));
-            a.head
-                .cmp(&b.head)
-                .then_with(by_key)
-                .then(a.change.rev.cmp(&b.change.rev))
+            a.head.cmp(&b.head).then_with(by_key).then(a.change.rev.cmp(&b.change.rev))
         });
     }
 
     fn add(&mut self, limits: &Limits, at: u64, frame: Frame<'_>, bytes: &[u8]) -> Result<(), &'static str> {
-        let Frame {
-            kind,
-            rev,
-            body,
-            is_compressed,
-        } = frame;
+        let Frame { kind, rev, body, is_compressed } = frame;
         match kind {
             Kind::Put | Kind::Tombstone => {
                 let decompressed;
@@ -390,12 +346,7 @@ impl SegmentContents {
                     Some(first) => shared_len(&self.keys[first.key.start..][..self.shared], kv.key),
                 };
                 self.keys.extend_from_slice(kv.key);
-                let change = Restored {
-                    rev,
-                    create_rev: kv.create_rev,
-                    version: kv.version,
-                    tombstone,
-                };
+                let change = Restored { rev, create_rev: kv.create_rev, version: kv.version, tombstone };
                 let key = start..self.keys.len();
                 self.changes.push(KeyChange { head: 0, key, change });
             }
@@ -407,11 +358,7 @@ impl SegmentContents {
             },
             Kind::Commit => {
                 let commit = Commit::decode(body).map_err(|_| UNKNOWN_COMMIT)?;
-                if self
-                    .commit
-                    .as_ref()
-                    .is_some_and(|before| !follows(&commit, before))
-                {
+                if self.commit.as_ref().is_some_and(|before| !follows(&commit, before)) {
                     return Err(OUT_OF_ORDER_COMMIT);
                 }
                 self.commit = Some(commit);

@@ -41,15 +41,9 @@ impl BitSet {
     pub fn iter(&self) -> impl Iterator<Item = usize> {
         let bits = |(at, word): (usize, &u64)| {
             let word = *word;
-            (0..64)
-                .filter(move |bit| word >> bit & 1 == 1)
-                .map(move |bit| 64 * at + bit)
+            (0..64).filter(move |bit| word >> bit & 1 == 1).map(move |bit| 64 * at + bit)
         };
-        self.0
-            .iter()
-            .enumerate()
-            .filter(|(_, word)| **word != 0)
-            .flat_map(bits)
+        self.0.iter().enumerate().filter(|(_, word)| **word != 0).flat_map(bits)
     }
 
     /// Adds `i`. Returns false if it was there already.
@@ -114,26 +108,11 @@ impl RevisionIndex {
     /// Restores what [`changes`](Self::changes) returned, for a segment whose records are between `start` and
     /// `end`. Returns `None` if the searches in this array could not rely on it.
     pub fn restore(changes: SegmentChanges, start: u64, end: u64) -> Option<RevisionIndex> {
-        let SegmentChanges {
-            bases,
-            mains,
-            subs,
-            starts,
-            gaps,
-            lengths,
-            tombstones,
-            with_lease,
-            ..
-        } = changes;
+        let SegmentChanges { bases, mains, subs, starts, gaps, lengths, tombstones, with_lease, .. } =
+            changes;
         let count = mains.len();
-        let starts = Offsets {
-            low: starts,
-            wraps: changes.start_wraps,
-        };
-        let gaps = Offsets {
-            low: gaps,
-            wraps: changes.gap_wraps,
-        };
+        let starts = Offsets { low: starts, wraps: changes.start_wraps };
+        let gaps = Offsets { low: gaps, wraps: changes.gap_wraps };
         let last_end = u64::from(changes.end_high) << 32 | u64::from(changes.end);
         let bases: Vec<(usize, i64)> = bases.iter().map(|base| (base.from as usize, base.main)).collect();
         let ends = bases.iter().skip(1).map(|(from, _)| *from).chain([count]);
@@ -149,9 +128,7 @@ impl RevisionIndex {
                 .zip(ends)
                 .all(|((from, _), end)| mains.get(*from..end).is_some_and(|mains| mains.is_sorted()))
             && starts.is_valid()
-            && starts
-                .get(count.saturating_sub(1))
-                .is_none_or(|last| last < last_end)
+            && starts.get(count.saturating_sub(1)).is_none_or(|last| last < last_end)
             && gaps.is_valid()
             && last_end <= end;
         let index = RevisionIndex {
@@ -185,10 +162,7 @@ impl RevisionIndex {
 
     /// The arrays, for an index checkpoint, in pieces of this many changes that have to be merged.
     pub fn changes(&self, piece_len: usize) -> impl Iterator<Item = SegmentChanges> {
-        let base = |(from, main): &(usize, i64)| Base {
-            from: *from as u64,
-            main: *main,
-        };
+        let base = |(from, main): &(usize, i64)| Base { from: *from as u64, main: *main };
         let first = SegmentChanges {
             bases: self.bases.iter().map(base).collect(),
             tombstones: self.tombstones.words().to_vec(),
@@ -216,13 +190,7 @@ impl RevisionIndex {
 
     /// Adds a change after all others: revisions and offsets ascend.
     pub fn push(&mut self, change: NewChange) {
-        let NewChange {
-            rev,
-            start,
-            len,
-            kv_len,
-            ..
-        } = change;
+        let NewChange { rev, start, len, kv_len, .. } = change;
         debug_assert!(start >= self.end && self.last().is_none_or(|last| last < rev));
         let base = self.bases.last().map(|(_, base)| rev.main - base);
         let main = base.and_then(|main| u32::try_from(main).ok()).unwrap_or_else(|| {
@@ -265,10 +233,7 @@ impl RevisionIndex {
     }
 
     fn revision_over(&self, base: i64, i: usize) -> Revision {
-        Revision::new(
-            base + i64::from(self.mains[i]),
-            self.subs.get(i).copied().unwrap_or(0),
-        )
+        Revision::new(base + i64::from(self.mains[i]), self.subs.get(i).copied().unwrap_or(0))
     }
 
     pub fn last(&self) -> Option<Revision> {
@@ -407,19 +372,14 @@ mod tests {
                 kv_len: 100 - HEADER_LEN as u32,
             });
         }
-        let encoded: Vec<u8> = revisions
-            .changes(7)
-            .flat_map(|piece| prost::Message::encode_to_vec(&piece))
-            .collect();
+        let encoded: Vec<u8> =
+            revisions.changes(7).flat_map(|piece| prost::Message::encode_to_vec(&piece)).collect();
         let intact: SegmentChanges = prost::Message::decode(&encoded[..]).expect("pieces of one message");
         let (mut same_position, mut same_revision) = (intact.clone(), intact.clone());
         same_position.bases[1].from = 0;
         same_revision.bases[1].main = intact.bases[0].main;
         let is_restored = |changes| RevisionIndex::restore(changes, 32, 232).is_some();
-        assert_eq!(
-            [intact, same_position, same_revision].map(is_restored),
-            [true, false, false]
-        );
+        assert_eq!([intact, same_position, same_revision].map(is_restored), [true, false, false]);
     }
 
     proptest! {

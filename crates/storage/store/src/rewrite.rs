@@ -135,9 +135,7 @@ impl Store {
             if open.has_more_dead_than(THOROUGH_DEAD_PART) {
                 writer.seal(self)?;
             }
-            let policy = RewritePolicy::Thorough {
-                created_before: writer.manifest.next_id,
-            };
+            let policy = RewritePolicy::Thorough { created_before: writer.manifest.next_id };
             Ok((policy, writer.remaining_bytes(self, policy)))
         })?;
         let mut done = 0;
@@ -188,10 +186,7 @@ impl Writer {
             return Ok(Rewriting::Idle);
         }
         // The disk has filled up since the job began. A smaller one may fit.
-        if let Some(job) = self
-            .job
-            .take_if(|job| job.inputs.len() > 1 && job.rest > store.free_bytes())
-        {
+        if let Some(job) = self.job.take_if(|job| job.inputs.len() > 1 && job.rest > store.free_bytes()) {
             store.state.write().rewriting = None;
             remove_leftover(store, &job.output_name());
         }
@@ -206,11 +201,7 @@ impl Writer {
         let name = job.output.file_name();
         let only_compresses = job.only_compresses;
         let report = |state| {
-            if only_compresses {
-                Rewriting::Compressing
-            } else {
-                state
-            }
+            if only_compresses { Rewriting::Compressing } else { state }
         };
         let result = match job.copy(budget, pause) {
             Ok(true) => self.finish(store, job).map(|()| report(Rewriting::Done)),
@@ -220,8 +211,7 @@ impl Writer {
             }
             Err(RewriteError::Damaged(damage)) => {
                 let segment = &job.inputs[job.input].segment;
-                self.damaged
-                    .insert(segment.id, segment.liveness.lock().live_bytes);
+                self.damaged.insert(segment.id, segment.liveness.lock().live_bytes);
                 Err(damage.into())
             }
             Err(error) => Err(error),
@@ -276,11 +266,8 @@ impl Writer {
         let was_compressed = extents[range.clone()].iter().any(|extent| extent.is_compressed);
         let compresses = store.options.compression && (!is_planned || is_thorough || was_compressed);
         let live = live_bytes(&extents[range.clone()]);
-        let dictionary = if compresses {
-            choose_dictionary(&samples(&sealed[range.clone()]), live)
-        } else {
-            vec![]
-        };
+        let dictionary =
+            if compresses { choose_dictionary(&samples(&sealed[range.clone()]), live) } else { vec![] };
         if dictionary.is_empty() && !is_planned {
             let segments = sealed[range].iter().map(|segment| segment.id);
             self.incompressible.extend(segments);
@@ -295,10 +282,7 @@ impl Writer {
         let compressor = (!dictionary.is_empty()).then(|| Compressor::new(&dictionary));
         let output = Segment::create_with(&*store.disk, &store.dir, first, id, dictionary)?;
         // From here on, records that die are noted, so the bits can be copied now.
-        store.state.write().rewriting = Some(DroppedDuringRewrite {
-            mains: first..next_first,
-            dead: vec![],
-        });
+        store.state.write().rewriting = Some(DroppedDuringRewrite { mains: first..next_first, dead: vec![] });
         let tombstones_kept_after = self.tombstones_kept_after();
         let input = |segment: &Arc<Segment>| Input {
             segment: Arc::clone(segment),
@@ -353,9 +337,7 @@ impl Writer {
 
     /// Replaces the inputs of a job by its output.
     fn finish(&mut self, store: &Store, job: Job) -> Result<(), RewriteError> {
-        let Job {
-            inputs, mut output, ..
-        } = job;
+        let Job { inputs, mut output, .. } = job;
         let name = output.file_name();
         let number = |id: u64| self.manifest.segments.iter().position(|entry| entry.id == id);
         let start =
@@ -373,9 +355,8 @@ impl Writer {
             let all = before.chain([&output]).chain(after);
             all.filter_map(Segment::dead_changes).collect()
         });
-        let dead = dead
-            .filter(|segments: &Vec<_>| !segments.is_empty())
-            .map(|segments| DeadFile { segments });
+        let dead =
+            dead.filter(|segments: &Vec<_>| !segments.is_empty()).map(|segments| DeadFile { segments });
         // The compactions that made these records dead are appended by now, and must be durable first. See
         // the module's documentation.
         self.sync(store)?;
@@ -393,23 +374,12 @@ impl Writer {
         let mut manifest = self.manifest.clone();
         manifest.rewritten_at = compacted.max(0);
         manifest.complete_after = manifest.complete_after.max(job.last_dropped);
-        manifest
-            .segments
-            .splice(range.clone(), output.as_ref().map(Segment::entry));
-        let staged = self.stage(
-            store,
-            Edit {
-                manifest,
-                state,
-                dead,
-            },
-        )?;
+        manifest.segments.splice(range.clone(), output.as_ref().map(Segment::entry));
+        let staged = self.stage(store, Edit { manifest, state, dead })?;
         self.publish(store, staged)?;
 
         let given_back = inputs.iter().map(|input| input.segment.len).sum();
-        store
-            .size
-            .fetch_add(output.as_ref().map_or(0, |output| output.len), Ordering::Relaxed);
+        store.size.fetch_add(output.as_ref().map_or(0, |output| output.len), Ordering::Relaxed);
         store.size.fetch_sub(given_back, Ordering::Relaxed);
         if output.is_none() {
             remove_leftover(store, &name);
@@ -471,8 +441,7 @@ impl Job {
             lengths.push((records.len() - start) as u32);
         })?;
         let SegmentFile { path, file, .. } = &*self.output.file;
-        file.write_at(&[IoSlice::new(&records)], self.output.len)
-            .map_err(DiskError::at("writing", path))?;
+        file.write_at(&[IoSlice::new(&records)], self.output.len).map_err(DiskError::at("writing", path))?;
         for ((location, len), is_dead) in locations.iter().zip(lengths).zip(are_dead) {
             self.output.push(NewChange {
                 rev: location.rev,
@@ -517,9 +486,7 @@ fn samples(segments: &[Arc<Segment>]) -> Vec<Bytes> {
             if samples.iter().map(Bytes::len).sum::<usize>() > SAMPLE_BYTES {
                 return samples;
             }
-            let _ = read_records(&[segment.location(i)], Wait::Yes, |_, record| {
-                samples.push(record.kv)
-            });
+            let _ = read_records(&[segment.location(i)], Wait::Yes, |_, record| samples.push(record.kv));
         }
     }
     samples

@@ -119,12 +119,7 @@ pub(crate) fn first_compressible(
             && segment.live <= room
     };
     let start = segments.iter().position(is_candidate)?;
-    let run = longest_run(
-        segments,
-        start,
-        room.min(COMPRESSED_TOGETHER * target),
-        is_candidate,
-    );
+    let run = longest_run(segments, start, room.min(COMPRESSED_TOGETHER * target), is_candidate);
     Some(start..run.end.max(start + 1))
 }
 
@@ -202,30 +197,17 @@ mod tests {
 
     /// Plans for segments given as (payload, live), with IDs in order.
     fn plan_of(segments: &[(u64, u64)], policy: RewritePolicy) -> Option<Range<usize>> {
-        let extents = segments
-            .iter()
-            .zip(0..)
-            .map(|(&(payload, live), id)| extent(id, payload, live));
+        let extents = segments.iter().zip(0..).map(|(&(payload, live), id)| extent(id, payload, live));
         plan(&extents.collect::<Vec<_>>(), 1000, policy)
     }
 
     #[test]
     fn segment_is_rewritten_when_more_than_half_is_dead() {
         assert_eq!(plan_of(&[], RewritePolicy::HalfDead), None);
-        assert_eq!(
-            plan_of(&[(1000, 1000), (1000, 500)], RewritePolicy::HalfDead),
-            None
-        );
-        assert_eq!(
-            plan_of(&[(1000, 1000), (1000, 499), (1000, 600)], RewritePolicy::HalfDead),
-            Some(1..2)
-        );
+        assert_eq!(plan_of(&[(1000, 1000), (1000, 500)], RewritePolicy::HalfDead), None);
+        assert_eq!(plan_of(&[(1000, 1000), (1000, 499), (1000, 600)], RewritePolicy::HalfDead), Some(1..2));
         assert_eq!(plan_of(&[(1000, 0)], RewritePolicy::HalfDead), Some(0..1));
-        assert_eq!(
-            plan_of(&[(4000, 1900)], RewritePolicy::HalfDead),
-            Some(0..1),
-            "however large it is"
-        );
+        assert_eq!(plan_of(&[(4000, 1900)], RewritePolicy::HalfDead), Some(0..1), "however large it is");
     }
 
     #[test]
@@ -236,10 +218,7 @@ mod tests {
             Some(0..3),
             "900 live bytes, and 300 more are too many"
         );
-        assert_eq!(
-            plan_of(&[(1000, 400), (1000, 900), (1000, 0)], RewritePolicy::HalfDead),
-            Some(0..1)
-        );
+        assert_eq!(plan_of(&[(1000, 400), (1000, 900), (1000, 0)], RewritePolicy::HalfDead), Some(0..1));
     }
 
     #[test]
@@ -250,10 +229,7 @@ mod tests {
         assert_eq!(plan(&segments, 1000, policy), Some(0..1));
         assert_eq!(plan(&segments[1..], 1000, policy), Some(1..2));
         assert_eq!(plan_for_full_disk(&segments, 1000, policy, 1000), Some(2..3));
-        assert_eq!(
-            first_compressible(&segments, 1000, &HashSet::new(), 1000),
-            Some(0..1)
-        );
+        assert_eq!(first_compressible(&segments, 1000, &HashSet::new(), 1000), Some(0..1));
     }
 
     #[test]
@@ -270,10 +246,7 @@ mod tests {
         let merge = |free_bytes| plan_for_full_disk(&small, 1000, RewritePolicy::HalfDead, free_bytes);
         assert_eq!((merge(1600), merge(1599)), (Some(0..8), None));
         let compress = |free_bytes| first_compressible(&small, 1000, &HashSet::new(), free_bytes);
-        assert_eq!(
-            (compress(u64::MAX), compress(600), compress(199)),
-            (Some(0..8), Some(0..3), None)
-        );
+        assert_eq!((compress(u64::MAX), compress(600), compress(199)), (Some(0..8), Some(0..3), None));
     }
 
     #[test]
@@ -281,10 +254,7 @@ mod tests {
         let small = [(100, 100); MERGE_RUN];
         assert_eq!(plan_of(&small[1..], RewritePolicy::HalfDead), None);
         assert_eq!(plan_of(&small, RewritePolicy::HalfDead), Some(0..MERGE_RUN));
-        assert_eq!(
-            plan_of(&small[..2], RewritePolicy::Thorough { created_before: 9 }),
-            Some(0..2)
-        );
+        assert_eq!(plan_of(&small[..2], RewritePolicy::Thorough { created_before: 9 }), Some(0..2));
     }
 
     proptest! {
@@ -319,13 +289,7 @@ mod tests {
     #[test]
     fn thorough_rewrite_ignores_newer_segments() {
         let segments = [(1000, 990), (1000, 900), (1000, 900)];
-        assert_eq!(
-            plan_of(&segments, RewritePolicy::Thorough { created_before: 3 }),
-            Some(1..2)
-        );
-        assert_eq!(
-            plan_of(&segments, RewritePolicy::Thorough { created_before: 1 }),
-            None
-        );
+        assert_eq!(plan_of(&segments, RewritePolicy::Thorough { created_before: 3 }), Some(1..2));
+        assert_eq!(plan_of(&segments, RewritePolicy::Thorough { created_before: 1 }), None);
     }
 }

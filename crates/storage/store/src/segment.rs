@@ -129,12 +129,7 @@ impl Segment {
             let _ = disk.remove(&path);
             return Err(DiskError::at("writing", &path)(error));
         }
-        let file = SegmentFile {
-            path,
-            file,
-            dictionary,
-            damage: KnownDamage::default(),
-        };
+        let file = SegmentFile { path, file, dictionary, damage: KnownDamage::default() };
         Ok(Segment::new(id, first, file))
     }
 
@@ -144,42 +139,23 @@ impl Segment {
         if !exists(disk, &path)? {
             return Err(Damage::new(&path, 0, "the file is missing").into());
         }
-        let opened = if entry.is_open() {
-            disk.open_writable(&path)
-        } else {
-            disk.open(&path)
-        };
+        let opened = if entry.is_open() { disk.open_writable(&path) } else { disk.open(&path) };
         let file = opened.map_err(DiskError::at("opening", &path))?;
         let mut found = [0; SEGMENT_HEADER as usize];
-        let read = file
-            .read_at(&mut found, 0)
-            .map_err(DiskError::at("reading", &path))?;
+        let read = file.read_at(&mut found, 0).map_err(DiskError::at("reading", &path))?;
         let version = u32::from_le_bytes([found[8], found[9], found[10], found[11]]);
         if read == found.len() && found != header(entry.id, entry.first_revision, entry.is_compressed) {
             let crc = header_crc(&found).to_le_bytes();
             if found[..8] == *MAGIC && found[12..16] == crc && version > VERSION {
-                return Err(OpenError::Newer {
-                    file: path,
-                    version,
-                    known: VERSION,
-                });
+                return Err(OpenError::Newer { file: path, version, known: VERSION });
             }
             return Err(Damage::new(&path, 0, "its header does not match the manifest").into());
         }
         if read < found.len() {
             return Err(Damage::new(&path, read as u64, "the file ends inside its header").into());
         }
-        let dictionary = if entry.is_compressed {
-            read_dictionary(&path, &*file)?
-        } else {
-            vec![]
-        };
-        let file = SegmentFile {
-            path,
-            file,
-            dictionary,
-            damage: KnownDamage::default(),
-        };
+        let dictionary = if entry.is_compressed { read_dictionary(&path, &*file)? } else { vec![] };
+        let file = SegmentFile { path, file, dictionary, damage: KnownDamage::default() };
         Ok(Segment::new(entry.id, entry.first_revision, file))
     }
 
@@ -238,10 +214,7 @@ impl Segment {
 
     /// The segment's entry in the manifest while it is open.
     pub fn open_entry(&self) -> ManifestSegment {
-        ManifestSegment {
-            length: 0,
-            ..self.entry()
-        }
+        ManifestSegment { length: 0, ..self.entry() }
     }
 
     /// The segment's entry in the manifest once it is sealed.
@@ -263,10 +236,7 @@ impl Segment {
     pub fn dead_changes(&self) -> Option<DeadChanges> {
         let liveness = self.liveness.lock();
         let bits = liveness.dead.words();
-        (!bits.is_empty()).then(|| DeadChanges {
-            segment_id: self.id,
-            bits: bits.to_vec(),
-        })
+        (!bits.is_empty()).then(|| DeadChanges { segment_id: self.id, bits: bits.to_vec() })
     }
 
     /// The positions of the changes and the dead ones among them, for an index checkpoint, in short pieces that have to
@@ -308,11 +278,7 @@ impl Segment {
 
     /// Bytes of the dead tombstones after this main revision.
     pub fn kept_tombstone_bytes(&self, tombstones_after: i64) -> u64 {
-        if self
-            .revisions
-            .last()
-            .is_none_or(|last| last.main <= tombstones_after)
-        {
+        if self.revisions.last().is_none_or(|last| last.main <= tombstones_after) {
             return 0;
         }
         let liveness = self.liveness.lock();
@@ -370,11 +336,7 @@ fn read_dictionary(path: &Path, file: &dyn File) -> Result<Vec<u8>, OpenError> {
 }
 
 fn header(id: u64, first: i64, is_compressed: bool) -> [u8; SEGMENT_HEADER as usize] {
-    let version = if is_compressed {
-        COMPRESSED_VERSION
-    } else {
-        PLAIN_VERSION
-    };
+    let version = if is_compressed { COMPRESSED_VERSION } else { PLAIN_VERSION };
     let mut header = [0; SEGMENT_HEADER as usize];
     header[..8].copy_from_slice(MAGIC);
     header[8..12].copy_from_slice(&version.to_le_bytes());
@@ -412,11 +374,7 @@ pub(crate) fn read_records(
     // After a failed read of the file, each record is read separately.
     let (mut next, mut single_until) = (0, 0);
     while next < locations.len() {
-        let run = if next < single_until {
-            next..next + 1
-        } else {
-            next..next + run_len(&locations[next..])
-        };
+        let run = if next < single_until { next..next + 1 } else { next..next + run_len(&locations[next..]) };
         let (base, end) = (locations[run.start].bytes.start, locations[run.end - 1].bytes.end);
         let buf = match read_range(&locations[next].file, base..end, wait) {
             Ok(buf) => buf,
@@ -431,17 +389,11 @@ pub(crate) fn read_records(
             }
         };
         let is_compressed = !locations[run.start].file.dictionary.is_empty();
-        let decompressed_len = if is_compressed {
-            locations[run.clone()].iter().map(|it| it.kv_len as usize).sum()
-        } else {
-            0
-        };
+        let decompressed_len =
+            if is_compressed { locations[run.clone()].iter().map(|it| it.kv_len as usize).sum() } else { 0 };
         let mut room = BytesMut::zeroed(decompressed_len);
         // A response keeps its records until a client has read it. They must not keep much else in memory.
-        let used: u64 = locations[run.clone()]
-            .iter()
-            .map(|it| it.bytes.end - it.bytes.start)
-            .sum();
+        let used: u64 = locations[run.clone()].iter().map(|it| it.bytes.end - it.bytes.start).sum();
         let is_sparse = !is_compressed && end - base > used + used / 2;
         for i in run.clone() {
             let location = &locations[i];
@@ -471,11 +423,7 @@ fn run_len(locations: &[RecordLocation]) -> usize {
             && b.bytes.start.saturating_sub(a.bytes.end) <= READ_GAP
             && b.bytes.end - first.bytes.start <= READ_MAX
     };
-    1 + locations
-        .iter()
-        .zip(&locations[1..])
-        .take_while(|pair| together(*pair))
-        .count()
+    1 + locations.iter().zip(&locations[1..]).take_while(|pair| together(*pair)).count()
 }
 
 fn read_range(from: &SegmentFile, range: Range<u64>, wait: Wait) -> Result<Bytes, ReadError> {
@@ -503,11 +451,7 @@ impl RecordLocation {
     /// Verifies that these bytes are the record that was written here.
     fn verify<'a>(&self, record: &'a [u8]) -> Result<Frame<'a>, ReadError> {
         let frame = Frame::decode(record).map_err(|error| self.damaged(error))?;
-        let kind = if self.tombstone {
-            Kind::Tombstone
-        } else {
-            Kind::Put
-        };
+        let kind = if self.tombstone { Kind::Tombstone } else { Kind::Put };
         if (frame.rev, frame.kind, frame.len()) != (self.rev, kind, record.len()) {
             return Err(self.damaged("a different record was found here"));
         }
@@ -527,12 +471,7 @@ impl RecordLocation {
 
     /// Converts a record that was read from here.
     pub fn change(&self, record: StoredRecord<'_>) -> Change {
-        Change {
-            rev: self.rev,
-            tombstone: self.tombstone,
-            kv: record.kv,
-            offset: self.bytes.start,
-        }
+        Change { rev: self.rev, tombstone: self.tombstone, kv: record.kv, offset: self.bytes.start }
     }
 }
 
@@ -569,13 +508,7 @@ pub(crate) enum Scanned<'a> {
 impl Scanner {
     /// Reads the records from offset `start` to offset `end`.
     pub fn new(file: Arc<SegmentFile>, start: u64, end: u64) -> Self {
-        Scanner {
-            file,
-            window: Vec::new(),
-            window_at: start,
-            at: start,
-            end,
-        }
+        Scanner { file, window: Vec::new(), window_at: start, at: start, end }
     }
 
     pub fn next(&mut self) -> Result<Scanned<'_>, DiskError> {
@@ -594,11 +527,7 @@ impl Scanner {
         Ok(match Frame::decode(rest) {
             Ok(frame) => {
                 self.at += frame.len() as u64;
-                Scanned::Record {
-                    at,
-                    frame,
-                    bytes: &rest[..frame.len()],
-                }
+                Scanned::Record { at, frame, bytes: &rest[..frame.len()] }
             }
             Err(error) => Scanned::Broken(at, error),
         })

@@ -54,11 +54,7 @@ pub struct ChangeSize {
 
 impl From<&Change> for ChangeSize {
     fn from(change: &Change) -> Self {
-        ChangeSize {
-            rev: change.rev,
-            tombstone: change.tombstone,
-            kv_len: change.kv.len(),
-        }
+        ChangeSize { rev: change.rev, tombstone: change.tombstone, kv_len: change.kv.len() }
     }
 }
 
@@ -98,10 +94,7 @@ impl Store {
 impl Snapshot {
     /// Has `pause` called after each short step while changes or their sizes are read. No lock is held then.
     pub fn with_pauses(self, pause: impl Fn() + Send + Sync + 'static) -> Self {
-        Snapshot {
-            pause: Box::new(pause),
-            ..self
-        }
+        Snapshot { pause: Box::new(pause), ..self }
     }
 
     /// The commit it was taken at.
@@ -148,10 +141,7 @@ impl Snapshot {
 
     /// Like [`changes_with_lease`](Self::changes_with_lease), but only those at or after a revision.
     pub fn changes_with_lease_from(&self, from: Revision) -> Changes<'_> {
-        Changes {
-            only_with_lease: true,
-            ..self.changes_from(from)
-        }
+        Changes { only_with_lease: true, ..self.changes_from(from) }
     }
 
     /// Like [`changes`](Self::changes), but only those at or after a revision.
@@ -173,10 +163,7 @@ impl Snapshot {
 
     /// All changes from a revision on, including those that a compaction has dropped. `None` if some of them are gone.
     pub fn all_changes_from(&self, from: Revision) -> Option<Changes<'_>> {
-        (from.main > self.complete_after).then(|| Changes {
-            with_dead: true,
-            ..self.changes_from(from)
-        })
+        (from.main > self.complete_after).then(|| Changes { with_dead: true, ..self.changes_from(from) })
     }
 
     fn tail_changes(&self, with_dead: bool) -> impl Iterator<Item = &Change> {
@@ -233,9 +220,7 @@ impl Changes<'_> {
             }
             self.change += 1;
         }
-        read_records(&locations, Wait::Yes, |i, record| {
-            self.ready.push_back(locations[i].change(record))
-        })?;
+        read_records(&locations, Wait::Yes, |i, record| self.ready.push_back(locations[i].change(record)))?;
         if self.change == segment.revisions.len() {
             (self.segment, self.change) = (self.segment + 1, 0);
         }

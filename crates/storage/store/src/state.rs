@@ -66,10 +66,7 @@ impl State {
 
     /// The end of what is synced.
     pub fn end(&self) -> Position {
-        Position {
-            segment_id: self.open.id,
-            offset: self.open.len,
-        }
+        Position { segment_id: self.open.id, offset: self.open.len }
     }
 
     /// Returns the batches that the open segment gets next. With the last of them it may exceed `target`
@@ -85,11 +82,7 @@ impl State {
             batches.push(Arc::clone(batch));
         }
         let idle = self.tail.unsynced().next().is_none();
-        (!idle).then(|| PendingWrite {
-            file: Arc::clone(&self.open.file),
-            at: self.open.len,
-            batches,
-        })
+        (!idle).then(|| PendingWrite { file: Arc::clone(&self.open.file), at: self.open.len, batches })
     }
 
     /// Marks `batch`, the oldest unsynced one, as durable. `keep`: bytes of synced batches to keep in memory
@@ -134,10 +127,8 @@ impl State {
 
     /// Marks a change as dropped by the key index. Returns how many bytes this makes dead.
     pub fn mark_dead(&mut self, rev: Revision) -> u64 {
-        if let Some(rewriting) = self
-            .rewriting
-            .as_mut()
-            .filter(|rewriting| rewriting.mains.contains(&rev.main))
+        if let Some(rewriting) =
+            self.rewriting.as_mut().filter(|rewriting| rewriting.mains.contains(&rev.main))
         {
             rewriting.dead.push(rev);
         }
@@ -160,18 +151,13 @@ impl State {
             let (Some(last), Some(next)) = (segment.revisions.last(), all.peek()) else {
                 continue;
             };
-            assert!(
-                last.main < next.first,
-                "revision {last} is not below {}",
-                next.first
-            );
+            assert!(last.main < next.first, "revision {last} is not below {}", next.first);
         }
-        let newest = self.open.revisions.last().max(
-            self.sealed
-                .iter()
-                .filter_map(|segment| segment.revisions.last())
-                .max(),
-        );
+        let newest = self
+            .open
+            .revisions
+            .last()
+            .max(self.sealed.iter().filter_map(|segment| segment.revisions.last()).max());
         assert!(
             newest.is_none_or(|newest| newest.main <= self.synced.revision),
             "segments have only synced changes"

@@ -120,15 +120,11 @@ impl Store {
         debug_assert!(state.appended.revision <= batch.commit.revision);
         state.appended = batch.commit.clone();
         state.tail.push(batch);
-        Backlog {
-            bytes: state.tail.unsynced_bytes(),
-        }
+        Backlog { bytes: state.tail.unsynced_bytes() }
     }
 
     pub fn backlog(&self) -> Backlog {
-        Backlog {
-            bytes: self.state.read().tail.unsynced_bytes(),
-        }
+        Backlog { bytes: self.state.read().tail.unsynced_bytes() }
     }
 
     /// The last durable commit. The raft log may be released up to its applied index.
@@ -226,9 +222,7 @@ impl Store {
     /// Removes a file that the store no longer uses. Readers may still have its handle. If this fails, the next start
     /// removes the file.
     pub(crate) fn remove_gradually(&self, name: &str, read_handle: Option<&Arc<dyn File>>) {
-        let _ = self
-            .removed
-            .remove(&*self.disk, &self.dir.join(name), read_handle);
+        let _ = self.removed.remove(&*self.disk, &self.dir.join(name), read_handle);
     }
 
     /// The size at which the open segment is sealed.
@@ -238,15 +232,8 @@ impl Store {
 
     /// The size at which segments are sealed if the store has `size` bytes.
     pub(crate) fn segment_target_of(&self, size: u64) -> u64 {
-        let Options {
-            segment_bytes_min: min,
-            segment_bytes_max: max,
-            ..
-        } = self.options;
-        (size / SEGMENTS)
-            .min(max)
-            .max(min)
-            .max(u64::from(SEGMENT_HEADER) + 1)
+        let Options { segment_bytes_min: min, segment_bytes_max: max, .. } = self.options;
+        (size / SEGMENTS).min(max).max(min).max(u64::from(SEGMENT_HEADER) + 1)
     }
 
     /// Runs a step that changes files. After a disk error all further steps fail.
@@ -263,10 +250,6 @@ impl Store {
     /// Locks the writer. Returns an error if a disk error occurred before.
     pub(crate) fn writer(&self) -> Result<MutexGuard<'_, Writer>, SyncError> {
         let writer = self.writer.lock();
-        if writer.poisoned {
-            Err(SyncError::Poisoned)
-        } else {
-            Ok(writer)
-        }
+        if writer.poisoned { Err(SyncError::Poisoned) } else { Ok(writer) }
     }
 }

@@ -51,20 +51,11 @@ impl Recent {
 
 impl Tail {
     pub fn push(&mut self, batch: SealedBatch) {
-        let before = self
-            .batches
-            .back()
-            .map_or(Revision::default(), |recent| recent.last);
+        let before = self.batches.back().map_or(Revision::default(), |recent| recent.last);
         let last = batch.changes.last().map_or(before, |change| change.rev);
-        debug_assert!(
-            batch.changes.first().is_none_or(|change| before < change.rev),
-            "revisions ascend"
-        );
+        debug_assert!(batch.changes.first().is_none_or(|change| before < change.rev), "revisions ascend");
         self.unsynced_bytes += batch.bytes.len() as u64;
-        self.batches.push_back(Recent {
-            batch: Arc::new(batch),
-            last,
-        });
+        self.batches.push_back(Recent { batch: Arc::new(batch), last });
     }
 
     pub fn unsynced_bytes(&self) -> u64 {
@@ -116,9 +107,7 @@ impl Tail {
         }
         // Comparing single numbers needs no branches, which a search would mispredict.
         let number = |rev: Revision| i128::from(rev.main) << 32 | i128::from(rev.sub);
-        let at = self
-            .batches
-            .partition_point(|recent| number(recent.last) < number(rev));
+        let at = self.batches.partition_point(|recent| number(recent.last) < number(rev));
         let recent = self.batches.get(at)?;
         let changes = &recent.batch.changes;
         if let Some(change) = changes.get(recent.guess(rev)).filter(|change| change.rev == rev) {
@@ -130,10 +119,7 @@ impl Tail {
 
     /// The first revision in memory. All later ones are in memory, too.
     pub fn first(&self) -> Option<Revision> {
-        self.batches
-            .iter()
-            .find_map(|recent| recent.batch.changes.first())
-            .map(|change| change.rev)
+        self.batches.iter().find_map(|recent| recent.batch.changes.first()).map(|change| change.rev)
     }
 
     /// The changes from `rev` on.

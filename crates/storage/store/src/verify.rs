@@ -78,20 +78,14 @@ impl Store {
         let mut verification = self.verification.lock();
         let state = self.state.read();
         let segments = state.segments().rev().map(|segment| (segment.id, segment.first));
-        *verification = Verification {
-            segments: segments.collect(),
-            ..Verification::default()
-        };
+        *verification = Verification { segments: segments.collect(), ..Verification::default() };
     }
 
     /// Checks about `budget` bytes of the segments that the index checkpoint covered when the store was opened. `mvcc`
     /// must belong to this store. Damage is reported once, with file and offset; the next call continues with the next
     /// segment.
     pub fn verify_step(&self, mvcc: &Mvcc, budget: u64) -> Result<Verified, ReadError> {
-        let mut verified = Verified {
-            has_more: true,
-            corrected_keys: 0,
-        };
+        let mut verified = Verified { has_more: true, corrected_keys: 0 };
         // A load has the lock until it ends.
         let Some(mut verification) = self.verification.try_lock() else {
             return Ok(verified);
@@ -127,12 +121,7 @@ impl Current {
 
     /// Reads about `budget` bytes. Returns whether there are more.
     fn read(&mut self, mvcc: &Mvcc, budget: u64, corrected_keys: &mut u64) -> Result<bool, Damage> {
-        let Current {
-            segment,
-            dead,
-            scanner,
-            changes,
-        } = self;
+        let Current { segment, dead, scanner, changes } = self;
         let damaged = |at, what: &dyn std::fmt::Display| Damage::new(&segment.file.path, at, what);
         if *changes == 0 && !segment.has_intact_header() {
             return Err(damaged(0, &"its header has changed"));
@@ -169,17 +158,10 @@ impl Current {
 
 /// Compares the index with the record of a put. Returns whether the index was wrong.
 fn correct_index(mvcc: &Mvcc, put: Frame<'_>, dictionary: &[u8]) -> Result<bool, &'static str> {
-    let decompressed = put
-        .is_compressed
-        .then(|| decompress(put.body, dictionary, &mut BytesMut::new()))
-        .transpose()?;
+    let decompressed =
+        put.is_compressed.then(|| decompress(put.body, dictionary, &mut BytesMut::new())).transpose()?;
     let kv = KvFields::parse(decompressed.as_deref().unwrap_or(put.body));
     let kv = kv.map_err(|_| "the record does not contain a KeyValue")?;
-    let put = Restored {
-        rev: put.rev,
-        create_rev: kv.create_rev,
-        version: kv.version,
-        tombstone: false,
-    };
+    let put = Restored { rev: put.rev, create_rev: kv.create_rev, version: kv.version, tombstone: false };
     Ok(mvcc.correct(kv.key, &put))
 }

@@ -99,27 +99,16 @@ impl Writer {
     }
 
     fn write_batches(&mut self, store: &Store, work: &PendingWrite) -> Result<(), SyncError> {
-        let parts: Vec<IoSlice<'_>> = work
-            .batches
-            .iter()
-            .map(|batch| IoSlice::new(&batch.bytes))
-            .collect();
+        let parts: Vec<IoSlice<'_>> = work.batches.iter().map(|batch| IoSlice::new(&batch.bytes)).collect();
         let SegmentFile { path, file, .. } = &*work.file;
-        let written = file
-            .write_at(&parts, work.at)
-            .map_err(DiskError::at("writing", path));
+        let written = file.write_at(&parts, work.at).map_err(DiskError::at("writing", path));
         written.map_err(SyncError::retryable)?;
-        file.sync_data()
-            .map_err(DiskError::at("syncing", path))
-            .map_err(SyncError::Disk)?;
+        file.sync_data().map_err(DiskError::at("syncing", path)).map_err(SyncError::Disk)?;
         for batch in &work.batches {
             self.bytes_since_checkpoint += batch.bytes.len() as u64;
             if !batch.tables.is_empty() {
                 let tables = Arc::make_mut(&mut self.tables);
-                batch
-                    .tables
-                    .iter()
-                    .for_each(|change| apply_table_change(tables, change));
+                batch.tables.iter().for_each(|change| apply_table_change(tables, change));
             }
             // The lock is released after each batch, so that readers and the apply loop do not wait long.
             store.state.write().mark_synced(batch, store.options.tail_bytes);
@@ -138,21 +127,11 @@ impl Writer {
         let next = next.map_err(SyncError::retryable)?;
         manifest.segments.pop();
         manifest.segments.extend([full, next.open_entry()]);
-        let start = Position {
-            segment_id: next.id,
-            offset: next.len,
-        };
+        let start = Position { segment_id: next.id, offset: next.len };
         // There is a new checkpoint only after at least as many bytes of segments, so checkpoints at most
         // double the bytes written.
         let state = (self.bytes_since_checkpoint >= self.checkpoint_bytes).then_some(start);
-        self.edit(
-            store,
-            Edit {
-                manifest,
-                state,
-                dead: None,
-            },
-        )?;
+        self.edit(store, Edit { manifest, state, dead: None })?;
         store.size.fetch_add(next.len, Ordering::Relaxed);
         store.state.write().seal(next);
         Ok(())
@@ -165,31 +144,15 @@ impl Writer {
         if self.checkpoint == Some(end) {
             return Ok(());
         }
-        self.edit(
-            store,
-            Edit {
-                manifest: self.manifest.clone(),
-                state: Some(end),
-                dead: None,
-            },
-        )
+        self.edit(store, Edit { manifest: self.manifest.clone(), state: Some(end), dead: None })
     }
 
     /// Returns the names of all files of the store.
     pub fn file_names(&self) -> impl Iterator<Item = String> {
-        let Manifest {
-            segments,
-            state_checkpoint,
-            dead_checkpoint,
-            index_checkpoint,
-            ..
-        } = &self.manifest;
-        let checkpoints = [state_checkpoint, dead_checkpoint, index_checkpoint]
-            .into_iter()
-            .filter(|name| !name.is_empty());
-        let segments = segments
-            .iter()
-            .map(|entry| segment_name(entry.first_revision, entry.id));
+        let Manifest { segments, state_checkpoint, dead_checkpoint, index_checkpoint, .. } = &self.manifest;
+        let checkpoints =
+            [state_checkpoint, dead_checkpoint, index_checkpoint].into_iter().filter(|name| !name.is_empty());
+        let segments = segments.iter().map(|entry| segment_name(entry.first_revision, entry.id));
         let job = self.job.iter().map(Job::output_name);
         let index_job = self.index_job.iter().map(IndexJob::file_name);
         segments.chain(checkpoints.cloned()).chain(job).chain(index_job)
@@ -203,11 +166,7 @@ impl Writer {
     /// Writes everything that an edit needs before it takes effect. After an error the store is unchanged.
     pub fn stage(&self, store: &Store, edit: Edit) -> Result<Staged, DiskError> {
         let (disk, dir) = (&*store.disk, &store.dir);
-        let Edit {
-            mut manifest,
-            state,
-            dead,
-        } = edit;
+        let Edit { mut manifest, state, dead } = edit;
         let commit = store.state.read().synced.clone();
         let (mut new_state, mut old) = (None, vec![]);
         if manifest.index_checkpoint != self.manifest.index_checkpoint {
@@ -233,12 +192,7 @@ impl Writer {
             manifest.stage(disk, dir)
         };
         let file = write().inspect_err(|_| made.iter().for_each(|name| remove_leftover(store, name)))?;
-        Ok(Staged {
-            manifest,
-            file,
-            state: new_state,
-            old,
-        })
+        Ok(Staged { manifest, file, state: new_state, old })
     }
 
     /// Puts a staged edit into effect.
@@ -246,17 +200,10 @@ impl Writer {
         Manifest::publish(&*store.disk, &store.dir, &*staged.file).map_err(SyncError::Disk)?;
         self.manifest = staged.manifest;
         if let Some((position, bytes)) = staged.state {
-            (
-                self.checkpoint,
-                self.checkpoint_bytes,
-                self.bytes_since_checkpoint,
-            ) = (Some(position), bytes, 0);
+            (self.checkpoint, self.checkpoint_bytes, self.bytes_since_checkpoint) =
+                (Some(position), bytes, 0);
         }
-        staged
-            .old
-            .iter()
-            .filter(|name| !name.is_empty())
-            .for_each(|name| store.remove_gradually(name, None));
+        staged.old.iter().filter(|name| !name.is_empty()).for_each(|name| store.remove_gradually(name, None));
         Ok(())
     }
 }

@@ -21,12 +21,7 @@ pub(crate) struct BufferedFile<'a> {
 
 impl<'a> BufferedFile<'a> {
     pub fn new(file: &'a dyn File) -> io::Result<Self> {
-        Ok(BufferedFile {
-            file,
-            len: file.len()?,
-            buffer: Vec::new(),
-            start: 0,
-        })
+        Ok(BufferedFile { file, len: file.len()?, buffer: Vec::new(), start: 0 })
     }
 
     pub fn len(&self) -> u64 {
@@ -41,8 +36,7 @@ impl<'a> BufferedFile<'a> {
         if at < self.start || end.saturating_sub(at) < min_len.min(left) {
             let wanted = usize::try_from(min_len.max(BUFFER_BYTES).min(left));
             let wanted = wanted.map_err(|_| io::ErrorKind::OutOfMemory)?;
-            self.buffer
-                .try_reserve_exact(wanted.saturating_sub(self.buffer.len()))?;
+            self.buffer.try_reserve_exact(wanted.saturating_sub(self.buffer.len()))?;
             self.buffer.resize(wanted, 0);
             let read = self.file.read_at(&mut self.buffer, at)?;
             self.buffer.truncate(read);
@@ -85,22 +79,11 @@ mod tests {
         whole[BUFFER_BYTES as usize - 10..][..30].fill(0);
         file.write_at(&[IoSlice::new(&whole)], 0).unwrap();
         let mut buffered = BufferedFile::new(&*file).unwrap();
-        let ends = [
-            0,
-            1,
-            BUFFER_BYTES - 1,
-            BUFFER_BYTES,
-            BUFFER_BYTES + 5,
-            len - 3,
-            len,
-        ];
+        let ends = [0, 1, BUFFER_BYTES - 1, BUFFER_BYTES, BUFFER_BYTES + 5, len - 3, len];
         for at in ends {
             for min_len in [0, 1, 50, BUFFER_BYTES + 1, u64::MAX] {
                 let some = buffered.get(at, min_len).unwrap();
-                assert!(
-                    some.len() as u64 >= min_len.min(len - at),
-                    "{min_len} bytes at {at}"
-                );
+                assert!(some.len() as u64 >= min_len.min(len - at), "{min_len} bytes at {at}");
                 assert_eq!(some, &whole[at as usize..][..some.len()]);
             }
         }

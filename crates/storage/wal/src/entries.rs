@@ -14,10 +14,7 @@ pub struct DataLimit<'a> {
 }
 
 impl DataLimit<'static> {
-    pub const NONE: Self = DataLimit {
-        bytes: usize::MAX,
-        can_drop: &|_| false,
-    };
+    pub const NONE: Self = DataLimit { bytes: usize::MAX, can_drop: &|_| false };
 }
 
 pub(crate) struct Entries<'a> {
@@ -33,13 +30,7 @@ pub(crate) struct Entries<'a> {
 
 impl<'a> Entries<'a> {
     pub fn new(limit: DataLimit<'a>) -> Self {
-        Entries {
-            limit,
-            all: Vec::new(),
-            recent: 0,
-            recent_bytes: 0,
-            dropped: 0,
-        }
+        Entries { limit, all: Vec::new(), recent: 0, recent_bytes: 0, dropped: 0 }
     }
 
     pub fn len(&self) -> usize {
@@ -90,17 +81,10 @@ mod tests {
     /// Reads entries of 10 bytes with these indexes, within 25 bytes. The data of entry 2 is needed. Returns the indexes
     /// of those that have data, and the index after which all have.
     fn read(indexes: &[Index]) -> (Vec<Index>, Index) {
-        let mut entries = Entries::new(DataLimit {
-            bytes: 25,
-            can_drop: &|entry| entry.index != 2,
-        });
+        let mut entries = Entries::new(DataLimit { bytes: 25, can_drop: &|entry| entry.index != 2 });
         for &index in indexes {
             entries.truncate(index as usize - 1);
-            entries.push(Entry {
-                index,
-                data: Some(vec![7; 10].into()),
-                ..Entry::default()
-            });
+            entries.push(Entry { index, data: Some(vec![7; 10].into()), ..Entry::default() });
         }
         let (all, dropped) = entries.finish();
         let with_data = all.iter().filter(|entry| entry.data.is_some());

@@ -28,15 +28,9 @@ pub(crate) enum Kind {
 
 impl Kind {
     fn from_wire(kind: u64) -> Option<Kind> {
-        [
-            Kind::Metadata,
-            Kind::Entry,
-            Kind::HardState,
-            Kind::Checksum,
-            Kind::Snapshot,
-        ]
-        .into_iter()
-        .find(|known| *known as u64 == kind)
+        [Kind::Metadata, Kind::Entry, Kind::HardState, Kind::Checksum, Kind::Snapshot]
+            .into_iter()
+            .find(|known| *known as u64 == kind)
     }
 }
 
@@ -56,14 +50,7 @@ impl Record<'_> {
             Kind::Checksum => before,
             _ => crc32c::crc32c_append(before, self.data),
         };
-        if computed == self.crc {
-            Ok(computed)
-        } else {
-            Err(Damage::Checksum {
-                found: self.crc,
-                computed,
-            })
-        }
+        if computed == self.crc { Ok(computed) } else { Err(Damage::Checksum { found: self.crc, computed }) }
     }
 }
 
@@ -80,11 +67,7 @@ pub(crate) enum Frame<'a> {
 /// Decodes the frame at the start of `rest`, which must hold the whole frame or reach to the end of the file.
 pub(crate) fn read(rest: &[u8]) -> Frame<'_> {
     let Some((length, rest)) = rest.split_first_chunk::<LENGTH_BYTES>() else {
-        return if is_zero(rest) {
-            Frame::End
-        } else {
-            Frame::Bad(Damage::PastEnd)
-        };
+        return if is_zero(rest) { Frame::End } else { Frame::Bad(Damage::PastEnd) };
     };
     let length = u64::from_le_bytes(*length);
     if length == 0 {
@@ -133,14 +116,7 @@ pub(crate) fn starts_with_valid_record(bytes: &[u8], before: u32, is_first: bool
 /// contains this same offset.
 pub(crate) fn is_sync_mark(rest: &[u8], at: u64) -> bool {
     match read(rest) {
-        Frame::Record(
-            Record {
-                kind: Kind::Checksum,
-                data,
-                ..
-            },
-            _,
-        ) => data == sync_mark_data(at),
+        Frame::Record(Record { kind: Kind::Checksum, data, .. }, _) => data == sync_mark_data(at),
         _ => false,
     }
 }
@@ -175,11 +151,7 @@ fn parse(record: &[u8]) -> Option<Record<'_>> {
         }
     }
     let whole = fields.0.is_empty();
-    let record = Record {
-        kind: kind?,
-        crc: crc?,
-        data: data.unwrap_or_default(),
-    };
+    let record = Record { kind: kind?, crc: crc?, data: data.unwrap_or_default() };
     whole.then_some(record)
 }
 
@@ -231,9 +203,7 @@ impl Encoder {
     /// field.
     pub fn push(&mut self, kind: Kind, parts: &[&[u8]]) {
         if kind != Kind::Checksum {
-            self.crc = parts
-                .iter()
-                .fold(self.crc, |crc, part| crc32c::crc32c_append(crc, part));
+            self.crc = parts.iter().fold(self.crc, |crc, part| crc32c::crc32c_append(crc, part));
         }
         let data_len: usize = parts.iter().map(|part| part.len()).sum();
         let data_field = match parts {
@@ -242,8 +212,7 @@ impl Encoder {
         };
         let size = 2 + 1 + encoded_len_varint(self.crc.into()) + data_field;
         self.bytes.reserve(LENGTH_BYTES + size.next_multiple_of(8));
-        self.bytes
-            .extend_from_slice(&length_field(size as u64).to_le_bytes());
+        self.bytes.extend_from_slice(&length_field(size as u64).to_le_bytes());
         self.bytes.extend_from_slice(&[0x08, kind as u8, 0x10]);
         encode_varint(self.crc.into(), &mut self.bytes);
         if !parts.is_empty() {
@@ -251,8 +220,7 @@ impl Encoder {
             encode_varint(data_len as u64, &mut self.bytes);
             parts.iter().for_each(|part| self.bytes.extend_from_slice(part));
         }
-        self.bytes
-            .resize(self.bytes.len() + size.next_multiple_of(8) - size, 0);
+        self.bytes.resize(self.bytes.len() + size.next_multiple_of(8) - size, 0);
     }
 
     /// Appends a sync mark. `offset` is the position of the buffer in the file.
@@ -285,10 +253,7 @@ mod tests {
         let record = &encoder.bytes[LENGTH_BYTES..];
         assert!(starts_with_valid_record(record, 0, false));
         let cut = (0..record.len()).filter(|len| starts_with_valid_record(&record[..*len], 0, false));
-        assert!(
-            cut.min().is_none_or(|len| len > 8),
-            "kind and checksum alone are no mark"
-        );
+        assert!(cut.min().is_none_or(|len| len > 8), "kind and checksum alone are no mark");
 
         let mut encoder = Encoder::default();
         encoder.push(Kind::Checksum, &[]);
@@ -302,15 +267,8 @@ mod tests {
         for len in (0..40).chain([127, 128, 129, 16384]) {
             let (at, data) = (encoder.bytes.len(), vec![len as u8; len]);
             encoder.push(Kind::Entry, &[&data[..len / 2], &data[len / 2..]]);
-            let record = walpb::Record {
-                r#type: 2,
-                crc: encoder.crc,
-                data: Some(data.clone().into()),
-            };
-            assert_eq!(
-                encoder.bytes[at + 8..][..record.encoded_len()],
-                record.encode_to_vec()
-            );
+            let record = walpb::Record { r#type: 2, crc: encoder.crc, data: Some(data.clone().into()) };
+            assert_eq!(encoder.bytes[at + 8..][..record.encoded_len()], record.encode_to_vec());
             expect.push((Kind::Entry, data));
         }
         assert_eq!(records(&encoder.bytes), expect);
@@ -320,18 +278,12 @@ mod tests {
     fn encoder_writes_first_frame_like_etcd() {
         let mut encoder = Encoder::default();
         encoder.push(Kind::Checksum, &[]);
-        assert_eq!(
-            encoder.bytes,
-            [4, 0, 0, 0, 0, 0, 0, 0x84, 8, 4, 0x10, 0, 0, 0, 0, 0]
-        );
+        assert_eq!(encoder.bytes, [4, 0, 0, 0, 0, 0, 0, 0x84, 8, 4, 0x10, 0, 0, 0, 0, 0]);
     }
 
     #[test]
     fn sync_mark_is_valid_only_at_its_own_offset() {
-        let mut encoder = Encoder {
-            crc: 0xdead_beef,
-            ..Encoder::default()
-        };
+        let mut encoder = Encoder { crc: 0xdead_beef, ..Encoder::default() };
         encoder.push_sync_mark(0);
         encoder.push_sync_mark(0);
         let size = encoder.bytes.len() / 2;

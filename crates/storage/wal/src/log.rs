@@ -41,10 +41,7 @@ pub struct Options {
 impl Default for Options {
     /// etcd's defaults: 64 MB, 5 files.
     fn default() -> Self {
-        Options {
-            segment_bytes: 64_000_000,
-            files_max: 5,
-        }
+        Options { segment_bytes: 64_000_000, files_max: 5 }
     }
 }
 
@@ -124,10 +121,7 @@ impl Wal {
         }
         disk::create_dir(&*disk, dir)?;
         let mut wal = Wal::new(disk, dir, options, Bytes::copy_from_slice(metadata));
-        wal.begin_segment(Name {
-            sequence: 0,
-            first: 0,
-        });
+        wal.begin_segment(Name { sequence: 0, first: 0 });
         wal.save_snapshot(&walpb::Snapshot::default());
         wal.append(entries, hard_state);
         // The first segment gets its name when all of this is durable.
@@ -145,9 +139,7 @@ impl Wal {
     pub fn snapshots(disk: &dyn Disk, dir: &Path) -> Result<Vec<walpb::Snapshot>, OpenError> {
         let mut snapshots = Snapshots::default();
         let open = |_, path: &Path| disk.open(path).map_err(io_error(path));
-        read_segments(dir, &list_segments(disk, dir)?, open, |record, _| {
-            snapshots.apply(record)
-        })?;
+        read_segments(dir, &list_segments(disk, dir)?, open, |record, _| snapshots.apply(record))?;
         Ok(snapshots.usable())
     }
 
@@ -176,49 +168,31 @@ impl Wal {
         limit: DataLimit<'_>,
     ) -> Result<UnopenedWal, OpenError> {
         let names = list_segments(&*disk, dir)?;
-        let from = names
-            .iter()
-            .rposition(|name| name.first <= start.index)
-            .unwrap_or(names.len());
-        let mut segments: VecDeque<_> = names[..from]
-            .iter()
-            .map(|&name| Segment { name, file: None })
-            .collect();
+        let from = names.iter().rposition(|name| name.first <= start.index).unwrap_or(names.len());
+        let mut segments: VecDeque<_> =
+            names[..from].iter().map(|&name| Segment { name, file: None }).collect();
 
         let mut replayer = Replayer::new(start, limit);
         let lock = |name, path: &Path| {
             let file = disk.open_writable(path).map_err(io_error(path))?;
             if !file.try_lock().map_err(io_error(path))? {
-                return Err(OpenError::Locked {
-                    file: path.display().to_string(),
-                });
+                return Err(OpenError::Locked { file: path.display().to_string() });
             }
-            segments.push_back(Segment {
-                name,
-                file: Some(file.clone()),
-            });
+            segments.push_back(Segment { name, file: Some(file.clone()) });
             Ok(file)
         };
         let tail = read_segments(dir, &names[from..], lock, |record, at| replayer.apply(record, at))?;
         let Some(mut tail) = tail else {
-            return Err(OpenError::Missing {
-                dir: dir.display().to_string(),
-                index: start.index,
-            });
+            return Err(OpenError::Missing { dir: dir.display().to_string(), index: start.index });
         };
         if !replayer.found_start {
-            return Err(OpenError::NoSnapshot {
-                index: start.index,
-                term: start.term,
-            });
+            return Err(OpenError::NoSnapshot { index: start.index, term: start.term });
         }
         if let Some(orphans) = replayer.orphans {
             (tail.end.position, tail.end.torn) = (orphans.position, true);
         }
         let at = tail.end.position.at;
-        replayer
-            .check()
-            .map_err(|what| read_error(&tail.path)(ReadError::Damaged(at, what)))?;
+        replayer.check().map_err(|what| read_error(&tail.path)(ReadError::Damaged(at, what)))?;
         let last = replayer.last;
         let (replay, dropped) = replayer.finish();
         Ok(UnopenedWal {
@@ -373,10 +347,7 @@ impl Wal {
         if let Some(name) = self.next.take() {
             let (file, filled) = self.preparer.finish(&self.dir.join(name.file_name()), &buffer)?;
             self.filled = filled;
-            self.segments.push_back(Segment {
-                name,
-                file: Some(file),
-            });
+            self.segments.push_back(Segment { name, file: Some(file) });
         } else {
             let zeros = self.zeros_after(self.end + bytes);
             self.filled = self.filled.max(self.end + bytes + zeros.len() as u64);
@@ -410,10 +381,7 @@ impl Wal {
     /// The last write of a segment usually exceeds its reserved space. On a full disk that would fail, so the log moves
     /// on to the prepared segment earlier.
     fn is_segment_complete(&self) -> bool {
-        let (rest, margin) = (
-            self.rest_of_segment(),
-            self.options.segment_bytes / FULL_DISK_MARGIN_PART,
-        );
+        let (rest, margin) = (self.rest_of_segment(), self.options.segment_bytes / FULL_DISK_MARGIN_PART);
         rest == 0 || rest < margin && self.preparer.is_ready() && self.disk.free_bytes(&self.dir) < margin
     }
 
@@ -426,25 +394,15 @@ impl Wal {
     /// metadata, so its sync takes twice as long. In a segment that was not prepared, one sync does that for many blocks.
     fn zeros_after(&self, end: u64) -> &'static [u8] {
         let reserved = self.options.segment_bytes.saturating_sub(end);
-        if end > self.filled && self.preparer.needs_zeros() {
-            preparer::zeros(reserved)
-        } else {
-            &[]
-        }
+        if end > self.filled && self.preparer.needs_zeros() { preparer::zeros(reserved) } else { &[] }
     }
 
     /// Ends the last segment. The next append starts a new one.
     fn cut(&mut self) -> io::Result<()> {
         self.active().set_len(self.end)?;
         self.preparer.use_reserved(self.rest_of_segment());
-        let sequence = self
-            .segments
-            .back()
-            .map_or(0, |segment| segment.name.sequence + 1);
-        self.begin_segment(Name {
-            sequence,
-            first: self.last + 1,
-        });
+        let sequence = self.segments.back().map_or(0, |segment| segment.name.sequence + 1);
+        self.begin_segment(Name { sequence, first: self.last + 1 });
         Ok(())
     }
 
@@ -456,8 +414,7 @@ impl Wal {
         self.encoder.push(Kind::Checksum, &[]);
         self.encoder.push(Kind::Metadata, &[&self.metadata]);
         if self.hard_state != raftpb::HardState::default() {
-            self.encoder
-                .push(Kind::HardState, &[&self.hard_state.encode_to_vec()]);
+            self.encoder.push(Kind::HardState, &[&self.hard_state.encode_to_vec()]);
         }
     }
 
@@ -495,15 +452,7 @@ impl UnopenedWal {
 
     /// Cuts off a torn write at the end, and makes the rest durable.
     pub fn open(self, options: Options) -> Result<(Wal, Replay), OpenError> {
-        let UnopenedWal {
-            mut replay,
-            last,
-            disk,
-            dir,
-            segments,
-            tail,
-            ..
-        } = self;
+        let UnopenedWal { mut replay, last, disk, dir, segments, tail, .. } = self;
         // Leftovers are removed first, because the repair and the allocation may need their space.
         remove_leftovers(&*disk, &dir).map_err(io_error(&dir))?;
         replay.repaired = tail.repair(&*disk).map_err(io_error(&tail.path))?;
@@ -545,11 +494,7 @@ impl Tail {
         self.copy_to(disk, &copy).map_err(disk::error_at(&copy))?;
         let offset = self.end.position.at;
         self.file.set_len(offset)?;
-        Ok(Some(Repaired {
-            file: self.path.clone(),
-            offset,
-            copy,
-        }))
+        Ok(Some(Repaired { file: self.path.clone(), offset, copy }))
     }
 
     /// Copies the torn write to the same offset of a sparse file. A full disk is a common cause of torn writes, and
@@ -561,10 +506,7 @@ impl Tail {
         let mut at = self.end.position.at;
         while at < source.len() {
             let chunk = source.get(at, 1)?;
-            let used = chunk
-                .iter()
-                .rposition(|byte| *byte != 0)
-                .map_or(0, |last| last + 1);
+            let used = chunk.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
             if used > 0 {
                 copy.write_at(&[IoSlice::new(&chunk[..used])], at)?;
             }
@@ -616,19 +558,14 @@ fn remove_leftovers(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 }
 
 fn io_error(path: &Path) -> impl Fn(io::Error) -> OpenError {
-    move |source| OpenError::Io {
-        file: path.display().to_string(),
-        source,
-    }
+    move |source| OpenError::Io { file: path.display().to_string(), source }
 }
 
 fn read_error(path: &Path) -> impl Fn(ReadError) -> OpenError {
     move |why| match why {
         ReadError::Io(error) => io_error(path)(error),
-        ReadError::Damaged(offset, what) => OpenError::Damaged {
-            file: path.display().to_string(),
-            offset,
-            what,
-        },
+        ReadError::Damaged(offset, what) => {
+            OpenError::Damaged { file: path.display().to_string(), offset, what }
+        }
     }
 }

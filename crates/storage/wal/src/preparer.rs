@@ -151,13 +151,8 @@ impl Preparer {
         let file = self.0.disk.create(&path)?;
         // Counted first, so that the space never seems to be gone while it is being allocated.
         self.add_reserved(self.0.segment_bytes);
-        file.allocate(self.0.segment_bytes)
-            .inspect_err(|_| self.discard(&path))?;
-        Ok(Prepared {
-            path,
-            file,
-            filled: 0,
-        })
+        file.allocate(self.0.segment_bytes).inspect_err(|_| self.discard(&path))?;
+        Ok(Prepared { path, file, filled: 0 })
     }
 
     /// Writes `content` to the prepared file, or to a new one, and makes it the segment at `path`. The file
@@ -165,11 +160,7 @@ impl Preparer {
     pub(crate) fn finish(&self, path: &Path, content: &[IoSlice<'_>]) -> io::Result<(Arc<dyn File>, u64)> {
         let _turn = self.0.turn.lock();
         let ready = self.0.ready.lock().take();
-        let Prepared {
-            path: tmp,
-            file,
-            filled,
-        } = ready.map_or_else(|| self.make(), Ok)?;
+        let Prepared { path: tmp, file, filled } = ready.map_or_else(|| self.make(), Ok)?;
         if !file.try_lock()? {
             return Err(io::ErrorKind::ResourceBusy.into());
         }

@@ -110,11 +110,7 @@ impl<'a> Replayer<'a> {
     /// Adds an entry. It replaces the one at its index and all later ones.
     fn entry(&mut self, entry: raftpb::Entry, position: Position) -> Result<(), Damage> {
         let last = std::mem::replace(&mut self.last, entry.index);
-        let Some(behind) = entry
-            .index
-            .checked_sub(self.start.index)
-            .filter(|behind| *behind > 0)
-        else {
+        let Some(behind) = entry.index.checked_sub(self.start.index).filter(|behind| *behind > 0) else {
             return Ok(());
         };
         let at = usize::try_from(behind - 1).unwrap_or(usize::MAX);
@@ -156,23 +152,13 @@ impl<'a> Replayer<'a> {
     pub fn check(&self) -> Result<(), Damage> {
         let commit = self.replay.hard_state.commit;
         let last = self.entries.last().map_or(self.start.index, |entry| entry.index);
-        if commit > last {
-            Err(Damage::Commit { commit, last })
-        } else {
-            Ok(())
-        }
+        if commit > last { Err(Damage::Commit { commit, last }) } else { Ok(()) }
     }
 
     /// Returns the result, and the index after which all entries have their data.
     pub fn finish(self) -> (Replay, Index) {
         let (entries, dropped) = self.entries.finish();
-        (
-            Replay {
-                entries,
-                ..self.replay
-            },
-            dropped,
-        )
+        (Replay { entries, ..self.replay }, dropped)
     }
 }
 
@@ -202,22 +188,14 @@ impl Snapshots {
 }
 
 fn check_term(from: Term, to: Term) -> Result<(), Damage> {
-    if to < from {
-        Err(Damage::Term { from, to })
-    } else {
-        Ok(())
-    }
+    if to < from { Err(Damage::Term { from, to }) } else { Ok(()) }
 }
 
 /// Encodes the fields of an entry that precede its data and, if it has data, the tag and length of that
 /// field.
 pub(crate) fn encode_entry_head(entry: &raftpb::Entry, head: &mut Vec<u8>) {
     head.clear();
-    for (tag, value) in [
-        (0x08, entry.r#type as u64),
-        (0x10, entry.term),
-        (0x18, entry.index),
-    ] {
+    for (tag, value) in [(0x08, entry.r#type as u64), (0x10, entry.term), (0x18, entry.index)] {
         head.push(tag);
         encode_varint(value, head);
     }
@@ -250,11 +228,7 @@ fn entry(data: &[u8]) -> Result<raftpb::Entry, Damage> {
         Err(_) => false,
     };
     let plausible = content && entry.term > 0 && entry.index > 0;
-    if fields.0.is_empty() && plausible {
-        Ok(entry)
-    } else {
-        Err(Damage::Malformed)
-    }
+    if fields.0.is_empty() && plausible { Ok(entry) } else { Err(Damage::Malformed) }
 }
 
 fn hard_state(data: &[u8]) -> Result<raftpb::HardState, Damage> {
@@ -269,18 +243,13 @@ fn hard_state(data: &[u8]) -> Result<raftpb::HardState, Damage> {
         }
     }
     let plausible = state.term > 0 || state == raftpb::HardState::default();
-    if fields.0.is_empty() && plausible {
-        Ok(state)
-    } else {
-        Err(Damage::Malformed)
-    }
+    if fields.0.is_empty() && plausible { Ok(state) } else { Err(Damage::Malformed) }
 }
 
 fn snapshot(data: &[u8]) -> Result<walpb::Snapshot, Damage> {
     let mut fields = Fields(data);
-    let known = fields
-        .by_ref()
-        .all(|field| matches!(field, (1 | 2, Value::Varint(_)) | (3, Value::Bytes(_))));
+    let known =
+        fields.by_ref().all(|field| matches!(field, (1 | 2, Value::Varint(_)) | (3, Value::Bytes(_))));
     if !known || !fields.0.is_empty() || data.is_empty() {
         return Err(Damage::Malformed);
     }

@@ -34,10 +34,7 @@ impl Name {
             16 => u64::from_str_radix(hex, 16).ok(),
             _ => None,
         };
-        let name = Name {
-            sequence: number(sequence)?,
-            first: number(first)?,
-        };
+        let name = Name { sequence: number(sequence)?, first: number(first)? };
         (name.file_name() == file).then_some(name)
     }
 
@@ -122,10 +119,7 @@ pub(crate) fn read(
                     if record.kind == Kind::Checksum {
                         synced = position;
                     }
-                    position = Position {
-                        at: at + size,
-                        crc: after,
-                    };
+                    position = Position { at: at + size, crc: after };
                     continue;
                 }
                 Err(what) => Some(what),
@@ -138,11 +132,7 @@ pub(crate) fn read(
             Tail::Torn(_) if context.is_last => true,
             Tail::Torn(what) | Tail::Damaged(what) => return Err(ReadError::Damaged(at, what)),
         };
-        return Ok(End {
-            position,
-            torn,
-            synced,
-        });
+        return Ok(End { position, torn, synced });
     }
 }
 
@@ -158,9 +148,7 @@ pub(crate) fn write_again(file: &dyn File, end: End) -> io::Result<()> {
     {
         (at, crc) = (at + size, after);
     }
-    (at == end.position.at)
-        .then_some(())
-        .ok_or_else(disk::dropped_from_cache)
+    (at == end.position.at).then_some(()).ok_or_else(disk::dropped_from_cache)
 }
 
 /// Reads the frame at offset `at`, which may be past the end of the file.
@@ -178,16 +166,11 @@ fn read_header(
 ) -> Result<Position, ReadError> {
     let damaged = |at| move |what| ReadError::Damaged(at, what);
     let (checksum, at) = expect_kind(read_frame(segment, 0)?, Kind::Checksum).map_err(damaged(0))?;
-    let crc = checksum
-        .verify(previous_crc.unwrap_or(checksum.crc))
-        .map_err(damaged(0))?;
+    let crc = checksum.verify(previous_crc.unwrap_or(checksum.crc)).map_err(damaged(0))?;
     let (metadata, size) = expect_kind(read_frame(segment, at)?, Kind::Metadata).map_err(damaged(at))?;
     let after = metadata.verify(crc).map_err(damaged(at))?;
     visit(&metadata, Position { at, crc }).map_err(damaged(at))?;
-    Ok(Position {
-        at: at + size,
-        crc: after,
-    })
+    Ok(Position { at: at + size, crc: after })
 }
 
 /// Returns the record in a frame and the size of the frame in bytes, if the record is of this kind.
@@ -277,10 +260,7 @@ mod tests {
 
     #[test]
     fn segment_name_survives_format_and_parse() {
-        let name = Name {
-            sequence: 1,
-            first: 0xa2c,
-        };
+        let name = Name { sequence: 1, first: 0xa2c };
         assert_eq!(name.file_name(), "0000000000000001-0000000000000a2c.wal");
         assert_eq!(Name::parse(&name.file_name()), Some(name));
         for other in [
@@ -296,14 +276,9 @@ mod tests {
     #[test]
     fn segments_before_a_gap_are_ignored() {
         let names_of = |sequences: &[u64]| {
-            let files: Vec<_> = sequences
-                .iter()
-                .map(|&sequence| Name { sequence, first: 9 }.file_name())
-                .collect();
-            newest_segments(&files)
-                .iter()
-                .map(|name| name.sequence)
-                .collect::<Vec<_>>()
+            let files: Vec<_> =
+                sequences.iter().map(|&sequence| Name { sequence, first: 9 }.file_name()).collect();
+            newest_segments(&files).iter().map(|name| name.sequence).collect::<Vec<_>>()
         };
         assert_eq!(names_of(&[]), []);
         assert_eq!(names_of(&[7]), [7]);

@@ -37,14 +37,8 @@ impl SnapFile {
     pub fn new(snapshot: &raftpb::Snapshot) -> Self {
         let (index, term) = index_and_term(snapshot);
         let data = snapshot.encode_to_vec();
-        let file = snappb::Snapshot {
-            crc: crc32c::crc32c(&data),
-            data: Some(data.into()),
-        };
-        SnapFile {
-            name: file_name(index, term),
-            bytes: file.encode_to_vec(),
-        }
+        let file = snappb::Snapshot { crc: crc32c::crc32c(&data), data: Some(data.into()) };
+        SnapFile { name: file_name(index, term), bytes: file.encode_to_vec() }
     }
 }
 
@@ -60,10 +54,7 @@ impl SnapDir {
             let path = dir.join(file);
             disk.remove(&path).map_err(error_at(&path))?;
         }
-        Ok(SnapDir {
-            disk,
-            dir: dir.to_owned(),
-        })
+        Ok(SnapDir { disk, dir: dir.to_owned() })
     }
 
     /// Writes a snapshot and syncs it. A member can start from it once the log has a record of it, see
@@ -104,9 +95,7 @@ impl SnapDir {
             let read = || disk::read_file(&*disk.open(&path)?);
             match decode(&read().map_err(error_at(&path))?) {
                 Some(snapshot)
-                    if valid
-                        .iter()
-                        .any(|valid| (valid.index, valid.term) == index_and_term(&snapshot)) =>
+                    if valid.iter().any(|valid| (valid.index, valid.term) == index_and_term(&snapshot)) =>
                 {
                     loaded.snapshot = Some(snapshot);
                     break;
@@ -147,10 +136,7 @@ fn files(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<String>> {
 
 /// Returns index and term.
 fn index_and_term(snapshot: &raftpb::Snapshot) -> (types::Index, types::Term) {
-    snapshot
-        .metadata
-        .as_ref()
-        .map_or((0, 0), |metadata| (metadata.index, metadata.term))
+    snapshot.metadata.as_ref().map_or((0, 0), |metadata| (metadata.index, metadata.term))
 }
 
 /// The name of the file with the snapshot at this entry. Names sort by term, then index.
@@ -160,8 +146,6 @@ pub fn file_name(index: types::Index, term: types::Term) -> String {
 
 fn decode(file: &[u8]) -> Option<raftpb::Snapshot> {
     let file = snappb::Snapshot::decode(file).ok()?;
-    let data = file
-        .data
-        .filter(|data| !data.is_empty() && file.crc == crc32c::crc32c(data))?;
+    let data = file.data.filter(|data| !data.is_empty() && file.crc == crc32c::crc32c(data))?;
     raftpb::Snapshot::decode(data).ok().filter(|_| file.crc != 0)
 }

@@ -131,18 +131,11 @@ struct Search<'a, 'b> {
 
 impl<'a, 'b> Search<'a, 'b> {
     fn as_cobra(path: &'b [&'a Command], added: &'b [&'b str]) -> Self {
-        Self {
-            path,
-            added,
-            unknown_takes_value: true,
-        }
+        Self { path, added, unknown_takes_value: true }
     }
 
     fn for_switches(path: &'b [&'a Command], added: &'b [&'b str]) -> Self {
-        Self {
-            unknown_takes_value: false,
-            ..Self::as_cobra(path, added)
-        }
+        Self { unknown_takes_value: false, ..Self::as_cobra(path, added) }
     }
 
     /// The next command and its index in `words`.
@@ -175,17 +168,11 @@ impl<'a, 'b> Search<'a, 'b> {
     fn known_flags(&self) -> impl Iterator<Item = &'a Arg> {
         let (last, parents) = self.path.split_last().expect("a path begins with the tree");
         let inherited = parents.iter().flat_map(|parent| parent.get_arguments());
-        last.get_arguments()
-            .chain(inherited.filter(|arg| arg.is_global_set()))
+        last.get_arguments().chain(inherited.filter(|arg| arg.is_global_set()))
     }
 
     fn command(&self, word: &str) -> Option<&'a Command> {
-        let commands = || {
-            self.path
-                .last()
-                .into_iter()
-                .flat_map(|last| last.get_subcommands())
-        };
+        let commands = || self.path.last().into_iter().flat_map(|last| last.get_subcommands());
         let exact = commands().find(|command| command.get_name() == word);
         if exact.is_some() || !self.unknown_takes_value {
             return exact;
@@ -229,22 +216,10 @@ mod tests {
     #[test]
     fn flags_may_precede_their_command() {
         for (line, expected) in [
-            (
-                "etcdctl endpoint --cluster health",
-                "etcdctl endpoint health --cluster",
-            ),
-            (
-                "etcdctl --cluster=true endpoint health",
-                "etcdctl endpoint health --cluster=true",
-            ),
-            (
-                "etcdctl endpoint --rev 3 hashkv",
-                "etcdctl endpoint hashkv --rev 3",
-            ),
-            (
-                "etcdctl --rev 3 -w json --hex get a",
-                "etcdctl get --rev 3 -w json --hex a",
-            ),
+            ("etcdctl endpoint --cluster health", "etcdctl endpoint health --cluster"),
+            ("etcdctl --cluster=true endpoint health", "etcdctl endpoint health --cluster=true"),
+            ("etcdctl endpoint --rev 3 hashkv", "etcdctl endpoint hashkv --rev 3"),
+            ("etcdctl --rev 3 -w json --hex get a", "etcdctl get --rev 3 -w json --hex a"),
             ("etcdctl -wjson get get", "etcdctl get -wjson get"),
             ("etcdctl --write-out get get a", "etcdctl get --write-out get a"),
             ("etcdctl get -- endpoint", "etcdctl get -- endpoint"),
@@ -252,10 +227,7 @@ mod tests {
             ("etcdctl --help get", "etcdctl get --help"),
             // In the lines from here on, cobra finds no command.
             ("etcdctl --prefix get a", "etcdctl get --prefix a"),
-            (
-                "etcdctl --cluster endpoint health",
-                "etcdctl endpoint health --cluster",
-            ),
+            ("etcdctl --cluster endpoint health", "etcdctl endpoint health --cluster"),
             ("etcdctl --write-out get a", "etcdctl --write-out get a"),
             ("etcdctl gte a", "etcdctl gte a"),
             ("etcdctl", "etcdctl"),
@@ -279,12 +251,7 @@ mod tests {
 
     #[test]
     fn command_group_with_flags_alone_shows_help() {
-        for line in [
-            "etcdctl",
-            "etcdctl endpoint",
-            "etcdctl --hex endpoint --cluster",
-            "etcdctl --hex",
-        ] {
+        for line in ["etcdctl", "etcdctl endpoint", "etcdctl --hex endpoint --cluster", "etcdctl --hex"] {
             let error = matches(tree(), &[], line.split(' ').map(OsString::from)).expect_err("help");
             assert!(
                 !error.use_stderr() || error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
@@ -300,9 +267,6 @@ mod tests {
         assert_eq!(name, "get");
         assert_eq!(get.get_one::<String>("rev").map(String::as_str), Some("--hex"));
         assert_eq!(get.get_one::<bool>("prefix"), Some(&false));
-        assert_eq!(
-            matches.get_one::<String>("write-out").map(String::as_str),
-            Some("-x")
-        );
+        assert_eq!(matches.get_one::<String>("write-out").map(String::as_str), Some("-x"));
     }
 }

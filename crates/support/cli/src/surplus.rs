@@ -13,11 +13,7 @@ const ID: &str = "surplus";
 pub fn accept(command: Command, added: &[&str]) -> Command {
     if command.has_subcommands() {
         return command.mut_subcommands(|below| {
-            if added.contains(&below.get_name()) {
-                below
-            } else {
-                accept(below, &[])
-            }
+            if added.contains(&below.get_name()) { below } else { accept(below, &[]) }
         });
     }
     if command.get_positionals().next().is_some() {
@@ -33,12 +29,7 @@ pub fn warnings(mut matches: &ArgMatches) -> Vec<String> {
         matches = below;
     }
     let surplus = matches.try_get_many::<OsString>(ID).ok().flatten();
-    surplus
-        .into_iter()
-        .flatten()
-        .filter(|word| !is_blank(word))
-        .map(warning)
-        .collect()
+    surplus.into_iter().flatten().filter(|word| !is_blank(word)).map(warning).collect()
 }
 
 /// The warning for an ignored argument. It does not show just any word, which may be part of a password.

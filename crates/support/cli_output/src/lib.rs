@@ -78,10 +78,7 @@ pub fn table(header: &[&str], rows: &[Vec<String>]) -> String {
         format!("{left}{}{right}\n", lines.join(middle))
     };
     let line = |cells: Vec<String>| format!("│{}│\n", cells.join("│"));
-    let names = header
-        .iter()
-        .zip(&widths)
-        .map(|(name, width)| format!(" {name:^width$} "));
+    let names = header.iter().zip(&widths).map(|(name, width)| format!(" {name:^width$} "));
     let mut out = border("┌", "┬", "┐") + &line(names.collect());
     if !rows.is_empty() {
         out += &border("├", "┼", "┤");

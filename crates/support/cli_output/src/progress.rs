@@ -114,9 +114,7 @@ impl Steps {
     pub fn update(&mut self, name: &str, done: u64, total: u64) {
         // The old bar is removed before the new one is drawn.
         self.current.take_if(|current| current.name != name);
-        let current = self
-            .current
-            .get_or_insert_with(|| Progress::new(name, Unit::Bytes, total));
+        let current = self.current.get_or_insert_with(|| Progress::new(name, Unit::Bytes, total));
         current.update(done, Some(total));
     }
 }
@@ -167,16 +165,10 @@ mod tests {
         let after = Duration::from_secs(10);
         assert_eq!(progress.line(after), "compacting: 10s");
         progress.update(1000, Some(5000));
-        assert_eq!(
-            progress.line(after),
-            "compacting: 1000 keys of 5000 keys (20%), 40s left"
-        );
+        assert_eq!(progress.line(after), "compacting: 1000 keys of 5000 keys (20%), 40s left");
         let mut progress = Progress::new("defragmenting here:2379", Unit::Bytes, 4_000_000);
         progress.set_done(1_000_000);
-        assert_eq!(
-            progress.line(after),
-            "defragmenting here:2379: 1.0 MB of 4.0 MB (25%), 30s left"
-        );
+        assert_eq!(progress.line(after), "defragmenting here:2379: 1.0 MB of 4.0 MB (25%), 30s left");
     }
 
     #[test]
@@ -186,14 +178,8 @@ mod tests {
             steps.update(name, done, 80_000_000);
             steps.current.as_ref().unwrap().line(Duration::from_secs(seconds))
         };
-        assert_eq!(
-            line("reading", 20_000_000, 10),
-            "reading: 20 MB of 80 MB (25%), 30s left"
-        );
-        assert_eq!(
-            line("reading", 90_000_000, 9),
-            "reading: 90 MB of 80 MB (100%), 0s left"
-        );
+        assert_eq!(line("reading", 20_000_000, 10), "reading: 20 MB of 80 MB (25%), 30s left");
+        assert_eq!(line("reading", 90_000_000, 9), "reading: 90 MB of 80 MB (100%), 0s left");
         assert_eq!(line("writing", 0, 1), "writing: 0 B of 80 MB (0%)");
     }
 }

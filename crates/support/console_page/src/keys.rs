@@ -67,19 +67,11 @@ struct Change {
 
 impl Changes {
     pub fn up_to(revision: i64) -> Self {
-        Changes {
-            changes: VecDeque::new(),
-            revision,
-            is_partial: false,
-        }
+        Changes { changes: VecDeque::new(), revision, is_partial: false }
     }
 
     pub fn add(&mut self, key: &[u8], revision: i64, is_deletion: bool) {
-        let change = Change {
-            key: base64(key),
-            revision,
-            is_deletion,
-        };
+        let change = Change { key: base64(key), revision, is_deletion };
         let at = self.changes.partition_point(|known| known.revision <= revision);
         self.changes.insert(at, change);
         if self.changes.len() > CHANGES_MAX {
@@ -114,16 +106,11 @@ pub fn guarded_write(key: Vec<u8>, seen_revision: i64, value: Option<Bytes>) -> 
             ignore_lease: seen_revision != 0,
             ..PutRequest::default()
         }),
-        None => Operation::RequestDeleteRange(DeleteRangeRequest {
-            key,
-            ..DeleteRangeRequest::default()
-        }),
+        None => Operation::RequestDeleteRange(DeleteRangeRequest { key, ..DeleteRangeRequest::default() }),
     };
     TxnRequest {
         compare: vec![unchanged],
-        success: vec![RequestOp {
-            request: Some(operation),
-        }],
+        success: vec![RequestOp { request: Some(operation) }],
         failure: Vec::new(),
     }
 }

@@ -101,10 +101,7 @@ impl Listing {
     fn add_if_found(&mut self, key: &[u8]) {
         let mut parts = key.windows(self.search.len());
         if parts.any(|part| part.eq_ignore_ascii_case(&self.search)) {
-            self.entries.push(Entry {
-                name: base64(key),
-                is_directory: false,
-            });
+            self.entries.push(Entry { name: base64(key), is_directory: false });
         }
         self.searched_keys += 1;
         self.from = [key, &[0]].concat();
@@ -114,10 +111,8 @@ impl Listing {
         // A slash at the beginning of a key belongs to the name of the first directory.
         let begin = self.prefix.len().max(usize::from(key.starts_with(b"/")));
         let slash = (begin..key.len()).find(|at| key[*at] == b'/');
-        self.entries.push(Entry {
-            name: base64(slash.map_or(key, |at| &key[..=at])),
-            is_directory: slash.is_some(),
-        });
+        self.entries
+            .push(Entry { name: base64(slash.map_or(key, |at| &key[..=at])), is_directory: slash.is_some() });
         self.from = match slash {
             // The first key after those that begin with `a/` is `a0`.
             Some(at) => [&key[..at], b"0"].concat(),
@@ -126,12 +121,7 @@ impl Listing {
     }
 
     pub fn into_page(self, count: i64, revision: i64) -> Page {
-        Page {
-            next: self.is_full.then(|| base64(&self.from)),
-            entries: self.entries,
-            count,
-            revision,
-        }
+        Page { next: self.is_full.then(|| base64(&self.from)), entries: self.entries, count, revision }
     }
 }
 
@@ -145,16 +135,12 @@ pub fn ranges_under(prefix: &[u8], ranges: &[KeyRange]) -> Vec<KeyRange> {
         // No key is empty.
         let start = range.start().max(prefix).max(&[0][..]).to_vec();
         let end = end_of(range).into_iter().chain(prefix_end.clone()).min();
-        end.as_ref()
-            .is_none_or(|end| start < *end)
-            .then_some((start, end))
+        end.as_ref().is_none_or(|end| start < *end).then_some((start, end))
     };
     let mut parts: Vec<_> = ranges.iter().filter_map(part).collect();
     parts.sort_unstable();
     parts.dedup_by(|(start, end), (_, earlier_end)| {
-        let overlaps = earlier_end
-            .as_ref()
-            .is_none_or(|earlier_end| *start <= *earlier_end);
+        let overlaps = earlier_end.as_ref().is_none_or(|earlier_end| *start <= *earlier_end);
         if overlaps {
             let ends = earlier_end.take().zip(end.take());
             *earlier_end = ends.map(|(first, second)| first.max(second));
@@ -234,19 +220,11 @@ mod tests {
 
     #[test]
     fn listing_shows_only_readable_keys_and_each_once() {
-        let readable = [
-            range("app/y", ""),
-            range("/a/2", "/c"),
-            range("/a/", "/a0"),
-            range("z", "a"),
-        ];
+        let readable = [range("app/y", ""), range("/a/2", "/c"), range("/a/", "/a0"), range("z", "a")];
         assert_eq!(pages(&KEYS, &readable, "", "", 3).concat(), ["/a/", "/b", "app/"]);
         assert_eq!(pages(&KEYS, &readable, "app/", "", 3).concat(), ["app/y"]);
         assert_eq!(pages(&KEYS, &readable, "", "P", 3).concat(), ["app/y"]);
-        assert_eq!(
-            ranges_under(b"", &readable),
-            [range("/a/", "/c"), range("app/y", "")]
-        );
+        assert_eq!(ranges_under(b"", &readable), [range("/a/", "/c"), range("app/y", "")]);
     }
 
     #[test]
@@ -254,9 +232,7 @@ mod tests {
         let search = |keys: &[&str], prefix, text| pages(keys, &[KeyRange::All], prefix, text, 50_000);
         assert_eq!(search(&KEYS, "", "shop"), [["app/x/Shop", "shop"]]);
         assert_eq!(search(&KEYS, "app/", "shop"), [["app/x/Shop"]]);
-        let names: Vec<_> = (0..=SEARCHED_KEYS_MAX)
-            .map(|number| format!("k/{number:06}"))
-            .collect();
+        let names: Vec<_> = (0..=SEARCHED_KEYS_MAX).map(|number| format!("k/{number:06}")).collect();
         let keys: Vec<_> = names.iter().map(String::as_str).collect();
         assert_eq!(search(&keys, "k/", "/100000"), [vec![], vec!["k/100000"]]);
         let lengths = |pages: Vec<Vec<String>>| Vec::from_iter(pages.iter().map(Vec::len));

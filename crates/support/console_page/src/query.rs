@@ -21,9 +21,7 @@ impl Query {
 
     /// Decodes a parameter in Base64.
     pub fn bytes(&self, name: &str) -> Result<Vec<u8>, ErrorKind> {
-        STANDARD
-            .decode(self.text(name))
-            .map_err(|_| ErrorKind::KeyNotFound)
+        STANDARD.decode(self.text(name)).map_err(|_| ErrorKind::KeyNotFound)
     }
 
     /// 0 if the parameter is missing.

@@ -20,27 +20,17 @@ type ReadFile<'a> = &'a dyn Fn(&Path) -> Option<String>;
 fn limit(read: ReadFile<'_>) -> Option<u64> {
     let group = Group::find(read)?;
     let number = |text: &str| text.trim().parse::<u64>().ok();
-    let visible = group
-        .directory
-        .ancestors()
-        .take_while(|path| path.starts_with(&group.mount_point));
-    let files: &[&str] = if group.is_version_1 {
-        &["memory.limit_in_bytes"]
-    } else {
-        &["memory.max", "memory.high"]
-    };
+    let visible = group.directory.ancestors().take_while(|path| path.starts_with(&group.mount_point));
+    let files: &[&str] =
+        if group.is_version_1 { &["memory.limit_in_bytes"] } else { &["memory.max", "memory.high"] };
     let limits = visible
         .flat_map(|directory| files.iter().map(|file| directory.join(file)))
         .filter_map(|path| number(&read(&path)?));
     // Version 1 also reports the limit of groups above the mount point.
     let statistics = read(&group.directory.join("memory.stat")).unwrap_or_default();
-    let inherited = statistics
-        .lines()
-        .find_map(|line| number(line.strip_prefix("hierarchical_memory_limit ")?));
-    limits
-        .chain(inherited)
-        .filter(|bytes| (1..UNLIMITED_MIN).contains(bytes))
-        .min()
+    let inherited =
+        statistics.lines().find_map(|line| number(line.strip_prefix("hierarchical_memory_limit ")?));
+    limits.chain(inherited).filter(|bytes| (1..UNLIMITED_MIN).contains(bytes)).min()
 }
 
 struct Group {
@@ -54,11 +44,7 @@ impl Group {
         let groups = read(Path::new("/proc/self/cgroup"))?;
         let has_memory = |list: &str| list.split(',').any(|name| name == "memory");
         // A line is `NUMBER:CONTROLLERS:PATH`. Version 2 lists no controllers.
-        let lines = || {
-            groups
-                .lines()
-                .filter_map(|line| line.split_once(':')?.1.split_once(':'))
-        };
+        let lines = || groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
         let version_1 = lines().find(|(controllers, _)| has_memory(controllers));
         let (_, path) = version_1.or_else(|| lines().find(|(controllers, _)| controllers.is_empty()))?;
         let (is_version_1, path) = (version_1.is_some(), Path::new(path));
@@ -103,9 +89,7 @@ mod tests {
             "/proc/self/cgroup" => Some(groups.to_owned()),
             "/proc/self/mountinfo" => Some(mounts.to_owned()),
             _ => {
-                let file = files
-                    .iter()
-                    .find(|(name, _)| Path::new("/sys/fs/cgroup").join(name) == path);
+                let file = files.iter().find(|(name, _)| Path::new("/sys/fs/cgroup").join(name) == path);
                 file.map(|(_, text)| (*text).to_owned())
             }
         })
@@ -113,11 +97,8 @@ mod tests {
 
     #[test]
     fn cgroup_limit_is_the_lowest_of_nested_groups() {
-        let files = [
-            ("pods/memory.max", "900\n"),
-            ("pods/a/memory.max", "500\n"),
-            ("pods/a/b/memory.max", "max\n"),
-        ];
+        let files =
+            [("pods/memory.max", "900\n"), ("pods/a/memory.max", "500\n"), ("pods/a/b/memory.max", "max\n")];
         assert_eq!(limit_of("0::/pods/a/b\n", VERSION_2, &files), Some(500));
         assert_eq!(limit_of("0::/pods/c\n", VERSION_2, &files), Some(900));
         assert_eq!(limit_of("0::/other\n", VERSION_2, &files), None);

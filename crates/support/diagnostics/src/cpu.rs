@@ -80,10 +80,7 @@ impl Tables {
     }
 
     fn kind(&mut self, r#type: &str, unit: &str) -> ValueType {
-        ValueType {
-            r#type: self.text(r#type),
-            unit: self.text(unit),
-        }
+        ValueType { r#type: self.text(r#type), unit: self.text(unit) }
     }
 
     fn function(&mut self, name: &str, file: &str) -> u64 {
@@ -91,12 +88,7 @@ impl Tables {
         let next = self.functions.len() as u64 + 1;
         let id = *self.functions.entry((name, filename)).or_insert(next);
         if id == next {
-            self.profile.function.push(Function {
-                id,
-                name,
-                system_name: name,
-                filename,
-            });
+            self.profile.function.push(Function { id, name, system_name: name, filename });
         }
         id
     }
@@ -108,11 +100,7 @@ impl Tables {
         let next = self.locations.len() as u64 + 1;
         let id = *self.locations.entry((function_id, line)).or_insert(next);
         if id == next {
-            self.profile.location.push(Location {
-                id,
-                address: 0,
-                line: vec![Line { function_id, line }],
-            });
+            self.profile.location.push(Location { id, address: 0, line: vec![Line { function_id, line }] });
         }
         id
     }
@@ -124,21 +112,13 @@ fn encode(report: &Report) -> Profile {
     let (samples, cpu) = (tables.kind("samples", "count"), tables.kind("cpu", "nanoseconds"));
     let thread = tables.text("thread");
     for (frames, count) in &report.data {
-        let location_id = frames
-            .frames
-            .iter()
-            .flatten()
-            .map(|symbol| tables.location(symbol))
-            .collect();
+        let location_id = frames.frames.iter().flatten().map(|symbol| tables.location(symbol)).collect();
         let name = tables.text(&frames.thread_name);
         let count = *count as i64;
         tables.profile.sample.push(Sample {
             location_id,
             value: vec![count, count * PERIOD_NANOS],
-            label: vec![Label {
-                key: thread,
-                str: name,
-            }],
+            label: vec![Label { key: thread, str: name }],
         });
     }
     let began = report.timing.start_time.duration_since(UNIX_EPOCH);
@@ -172,44 +152,29 @@ mod tests {
         let over = std::sync::Arc::new(AtomicBool::new(false));
         let busy = {
             let over = over.clone();
-            std::thread::Builder::new()
-                .name("busy".into())
-                .spawn(move || a_busy_loop(&over))
-                .unwrap()
+            std::thread::Builder::new().name("busy".into()).spawn(move || a_busy_loop(&over)).unwrap()
         };
         let (first, second) = tokio::join!(cpu(Duration::from_secs(1)), cpu(Duration::from_millis(1)));
         over.store(true, Ordering::Relaxed);
         busy.join().unwrap();
-        assert!(matches!(
-            second,
-            Err(ProfileError::Profiler(::pprof::Error::Running))
-        ));
+        assert!(matches!(second, Err(ProfileError::Profiler(::pprof::Error::Running))));
 
         let profile = Profile::decode(&*first.unwrap()).unwrap();
         let text = |at: i64| profile.string_table[at as usize].as_str();
         assert_eq!(text(0), "");
-        let kinds: Vec<_> = profile
-            .sample_type
-            .iter()
-            .map(|kind| (text(kind.r#type), text(kind.unit)))
-            .collect();
+        let kinds: Vec<_> =
+            profile.sample_type.iter().map(|kind| (text(kind.r#type), text(kind.unit))).collect();
         assert_eq!(kinds, [("samples", "count"), ("cpu", "nanoseconds")]);
         let function = |id: u64| &profile.function[id as usize - 1];
         let of_loop = |sample: &&Sample| {
             sample.location_id.iter().any(|id| {
                 let location = &profile.location[*id as usize - 1];
                 assert_eq!(location.id, *id);
-                location
-                    .line
-                    .iter()
-                    .any(|line| text(function(line.function_id).name).contains("a_busy_loop"))
+                location.line.iter().any(|line| text(function(line.function_id).name).contains("a_busy_loop"))
             })
         };
         let sample = profile.sample.iter().find(of_loop).expect("the loop was seen");
         assert_eq!(sample.value[1], sample.value[0] * profile.period);
-        assert_eq!(
-            (text(sample.label[0].key), text(sample.label[0].str)),
-            ("thread", "busy")
-        );
+        assert_eq!((text(sample.label[0].key), text(sample.label[0].str)), ("thread", "busy"));
     }
 }

@@ -17,15 +17,7 @@ const PROFILE_DEFAULT: Duration = Duration::from_secs(30);
 const PROFILE_MAX: Duration = Duration::from_secs(600);
 
 /// Profiles of Go's runtime, which do not exist here.
-const GO_PROFILES: [&str; 7] = [
-    "allocs",
-    "block",
-    "goroutine",
-    "heap",
-    "mutex",
-    "threadcreate",
-    "trace",
-];
+const GO_PROFILES: [&str; 7] = ["allocs", "block", "goroutine", "heap", "mutex", "threadcreate", "trace"];
 
 /// The response to GET for the page with this name under `/debug/pprof/`.
 pub async fn page(name: &str, query: &str) -> Page {
@@ -42,16 +34,14 @@ pub async fn page(name: &str, query: &str) -> Page {
 fn typed(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Page {
     let mut page = Response::new(body.into());
     *page.status_mut() = status;
-    page.headers_mut()
-        .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    page.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     page
 }
 
 /// A plain text that browsers do not interpret as anything else.
 fn text(status: StatusCode, body: impl Into<Bytes>) -> Page {
     let mut page = typed(status, "text/plain; charset=utf-8", body);
-    page.headers_mut()
-        .insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    page.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     page
 }
 
@@ -110,10 +100,7 @@ fn seconds(query: &str) -> Duration {
     let seconds = form_urlencoded::parse(query.as_bytes())
         .find(|(name, _)| name == "seconds")
         .and_then(|(_, value)| value.parse().ok());
-    seconds
-        .filter(|seconds| *seconds > 0)
-        .map_or(PROFILE_DEFAULT, Duration::from_secs)
-        .min(PROFILE_MAX)
+    seconds.filter(|seconds| *seconds > 0).map_or(PROFILE_DEFAULT, Duration::from_secs).min(PROFILE_MAX)
 }
 
 #[cfg(test)]

@@ -15,52 +15,26 @@ pub struct Metric {
 
 /// Name, kind and help text of each metric.
 const METRICS: [(&str, &str, &str); 11] = [
-    (
-        "os_fd_limit",
-        "gauge",
-        "The most files this process may have open.",
-    ),
+    ("os_fd_limit", "gauge", "The most files this process may have open."),
     ("os_fd_used", "gauge", "Files this process has open."),
-    (
-        "process_cpu_seconds_total",
-        "counter",
-        "CPU time in user and system mode.",
-    ),
-    (
-        "process_max_fds",
-        "gauge",
-        "The most files this process may have open.",
-    ),
+    ("process_cpu_seconds_total", "counter", "CPU time in user and system mode."),
+    ("process_max_fds", "gauge", "The most files this process may have open."),
     (
         "process_network_receive_bytes_total",
         "counter",
         "Bytes received by this process's network interfaces.",
     ),
-    (
-        "process_network_transmit_bytes_total",
-        "counter",
-        "Bytes sent by this process's network interfaces.",
-    ),
+    ("process_network_transmit_bytes_total", "counter", "Bytes sent by this process's network interfaces."),
     ("process_open_fds", "gauge", "Files this process has open."),
     ("process_resident_memory_bytes", "gauge", "Memory that is in RAM."),
-    (
-        "process_start_time_seconds",
-        "gauge",
-        "Start of this process, in Unix time.",
-    ),
+    ("process_start_time_seconds", "gauge", "Start of this process, in Unix time."),
     ("process_virtual_memory_bytes", "gauge", "Address space in use."),
-    (
-        "process_virtual_memory_max_bytes",
-        "gauge",
-        "The most address space there may be.",
-    ),
+    ("process_virtual_memory_max_bytes", "gauge", "The most address space there may be."),
 ];
 
 /// All metrics.
 pub fn metrics() -> impl Iterator<Item = Metric> {
-    METRICS
-        .into_iter()
-        .map(|(name, kind, help)| Metric { name, kind, help })
+    METRICS.into_iter().map(|(name, kind, help)| Metric { name, kind, help })
 }
 
 /// The current values. Metrics that can't be read are left out.
@@ -118,31 +92,19 @@ struct Stat {
 impl Stat {
     fn read() -> Option<Self> {
         let boot_secs = fs::read_to_string("/proc/stat").ok()?;
-        let boot_secs = boot_secs
-            .lines()
-            .find_map(|line| line.strip_prefix("btime "))?
-            .trim()
-            .parse()
-            .ok()?;
+        let boot_secs =
+            boot_secs.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()?;
         let ticks = rustix::param::clock_ticks_per_second() as f64;
         let page = rustix::param::page_size() as f64;
-        Stat::parse(
-            &fs::read_to_string("/proc/self/stat").ok()?,
-            ticks,
-            page,
-            boot_secs,
-        )
+        Stat::parse(&fs::read_to_string("/proc/self/stat").ok()?, ticks, page, boot_secs)
     }
 
     fn parse(stat: &str, ticks: f64, page: f64, boot_secs: f64) -> Option<Self> {
         // The name of the binary may contain spaces and parentheses. The other fields follow the last
         // parenthesis.
         let (_, rest) = stat.rsplit_once(')')?;
-        let fields: Vec<f64> = rest
-            .split_whitespace()
-            .skip(1)
-            .map_while(|field| field.parse().ok())
-            .collect();
+        let fields: Vec<f64> =
+            rest.split_whitespace().skip(1).map_while(|field| field.parse().ok()).collect();
         // The manual page counts fields from 1, and the first one in this list is number 4.
         let field = |number: usize| fields.get(number - 4).copied();
         Some(Stat {
@@ -166,10 +128,7 @@ fn sum_interfaces(table: &str) -> (f64, f64) {
         let Some((name, columns)) = line.split_once(':') else {
             continue;
         };
-        let columns: Vec<f64> = columns
-            .split_whitespace()
-            .map_while(|column| column.parse().ok())
-            .collect();
+        let columns: Vec<f64> = columns.split_whitespace().map_while(|column| column.parse().ok()).collect();
         if let (true, Some(received), Some(sent)) = (name.trim() != "lo", columns.first(), columns.get(8)) {
             sums.0 += received;
             sums.1 += sent;

@@ -29,11 +29,7 @@ pub fn masked(name: &str, value: &str) -> String {
 pub fn file_name_without_key<'a>(flag: &str, value: &'a str) -> &'a str {
     let names_file = flag.ends_with("file") || flag.ends_with("key");
     let is_key = || has_secret_key(value) || is_encoded(value) && !std::path::Path::new(value).exists();
-    if names_file && is_key() {
-        KEY_AS_FILE
-    } else {
-        value
-    }
+    if names_file && is_key() { KEY_AS_FILE } else { value }
 }
 
 /// Whether a text has a secret key of the archive or of TLS.
@@ -95,26 +91,17 @@ mod tests {
             ("--endpoints=http://u:five@h:1", "--endpoints=http://h:1"),
             ("--endpoints", "--endpoints"),
             ("u:six@h:1,h:2", "h:1,h:2"),
-            (
-                "--advertise-client-urls=http://u:seven@h:1",
-                "--advertise-client-urls=http://h:1",
-            ),
+            ("--advertise-client-urls=http://u:seven@h:1", "--advertise-client-urls=http://h:1"),
             ("--archive-url=az://c?sig=eight", "--archive-url=***"),
             ("--archive-key-file=#\nAGE-SECRET-KEY-1", "--archive-key-file=***"),
             ("age-secret-key-1", "***"),
             ("--key-file=-----BEGIN EC PRIVATE KEY-----", "--key-file=***"),
-            (
-                "--archive-key-file=QUdFLVNFQ1JFVC1LRVktMVFRUVFRUVFRUVFRUVFRUVFRUVFR",
-                "--archive-key-file=***",
-            ),
+            ("--archive-key-file=QUdFLVNFQ1JFVC1LRVktMVFRUVFRUVFRUVFRUVFRUVFRUVFR", "--archive-key-file=***"),
             ("--pre-vote", "--pre-vote"),
             ("--name=a:b", "--name=a:b"),
             ("--name", "--name"),
             ("a:b", "a:b"),
-            (
-                "--listen-client-urls=http://u:five@a:1",
-                "--listen-client-urls=http://a:1",
-            ),
+            ("--listen-client-urls=http://u:five@a:1", "--listen-client-urls=http://a:1"),
         ];
         let shown = command_line(line.map(|(argument, _)| argument.to_owned()));
         assert_eq!(shown, line.map(|(_, shown)| shown));

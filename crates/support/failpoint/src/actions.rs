@@ -48,11 +48,7 @@ impl Actions {
                 format!("failpoint: could not parse terms: {term:?} is not like 2*sleep(\"1s\"), panic or return(\"error\")")
             })
         });
-        Ok(Self {
-            text: text.to_owned(),
-            terms: terms.collect::<Result<_, _>>()?,
-            executed: 0,
-        })
+        Ok(Self { text: text.to_owned(), terms: terms.collect::<Result<_, _>>()?, executed: 0 })
     }
 
     /// The text that was parsed.
@@ -99,10 +95,7 @@ fn parse_term(text: &str) -> Option<Term> {
         Some((action, value)) => (action, value.strip_suffix(')')?),
         None => (rest, ""),
     };
-    let value = value
-        .strip_prefix('"')
-        .and_then(|value| value.strip_suffix('"'))
-        .unwrap_or(value);
+    let value = value.strip_prefix('"').and_then(|value| value.strip_suffix('"')).unwrap_or(value);
     let action = match action {
         "off" => Action::Off,
         "return" => Action::Return(value.to_owned()),
@@ -115,11 +108,7 @@ fn parse_term(text: &str) -> Option<Term> {
         "print" => Action::Print,
         _ => return None,
     };
-    Some(Term {
-        left,
-        probability,
-        action,
-    })
+    Some(Term { left, probability, action })
 }
 
 #[cfg(test)]
@@ -139,16 +128,7 @@ mod tests {
         ] {
             assert_eq!(Actions::parse(text).unwrap().next(|| 0.5), Some(action), "{text}");
         }
-        for text in [
-            "",
-            "pause",
-            "sleep",
-            "sleep(soon)",
-            "2panic",
-            "panic->",
-            "x*panic",
-            "sleep(1",
-        ] {
+        for text in ["", "pause", "sleep", "sleep(soon)", "2panic", "panic->", "x*panic", "sleep(1"] {
             assert!(Actions::parse(text).is_err(), "{text}");
         }
     }

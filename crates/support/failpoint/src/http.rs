@@ -17,9 +17,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Listens on this address, and serves requests on a separate thread.
 pub fn serve(address: &str) -> Result<(), String> {
-    let at: SocketAddr = address
-        .parse()
-        .map_err(|_| format!("GOFAIL_HTTP={address}: expected an IP address with a port"))?;
+    let at: SocketAddr =
+        address.parse().map_err(|_| format!("GOFAIL_HTTP={address}: expected an IP address with a port"))?;
     let listener = TcpListener::bind(at).map_err(|error| format!("GOFAIL_HTTP={address}: {error}"))?;
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
@@ -37,11 +36,7 @@ fn serve_request(mut stream: TcpStream) -> std::io::Result<()> {
     };
     let _answering = lock(&SERVING);
     let (status, text) = respond(&method, &path, &body);
-    write!(
-        stream,
-        "HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{text}",
-        text.len()
-    )?;
+    write!(stream, "HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{text}", text.len())?;
     stream.flush()
 }
 
@@ -83,10 +78,7 @@ fn respond(method: &str, path: &str, body: &str) -> (&'static str, String) {
     match method {
         "GET" if name.is_empty() => (
             "200 OK",
-            NAMES
-                .iter()
-                .map(|name| format!("{name}={}\n", status(name).unwrap_or_default().0))
-                .collect(),
+            NAMES.iter().map(|name| format!("{name}={}\n", status(name).unwrap_or_default().0)).collect(),
         ),
         "GET" => {
             let (name, is_count) = match name.strip_suffix("/count") {
@@ -100,11 +92,7 @@ fn respond(method: &str, path: &str, body: &str) -> (&'static str, String) {
             }
         }
         "PUT" => {
-            let done = if name.eq_ignore_ascii_case("failpoints") {
-                set_all(body)
-            } else {
-                set(name, body)
-            };
+            let done = if name.eq_ignore_ascii_case("failpoints") { set_all(body) } else { set(name, body) };
             match done {
                 Ok(()) => ("204 No Content", String::new()),
                 Err(error) => (BAD, format!("fail to set failpoint: {error}\n")),
@@ -135,10 +123,7 @@ mod tests {
         assert_eq!(respond("DELETE", &name, "").0, "400 Bad Request");
         assert_eq!(respond("GET", "/unheardOf", "").0, "404 Not Found");
         assert_eq!(respond("PUT", &name, "explode").0, "400 Bad Request");
-        assert_eq!(
-            respond("PUT", "/failpoints", "beforeCommit=off;bad").0,
-            "400 Bad Request"
-        );
+        assert_eq!(respond("PUT", "/failpoints", "beforeCommit=off;bad").0, "400 Bad Request");
         assert_eq!(respond("POST", &name, "").0, "405 Method Not Allowed");
     }
 }

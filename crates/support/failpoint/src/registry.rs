@@ -35,9 +35,7 @@ pub fn set(name: &str, text: &str) -> Result<(), String> {
 /// Sets several failpoints: `name=terms;name=terms`.
 pub fn set_all(settings: &str) -> Result<(), String> {
     for setting in settings.split(';').filter(|setting| !setting.is_empty()) {
-        let (name, text) = setting
-            .split_once('=')
-            .ok_or_else(|| format!("bad failpoint {setting:?}"))?;
+        let (name, text) = setting.split_once('=').ok_or_else(|| format!("bad failpoint {setting:?}"))?;
         set(name, text).map_err(|error| format!("{name}: {error}"))?;
     }
     Ok(())
@@ -55,9 +53,7 @@ pub fn clear(name: &str) -> Result<(), String> {
 pub fn status(name: &str) -> Result<(String, u64), String> {
     let name = known(name)?;
     let actions = lock(&ACTIONS);
-    Ok(actions
-        .get(name)
-        .map_or_else(Default::default, |set| (set.text().to_owned(), set.executed())))
+    Ok(actions.get(name).map_or_else(Default::default, |set| (set.text().to_owned(), set.executed())))
 }
 
 /// The action that a failpoint has to carry out now.

@@ -26,44 +26,22 @@ pub fn with_status_of(earlier: &[u8], present: &[u8]) -> Option<Vec<u8>> {
     let status = now.get("status").filter(|it| **it != before["status"])?;
     let stored = || decode(&envelope(present)?)?.take_field_by_name("status");
     let value = set(earlier, &["status"], status.clone(), stored())?;
-    let Some(next) = now["metadata"]["generation"]
-        .as_i64()
-        .map(|it| it.saturating_add(1))
-    else {
+    let Some(next) = now["metadata"]["generation"].as_i64().map(|it| it.saturating_add(1)) else {
         return Some(value);
     };
-    set(
-        &value,
-        &["metadata", "generation"],
-        next.into(),
-        Some(Field::I64(next)),
-    )
+    set(&value, &["metadata", "generation"], next.into(), Some(Field::I64(next)))
 }
 
 pub fn without_owners(value: &[u8]) -> Option<Vec<u8>> {
     let none = Field::List(Vec::new());
-    set(
-        value,
-        &["metadata", "ownerReferences"],
-        Value::Array(Vec::new()),
-        Some(none),
-    )
+    set(value, &["metadata", "ownerReferences"], Value::Array(Vec::new()), Some(none))
 }
 
 /// Makes a CronJob skip the runs that were due before a time, in seconds since 1970.
 pub fn scheduled_until(value: &[u8], secs: i64) -> Option<Vec<u8>> {
     let path = ["status", "lastScheduleTime", "seconds"];
-    let path = if envelope(value).is_some() {
-        &path[..]
-    } else {
-        &path[..2]
-    };
-    set(
-        value,
-        path,
-        Timestamp::from_second(secs).ok()?.to_string().into(),
-        Some(Field::I64(secs)),
-    )
+    let path = if envelope(value).is_some() { &path[..] } else { &path[..2] };
+    set(value, path, Timestamp::from_second(secs).ok()?.to_string().into(), Some(Field::I64(secs)))
 }
 
 /// Sets a field to `json` or to `protobuf`, whichever is the encoding of the object.

@@ -49,15 +49,10 @@ pub(crate) fn decode(unknown: &Unknown) -> Option<DynamicMessage> {
 
 fn named(message: &DynamicMessage) -> Map<String, Value> {
     let mut unknown = Vec::new();
-    message
-        .unknown_fields()
-        .for_each(|field| field.encode(&mut unknown));
+    message.unknown_fields().for_each(|field| field.encode(&mut unknown));
     let mut object = numbered(&unknown, 0).unwrap_or_default();
     for (field, value) in message.fields() {
-        let (name, option) = field
-            .json_name()
-            .split_once(',')
-            .unwrap_or((field.json_name(), ""));
+        let (name, option) = field.json_name().split_once(',').unwrap_or((field.json_name(), ""));
         match (option, convert(value)) {
             ("inline", Value::Object(inner)) => object.extend(inner),
             (_, Value::Null) => {}
@@ -81,10 +76,9 @@ fn convert(value: &prost_reflect::Value) -> Value {
         Stored::String(value) => value.as_str().into(),
         Stored::Bytes(value) => STANDARD.encode(value).into(),
         Stored::List(values) => values.iter().map(convert).collect(),
-        Stored::Map(entries) => entries
-            .iter()
-            .map(|(name, value)| (name.as_str().unwrap_or_default(), convert(value)))
-            .collect(),
+        Stored::Map(entries) => {
+            entries.iter().map(|(name, value)| (name.as_str().unwrap_or_default(), convert(value))).collect()
+        }
         Stored::Message(message) => special(message).unwrap_or_else(|| named(message).into()),
     }
 }
@@ -96,17 +90,13 @@ fn special(message: &DynamicMessage) -> Option<Value> {
         "Time" | "MicroTime" if !message.has_field_by_number(1) => Value::Null,
         name @ ("Time" | "MicroTime") => {
             let nanos = field(2)?.as_i32().filter(|it| (0..1_000_000_000).contains(it))?;
-            let (time, digits) = (
-                Timestamp::new(field(1)?.as_i64()?, nanos).ok()?,
-                if name == "Time" { 0 } else { 6 },
-            );
+            let (time, digits) =
+                (Timestamp::new(field(1)?.as_i64()?, nanos).ok()?, if name == "Time" { 0 } else { 6 });
             format!("{time:.digits$}").into()
         }
         "Duration" => {
             let nanos = u64::try_from(field(1)?.as_i64()?).ok()?;
-            types::go::duration(std::time::Duration::from_nanos(nanos))
-                .to_string()
-                .into()
+            types::go::duration(std::time::Duration::from_nanos(nanos)).to_string().into()
         }
         "IntOrString" if field(1)?.as_i64()? == 0 => convert(&*field(2)?),
         "IntOrString" => convert(&*field(3)?),
@@ -142,10 +132,7 @@ fn numbered(mut message: &[u8], depth: usize) -> Option<Map<String, Value>> {
 
 fn unknown_bytes(bytes: &[u8], depth: usize) -> Value {
     let may_be_message = depth < NESTING_MAX && bytes.iter().any(u8::is_ascii_control);
-    match (
-        may_be_message.then(|| numbered(bytes, depth + 1)).flatten(),
-        str::from_utf8(bytes),
-    ) {
+    match (may_be_message.then(|| numbered(bytes, depth + 1)).flatten(), str::from_utf8(bytes)) {
         (Some(fields), _) => fields.into(),
         (None, Ok(text)) => text.into(),
         (None, Err(_)) => STANDARD.encode(bytes).into(),
@@ -162,10 +149,7 @@ mod tests {
     #[ignore = "needs Go and the module k8s.io/api: cargo xtask compare"]
     fn fields_are_those_of_the_samples_of_kubernetes() {
         let mut notice = include_str!("../descriptors/NOTICE").split([' ', ',']);
-        let module = format!(
-            "k8s.io/api@{}",
-            notice.find(|word| word.starts_with("v0.")).unwrap()
-        );
+        let module = format!("k8s.io/api@{}", notice.find(|word| word.starts_with("v0.")).unwrap());
         let downloaded = std::process::Command::new("go")
             .args(["mod", "download", "-json", &module])
             .output()
@@ -185,10 +169,7 @@ mod tests {
             if let Some(json) = json.filter(|_| path.extension().is_some_and(|it| it == "json")) {
                 compared += 1;
                 let (edited, mut orphan) = (crate::without_owners(&protobuf).unwrap(), json.clone());
-                orphan["metadata"]
-                    .as_object_mut()
-                    .unwrap()
-                    .remove("ownerReferences");
+                orphan["metadata"].as_object_mut().unwrap().remove("ownerReferences");
                 if fields(&protobuf) != Some(json) || fields(&edited) != Some(orphan) {
                     different.push((path, fields(&protobuf).unwrap_or_default().to_string()));
                 }

@@ -30,22 +30,15 @@ pub fn as_yaml(key: &[u8], value: &[u8], secrets: Secrets) -> Option<String> {
 pub fn both_as_yaml(key: &[u8], values: [&[u8]; 2], secrets: Secrets) -> [Option<String>; 2] {
     let [mut earlier, mut later] = values.map(|value| shown_fields(key, value));
     if secrets == Secrets::Masked {
-        later
-            .iter_mut()
-            .for_each(|later| secrets::mask(later, earlier.as_ref()));
-        earlier
-            .iter_mut()
-            .for_each(|earlier| secrets::mask(earlier, None));
+        later.iter_mut().for_each(|later| secrets::mask(later, earlier.as_ref()));
+        earlier.iter_mut().for_each(|earlier| secrets::mask(earlier, None));
     }
     [earlier, later].map(|object| Some(Yaml::of(&object?).render()))
 }
 
 fn shown_fields(key: &[u8], value: &[u8]) -> Option<Value> {
     let mut object = Object::stored(key, value).and_then(|_| fields(value))?;
-    object
-        .get_mut("metadata")?
-        .as_object_mut()?
-        .remove("managedFields");
+    object.get_mut("metadata")?.as_object_mut()?.remove("managedFields");
     Some(object)
 }
 
@@ -75,26 +68,15 @@ mod tests {
 
     #[test]
     fn built_in_object_has_the_names_of_its_fields() {
-        let volume = message(&[
-            (1, b"cache"),
-            (2, &message(&[(2, &message(&[(2, &message(&[(1, b"1Gi")]))]))])),
-        ]);
+        let volume =
+            message(&[(1, b"cache"), (2, &message(&[(2, &message(&[(2, &message(&[(1, b"1Gi")]))]))]))]);
         let template = message(&[(2, &message(&[(1, &volume)]))]);
         // No replicas, which is shown, and not paused, which is the default.
-        let spec = [
-            &b"\x08\x00\x38\x00"[..],
-            &message(&[(3, &template), (99, b"new")]),
-        ]
-        .concat();
+        let spec = [&b"\x08\x00\x38\x00"[..], &message(&[(3, &template), (99, b"new")])].concat();
         let expected = "spec:\n  field 99: new\n  replicas: 0\n  template:\n    spec:\n      volumes:\n      - emptyDir:\n          \
                         sizeLimit: 1Gi\n        name: cache\n";
         assert_eq!(
-            as_yaml(
-                b"k",
-                &built_in("apps/v1", "Deployment", &[(2, &spec)]),
-                Secrets::Masked
-            )
-            .unwrap(),
+            as_yaml(b"k", &built_in("apps/v1", "Deployment", &[(2, &spec)]), Secrets::Masked).unwrap(),
             format!("apiVersion: apps/v1\nkind: Deployment\n{METADATA}{expected}")
         );
     }
@@ -107,10 +89,7 @@ mod tests {
         let merged = with_status_of(&then, &now).unwrap();
         assert_eq!(merged, job(b"\x08\x01", b"\x28\x01"));
         let others = [&then, &now, &merged];
-        assert_eq!(
-            others.map(|it| differ_only_in_status(b"k", [it, &merged])),
-            [true, false, false]
-        );
+        assert_eq!(others.map(|it| differ_only_in_status(b"k", [it, &merged])), [true, false, false]);
         assert_eq!(with_status_of(&merged, &now), None);
     }
 
@@ -125,21 +104,12 @@ mod tests {
         let merged = with_status_of(&deployment(2, 3), &deployment(5, 0)).unwrap();
         assert!(differ_only_in_status(b"k", [&deployment(2, 3), &merged]));
         let merged = fields(&merged).unwrap();
-        assert_eq!(
-            [
-                &merged["metadata"]["generation"],
-                &merged["status"]["observedGeneration"]
-            ],
-            [6, 5]
-        );
+        assert_eq!([&merged["metadata"]["generation"], &merged["status"]["observedGeneration"]], [6, 5]);
     }
 
     #[test]
     fn cron_job_is_scheduled_until_a_time_in_both_encodings() {
-        for value in [
-            built_in("batch/v1", "CronJob", &[]),
-            br#"{"kind":"CronJob"}"#.to_vec(),
-        ] {
+        for value in [built_in("batch/v1", "CronJob", &[]), br#"{"kind":"CronJob"}"#.to_vec()] {
             let job = fields(&scheduled_until(&value, 60).unwrap()).unwrap();
             assert_eq!(job["status"], json!({"lastScheduleTime": "1970-01-01T00:01:00Z"}));
         }
@@ -159,12 +129,7 @@ mod tests {
     #[test]
     fn unknown_kind_has_named_metadata_and_numbered_fields() {
         assert_eq!(
-            as_yaml(
-                b"k",
-                &built_in("future/v9", "Thing", &[(2, b"\x08\x07")]),
-                Secrets::Masked
-            )
-            .unwrap(),
+            as_yaml(b"k", &built_in("future/v9", "Thing", &[(2, b"\x08\x07")]), Secrets::Masked).unwrap(),
             format!("apiVersion: future/v9\nfield 2:\n  field 1: 7\nkind: Thing\n{METADATA}")
         );
     }
@@ -178,19 +143,9 @@ mod tests {
         };
         let (old, new) = (secret(b"hunter2"), secret(b"hunter3"));
         let [before, after] = both_as_yaml(b"k", [&old, &new], Secrets::Masked).map(Option::unwrap);
-        assert!(
-            before.contains("data:\n  pw: (masked)\n  user: (masked)\n"),
-            "{before}"
-        );
-        assert!(
-            after.contains("data:\n  pw: (masked, changed)\n  user: (masked)\n"),
-            "{after}"
-        );
-        assert!(
-            as_yaml(b"k", &old, Secrets::Shown)
-                .unwrap()
-                .contains("pw: aHVudGVyMg==")
-        );
+        assert!(before.contains("data:\n  pw: (masked)\n  user: (masked)\n"), "{before}");
+        assert!(after.contains("data:\n  pw: (masked, changed)\n  user: (masked)\n"), "{after}");
+        assert!(as_yaml(b"k", &old, Secrets::Shown).unwrap().contains("pw: aHVudGVyMg=="));
 
         let annotations =
             json!({"kubectl.kubernetes.io/last-applied-configuration": "{hunter2}", "copy": "hunter2"});

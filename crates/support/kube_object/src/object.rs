@@ -83,10 +83,7 @@ impl Object {
     /// JSON counts only under the key that the API server would give it.
     pub fn stored(key: &[u8], value: &[u8]) -> Option<Object> {
         let Resource { kind, metadata } = match envelope(value) {
-            Some(unknown) => Resource {
-                kind: unknown.type_meta.kind,
-                ..Resource::decode(unknown.raw).ok()?
-            },
+            Some(unknown) => Resource { kind: unknown.type_meta.kind, ..Resource::decode(unknown.raw).ok()? },
             None if value.starts_with(b"{") => {
                 serde_json::from_slice(value).ok().filter(|it: &Resource| {
                     let end = format!("/{}/{}", it.metadata.namespace, it.metadata.name);

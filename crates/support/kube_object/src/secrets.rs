@@ -10,11 +10,7 @@ pub enum Secrets {
 
 impl Secrets {
     pub fn shown_if(is_requested: bool) -> Self {
-        if is_requested {
-            Secrets::Shown
-        } else {
-            Secrets::Masked
-        }
+        if is_requested { Secrets::Shown } else { Secrets::Masked }
     }
 }
 
@@ -31,12 +27,7 @@ pub fn mask(object: &mut Value, earlier: Option<&Value>) {
         for (name, value) in entries.into_iter().flatten() {
             let old = earlier.and_then(|it| it.pointer(path)?.get(name));
             let has_changed = old.is_some_and(|old| old != value);
-            *value = if has_changed {
-                "(masked, changed)"
-            } else {
-                "(masked)"
-            }
-            .into();
+            *value = if has_changed { "(masked, changed)" } else { "(masked)" }.into();
         }
     }
 }

@@ -25,20 +25,10 @@ impl Yaml {
         };
         let (lines, empty): (Vec<_>, _) = match self {
             Yaml::Map(entries) => (entries.iter().map(entry).collect(), "{}"),
-            Yaml::List(values) => (
-                values
-                    .iter()
-                    .map(|it| format!("- {}", it.text(&deeper)))
-                    .collect(),
-                "[]",
-            ),
+            Yaml::List(values) => (values.iter().map(|it| format!("- {}", it.text(&deeper))).collect(), "[]"),
             Yaml::Scalar(text) => return text.replace('\n', &line),
         };
-        if lines.is_empty() {
-            empty.into()
-        } else {
-            lines.join(&line)
-        }
+        if lines.is_empty() { empty.into() } else { lines.join(&line) }
     }
 
     /// Like kubectl, this sorts the names, and shows a text of several lines as a block.
@@ -47,12 +37,7 @@ impl Yaml {
             Value::Object(entries) => {
                 let mut entries = Vec::from_iter(entries);
                 entries.sort_unstable_by_key(|(name, _)| *name);
-                Yaml::Map(
-                    entries
-                        .iter()
-                        .map(|(name, it)| (scalar(name), Yaml::of(it)))
-                        .collect(),
-                )
+                Yaml::Map(entries.iter().map(|(name, it)| (scalar(name), Yaml::of(it))).collect())
             }
             Value::Array(values) => Yaml::List(values.iter().map(Yaml::of).collect()),
             Value::String(text) if is_block(text) => Yaml::Scalar(match text.strip_suffix('\n') {
@@ -70,17 +55,13 @@ fn is_block(text: &str) -> bool {
     text.contains('\n')
         && !text.starts_with(char::is_whitespace)
         && !text.ends_with("\n\n")
-        && text
-            .chars()
-            .all(|it| matches!(it, '\n' | '\t') || is_printable(it))
+        && text.chars().all(|it| matches!(it, '\n' | '\t') || is_printable(it))
 }
 
 /// Quotes a text if YAML might read it as something else.
 fn scalar(text: &str) -> String {
     const WORDS: [&str; 9] = ["true", "false", "yes", "no", "on", "off", "y", "n", "null"];
-    let is_number_or_time = text
-        .chars()
-        .all(|it| it.is_ascii_digit() || "+-.:_eETZ ".contains(it))
+    let is_number_or_time = text.chars().all(|it| it.is_ascii_digit() || "+-.:_eETZ ".contains(it))
         || ["0x", "0o", "0b"].iter().any(|base| text.starts_with(base));
     let is_plain = text.starts_with(|it: char| it.is_alphanumeric() || "/_($".contains(it))
         && text.chars().all(is_printable)
@@ -89,11 +70,7 @@ fn scalar(text: &str) -> String {
         && !text.contains(" #")
         && !is_number_or_time
         && !WORDS.iter().any(|word| word.eq_ignore_ascii_case(text));
-    if is_plain {
-        text.to_owned()
-    } else {
-        quoted(text.as_bytes())
-    }
+    if is_plain { text.to_owned() } else { quoted(text.as_bytes()) }
 }
 
 fn is_printable(character: char) -> bool {

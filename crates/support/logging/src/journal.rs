@@ -73,15 +73,9 @@ mod tests {
             datagram[..length].to_vec()
         };
         journal.send(Severity::Warn, "{\"level\":\"warn\"}\n").unwrap();
-        assert_eq!(
-            received(),
-            b"PRIORITY=4\nSYSLOG_IDENTIFIER=etcd\nMESSAGE={\"level\":\"warn\"}\n"
-        );
+        assert_eq!(received(), b"PRIORITY=4\nSYSLOG_IDENTIFIER=etcd\nMESSAGE={\"level\":\"warn\"}\n");
         journal.send(Severity::Fatal, "a\nb\n").unwrap();
-        assert_eq!(
-            received(),
-            b"PRIORITY=2\nSYSLOG_IDENTIFIER=etcd\nMESSAGE\n\x03\0\0\0\0\0\0\0a\nb\n"
-        );
+        assert_eq!(received(), b"PRIORITY=2\nSYSLOG_IDENTIFIER=etcd\nMESSAGE\n\x03\0\0\0\0\0\0\0a\nb\n");
         assert!(journal.send(Severity::Info, &"x".repeat(10 << 20)).is_err());
         assert!(Journal::connect(&dir.path().join("nobody")).is_err());
     }

@@ -28,21 +28,13 @@ struct State {
 }
 
 impl State {
-    const NEW: State = State {
-        logged_at: None,
-        times: 0,
-    };
+    const NEW: State = State { logged_at: None, times: 0 };
 }
 
 impl Limit {
     /// `name` has to match a row of the table of limits in `docs/reference/limits.md`.
     pub const fn new(name: &'static str, cure: &'static str) -> Self {
-        Limit {
-            name,
-            cure,
-            refusals: Mutex::new(State::NEW),
-            waits: Mutex::new(State::NEW),
-        }
+        Limit { name, cure, refusals: Mutex::new(State::NEW), waits: Mutex::new(State::NEW) }
     }
 
     /// Logs that a client has reached the limit, at most once in ten seconds.
@@ -62,12 +54,7 @@ impl Limit {
     /// member under load does that, and warnings raise alerts.
     pub fn delays(&self) {
         if let Some(times) = self.count(&self.waits, Instant::now()) {
-            tracing::info!(
-                limit = self.name,
-                times,
-                cure = self.cure,
-                "a limit delays requests"
-            );
+            tracing::info!(limit = self.name, times, cure = self.cure, "a limit delays requests");
         }
     }
 

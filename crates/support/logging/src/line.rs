@@ -45,12 +45,7 @@ impl Line {
         if let Some(logger) = &self.logger {
             let _ = write!(line, ",\"logger\":{}", quoted(logger));
         }
-        let _ = write!(
-            line,
-            ",\"caller\":{},\"msg\":{}",
-            quoted(&self.caller),
-            quoted(&self.message)
-        );
+        let _ = write!(line, ",\"caller\":{},\"msg\":{}", quoted(&self.caller), quoted(&self.message));
         if !self.members.is_empty() {
             let _ = write!(line, ",{}", self.members);
         }
@@ -162,21 +157,13 @@ pub fn harmless_json(value: &impl serde::Serialize) -> String {
         return json;
     }
     json.chars()
-        .map(|c| {
-            if is_special(c) {
-                format!("\\u{:04x}", u32::from(c))
-            } else {
-                c.to_string()
-            }
-        })
+        .map(|c| if is_special(c) { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() })
         .collect()
 }
 
 /// Formats a time since 1970 in UTC, as in etcd's log.
 pub fn timestamp(since_epoch: Duration) -> String {
-    let time = Timestamp::UNIX_EPOCH
-        .checked_add(since_epoch)
-        .unwrap_or(Timestamp::MAX);
+    let time = Timestamp::UNIX_EPOCH.checked_add(since_epoch).unwrap_or(Timestamp::MAX);
     format!("{time:.6}")
 }
 

@@ -72,10 +72,7 @@ impl Plan {
         };
         let min_severity = min_severity.ok_or_else(|| {
             let names = Severity::NAMES.map(|(name, _)| name).join(", ");
-            format!(
-                "unrecognized level: {:?} (--log-level takes {names})",
-                options.log_level
-            )
+            format!("unrecognized level: {:?} (--log-level takes {names})", options.log_level)
         })?;
         let format = match options.log_format.as_str() {
             "" | "json" => Format::Json,
@@ -102,11 +99,7 @@ impl Plan {
 
     /// Paths of the log files that are rotated.
     pub fn rotated_files(&self) -> Vec<PathBuf> {
-        self.destinations
-            .iter()
-            .chain(&self.audit_log)
-            .filter_map(Destination::rotated_file)
-            .collect()
+        self.destinations.iter().chain(&self.audit_log).filter_map(Destination::rotated_file).collect()
     }
 
     /// Whether the outputs can probably be opened. Creates no files, because `check-config` must not.
@@ -150,22 +143,11 @@ impl Log {
     }
 
     fn to_stderr(min_severity: Severity) -> Self {
-        Log::to(
-            min_severity,
-            Format::Json,
-            vec![Output::Stream(Box::new(io::stderr()))],
-        )
+        Log::to(min_severity, Format::Json, vec![Output::Stream(Box::new(io::stderr()))])
     }
 
     fn to(min_severity: Severity, format: Format, outputs: Vec<Output>) -> Self {
-        Log {
-            min_severity,
-            format,
-            sink: Mutex::new(Sink {
-                outputs,
-                recent: HashMap::new(),
-            }),
-        }
+        Log { min_severity, format, sink: Mutex::new(Sink { outputs, recent: HashMap::new() }) }
     }
 
     /// Makes this the log of the process. From then on, a panic is logged as one line and ends the process,
@@ -192,11 +174,7 @@ impl Log {
     /// relative paths, those of libraries with absolute ones.
     fn admits(&self, metadata: &Metadata<'_>) -> bool {
         let ours = metadata.file().is_some_and(|file| Path::new(file).is_relative());
-        let min_severity = if ours {
-            self.min_severity
-        } else {
-            self.min_severity.max(Severity::Warn)
-        };
+        let min_severity = if ours { self.min_severity } else { self.min_severity.max(Severity::Warn) };
         metadata.is_event() && *metadata.level() <= min_severity.filter()
     }
 }
@@ -208,25 +186,14 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
         .copied()
         .or_else(|| payload.downcast_ref::<String>().map(String::as_str))
         .unwrap_or("no text");
-    let caller = panic
-        .location()
-        .map_or(String::new(), |place| source_location(place.file(), place.line()));
+    let caller = panic.location().map_or(String::new(), |place| source_location(place.file(), place.line()));
     let thread = std::thread::current();
-    tracing::error!(
-        level = "panic",
-        caller,
-        thread = thread.name().unwrap_or(""),
-        "panic: {text}"
-    );
+    tracing::error!(level = "panic", caller, thread = thread.name().unwrap_or(""), "panic: {text}");
 }
 
 impl Subscriber for Log {
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
-        if self.admits(metadata) {
-            Interest::always()
-        } else {
-            Interest::never()
-        }
+        if self.admits(metadata) { Interest::always() } else { Interest::never() }
     }
 
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
@@ -241,11 +208,8 @@ impl Subscriber for Log {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let metadata = event.metadata();
         let mut line = Line::of(event);
-        let severity = line
-            .level
-            .as_deref()
-            .and_then(Severity::parse)
-            .unwrap_or_else(|| Severity::of(metadata.level()));
+        let severity =
+            line.level.as_deref().and_then(Severity::parse).unwrap_or_else(|| Severity::of(metadata.level()));
         if severity < self.min_severity {
             return;
         }
@@ -316,11 +280,7 @@ mod tests {
             }
         }
         let written = Shared::default();
-        let log = Log::to(
-            min_severity,
-            format,
-            vec![Output::Stream(Box::new(written.clone()))],
-        );
+        let log = Log::to(min_severity, format, vec![Output::Stream(Box::new(written.clone()))]);
         tracing::subscriber::with_default(log, logs);
         let text = String::from_utf8(written.0.lock().unwrap().clone()).unwrap();
         text.lines().map(str::to_owned).collect()
@@ -345,21 +305,14 @@ mod tests {
             )
         );
         let line: Value = serde_json::from_str(&logged[0]).unwrap();
-        assert_eq!(
-            line["ts"].as_str().unwrap().len(),
-            "2026-11-22T09:36:14.893646Z".len()
-        );
+        assert_eq!(line["ts"].as_str().unwrap().len(), "2026-11-22T09:36:14.893646Z".len());
     }
 
     #[test]
     fn log_line_contains_the_members_of_object_fields() {
         let logged = lines(Severity::Info, Format::Json, || {
             let start = json!({"name": "m1", "snapshot-catchup-entries": 1000});
-            tracing::info!(
-                before = 1,
-                fields = fields::json(&start),
-                "starting an etcd server"
-            );
+            tracing::info!(before = 1, fields = fields::json(&start), "starting an etcd server");
             tracing::info!(fields = fields::json(&json!({})), "nothing more");
         });
         assert!(logged[0].contains("\"before\":1,\"name\":\"m1\",\"snapshot-catchup-entries\":1000}"));
@@ -392,18 +345,12 @@ mod tests {
         let columns: Vec<_> = logged[0].split('\t').collect();
         assert_eq!(columns[1], "debug");
         assert!(columns[2].starts_with("logging/log.rs:"));
-        assert_eq!(
-            columns[3..],
-            ["two\\nlines", r#"{"a": 1, "b": ["c,d", "\"e:\\"]}"#]
-        );
+        assert_eq!(columns[3..], ["two\\nlines", r#"{"a": 1, "b": ["c,d", "\"e:\\"]}"#]);
     }
 
     #[test]
     fn log_lines_that_repeat_are_limited_per_second() {
-        let mut sink = Sink {
-            outputs: vec![],
-            recent: HashMap::new(),
-        };
+        let mut sink = Sink { outputs: vec![], recent: HashMap::new() };
         let kind = || {
             static CALLSITE: callsite::DefaultCallsite = {
                 static METADATA: Metadata<'static> = tracing::metadata! {
@@ -420,11 +367,7 @@ mod tests {
         };
         let written = (0..1000).filter_map(|_| sink.admits(kind(), 7));
         assert_eq!(written.collect::<Vec<_>>(), [0; 100]);
-        assert_eq!(
-            sink.admits(kind(), 8),
-            Some(900),
-            "the next second begins anew and tells"
-        );
+        assert_eq!(sink.admits(kind(), 8), Some(900), "the next second begins anew and tells");
         assert_eq!(sink.admits(kind(), 8), Some(0));
     }
 
@@ -433,22 +376,12 @@ mod tests {
         let log = |change: fn(&mut Options)| {
             let mut options = Options::default();
             change(&mut options);
-            Plan::new(&options)
-                .and_then(|plan| plan.open())
-                .map(|_| ())
-                .unwrap_err()
+            Plan::new(&options).and_then(|plan| plan.open()).map(|_| ()).unwrap_err()
         };
-        let unsaid = Options {
-            log_level: String::new(),
-            log_format: String::new(),
-            ..Options::default()
-        };
+        let unsaid = Options { log_level: String::new(), log_format: String::new(), ..Options::default() };
         assert!(Plan::new(&unsaid).is_ok_and(|plan| plan.min_severity == Severity::Info));
         for level in ["warn", "warning", "WARNING"] {
-            let options = Options {
-                log_level: level.into(),
-                ..Options::default()
-            };
+            let options = Options { log_level: level.into(), ..Options::default() };
             assert!(Plan::new(&options).is_ok_and(|plan| plan.min_severity == Severity::Warn));
         }
         assert_eq!(
@@ -475,10 +408,7 @@ mod tests {
             assert!(Plan::new(&options).is_ok());
             options.enable_log_rotation = true;
             let refusal = Plan::new(&options).map(|_| ()).unwrap_err();
-            assert!(
-                refusal.starts_with("--log-outputs requires a single file path"),
-                "{why}"
-            );
+            assert!(refusal.starts_with("--log-outputs requires a single file path"), "{why}");
         }
         assert!(
             log(|options| options.log_outputs = vec!["/nowhere/at/all".into()])
@@ -522,10 +452,7 @@ mod tests {
     fn log_file_is_appended_to() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
-        let options = Options {
-            log_outputs: vec![path.to_str().unwrap().into()],
-            ..Options::default()
-        };
+        let options = Options { log_outputs: vec![path.to_str().unwrap().into()], ..Options::default() };
         for _ in 0..2 {
             tracing::subscriber::with_default(Plan::new(&options).unwrap().open().unwrap(), || {
                 tracing::info!("once")

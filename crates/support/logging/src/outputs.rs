@@ -45,17 +45,12 @@ impl Destination {
                 destinations.push(destination);
             }
         }
-        let files = destinations
-            .iter()
-            .filter(|destination| matches!(destination, Destination::Rotated(..)))
-            .count();
-        let is_no_file = matches!(
-            destinations.as_slice(),
-            [Destination::Stderr | Destination::Stdout]
-        );
+        let files =
+            destinations.iter().filter(|destination| matches!(destination, Destination::Rotated(..))).count();
+        let is_no_file = matches!(destinations.as_slice(), [Destination::Stderr | Destination::Stdout]);
         if rotation.is_some() && (files > 1 || is_no_file && options.audit_log.is_empty()) {
             return Err(
-                "--log-outputs requires a single file path when --log-rotate-config-json is defined".into(),
+                "--log-outputs requires a single file path when --log-rotate-config-json is defined".into()
             );
         }
         Ok(destinations)
@@ -75,9 +70,7 @@ impl Destination {
         let destination = Self::named(name, rotation.as_ref());
         let path = destination.absolute_path();
         if path.is_some() && others.iter().any(|other| other.absolute_path() == path) {
-            return Err(format!(
-                "--audit-log and --log-outputs both name {name}; use two files"
-            ));
+            return Err(format!("--audit-log and --log-outputs both name {name}; use two files"));
         }
         // A reader that does not keep up with the audit log would block the log, and with it requests.
         let shares_stream = |other: &Self| {
@@ -87,9 +80,7 @@ impl Destination {
             )
         };
         if others.iter().any(shares_stream) {
-            return Err(format!(
-                "--audit-log and --log-outputs both name {name}; use two outputs"
-            ));
+            return Err(format!("--audit-log and --log-outputs both name {name}; use two outputs"));
         }
         Ok(Some(destination))
     }
@@ -167,29 +158,23 @@ impl Destination {
 }
 
 fn rotation(options: &Options) -> Result<Option<Rotation>, String> {
-    options
-        .enable_log_rotation
-        .then(|| Rotation::parse(&options.log_rotation_config_json))
-        .transpose()
+    options.enable_log_rotation.then(|| Rotation::parse(&options.log_rotation_config_json)).transpose()
 }
 
 /// Whether a file can be appended to or created. With `creates_directories`, missing directories would be created,
 /// too.
 fn may_write(path: &Path, creates_directories: bool) -> io::Result<()> {
     match path.metadata() {
-        Ok(found) if found.is_dir() => Err(io::Error::from_raw_os_error(
-            rustix::io::Errno::ISDIR.raw_os_error(),
-        )),
+        Ok(found) if found.is_dir() => {
+            Err(io::Error::from_raw_os_error(rustix::io::Errno::ISDIR.raw_os_error()))
+        }
         Ok(_) => Ok(access(path, Access::WRITE_OK)?),
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         Err(error) => {
-            let mut directories = path.ancestors().skip(1).map(|directory| {
-                if directory.as_os_str().is_empty() {
-                    Path::new(".")
-                } else {
-                    directory
-                }
-            });
+            let mut directories = path
+                .ancestors()
+                .skip(1)
+                .map(|directory| if directory.as_os_str().is_empty() { Path::new(".") } else { directory });
             let nearest = if creates_directories {
                 directories.find(|directory| directory.exists())
             } else {
@@ -237,9 +222,9 @@ impl Output {
             Output::Stream(stream) => stream.write_all(line.as_bytes()),
             Output::File(file) => file.write_all(line.as_bytes()),
             Output::Rotated(file) => file.write_line(line.as_bytes()),
-            Output::Journal(journal) => journal
-                .send(severity, line)
-                .or_else(|_| io::stderr().write_all(line.as_bytes())),
+            Output::Journal(journal) => {
+                journal.send(severity, line).or_else(|_| io::stderr().write_all(line.as_bytes()))
+            }
         }
     }
 }

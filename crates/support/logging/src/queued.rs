@@ -44,12 +44,7 @@ impl QueuedLog {
     }
 
     fn to(destination: Destination, output: Output) -> Arc<Self> {
-        let queue = Queue {
-            output: Some(output),
-            lines: Vec::new(),
-            bytes: 0,
-            overflow: 0,
-        };
+        let queue = Queue { output: Some(output), lines: Vec::new(), bytes: 0, overflow: 0 };
         Arc::new(QueuedLog {
             destination,
             queue: Mutex::new(queue),
@@ -65,12 +60,7 @@ impl QueuedLog {
         let Some(output) = self.queue().output.take() else {
             return Ok(());
         };
-        let writer = Writer {
-            log: self.clone(),
-            output,
-            gap: 0,
-            has_failed: false,
-        };
+        let writer = Writer { log: self.clone(), output, gap: 0, has_failed: false };
         let thread = std::thread::Builder::new().name("audit-log".into());
         thread.spawn(move || writer.run()).map(drop)
     }
@@ -92,10 +82,7 @@ impl QueuedLog {
 
     /// Waits until the queue is empty, at most for this time.
     pub fn flush(&self, timeout: Duration) {
-        drop(
-            self.emptied
-                .wait_timeout_while(self.queue(), timeout, |queue| queue.bytes > 0),
-        );
+        drop(self.emptied.wait_timeout_while(self.queue(), timeout, |queue| queue.bytes > 0));
     }
 
     pub fn written(&self) -> u64 {
@@ -213,10 +200,7 @@ mod tests {
     impl File {
         fn with_room(room: usize) -> (File, Arc<QueuedLog>) {
             let file = File(Arc::new(Mutex::new((String::new(), room))));
-            (
-                file.clone(),
-                QueuedLog::to(Destination::Stdout, Output::Stream(Box::new(file))),
-            )
+            (file.clone(), QueuedLog::to(Destination::Stdout, Output::Stream(Box::new(file))))
         }
 
         /// The lines, with only the number of one that reports a gap.

@@ -103,10 +103,7 @@ impl Rotation {
     /// Logs a warning for each unknown key.
     pub fn advise(&self) {
         for key in &self.unknown {
-            warn!(
-                key,
-                "unknown key in --log-rotation-config-json is ignored; known keys are {KEYS}"
-            );
+            warn!(key, "unknown key in --log-rotation-config-json is ignored; known keys are {KEYS}");
         }
     }
 
@@ -134,10 +131,7 @@ pub struct Rotated {
 impl Rotated {
     /// Opens the file at `path`, and creates it and its directory if needed.
     pub fn open(path: PathBuf, rotation: Rotation) -> io::Result<Self> {
-        let made = DirBuilder::new()
-            .recursive(true)
-            .mode(0o755)
-            .create(directory(&path));
+        let made = DirBuilder::new().recursive(true).mode(0o755).create(directory(&path));
         made.map_err(|error| match error.kind() {
             ErrorKind::AlreadyExists => rustix::io::Errno::NOTDIR.into(),
             _ => error,
@@ -192,9 +186,7 @@ impl Rotated {
             directory(&self.path).join(format!("{before}{time}{after}"))
         };
         let mut names = (0..NAMES_MAX).map(name);
-        names
-            .find(|name| !name.exists())
-            .ok_or_else(|| ErrorKind::AlreadyExists.into())
+        names.find(|name| !name.exists()).ok_or_else(|| ErrorKind::AlreadyExists.into())
     }
 
     /// Compresses and removes old files on a new thread, unless another one is doing so.
@@ -215,9 +207,7 @@ fn open(path: &Path, mode: u32) -> io::Result<File> {
 }
 
 fn directory(path: &Path) -> &Path {
-    path.parent()
-        .filter(|directory| !directory.as_os_str().is_empty())
-        .unwrap_or(Path::new("."))
+    path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// The parts of an old file's name before and after the time.
@@ -246,16 +236,10 @@ fn old_files(path: &Path) -> io::Result<Vec<OldFile>> {
             continue;
         };
         let plain = name.strip_suffix(COMPRESSED).unwrap_or(&name);
-        let time = plain
-            .strip_prefix(&before)
-            .and_then(|rest| rest.strip_suffix(&after));
+        let time = plain.strip_prefix(&before).and_then(|rest| rest.strip_suffix(&after));
         if let Some(time) = time.and_then(|time| DateTime::strptime("%Y-%m-%dT%H-%M-%S%.f", time).ok()) {
             let is_compressed = plain.len() < name.len();
-            files.push(OldFile {
-                time,
-                name,
-                is_compressed,
-            });
+            files.push(OldFile { time, name, is_compressed });
         }
     }
     files.sort_unstable_by(|a, b| b.time.cmp(&a.time).then(b.name.cmp(&a.name)));
@@ -294,12 +278,7 @@ fn compress(path: &Path) -> io::Result<()> {
     let mode = source.metadata()?.permissions().mode();
     let mut name = path.as_os_str().to_owned();
     name.push(COMPRESSED);
-    let target = OpenOptions::new()
-        .create(true)
-        .write(true)
-        .truncate(true)
-        .mode(mode)
-        .open(&name)?;
+    let target = OpenOptions::new().create(true).write(true).truncate(true).mode(mode).open(&name)?;
     let mut encoder = GzEncoder::new(target, Compression::default());
     io::copy(&mut source, &mut encoder)?;
     encoder.finish()?.sync_all()?;
@@ -340,15 +319,11 @@ mod tests {
         let names = names(&dir.path().join("sub"));
         assert_eq!(names.len(), 4, "{names:?}");
         assert_eq!(names[3], "etcd.log");
-        let contents = names
-            .iter()
-            .map(|name| fs::read_to_string(dir.path().join("sub").join(name)).unwrap());
+        let contents =
+            names.iter().map(|name| fs::read_to_string(dir.path().join("sub").join(name)).unwrap());
         let contents: Vec<_> = contents.collect();
         assert_eq!(contents[0], "0123456789\nabcdefgh\n");
-        assert_eq!(
-            (contents[1].as_str(), contents[2].len(), contents[3].as_str()),
-            ("ijk\n", 50, "end\n")
-        );
+        assert_eq!((contents[1].as_str(), contents[2].len(), contents[3].as_str()), ("ijk\n", 50, "end\n"));
         assert_eq!(names[0].len(), "etcd-2026-11-22T09-36-14.893.log".len());
         let mode = fs::metadata(&path).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
@@ -401,10 +376,7 @@ mod tests {
                 expected.iter_mut().for_each(|name| name.push_str(COMPRESSED));
             }
             let left = names(dir.path());
-            let left: Vec<_> = left
-                .into_iter()
-                .filter(|name| !others.contains(&name.as_str()))
-                .collect();
+            let left: Vec<_> = left.into_iter().filter(|name| !others.contains(&name.as_str())).collect();
             assert_eq!(left, expected, "{rotation}");
         };
         let all: Vec<_> = (1..=9).collect();
@@ -423,10 +395,7 @@ mod tests {
         assert_eq!(Rotation::parse("{}").unwrap().max_bytes(), 100 << 20);
         let given = "{\"maxsize\": 3, \"maxage\": 1, \"maxbackups\": 2, \"localtime\": true, \"compress\": true, \"x\": 1}";
         let rotation = Rotation::parse(given).unwrap();
-        assert_eq!(
-            (rotation.max_bytes(), rotation.maxage, rotation.maxbackups),
-            (3 << 20, 1, 2)
-        );
+        assert_eq!((rotation.max_bytes(), rotation.maxage, rotation.maxbackups), (3 << 20, 1, 2));
         assert!(rotation.localtime && rotation.compress);
         for json in [
             r#"{"MaxSize": 3, "MAXBACKUPS": 2, "MaxAge": -1, "Compress": null}"#,
@@ -434,24 +403,14 @@ mod tests {
             "\u{feff}{\"maxsize\": 3, \"maxbackups\": 2, \"filename\": \"x\"}\r\n",
         ] {
             let rotation = Rotation::parse(json).unwrap();
-            let expected = Rotation {
-                maxsize: 3,
-                maxbackups: 2,
-                ..Rotation::default()
-            };
+            let expected = Rotation { maxsize: 3, maxbackups: 2, ..Rotation::default() };
             assert_eq!(rotation, expected, "{json}");
         }
         assert_eq!(Rotation::parse("null"), Ok(Rotation::default()));
-        assert_eq!(
-            Rotation::parse("{\"max-size\": 3}").unwrap().unknown,
-            ["max-size"]
-        );
+        assert_eq!(Rotation::parse("{\"max-size\": 3}").unwrap().unknown, ["max-size"]);
         for (json, begin) in [
             ("{", "improperly formatted log rotation config: "),
-            (
-                "/etc/etcd/rotation.json",
-                "improperly formatted log rotation config: ",
-            ),
+            ("/etc/etcd/rotation.json", "improperly formatted log rotation config: "),
             ("[]", "invalid log rotation config: "),
             ("{\"MaxSize\": \"a\"}", "invalid log rotation config: MaxSize: "),
             ("{\"maxsize\": 1.5}", "invalid log rotation config: maxsize: "),

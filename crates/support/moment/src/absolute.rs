@@ -49,10 +49,7 @@ pub struct Parts<'a> {
 
 impl<'a> Parts<'a> {
     pub fn parse(text: &'a str) -> Option<Self> {
-        let text = text
-            .strip_prefix('[')
-            .and_then(|it| it.strip_suffix(']'))
-            .unwrap_or(text);
+        let text = text.strip_prefix('[').and_then(|it| it.strip_suffix(']')).unwrap_or(text);
         let mut parts = Parts::default();
         // Go adds its monotonic clock.
         for word in text.split_whitespace().filter(|word| !word.starts_with("m=")) {
@@ -65,11 +62,7 @@ impl<'a> Parts<'a> {
         let lower = word.to_ascii_lowercase();
         if let Some((before, zone)) = word.strip_suffix(']').and_then(|it| it.split_once('[')) {
             set(&mut self.zone, zone)?;
-            return if before.is_empty() {
-                Some(())
-            } else {
-                self.add_word(before)
-            };
+            return if before.is_empty() { Some(()) } else { self.add_word(before) };
         }
         if word.starts_with(|it: char| it.is_ascii_digit()) {
             return self.add_digits(word);
@@ -138,17 +131,9 @@ impl<'a> Parts<'a> {
     fn add_time(&mut self, word: &'a str) -> Option<()> {
         let end = word.find(|it: char| !it.is_ascii_digit() && !":.,".contains(it));
         let (time, rest) = word.split_at(end.unwrap_or(word.len()));
-        let zero = if time.find(':').unwrap_or(time.len()) == 1 {
-            "0"
-        } else {
-            ""
-        };
+        let zero = if time.find(':').unwrap_or(time.len()) == 1 { "0" } else { "" };
         set(&mut self.time, format!("{zero}{time}").parse().ok()?)?;
-        if rest.is_empty() {
-            Some(())
-        } else {
-            self.add_word(rest)
-        }
+        if rest.is_empty() { Some(()) } else { self.add_word(rest) }
     }
 
     fn resolve(&self, now: i64, local: &Zone) -> Result<i64, String> {
@@ -187,10 +172,7 @@ impl<'a> Parts<'a> {
             _ => None,
         };
         let date = date.ok_or(FORMS)?;
-        if self
-            .weekday
-            .is_some_and(|it| it != date.weekday().to_monday_zero_offset())
-        {
+        if self.weekday.is_some_and(|it| it != date.weekday().to_monday_zero_offset()) {
             return Err(format!("{date} is another day of the week"));
         }
         Ok(date.to_datetime(time))
@@ -216,16 +198,13 @@ impl<'a> Parts<'a> {
             AmbiguousOffset::Gap { .. } => vec![],
         };
         let abbreviation = self.abbreviation.filter(|_| self.offset.is_none());
-        let mut times: Vec<_> = offsets
-            .iter()
-            .filter_map(|it| it.to_timestamp(civil).ok())
-            .collect();
+        let mut times: Vec<_> = offsets.iter().filter_map(|it| it.to_timestamp(civil).ok()).collect();
         times.retain(|time| abbreviation.is_none_or(|it| zone.to_offset_info(*time).abbreviation() == it));
         match (&times[..], abbreviation) {
             ([time], _) => Ok(*time),
-            (_, Some(name)) => Err(format!(
-                "{name} is not the local zone, and may stand for several; {ADD_OFFSET}"
-            )),
+            (_, Some(name)) => {
+                Err(format!("{name} is not the local zone, and may stand for several; {ADD_OFFSET}"))
+            }
             _ => Err(format!("the clocks were changed at that time; {ADD_OFFSET}")),
         }
     }
@@ -239,10 +218,7 @@ fn set<T>(part: &mut Option<T>, value: T) -> Option<()> {
 /// `01/02/2026` is missing, because countries differ in which is the month.
 fn date(word: &str) -> Option<Date> {
     let separator = word.chars().find(|it| "-/.".contains(*it));
-    let [year, month, day] = match (
-        separator,
-        &Vec::from_iter(word.split(separator.unwrap_or('-')))[..],
-    ) {
+    let [year, month, day] = match (separator, &Vec::from_iter(word.split(separator.unwrap_or('-')))[..]) {
         (None, _) if word.len() == 8 && is_number(word) => [&word[..4], &word[4..6], &word[6..]],
         (_, &[year, month, day]) if year.len() == 4 => [year, month, day],
         (_, &[day, month, year]) if year.len() == 4 && (separator == Some('.') || !is_number(month)) => {
@@ -259,10 +235,7 @@ fn offset(word: &str) -> Option<Offset> {
     if matches!(word, "z" | "utc" | "gmt") {
         return Some(Offset::UTC);
     }
-    let word = word
-        .strip_prefix("utc")
-        .or(word.strip_prefix("gmt"))
-        .unwrap_or(word);
+    let word = word.strip_prefix("utc").or(word.strip_prefix("gmt")).unwrap_or(word);
     let sign = if word.starts_with('-') { -1 } else { 1 };
     let digits = word.strip_prefix(['+', '-'])?.replace(':', "");
     let packed: i32 = number(&format!("{digits:0<6}")).filter(|_| matches!(digits.len(), 2 | 4 | 6))?;
@@ -272,10 +245,7 @@ fn offset(word: &str) -> Option<Offset> {
 
 /// The position of a name, or of its first three letters or more.
 fn position(names: &str, word: &str) -> Option<i8> {
-    names
-        .split(' ')
-        .position(|name| word.len() >= 3 && name.starts_with(word))
-        .map(|it| it as i8)
+    names.split(' ').position(|name| word.len() >= 3 && name.starts_with(word)).map(|it| it as i8)
 }
 
 fn is_number(word: &str) -> bool {

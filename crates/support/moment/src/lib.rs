@@ -20,8 +20,7 @@ const DAY_SECS: u64 = 24 * 3600;
 
 /// Whole seconds since 1970.
 pub fn secs(time: SystemTime) -> i64 {
-    time.duration_since(UNIX_EPOCH)
-        .map_or(0, |since| since.as_secs() as i64)
+    time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs() as i64)
 }
 
 /// [`Zone::parse`] in the local zone.
@@ -38,10 +37,7 @@ pub fn format(secs: i64) -> String {
 pub fn age(secs: i64, now: i64) -> String {
     let age = now.saturating_sub(secs).max(0);
     let units = [(DAY_SECS as i64, "day"), (3600, "hour"), (60, "minute")];
-    let (length, unit) = units
-        .into_iter()
-        .find(|(length, _)| age >= 2 * length)
-        .unwrap_or((1, "second"));
+    let (length, unit) = units.into_iter().find(|(length, _)| age >= 2 * length).unwrap_or((1, "second"));
     format!("{} {unit}{} ago", age / length, if age == 1 { "" } else { "s" })
 }
 
@@ -231,13 +227,7 @@ mod tests {
     #[test]
     fn age_is_rounded_down_to_a_unit_that_it_has_twice() {
         let ages = [1, 119, 150, 7200, 3 * DAY].map(|ago| age(NOW - ago, NOW));
-        let expected = [
-            "1 second ago",
-            "119 seconds ago",
-            "2 minutes ago",
-            "2 hours ago",
-            "3 days ago",
-        ];
+        let expected = ["1 second ago", "119 seconds ago", "2 minutes ago", "2 hours ago", "3 days ago"];
         assert_eq!(ages, expected);
     }
 }

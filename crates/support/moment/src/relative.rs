@@ -20,19 +20,14 @@ pub fn parse(text: &str) -> Option<Duration> {
     if text == "now" {
         return Some(Duration::ZERO);
     }
-    let text = text
-        .strip_suffix("ago")
-        .or(text.strip_prefix('-'))
-        .unwrap_or(&text);
+    let text = text.strip_suffix("ago").or(text.strip_prefix('-')).unwrap_or(&text);
     let words = text.split_whitespace();
     let text: String = words
         .map(|word| if matches!(word, "a" | "an") { "1" } else { word })
         .fold(String::new(), |text, word| text + word + " ");
     let (mut rest, mut secs) = (text.as_str(), None);
     while !rest.is_empty() {
-        let number: f64 = take(&mut rest, |it| it.is_ascii_digit() || it == '.')
-            .parse()
-            .ok()?;
+        let number: f64 = take(&mut rest, |it| it.is_ascii_digit() || it == '.').parse().ok()?;
         let unit = take(&mut rest, |it| it.is_ascii_alphabetic());
         let (_, length) = UNITS.iter().find(|(names, _)| names.contains(&unit))?;
         *secs.get_or_insert(0.0) += number * length;

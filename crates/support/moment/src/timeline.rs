@@ -60,9 +60,7 @@ impl Timeline {
 
     /// The marks after a second, oldest first.
     pub fn marks_after(&self, secs: i64) -> impl DoubleEndedIterator<Item = Mark> + ExactSizeIterator {
-        self.0
-            .range(self.0.partition_point(|mark| mark.secs <= secs)..)
-            .copied()
+        self.0.range(self.0.partition_point(|mark| mark.secs <= secs)..).copied()
     }
 
     pub fn marks(&self) -> impl DoubleEndedIterator<Item = Mark> + ExactSizeIterator {
@@ -106,11 +104,7 @@ mod tests {
 
     fn mark((secs, revision): (i64, i64)) -> Mark {
         let index = 0;
-        Mark {
-            secs,
-            revision,
-            index,
-        }
+        Mark { secs, revision, index }
     }
 
     fn timeline(marks: &[(i64, i64)]) -> Timeline {
@@ -121,15 +115,10 @@ mod tests {
     fn timeline_knows_idle_seconds_but_not_those_without_marks() {
         let timeline = timeline(&[(10, 1), (11, 1), (12, 1), (13, 1), (14, 4), (20, 9)]);
         assert_eq!(timeline.marks().len(), 4);
-        assert_eq!(
-            [10, 12, 13, 14, 20].map(|secs| timeline.revision_at(secs)),
-            [1, 1, 1, 4, 9].map(Ok)
-        );
-        for (secs, before, after) in [
-            (9, None, Some((10, 1))),
-            (15, Some((14, 4)), Some((20, 9))),
-            (21, Some((20, 9)), None),
-        ] {
+        assert_eq!([10, 12, 13, 14, 20].map(|secs| timeline.revision_at(secs)), [1, 1, 1, 4, 9].map(Ok));
+        for (secs, before, after) in
+            [(9, None, Some((10, 1))), (15, Some((14, 4)), Some((20, 9))), (21, Some((20, 9)), None)]
+        {
             let (before, after) = (before.map(mark), after.map(mark));
             assert_eq!(timeline.revision_at(secs), Err(Nearest { before, after }));
         }
@@ -148,9 +137,6 @@ mod tests {
     fn timeline_keeps_the_time_of_the_compact_revision() {
         let mut timeline = timeline(&[(10, 1), (11, 2), (12, 3), (13, 4)]);
         timeline.forget_before(3);
-        assert_eq!(
-            [2, 3].map(|revision| timeline.time_of(revision)),
-            [None, Some(11..=11)]
-        );
+        assert_eq!([2, 3].map(|revision| timeline.time_of(revision)), [None, Some(11..=11)]);
     }
 }

@@ -95,10 +95,7 @@ fn spawn_blocking_boxed(runtime: &Handle, work: Box<dyn FnOnce() + Send>) -> Joi
 
 /// Runs a few futures at the same time. Each time that one can continue, all are polled.
 pub async fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F::Output> {
-    let mut futures: Vec<_> = futures
-        .into_iter()
-        .map(|future| Box::pin(maybe_done(future)))
-        .collect();
+    let mut futures: Vec<_> = futures.into_iter().map(|future| Box::pin(maybe_done(future))).collect();
     poll_fn(|context| {
         let mut all = Poll::Ready(());
         for future in &mut futures {
@@ -109,10 +106,7 @@ pub async fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F:
         all
     })
     .await;
-    futures
-        .iter_mut()
-        .filter_map(|future| future.as_mut().take_output())
-        .collect()
+    futures.iter_mut().filter_map(|future| future.as_mut().take_output()).collect()
 }
 
 #[cfg(test)]

@@ -122,9 +122,7 @@ mod tests {
 
     #[test]
     fn line_is_cut_to_the_width_without_cutting_a_style() {
-        let line = Line::plain("ab ")
-            .with("leader", Style::Green)
-            .with("x", Style::Plain);
+        let line = Line::plain("ab ").with("leader", Style::Green).with("x", Style::Plain);
         assert_eq!(line.render(80, false), "ab leaderx");
         assert_eq!(line.render(5, true), "ab \x1b[92mle\x1b[0m");
         assert_eq!(line.render(3, true), "ab ");

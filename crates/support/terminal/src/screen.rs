@@ -24,10 +24,7 @@ pub struct FullScreen {
 impl FullScreen {
     pub fn open() -> io::Result<Self> {
         // From here on, dropping restores the terminal, even if writing fails.
-        let screen = Self {
-            _raw_mode: RawMode::enable()?,
-            has_color: has_color(),
-        };
+        let screen = Self { _raw_mode: RawMode::enable()?, has_color: has_color() };
         execute!(stdout(), EnterAlternateScreen, Hide, DisableLineWrap)?;
         Ok(screen)
     }
@@ -42,14 +39,7 @@ impl FullScreen {
 impl Drop for FullScreen {
     fn drop(&mut self) {
         // The second screen is cleared, because tmux shows what is left on it if the window has grown.
-        let _ = execute!(
-            stdout(),
-            TOP,
-            CLEAR_BELOW,
-            EnableLineWrap,
-            Show,
-            LeaveAlternateScreen
-        );
+        let _ = execute!(stdout(), TOP, CLEAR_BELOW, EnableLineWrap, Show, LeaveAlternateScreen);
     }
 }
 
@@ -60,11 +50,7 @@ fn frame(lines: &[Line], width: usize, height: usize, has_color: bool) -> String
     // Each line is cleared before it is written: after a full line, the cursor is still on its last
     // character.
     let shown = shown.map(|line| format!("{CLEAR_LINE}{}", line.render(width, has_color)));
-    let clear_below = if lines.len() < height {
-        format!("\r\n{CLEAR_BELOW}")
-    } else {
-        String::new()
-    };
+    let clear_below = if lines.len() < height { format!("\r\n{CLEAR_BELOW}") } else { String::new() };
     format!("{TOP}{}{clear_below}", shown.collect::<Vec<_>>().join("\r\n"))
 }
 

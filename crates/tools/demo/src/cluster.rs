@@ -141,24 +141,19 @@ impl Cluster {
             member.child = Some(child);
             member.is_to_end = false;
         }
-        self.relays
-            .set_process(number, member.child.as_ref().map(Child::id));
+        self.relays.set_process(number, member.child.as_ref().map(Child::id));
         Ok(())
     }
 
     /// Carries out a command on the member with this number, which counts from 1.
     pub fn carry_out(&mut self, verb: Verb, number: usize) -> Result<(), String> {
-        let others = (1..)
-            .zip(&self.members)
-            .filter(|(at, it)| *at != number && it.has_leader());
+        let others = (1..).zip(&self.members).filter(|(at, it)| *at != number && it.has_leader());
         let (count, name) = (self.members.len(), &self.plan.planned_members[number - 1].name);
         let is_replaceable = others.count() > count / 2;
         let member = &mut self.members[number - 1];
         match verb {
             Verb::Kill | Verb::Stop if member.child.is_none() => {
-                self.news.push(format!(
-                    "{name} is already down; use restart {number} to start it"
-                ));
+                self.news.push(format!("{name} is already down; use restart {number} to start it"));
                 Ok(())
             }
             Verb::Kill => member.signal(Signal::KILL),
@@ -213,10 +208,7 @@ impl Cluster {
 
 impl Member {
     fn new() -> Self {
-        Self {
-            is_to_start: true,
-            ..Self::default()
-        }
+        Self { is_to_start: true, ..Self::default() }
     }
 
     /// Whether it knows a leader, and is not about to end.
@@ -286,14 +278,8 @@ fn spawn(plan: &Plan, planned: &PlannedMember) -> Result<Child, String> {
         process.env_remove(name);
     }
     process.env_remove("NOTIFY_SOCKET");
-    process
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(log)
-        .process_group(0);
-    process
-        .spawn()
-        .map_err(|error| format!("{}: {error}", planned.name))
+    process.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log).process_group(0);
+    process.spawn().map_err(|error| format!("{}: {error}", planned.name))
 }
 
 /// Requests a member's metrics. `None` if it does not respond in time.
@@ -304,10 +290,7 @@ async fn request_metrics(planned: &PlannedMember) -> Option<String> {
         tls: None,
         connect_timeout: METRICS_TIMEOUT,
     };
-    let response = timeout(METRICS_TIMEOUT, server.get("/metrics", None))
-        .await
-        .ok()?
-        .ok()?;
+    let response = timeout(METRICS_TIMEOUT, server.get("/metrics", None)).await.ok()?.ok()?;
     response.status().is_success().then(|| response.into_body())
 }
 
@@ -316,10 +299,7 @@ fn exit_messages(plan: &Plan, planned: &PlannedMember, status: ExitStatus) -> [S
     let path = plan.log(planned);
     let log = fs::read_to_string(&path).unwrap_or_default();
     let last = log.lines().last().map_or_else(|| status.to_string(), message_of);
-    [
-        format!("{} exited unexpectedly: {last}", planned.name),
-        format!("its log file is {}", path.display()),
-    ]
+    [format!("{} exited unexpectedly: {last}", planned.name), format!("its log file is {}", path.display())]
 }
 
 /// The message and the error of a log line, without time and source location.

@@ -18,44 +18,21 @@ const ATTEMPTS_MAX: usize = 400;
 pub async fn erase_and_restore(client: Client, tell: impl Fn(String)) -> Result<(), Error> {
     let mut revision = 0;
     for name in ["a", "b", "c"] {
-        revision = client
-            .put(put(name, "precious".into()))
-            .await?
-            .header
-            .unwrap_or_default()
-            .revision;
+        revision = client.put(put(name, "precious".into())).await?.header.unwrap_or_default().revision;
     }
     // The first base may not be written yet.
     read_when_archived(&client, revision).await?;
     let deleted = client
-        .delete_range(DeleteRangeRequest {
-            key: ALL.into(),
-            range_end: ALL.into(),
-            prev_kv: false,
-        })
+        .delete_range(DeleteRangeRequest { key: ALL.into(), range_end: ALL.into(), prev_kv: false })
         .await?;
     let revision = deleted.header.unwrap_or_default().revision;
-    client
-        .compact(CompactionRequest {
-            revision,
-            physical: false,
-        })
-        .await?;
-    tell(format!(
-        "the demo has deleted all {} keys and compacted their history",
-        deleted.deleted
-    ));
+    client.compact(CompactionRequest { revision, physical: false }).await?;
+    tell(format!("the demo has deleted all {} keys and compacted their history", deleted.deleted));
     let keys = read_when_archived(&client, revision - 1).await?;
     // The keys of leases have owners, which may be gone.
     let keys: Vec<_> = keys.into_iter().filter(|kv| kv.lease == 0).collect();
     for KeyValue { key, value, .. } in keys.iter().cloned() {
-        client
-            .put(PutRequest {
-                key,
-                value,
-                ..PutRequest::default()
-            })
-            .await?;
+        client.put(PutRequest { key, value, ..PutRequest::default() }).await?;
     }
     tell(format!("{} keys are back from the archive", keys.len()));
     tell(format!("as by: etcdctl undo --prefix '' --rev {}", revision - 1));
@@ -73,12 +50,8 @@ async fn read_when_archived(client: &Client, revision: i64) -> Result<Vec<KeyVal
 }
 
 async fn read(client: &Client, revision: i64) -> Result<Vec<KeyValue>, Error> {
-    let request = ArchiveReadRequest {
-        key: ALL.into(),
-        range_end: ALL.into(),
-        revision,
-        ..Default::default()
-    };
+    let request =
+        ArchiveReadRequest { key: ALL.into(), range_end: ALL.into(), revision, ..Default::default() };
     let (mut messages, mut keys) = (client.archive_read(request), BTreeMap::new());
     while let Some(message) = messages.next().await {
         for change in message?.changes {

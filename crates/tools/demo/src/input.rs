@@ -123,13 +123,11 @@ impl Input {
 /// Reads keys from a terminal, else lines until the input ends.
 pub fn read_input(is_terminal: bool, members: usize) -> Receiver<Input> {
     let (sender, receiver) = channel(COMMANDS_MAX);
-    thread::spawn(move || {
-        if is_terminal {
-            read_keys(&sender, members)
-        } else {
-            read_lines(&sender, members)
-        }
-    });
+    thread::spawn(
+        move || {
+            if is_terminal { read_keys(&sender, members) } else { read_lines(&sender, members) }
+        },
+    );
     receiver
 }
 
@@ -167,10 +165,7 @@ mod tests {
     #[test]
     fn demo_command_is_a_verb_and_a_member() {
         assert_eq!(Command::parse("k 2", 3), Ok(Command::Member(Verb::Kill, 2)));
-        assert_eq!(
-            Command::parse(" partition  3 ", 3),
-            Ok(Command::Member(Verb::Partition, 3))
-        );
+        assert_eq!(Command::parse(" partition  3 ", 3), Ok(Command::Member(Verb::Partition, 3)));
         assert_eq!(Command::parse("d 1", 3), Ok(Command::Member(Verb::Delay, 1)));
         assert_eq!(Command::parse("fill", 3), Ok(Command::Fill));
         assert_eq!(Command::parse("q", 3), Ok(Command::Quit));
@@ -203,20 +198,11 @@ mod tests {
         );
         assert_eq!(
             typed("k2S3"),
-            [
-                pending_verb(Verb::Kill),
-                whole(Verb::Kill, 2),
-                pending_verb(Verb::Stop),
-                whole(Verb::Stop, 3)
-            ]
+            [pending_verb(Verb::Kill), whole(Verb::Kill, 2), pending_verb(Verb::Stop), whole(Verb::Stop, 3)]
         );
         assert_eq!(
             typed("kp1"),
-            [
-                pending_verb(Verb::Kill),
-                pending_verb(Verb::Partition),
-                whole(Verb::Partition, 1)
-            ]
+            [pending_verb(Verb::Kill), pending_verb(Verb::Partition), whole(Verb::Partition, 1)]
         );
         for wrong in ["1", "x", "k4", "k0", "kx", "r ", "k22"] {
             assert!(
@@ -226,11 +212,7 @@ mod tests {
         }
         assert_eq!(
             typed("k\x1b\r\x03"),
-            [
-                pending_verb(Verb::Kill),
-                Input::PendingVerb(None),
-                Input::Command(Command::Quit)
-            ]
+            [pending_verb(Verb::Kill), Input::PendingVerb(None), Input::Command(Command::Quit)]
         );
     }
 }

@@ -108,9 +108,7 @@ fn parse_args(args: &[String]) -> Result<Option<(usize, bool)>, String> {
     }
     match members.parse() {
         Ok(count) if (1..=MEMBERS_MAX).contains(&count) => Ok(Some((count, tls))),
-        _ => Err(format!(
-            "--members is a number from 1 to {MEMBERS_MAX}, not {members}"
-        )),
+        _ => Err(format!("--members is a number from 1 to {MEMBERS_MAX}, not {members}")),
     }
 }
 
@@ -135,10 +133,7 @@ fn run_demo(members: usize, tls: bool) -> Result<(), String> {
     // The input thread may be blocked in a read that never returns.
     runtime.shutdown_background();
     if result.is_ok() {
-        let _ = writeln!(
-            stdout(),
-            "etcd demo has ended; its members were stopped and its files deleted"
-        );
+        let _ = writeln!(stdout(), "etcd demo has ended; its members were stopped and its files deleted");
     }
     result
 }
@@ -228,13 +223,7 @@ mod tests {
         assert_eq!(parse_args(&["--members", "5", "--tls"]), Ok(Some((5, true))));
         assert_eq!(parse_args(&["-members=1", "--tls=true"]), Ok(Some((1, true))));
         assert_eq!(parse_args(&["--help"]), Ok(None));
-        for wrong in [
-            &["--members"][..],
-            &["--members=0"],
-            &["--members=10"],
-            &["--load"],
-            &["3"],
-        ] {
+        for wrong in [&["--members"][..], &["--members=0"], &["--members=10"], &["--load"], &["3"]] {
             assert!(parse_args(wrong).is_err(), "{wrong:?}");
         }
     }

@@ -79,10 +79,7 @@ impl Plan {
     /// Chooses the ports, and creates the directory and the certificates.
     pub fn new(members: usize, tls: bool) -> Result<Self, PlanError> {
         let parent = std::env::temp_dir();
-        let failed = |error| PlanError::Directory {
-            directory: parent.clone(),
-            error,
-        };
+        let failed = |error| PlanError::Directory { directory: parent.clone(), error };
         let directory = TempDir::with_prefix_in(DIRECTORY_PREFIX, &parent).map_err(failed)?;
         let lock = lock_directory(directory.path()).map_err(failed)?;
         if tls {
@@ -91,13 +88,7 @@ impl Plan {
             }
         }
         let (planned_members, listeners) = plan_members(members)?;
-        Ok(Self {
-            directory,
-            _lock: lock,
-            planned_members,
-            listeners,
-            tls,
-        })
+        Ok(Self { directory, _lock: lock, planned_members, listeners, tls })
     }
 
     fn url(&self, port: u16) -> String {
@@ -140,11 +131,7 @@ impl Plan {
 
     /// Shell commands that make etcdctl use this cluster.
     pub fn exports(&self) -> Vec<String> {
-        let endpoints: Vec<_> = self
-            .planned_members
-            .iter()
-            .map(|member| self.endpoint(member))
-            .collect();
+        let endpoints: Vec<_> = self.planned_members.iter().map(|member| self.endpoint(member)).collect();
         let mut exports = vec![format!("export ETCDCTL_ENDPOINTS={}", endpoints.join(","))];
         if self.tls {
             let ca_path = self.ca_path().display().to_string();
@@ -191,11 +178,7 @@ impl Plan {
 /// Quotes a word for the shell, if it needs quotes.
 fn shell_quoted(word: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-".contains(&byte);
-    if word.bytes().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
+    if word.bytes().all(is_plain) { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 /// Creates the locked file that marks the directory as in use. It is locked before it gets its name, so that
@@ -216,9 +199,7 @@ pub fn remove_leftovers(parent: &Path) -> Vec<PathBuf> {
         .flatten()
         .filter(|entry| entry.file_name().to_string_lossy().starts_with(DIRECTORY_PREFIX));
     let own = named.filter(|entry| {
-        entry
-            .metadata()
-            .is_ok_and(|found| found.is_dir() && found.uid() == geteuid().as_raw())
+        entry.metadata().is_ok_and(|found| found.is_dir() && found.uid() == geteuid().as_raw())
     });
     own.map(|entry| entry.path())
         .filter(|directory| is_left_over(directory) && fs::remove_dir_all(directory).is_ok())
@@ -302,11 +283,7 @@ mod tests {
         let is_same = |one: &PlannedMember, other: &PlannedMember| {
             one.peer == other.peer || CLIENT_PORTS.contains(&one.client) && one.client == other.client
         };
-        assert!(
-            !second
-                .iter()
-                .any(|one| first.iter().any(|other| is_same(one, other)))
-        );
+        assert!(!second.iter().any(|one| first.iter().any(|other| is_same(one, other))));
     }
 
     #[test]
@@ -327,11 +304,8 @@ mod tests {
             fs::create_dir(&directory).unwrap();
             directory
         };
-        let (dead, living, other) = (
-            directory("etcd-demo-dead"),
-            directory("etcd-demo-living"),
-            directory("etcd-demonstrations"),
-        );
+        let (dead, living, other) =
+            (directory("etcd-demo-dead"), directory("etcd-demo-living"), directory("etcd-demonstrations"));
         let unfinished = directory("etcd-demo-unfinished");
         drop(lock_directory(&dead).unwrap());
         fs::create_dir(dead.join("etcd1")).unwrap();

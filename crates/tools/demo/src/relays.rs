@@ -75,11 +75,7 @@ impl Relays {
             })),
         };
         for ((to, planned), listener) in planned_members.iter().enumerate().zip(listeners) {
-            let relay = Relay {
-                to,
-                peer: planned.peer,
-                member_port: planned.member_port,
-            };
+            let relay = Relay { to, peer: planned.peer, member_port: planned.member_port };
             tasks::spawn(relays.clone().relay(relay, listener));
         }
         relays
@@ -93,8 +89,7 @@ impl Relays {
     /// Cuts a member off, or connects it again. Returns whether it is cut off now.
     pub fn toggle(&self, member: usize) -> bool {
         let mut is_cut = false;
-        self.state
-            .send_modify(|state| is_cut = !state.cut.remove(&member) && state.cut.insert(member));
+        self.state.send_modify(|state| is_cut = !state.cut.remove(&member) && state.cut.insert(member));
         is_cut
     }
 
@@ -104,9 +99,7 @@ impl Relays {
     }
 
     async fn relay(self, relay: Relay, first: std::net::TcpListener) {
-        let mut listener = first
-            .set_nonblocking(true)
-            .and_then(|()| TcpListener::from_std(first));
+        let mut listener = first.set_nonblocking(true).and_then(|()| TcpListener::from_std(first));
         self.until(|state| state.processes[relay.to].is_some()).await;
         loop {
             match &listener {
@@ -156,10 +149,7 @@ impl Relays {
 fn sender_of(state: &State, from: SocketAddr, to: SocketAddr) -> Option<usize> {
     let table = fs::read_to_string("/proc/net/tcp").ok()?;
     let socket = format!("socket:[{}]", inode(&table, from.port(), to.port())?);
-    state
-        .processes
-        .iter()
-        .position(|process| process.is_some_and(|process| has_open(process, &socket)))
+    state.processes.iter().position(|process| process.is_some_and(|process| has_open(process, &socket)))
 }
 
 /// Inode of the socket with this local and remote port in the kernel's table. The local port is not enough:
@@ -173,13 +163,8 @@ fn inode(table: &str, own: u16, other: u16) -> Option<&str> {
 }
 
 fn has_open(process: u32, socket: &str) -> bool {
-    let files = fs::read_dir(format!("/proc/{process}/fd"))
-        .into_iter()
-        .flatten()
-        .flatten();
-    files
-        .filter_map(|file| fs::read_link(file.path()).ok())
-        .any(|target| target.as_os_str() == socket)
+    let files = fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
+    files.filter_map(|file| fs::read_link(file.path()).ok()).any(|target| target.as_os_str() == socket)
 }
 
 #[cfg(test)]
@@ -195,13 +180,7 @@ mod tests {
     fn open(member_port: u16) -> (Relays, u16) {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let peer = listener.local_addr().unwrap().port();
-        let planned = PlannedMember {
-            name: "etcd1".into(),
-            client: 0,
-            metrics: 0,
-            peer,
-            member_port,
-        };
+        let planned = PlannedMember { name: "etcd1".into(), client: 0, metrics: 0, peer, member_port };
         let relays = Relays::open(&[planned], vec![listener]);
         relays.set_process(0, Some(std::process::id()));
         (relays, peer)
@@ -234,18 +213,12 @@ mod tests {
         relays.set_process(0, None);
         assert!(end_of(&mut outside).await.is_err());
         let again = TcpStream::connect(("127.0.0.1", port)).await;
-        assert_eq!(
-            again.map(|_| ()).map_err(|error| error.kind()),
-            Err(ErrorKind::ConnectionRefused)
-        );
+        assert_eq!(again.map(|_| ()).map_err(|error| error.kind()), Err(ErrorKind::ConnectionRefused));
     }
 
     #[test]
     fn relay_blocks_unidentified_senders_during_a_partition() {
-        let state = |cut: &[usize]| State {
-            cut: cut.iter().copied().collect(),
-            processes: vec![None; 3],
-        };
+        let state = |cut: &[usize]| State { cut: cut.iter().copied().collect(), processes: vec![None; 3] };
         assert!(state(&[]).passes(None, 0) && state(&[]).passes(Some(1), 0));
         assert!(!state(&[2]).passes(None, 0) && state(&[2]).passes(Some(1), 0));
         assert!(!state(&[1]).passes(Some(1), 0) && !state(&[0]).passes(Some(1), 0));

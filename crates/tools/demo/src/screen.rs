@@ -106,11 +106,7 @@ impl Screen {
     }
 
     fn write(&mut self, text: &str) {
-        let text = if self.is_terminal() {
-            text.replace('\n', "\r\n")
-        } else {
-            text.to_owned()
-        };
+        let text = if self.is_terminal() { text.replace('\n', "\r\n") } else { text.to_owned() };
         let mut out = stdout();
         self.is_closed |= out.write_all(text.as_bytes()).and_then(|()| out.flush()).is_err();
     }
@@ -118,11 +114,8 @@ impl Screen {
     /// Describes what has changed since the last call.
     fn changes(&mut self, cluster: &Cluster) -> Vec<String> {
         let mut changes = Vec::new();
-        for (number, (member, planned)) in cluster
-            .members()
-            .iter()
-            .zip(&cluster.plan().planned_members)
-            .enumerate()
+        for (number, (member, planned)) in
+            cluster.members().iter().zip(&cluster.plan().planned_members).enumerate()
         {
             if self.cuts[number] != member.is_cut {
                 let news = if member.is_cut {
@@ -137,10 +130,7 @@ impl Screen {
             }
             (self.cuts[number], self.roles[number]) = (member.is_cut, member.role);
         }
-        let all_serve = self
-            .roles
-            .iter()
-            .all(|role| matches!(role, Role::Leader | Role::Follower))
+        let all_serve = self.roles.iter().all(|role| matches!(role, Role::Leader | Role::Follower))
             && self.roles.contains(&Role::Leader);
         if all_serve && !self.all_serve {
             changes.push("all members are ready".to_owned());
@@ -154,11 +144,7 @@ impl Screen {
     fn majority(&mut self, members: &[Member]) -> Option<String> {
         let (count, needed) = (members.len(), members.len() / 2 + 1);
         let is_up = |member: &&Member| member.role != Role::Down;
-        let left = members
-            .iter()
-            .filter(is_up)
-            .filter(|member| !member.is_cut)
-            .count();
+        let left = members.iter().filter(is_up).filter(|member| !member.is_cut).count();
         // A member that is cut off still has its own vote.
         let together = left.max(usize::from(members.iter().any(|member| is_up(&member))));
         let is_lost = self.has_majority && together < needed;
@@ -171,9 +157,7 @@ impl Screen {
     /// The lines to draw. They are cut so that none wraps and all fit on the terminal: other lines could not
     /// be redrawn in place.
     fn lines(&self, cluster: &Cluster, width: usize, height: usize) -> Vec<String> {
-        let mut lines = vec![Line::plain(&row(
-            "", "member", "state", "revision", "store", "clients",
-        ))];
+        let mut lines = vec![Line::plain(&row("", "member", "state", "revision", "store", "clients"))];
         for (number, (member, planned)) in
             (1..).zip(cluster.members().iter().zip(&cluster.plan().planned_members))
         {
@@ -187,10 +171,7 @@ impl Screen {
         let room = height.saturating_sub(1 + lines.len());
         let news = self.news.iter().skip(self.news.len().saturating_sub(room));
         lines.extend(news.map(|news| Line::plain(&format!("  {news}"))));
-        lines
-            .iter()
-            .map(|line| line.render(width.saturating_sub(1), self.has_color))
-            .collect()
+        lines.iter().map(|line| line.render(width.saturating_sub(1), self.has_color)).collect()
     }
 
     fn draw(&mut self, out: &mut Stdout, lines: Vec<String>) -> io::Result<()> {
@@ -209,10 +190,8 @@ impl Screen {
 
 fn head(plan: &Plan, is_terminal: bool) -> String {
     let members = plan.planned_members.len();
-    let mut text = format!(
-        "etcd demo: a cluster of {members}, files in {}\n\n",
-        plan.directory.path().display()
-    );
+    let mut text =
+        format!("etcd demo: a cluster of {members}, files in {}\n\n", plan.directory.path().display());
     if !is_terminal {
         for planned in &plan.planned_members {
             text += &format!("  {}  {}\n", planned.name, plan.endpoint(planned));
@@ -238,16 +217,9 @@ fn row(number: &str, name: &str, state: &str, revision: &str, store: &str, clien
 }
 
 fn member_row(number: usize, member: &Member, planned: &PlannedMember, plan: &Plan) -> Line {
-    let faults = [
-        (member.is_cut, ", cut off"),
-        (member.has_slow_disk, ", slow disk"),
-        (member.is_full, ", full"),
-    ];
-    let faults: String = faults
-        .into_iter()
-        .filter(|(is_so, _)| *is_so)
-        .map(|(_, name)| name)
-        .collect();
+    let faults =
+        [(member.is_cut, ", cut off"), (member.has_slow_disk, ", slow disk"), (member.is_full, ", full")];
+    let faults: String = faults.into_iter().filter(|(is_so, _)| *is_so).map(|(_, name)| name).collect();
     let (state, style) = state(member.role);
     let row = row(
         &number.to_string(),
@@ -265,11 +237,7 @@ fn member_row(number: usize, member: &Member, planned: &PlannedMember, plan: &Pl
 
 /// Explains the keys that can be pressed now.
 fn prompt(pending_verb: Option<Verb>, members: usize) -> String {
-    let which = if members == 1 {
-        "1".to_owned()
-    } else {
-        format!("1 to {members}")
-    };
+    let which = if members == 1 { "1".to_owned() } else { format!("1 to {members}") };
     match pending_verb {
         Some(verb) => format!("  {} which member? {which}, Esc for none", verb.name()),
         None => format!(

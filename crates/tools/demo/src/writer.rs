@@ -40,19 +40,13 @@ impl Writer {
         let (news, receiver) = unbounded_channel();
         let endpoints = plan.planned_members.iter().map(|member| plan.endpoint(member));
         let config = Config {
-            tls: plan.tls.then(|| TlsSettings {
-                trust: Trust::Authorities(plan.ca_path()),
-                ..TlsSettings::default()
-            }),
+            tls: plan
+                .tls
+                .then(|| TlsSettings { trust: Trust::Authorities(plan.ca_path()), ..TlsSettings::default() }),
             call_timeout: Some(TIMEOUT),
             ..Config::new(endpoints)
         };
-        let writer = Self {
-            config,
-            news,
-            constant: None,
-            job: None,
-        };
+        let writer = Self { config, news, constant: None, job: None };
         (writer, receiver)
     }
 
@@ -143,11 +137,7 @@ async fn fill(config: Config, news: &UnboundedSender<String>) -> Result<(), Erro
 }
 
 pub fn put(name: &str, value: Vec<u8>) -> PutRequest {
-    PutRequest {
-        key: format!("{PREFIX}{name}").into(),
-        value: value.into(),
-        ..PutRequest::default()
-    }
+    PutRequest { key: format!("{PREFIX}{name}").into(), value: value.into(), ..PutRequest::default() }
 }
 
 fn is_full(error: &Error) -> bool {

@@ -30,11 +30,7 @@ pub fn execute_again_if_memory_is_small() {
         && is_run_directly(&program, Path::new(&arg0), name.trim_end())
     {
         // It returns only if it fails. The member then runs with the default delay.
-        let _ = Command::new(program)
-            .arg0(arg0)
-            .args(args)
-            .env(VARIABLE, PURGE_DELAY_MS)
-            .exec();
+        let _ = Command::new(program).arg0(arg0).args(args).env(VARIABLE, PURGE_DELAY_MS).exec();
     }
 }
 
@@ -56,10 +52,7 @@ mod tests {
             ("/usr/bin/etcd", "etcd", "qemu-aarch64", false),
             ("/opt/keelson", "etcd", "etcd", false),
         ] {
-            assert_eq!(
-                is_run_directly(Path::new(program), Path::new(arg0), name),
-                expected
-            );
+            assert_eq!(is_run_directly(Path::new(program), Path::new(arg0), name), expected);
         }
     }
 }

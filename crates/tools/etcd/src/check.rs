@@ -39,10 +39,7 @@ struct Report<'a> {
 }
 
 pub fn show(settings: &Settings, config: &Config, output_format: OutputFormat) -> String {
-    let report = Report {
-        file: settings.file.as_deref(),
-        settings: rows(settings, config),
-    };
+    let report = Report { file: settings.file.as_deref(), settings: rows(settings, config) };
     match output_format {
         OutputFormat::Table => table(&report),
         OutputFormat::Json => serde_json::to_string_pretty(&report).unwrap_or_default() + "\n",
@@ -68,14 +65,7 @@ fn row(flag: &Flag, settings: &Settings, config: &Config) -> Row {
         Some(Source::Variable(name)) => ("variable", Some(name.clone()), None),
         Some(Source::Line(line)) => ("file", None, Some(*line)),
     };
-    Row {
-        name: flag.name(),
-        value: masked(&flag.name(), &value),
-        source,
-        variable,
-        line,
-        completed,
-    }
+    Row { name: flag.name(), value: masked(&flag.name(), &value), source, variable, line, completed }
 }
 
 /// The effective value of a setting that depends on other settings, a limit or this machine.
@@ -103,10 +93,8 @@ fn effective(field: &str, config: &Config) -> Option<String> {
 
 fn table(report: &Report<'_>) -> String {
     let heads = ["SETTING", "VALUE", "FROM"].map(str::to_owned);
-    let lines = report
-        .settings
-        .iter()
-        .map(|row| [row.name.clone(), row.value.clone(), row.from(report.file)]);
+    let lines =
+        report.settings.iter().map(|row| [row.name.clone(), row.value.clone(), row.from(report.file)]);
     let lines: Vec<_> = std::iter::once(heads).chain(lines).collect();
     // A value longer than this widens only its own line, not the column.
     const WIDEST: usize = 48;
@@ -119,10 +107,7 @@ fn table(report: &Report<'_>) -> String {
             .unwrap_or(0)
     };
     let (names, values) = (width(0), width(1));
-    lines
-        .iter()
-        .map(|[name, value, from]| format!("{name:names$}  {value:values$}  {from}\n"))
-        .collect()
+    lines.iter().map(|[name, value, from]| format!("{name:names$}  {value:values$}  {from}\n")).collect()
 }
 
 impl Row {
@@ -132,10 +117,6 @@ impl Row {
             (_, Some(line)) => format!("{}:{line}", file.unwrap_or_default()),
             _ => self.source.to_owned(),
         };
-        if self.completed {
-            format!("{source}, completed")
-        } else {
-            source
-        }
+        if self.completed { format!("{source}, completed") } else { source }
     }
 }

@@ -213,10 +213,7 @@ fn check(settings: &Settings) -> Result<(), Invalid> {
         return Err(Invalid::ListenHost(url.clone()));
     }
     if let Some(url) = without_host(&flags.initial_advertise_peer_urls) {
-        return Err(Invalid::AdvertisePeer(
-            join(&flags.initial_advertise_peer_urls),
-            url,
-        ));
+        return Err(Invalid::AdvertisePeer(join(&flags.initial_advertise_peer_urls), url));
     }
     if let Some(url) = without_host(&flags.advertise_client_urls) {
         return Err(Invalid::AdvertiseClient(join(&flags.advertise_client_urls), url));
@@ -266,14 +263,9 @@ fn tracing(flags: &Flags) -> Result<Option<Tracing>, Invalid> {
     }
     let address = &flags.distributed_tracing_address;
     // gRPC's own notation, and that of OpenTelemetry's variables.
-    let bare = ["dns:///", "http://"]
-        .iter()
-        .find_map(|scheme| address.strip_prefix(scheme));
+    let bare = ["dns:///", "http://"].iter().find_map(|scheme| address.strip_prefix(scheme));
     let Some(collector) = Tracing::collector_at(bare.unwrap_or(address).trim_end_matches('/')) else {
-        warn_adjusted(
-            "distributed-tracing-address",
-            "it is not host:port, so no traces are sent",
-        );
+        warn_adjusted("distributed-tracing-address", "it is not host:port, so no traces are sent");
         return Ok(None);
     };
     Ok(Some(Tracing {
@@ -398,13 +390,8 @@ fn advertised(
     field: &str,
     default_host: impl Fn() -> Option<IpAddr>,
 ) -> Vec<Url> {
-    let port = listened
-        .first()
-        .filter(|url| url.host() == "0.0.0.0")
-        .and_then(Url::port);
-    let has_default_value = FLAGS
-        .iter()
-        .any(|flag| flag.field == field && flag.default == join(advertised));
+    let port = listened.first().filter(|url| url.host() == "0.0.0.0").and_then(Url::port);
+    let has_default_value = FLAGS.iter().any(|flag| flag.field == field && flag.default == join(advertised));
     match (port, has_default_value.then(&default_host).flatten()) {
         (Some(port), Some(host)) => {
             info!(%host, "detected default host for advertise");

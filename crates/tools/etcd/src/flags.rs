@@ -92,12 +92,7 @@ impl Settings {
         let bootstrap_fields = ["initial_cluster", "discovery_endpoints", "discovery_srv"];
         let knows_members = bootstrap_fields.iter().any(|field| self.is_given(field));
         let prevents_start = |name: &&String| *name != "ETCD_DISCOVERY" || !knows_members;
-        match self
-            .removed_bootstrap_variables
-            .iter()
-            .find(prevents_start)?
-            .as_str()
-        {
+        match self.removed_bootstrap_variables.iter().find(prevents_start)?.as_str() {
             name @ "ETCD_PROXY" => Some(format!(
                 "{name} configures a v2 proxy, which no longer exists; unset it to start a member, or start \
                  `etcd grpc-proxy`"
@@ -182,9 +177,7 @@ impl RemovedSetting {
             RemovedSetting::Variable(name) => format!("the variable {name}"),
             RemovedSetting::Key { path, line, key } => format!("{path}: line {line}: the key {key}"),
         };
-        Refusal::Usage(format!(
-            "{place} is of an earlier release, which --strict-flags refuses"
-        ))
+        Refusal::Usage(format!("{place} is of an earlier release, which --strict-flags refuses"))
     }
 
     /// Its kind, the way to remove it, and its source, for the log.
@@ -225,35 +218,18 @@ impl Note {
             }
             Note::Dropped { old } => {
                 let (what, hint, place) = old.describe();
-                warn!(
-                    fields = fields::json(&place),
-                    "{what} was removed and has no effect; please {hint}"
-                )
+                warn!(fields = fields::json(&place), "{what} was removed and has no effect; please {hint}")
             }
             Note::Loaded { path, ignored } => info!(
                 path,
                 ignored = fields::json(ignored),
                 "loaded server configuration, other configuration command line flags and environment variables will be ignored if provided"
             ),
-            Note::KeyUnknown {
-                path,
-                line,
-                key,
-                hint,
-            } => {
-                warn!(
-                    path,
-                    line,
-                    key,
-                    cure = hint,
-                    "unknown key in the configuration file is ignored"
-                )
+            Note::KeyUnknown { path, line, key, hint } => {
+                warn!(path, line, key, cure = hint, "unknown key in the configuration file is ignored")
             }
             Note::KeyOverridden { path, line, key } => {
-                warn!(
-                    path,
-                    line, key, "key in the configuration file is ignored, because it is given again"
-                )
+                warn!(path, line, key, "key in the configuration file is ignored, because it is given again")
             }
         }
     }
@@ -281,16 +257,12 @@ fn take_output_format(args: &[String]) -> Result<(OutputFormat, Vec<String>), Re
     let (mut output_format, mut rest) = (OutputFormat::Table, Vec::new());
     let mut args = args.iter();
     while let Some(arg) = args.next() {
-        let (name, value) = arg
-            .split_once('=')
-            .map_or((&**arg, None), |(name, value)| (name, Some(value)));
+        let (name, value) = arg.split_once('=').map_or((&**arg, None), |(name, value)| (name, Some(value)));
         if !matches!(name, "-w" | "--write-out") {
             rest.push(arg.clone());
             continue;
         }
-        let value = value
-            .or_else(|| args.next().map(String::as_str))
-            .unwrap_or_default();
+        let value = value.or_else(|| args.next().map(String::as_str)).unwrap_or_default();
         output_format = match value {
             "table" => OutputFormat::Table,
             "json" => OutputFormat::Json,
@@ -363,9 +335,7 @@ impl Known {
         if past::IGNORED.contains(&name) {
             return Some(Known::Ignored);
         }
-        Flag::find(name)
-            .map(Known::Flag)
-            .or_else(|| past::replacement(name).map(Known::Removed))
+        Flag::find(name).map(Known::Flag).or_else(|| past::replacement(name).map(Known::Removed))
     }
 
     fn is_bool(self) -> bool {
@@ -445,10 +415,7 @@ impl Settings {
             let known = Known::find(&flag).filter(|_| *name == name.to_uppercase());
             match known {
                 Some(Known::Flag(known)) if on_command_line.contains_key(known.field) => {
-                    return Err(Refusal::Conflict {
-                        flag,
-                        env: name.clone(),
-                    });
+                    return Err(Refusal::Conflict { flag, env: name.clone() });
                 }
                 Some(Known::Ignored) => {}
                 Some(_) if value.is_empty() => {}
@@ -462,9 +429,9 @@ impl Settings {
                     match (set, known) {
                         (Ok(()), _) => self.note(Note::EnvUsed { name, value }),
                         // etcd does not read this variable, so it starts with any value.
-                        (Err(_), Known::Removed(_)) => self.note(Note::Dropped {
-                            old: RemovedSetting::Variable(name),
-                        }),
+                        (Err(_), Known::Removed(_)) => {
+                            self.note(Note::Dropped { old: RemovedSetting::Variable(name) })
+                        }
                         (Err(problem), _) => {
                             return Err(
                                 self.invalid(format!("invalid value {value:?} for {name}: {problem}"))
@@ -591,11 +558,8 @@ impl Settings {
     ) -> Result<Self, Refusal> {
         let text =
             read(&path).map_err(|error| self.invalid(format!("open {path}: {error} (--config-file)")))?;
-        self.set_entries(&path, &text)
-            .map_err(|problem| self.invalid(format!("{path}: {problem}")))?;
-        let ignored = self
-            .set_beside_file(beside, env)
-            .map_err(|problem| self.invalid(problem))?;
+        self.set_entries(&path, &text).map_err(|problem| self.invalid(format!("{path}: {problem}")))?;
+        let ignored = self.set_beside_file(beside, env).map_err(|problem| self.invalid(problem))?;
         self.file = Some(path.clone());
         self.note(Note::Loaded { path, ignored });
         Ok(self)
@@ -651,12 +615,7 @@ impl Settings {
                         None => Note::Dropped { old },
                     }
                 }
-                None => Note::KeyUnknown {
-                    path,
-                    line,
-                    key,
-                    hint: entry.hint(),
-                },
+                None => Note::KeyUnknown { path, line, key, hint: entry.hint() },
             };
             self.note(note);
         }
@@ -710,10 +669,7 @@ impl Settings {
     }
 
     fn invalid(&mut self, problem: String) -> Refusal {
-        Refusal::Invalid {
-            problem,
-            notes: std::mem::take(&mut self.notes),
-        }
+        Refusal::Invalid { problem, notes: std::mem::take(&mut self.notes) }
     }
 }
 

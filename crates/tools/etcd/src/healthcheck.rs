@@ -78,16 +78,10 @@ fn listener(args: &[String], env: &[(String, String)]) -> Result<String, HealthE
         Ok(_) => Flags::default(),
         Err(refusal) => return Err(HealthError::Settings(refusal.to_string())),
     };
-    let listeners = [
-        flags.listen_metrics_urls,
-        flags.listen_client_http_urls,
-        flags.listen_client_urls,
-    ];
+    let listeners = [flags.listen_metrics_urls, flags.listen_client_http_urls, flags.listen_client_urls];
     let urls: Vec<_> = listeners.iter().flatten().map(ToString::to_string).collect();
     let first = |scheme: &str| urls.iter().find(|url| url.starts_with(scheme)).cloned();
-    first("http://")
-        .or_else(|| first("https://"))
-        .ok_or(HealthError::NoListener)
+    first("http://").or_else(|| first("https://")).ok_or(HealthError::NoListener)
 }
 
 fn check(url: &str) -> Result<String, HealthError> {
@@ -101,10 +95,7 @@ fn check(url: &str) -> Result<String, HealthError> {
     let response = wait_for(&server, server.get("/health", None))?;
     let (status, body) = (response.status(), response.body().trim());
     if status != 200 {
-        return Err(HealthError::Unhealthy(format!(
-            "{:?} {status} {body}",
-            response.version()
-        )));
+        return Err(HealthError::Unhealthy(format!("{:?} {status} {body}", response.version())));
     }
     Ok(body.to_owned())
 }
@@ -129,9 +120,7 @@ fn wait_for<T, E: ToString>(
         .build()
         .map_err(|error| no_response(&error))?;
     let result = runtime.block_on(async { tokio::time::timeout(TIMEOUT, call).await });
-    result
-        .map_err(|_| no_response(&"timed out"))?
-        .map_err(|error| no_response(&error))
+    result.map_err(|_| no_response(&"timed out"))?.map_err(|error| no_response(&error))
 }
 
 /// The server at an `http://` or `https://` URL with a port. A wildcard address is replaced by the loopback address.
@@ -143,12 +132,7 @@ fn server_at(url: &str) -> Option<probe::Server> {
         "::" => "::1",
         host => host,
     };
-    Some(probe::Server {
-        host: host.to_owned(),
-        port,
-        tls: None,
-        connect_timeout: TIMEOUT,
-    })
+    Some(probe::Server { host: host.to_owned(), port, tls: None, connect_timeout: TIMEOUT })
 }
 
 #[cfg(test)]
@@ -156,10 +140,7 @@ mod tests {
     use super::*;
 
     fn env(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
-        pairs
-            .iter()
-            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
-            .collect()
+        pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
     }
 
     fn words(text: &str) -> Vec<String> {
@@ -170,10 +151,7 @@ mod tests {
     fn healthcheck_prefers_the_port_for_metrics() {
         let both = env(&[
             ("ETCD_LISTEN_CLIENT_URLS", "http://0.0.0.0:2379"),
-            (
-                "ETCD_LISTEN_METRICS_URLS",
-                "https://0.0.0.0:2381,http://0.0.0.0:2382",
-            ),
+            ("ETCD_LISTEN_METRICS_URLS", "https://0.0.0.0:2381,http://0.0.0.0:2382"),
         ]);
         assert_eq!(listener(&[], &both).unwrap(), "http://0.0.0.0:2382");
         assert_eq!(listener(&[], &both[..1]).unwrap(), "http://0.0.0.0:2379");
@@ -190,15 +168,9 @@ mod tests {
                 env: Vec::new(),
                 directory: "/".into(),
             };
-            assert_eq!(
-                check_process(&proxy).unwrap(),
-                format!("127.0.0.1:{port} accepts connections")
-            );
+            assert_eq!(check_process(&proxy).unwrap(), format!("127.0.0.1:{port} accepts connections"));
             drop(socket);
-            assert!(matches!(
-                check_process(&proxy),
-                Err(HealthError::NoResponse { .. })
-            ));
+            assert!(matches!(check_process(&proxy), Err(HealthError::NoResponse { .. })));
         }
     }
 
@@ -206,10 +178,7 @@ mod tests {
     fn healthcheck_reads_the_flags_of_the_server() {
         let args = words("--listen-metrics-urls=http://127.0.0.1:2381");
         assert_eq!(listener(&args, &[]).unwrap(), "http://127.0.0.1:2381");
-        assert!(matches!(
-            listener(&words("--no-such-flag"), &[]),
-            Err(HealthError::Settings(_))
-        ));
+        assert!(matches!(listener(&words("--no-such-flag"), &[]), Err(HealthError::Settings(_))));
     }
 
     #[test]

@@ -64,11 +64,7 @@ mod tests {
         let (mut hosts, mut pauses) = (Vec::new(), 0..3);
         let resolve = |host: &str, _| {
             hosts.push(host.to_owned());
-            if hosts.len() > failures {
-                Ok(())
-            } else {
-                Err("no such host")
-            }
+            if hosts.len() > failures { Ok(()) } else { Err("no such host") }
         };
         wait(&config, resolve, || pauses.next().is_some());
         hosts

@@ -69,9 +69,7 @@ fn main() -> ExitCode {
     }
     let lossy = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
     let mut args: Vec<_> = std::env::args_os().map(lossy).collect();
-    let env: Vec<_> = std::env::vars_os()
-        .map(|(name, value)| (lossy(name), lossy(value)))
-        .collect();
+    let env: Vec<_> = std::env::vars_os().map(|(name, value)| (lossy(name), lossy(value))).collect();
     match args.get(1).map(String::as_str) {
         Some("healthcheck") => return healthcheck::run(&args[2..], &env),
         Some("demo") => return demo::run(&args[2..]),
@@ -195,9 +193,9 @@ fn check_start(settings: &Settings, config: &Config) -> Result<(), String> {
 /// reports the error.
 fn has_data(config: &Config) -> bool {
     match fs::read_dir(config.wal_path()) {
-        Ok(entries) => entries
-            .flatten()
-            .any(|entry| entry.path().extension().is_some_and(|end| end == "wal")),
+        Ok(entries) => {
+            entries.flatten().any(|entry| entry.path().extension().is_some_and(|end| end == "wal"))
+        }
         Err(error) => error.kind() != ErrorKind::NotFound,
     }
 }

@@ -11,21 +11,12 @@ use rustix::process::{getegid, geteuid};
 /// Cause and cure, if this process is denied access to one of these directories or to a file in them.
 pub fn explain(directories: &[PathBuf]) -> Option<String> {
     let is_denied = |path: &Path| {
-        let search = if path.is_dir() {
-            Access::EXEC_OK
-        } else {
-            Access::empty()
-        };
+        let search = if path.is_dir() { Access::EXEC_OK } else { Access::empty() };
         access(path, Access::READ_OK | Access::WRITE_OK | search) == Err(Errno::ACCESS)
     };
-    let path = directories
-        .iter()
-        .find_map(|directory| denied_path(directory, is_denied))?;
+    let path = directories.iter().find_map(|directory| denied_path(directory, is_denied))?;
     let metadata = fs::metadata(&path).ok()?;
-    let (owner, user) = (
-        (metadata.uid(), metadata.gid()),
-        (geteuid().as_raw(), getegid().as_raw()),
-    );
+    let (owner, user) = ((metadata.uid(), metadata.gid()), (geteuid().as_raw(), getegid().as_raw()));
     Some(advice(&path, metadata.mode(), owner, user))
 }
 
@@ -33,11 +24,7 @@ pub fn explain(directories: &[PathBuf]) -> Option<String> {
 fn denied_path(directory: &Path, is_denied: impl Fn(&Path) -> bool) -> Option<PathBuf> {
     let directory = std::path::absolute(directory).ok()?;
     let visible = directory.ancestors().find(|path| path.exists())?.to_owned();
-    let files = fs::read_dir(&directory)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|entry| entry.path());
+    let files = fs::read_dir(&directory).into_iter().flatten().flatten().map(|entry| entry.path());
     std::iter::once(visible).chain(files).find(|path| is_denied(path))
 }
 

@@ -165,18 +165,12 @@ struct UpstreamFlags {
 impl UpstreamFlags {
     fn settings(&self) -> Result<Option<tls::Settings>, ProxyError> {
         let identity = identity(&self.cert, &self.key, "--cert and --key")?;
-        let trust = if self.insecure_skip_tls_verify {
-            Trust::Anyone
-        } else {
-            trust(&self.cacert)
-        };
-        Ok(
-            (identity.is_some() || trust != Trust::System).then(|| tls::Settings {
-                client_identity: identity,
-                trust,
-                ..tls::Settings::default()
-            }),
-        )
+        let trust = if self.insecure_skip_tls_verify { Trust::Anyone } else { trust(&self.cacert) };
+        Ok((identity.is_some() || trust != Trust::System).then(|| tls::Settings {
+            client_identity: identity,
+            trust,
+            ..tls::Settings::default()
+        }))
     }
 }
 
@@ -245,16 +239,9 @@ impl DownstreamFlags {
         let identity = match identity(&self.cert_file, &self.key_file, "--cert-file and --key-file")? {
             Some(identity) => identity,
             None if self.auto_tls => {
-                let host = listen
-                    .rsplit_once(':')
-                    .map_or(listen, |(host, _)| host)
-                    .to_owned();
-                tls::self_signed(
-                    &data.join("fixtures/proxy"),
-                    &[host],
-                    self.self_signed_cert_validity,
-                )
-                .map_err(|error| ProxyError::Tls(error.to_string()))?
+                let host = listen.rsplit_once(':').map_or(listen, |(host, _)| host).to_owned();
+                tls::self_signed(&data.join("fixtures/proxy"), &[host], self.self_signed_cert_validity)
+                    .map_err(|error| ProxyError::Tls(error.to_string()))?
             }
             None if self.trusted_ca_file.is_empty() => return Ok(None),
             None => {
@@ -271,11 +258,7 @@ impl DownstreamFlags {
             trust: trust(&self.trusted_ca_file),
             requires_certificate: !self.trusted_ca_file.is_empty(),
             revoked: file(&self.client_crl_file),
-            protocols: Protocols {
-                min: self.tls_min_version,
-                max: self.tls_max_version,
-                suites,
-            },
+            protocols: Protocols { min: self.tls_min_version, max: self.tls_max_version, suites },
             ..tls::Settings::default()
         }))
     }
@@ -305,19 +288,13 @@ impl GrpcProxyFlags {
         let skips_checks = self.cluster.insecure_discovery || self.upstream.insecure_skip_tls_verify;
         ignore_arguments(&self.extra_arguments, skips_checks)?;
         let text = |text: String| (!text.is_empty()).then_some(text);
-        let bytes = |flag: i64, usual: usize| {
-            usize::try_from(flag)
-                .ok()
-                .filter(|flag| *flag > 0)
-                .unwrap_or(usual)
-        };
+        let bytes =
+            |flag: i64, usual: usize| usize::try_from(flag).ok().filter(|flag| *flag > 0).unwrap_or(usual);
         let usual = client::Config::new(self.cluster.endpoints.clone());
         let register = self.register()?;
         let upstream = self.upstream.settings()?;
         Ok(grpc_proxy::Config {
-            tls: self
-                .downstream
-                .settings(&self.listen_addr, Path::new(&self.data_dir))?,
+            tls: self.downstream.settings(&self.listen_addr, Path::new(&self.data_dir))?,
             discovery: self.cluster.discovery(file(&self.upstream.cacert)),
             cluster: client::Config {
                 tls: upstream,
@@ -352,10 +329,7 @@ impl GrpcProxyFlags {
             ("", _) => Ok(None),
             (_, ttl) if ttl < 1 => invalid(format!("invalid resolver-ttl {ttl}")),
             _ if self.advertise_client_url.is_empty() => invalid("invalid advertise-client-url \"\"".into()),
-            (prefix, ttl_secs) => Ok(Some(Register {
-                prefix: prefix.to_owned(),
-                ttl_secs,
-            })),
+            (prefix, ttl_secs) => Ok(Some(Register { prefix: prefix.to_owned(), ttl_secs })),
         }
     }
 }
@@ -390,8 +364,7 @@ impl ClusterFlags {
 
 /// Whether the command line runs a proxy. Only the first argument decides that.
 pub fn are_requested(args: &[String]) -> bool {
-    args.get(1)
-        .is_some_and(|mode| matches!(mode.as_str(), "gateway" | "grpc-proxy"))
+    args.get(1).is_some_and(|mode| matches!(mode.as_str(), "gateway" | "grpc-proxy"))
 }
 
 fn parse(words: &[impl AsRef<OsStr>]) -> Result<CommandLine, clap::Error> {
@@ -413,11 +386,7 @@ pub fn run(args: &[String]) -> ExitCode {
         Err(refusal) => {
             // A failure can't be reported anywhere.
             let _ = refusal.print();
-            return if refusal.use_stderr() {
-                ExitCode::FAILURE
-            } else {
-                ExitCode::SUCCESS
-            };
+            return if refusal.use_stderr() { ExitCode::FAILURE } else { ExitCode::SUCCESS };
         }
     };
     match &line.mode {
@@ -527,46 +496,25 @@ mod tests {
             (&["--endpoints=a:1,b:2", "--endpoints=c:3"], &|config| {
                 config.cluster.endpoints == ["a:1", "b:2", "c:3"]
             }),
-            (&["--advertise-client-url="], &|config| {
-                config.advertised.is_none()
+            (&["--advertise-client-url="], &|config| config.advertised.is_none()),
+            (&["--discovery-srv=d", "--discovery-srv-name=n", "--cacert=c"], &|config| {
+                config.discovery.as_ref().is_some_and(|discovery| {
+                    (&*discovery.domain, &*discovery.service_name, discovery.is_insecure) == ("d", "n", false)
+                        && discovery.authorities.as_deref() == Some(Path::new("c"))
+                })
             }),
-            (
-                &["--discovery-srv=d", "--discovery-srv-name=n", "--cacert=c"],
-                &|config| {
-                    config.discovery.as_ref().is_some_and(|discovery| {
-                        (
-                            &*discovery.domain,
-                            &*discovery.service_name,
-                            discovery.is_insecure,
-                        ) == ("d", "n", false)
-                            && discovery.authorities.as_deref() == Some(Path::new("c"))
-                    })
-                },
-            ),
             (&["--discovery-srv=d", "--insecure-discovery"], &|config| {
-                config
-                    .discovery
-                    .as_ref()
-                    .is_some_and(|discovery| discovery.is_insecure)
+                config.discovery.as_ref().is_some_and(|discovery| discovery.is_insecure)
             }),
             (&["--endpoints-auto-sync-interval=3s"], &|config| {
                 config.cluster.auto_sync_interval == Some(secs(3))
             }),
-            (
-                &["--dial-keepalive-time=3s", "--dial-keepalive-timeout=4s"],
-                &|config| {
-                    (
-                        config.cluster.keep_alive_interval,
-                        config.cluster.keep_alive_timeout,
-                    ) == (Some(secs(3)), secs(4))
-                },
-            ),
-            (&["--dial-keepalive-timeout=0"], &|config| {
-                config.cluster.keep_alive_timeout == secs(20)
+            (&["--dial-keepalive-time=3s", "--dial-keepalive-timeout=4s"], &|config| {
+                (config.cluster.keep_alive_interval, config.cluster.keep_alive_timeout)
+                    == (Some(secs(3)), secs(4))
             }),
-            (&["--permit-without-stream"], &|config| {
-                config.cluster.keep_alive_while_idle
-            }),
+            (&["--dial-keepalive-timeout=0"], &|config| config.cluster.keep_alive_timeout == secs(20)),
+            (&["--permit-without-stream"], &|config| config.cluster.keep_alive_while_idle),
             (&["--resolver-prefix=p", "--resolver-ttl=7"], &|config| {
                 config
                     .register
@@ -589,35 +537,20 @@ mod tests {
                     .is_some_and(|identity| identity.cert == Path::new("c") && identity.key == Path::new("k"))
                     && upstream(config).trust == Trust::Authorities("a".into())
             }),
-            (&["--insecure-skip-tls-verify"], &|config| {
-                upstream(config).trust == Trust::Anyone
-            }),
+            (&["--insecure-skip-tls-verify"], &|config| upstream(config).trust == Trust::Anyone),
             (&["--cert-file=c", "--key-file=k"], &|config| {
                 let identity = tls(config).identity;
                 identity
                     .is_some_and(|identity| identity.cert == Path::new("c") && identity.key == Path::new("k"))
                     && !tls(config).requires_certificate
             }),
+            (&["--cert-file=c", "--key-file=k", "--trusted-ca-file=a", "--client-crl-file=r"], &|config| {
+                tls(config).requires_certificate
+                    && tls(config).trust == Trust::Authorities("a".into())
+                    && tls(config).revoked.as_deref() == Some(Path::new("r"))
+            }),
             (
-                &[
-                    "--cert-file=c",
-                    "--key-file=k",
-                    "--trusted-ca-file=a",
-                    "--client-crl-file=r",
-                ],
-                &|config| {
-                    tls(config).requires_certificate
-                        && tls(config).trust == Trust::Authorities("a".into())
-                        && tls(config).revoked.as_deref() == Some(Path::new("r"))
-                },
-            ),
-            (
-                &[
-                    "--cert-file=c",
-                    "--key-file=k",
-                    "--tls-min-version=TLS1.3",
-                    "--tls-max-version=",
-                ],
+                &["--cert-file=c", "--key-file=k", "--tls-min-version=TLS1.3", "--tls-max-version="],
                 &|config| {
                     (tls(config).protocols.min, tls(config).protocols.max) == (Version::Tls13, Version::Tls13)
                 },
@@ -633,24 +566,12 @@ mod tests {
                     tls(config).protocols.max == Version::Tls12 && tls(config).protocols.suites.len() == 1
                 },
             ),
-            (&["--experimental-serializable-ordering"], &|config| {
-                config.keeps_order
-            }),
-            (&["--experimental-leasing-prefix=l/"], &|config| {
-                config.leasing_prefix.as_deref() == Some("l/")
-            }),
-            (&["--experimental-enable-grpc-logging"], &|config| {
-                config.logs_calls
-            }),
-            (&["--max-concurrent-streams=0"], &|config| {
-                config.streams_max.is_none()
-            }),
-            (&["--max-send-bytes=0x10"], &|config| {
-                config.cluster.max_send_bytes == 16
-            }),
-            (&["--dial-keepalive-time=-1s"], &|config| {
-                config.cluster.keep_alive_interval.is_none()
-            }),
+            (&["--experimental-serializable-ordering"], &|config| config.keeps_order),
+            (&["--experimental-leasing-prefix=l/"], &|config| config.leasing_prefix.as_deref() == Some("l/")),
+            (&["--experimental-enable-grpc-logging"], &|config| config.logs_calls),
+            (&["--max-concurrent-streams=0"], &|config| config.streams_max.is_none()),
+            (&["--max-send-bytes=0x10"], &|config| config.cluster.max_send_bytes == 16),
+            (&["--dial-keepalive-time=-1s"], &|config| config.cluster.keep_alive_interval.is_none()),
             (&["", "--enable-pprof", "true", "\r"], &|config| config.profiles),
             (
                 &[
@@ -664,25 +585,15 @@ mod tests {
                 ],
                 &|config| config.tls.is_none() && config.cluster.tls.is_none(),
             ),
-            (&["--max-concurrent-streams=9"], &|config| {
-                config.streams_max == Some(9)
+            (&["--max-concurrent-streams=9"], &|config| config.streams_max == Some(9)),
+            (&["--grpc-keepalive-interval=3s", "--grpc-keepalive-timeout=4s"], &|config| {
+                (config.keep_alive_interval, config.keep_alive_timeout) == (Some(secs(3)), Some(secs(4)))
             }),
-            (
-                &["--grpc-keepalive-interval=3s", "--grpc-keepalive-timeout=4s"],
-                &|config| {
-                    (config.keep_alive_interval, config.keep_alive_timeout) == (Some(secs(3)), Some(secs(4)))
-                },
-            ),
-            (
-                &["--grpc-keepalive-interval=0", "--grpc-keepalive-timeout=0"],
-                &|config| config.keep_alive_interval.is_none() && config.keep_alive_timeout.is_none(),
-            ),
-            (&["--grpc-keepalive-min-time=3s"], &|config| {
-                config.ping_interval_min == Some(secs(3))
+            (&["--grpc-keepalive-interval=0", "--grpc-keepalive-timeout=0"], &|config| {
+                config.keep_alive_interval.is_none() && config.keep_alive_timeout.is_none()
             }),
-            (&["--grpc-keepalive-min-time=0"], &|config| {
-                config.ping_interval_min.is_none()
-            }),
+            (&["--grpc-keepalive-min-time=3s"], &|config| config.ping_interval_min == Some(secs(3))),
+            (&["--grpc-keepalive-min-time=0"], &|config| config.ping_interval_min.is_none()),
             (&[], &|config| {
                 let is_plain = config.tls.is_none() && config.cluster.tls.is_none();
                 is_plain
@@ -700,11 +611,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let data = format!("--data-dir={}", folder.path().display());
         let config = grpc_proxy(&["--auto-tls", &data]).expect("a certificate is made");
-        assert!(
-            tls(&config)
-                .identity
-                .is_some_and(|made| made.cert.starts_with(folder.path()))
-        );
+        assert!(tls(&config).identity.is_some_and(|made| made.cert.starts_with(folder.path())));
     }
 
     #[test]
@@ -722,11 +629,7 @@ mod tests {
             ),
             (&["--resolver-ttl=1"], "invalid resolver-prefix \"\""),
             (
-                &[
-                    "--resolver-prefix=p",
-                    "--resolver-ttl=1",
-                    "--advertise-client-url=",
-                ],
+                &["--resolver-prefix=p", "--resolver-ttl=1", "--advertise-client-url="],
                 "invalid advertise-client-url \"\"",
             ),
             (
@@ -738,10 +641,7 @@ mod tests {
                 "min version (TLS1.3) is greater than max version (TLS1.2)",
             ),
             (
-                &[
-                    "--tls-min-version=TLS1.3",
-                    "--listen-cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
-                ],
+                &["--tls-min-version=TLS1.3", "--listen-cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"],
                 "cipher suites cannot be configured when only TLS1.3 is enabled",
             ),
         ] {

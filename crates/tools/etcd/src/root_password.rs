@@ -67,9 +67,7 @@ pub fn from_environment(config: &Config, has_data: bool) -> Result<Option<Passwo
 
 /// Whether one of the variables has a value.
 pub fn is_configured() -> bool {
-    [PASSWORD, PASSWORD_FILE]
-        .iter()
-        .any(|name| env::var_os(name).is_some_and(|value| !value.is_empty()))
+    [PASSWORD, PASSWORD_FILE].iter().any(|name| env::var_os(name).is_some_and(|value| !value.is_empty()))
 }
 
 /// Whether Bitnami's start script runs this server. The script reads `ETCD_ROOT_PASSWORD` too, creates the user through the
@@ -83,11 +81,7 @@ fn password() -> Result<Option<(&'static str, String)>, PasswordError> {
     let (source, text) = match (variable(PASSWORD)?, variable(PASSWORD_FILE)?) {
         (Some(_), Some(_)) => return Err(PasswordError::BothSet),
         (None, None) => {
-            if [PASSWORD, PASSWORD_FILE]
-                .map(env::var_os)
-                .iter()
-                .any(Option::is_some)
-            {
+            if [PASSWORD, PASSWORD_FILE].map(env::var_os).iter().any(Option::is_some) {
                 warn!("{PASSWORD} and {PASSWORD_FILE} are empty; user root is not created");
             }
             return Ok(None);
@@ -149,14 +143,8 @@ mod tests {
 
     #[test]
     fn root_password_ignores_byte_order_mark_and_line_breaks() {
-        for text in [
-            "secret",
-            "secret\n",
-            "secret\r\n",
-            "secret\n\n",
-            "\u{feff}secret",
-            "\u{feff}secret\r\n",
-        ] {
+        for text in ["secret", "secret\n", "secret\r\n", "secret\n\n", "\u{feff}secret", "\u{feff}secret\r\n"]
+        {
             assert_eq!(parse_password(PASSWORD, text).unwrap(), "secret", "{text:?}");
         }
         assert_eq!(parse_password(PASSWORD, " two words \n").unwrap(), " two words ");
@@ -171,18 +159,12 @@ mod tests {
     #[test]
     fn root_password_is_refused_if_empty_or_too_long() {
         for text in ["", "\n", "\r\n", "\u{feff}", " ", "\t\n"] {
-            assert!(
-                matches!(parse_password(PASSWORD_FILE, text), Err(PasswordError::Empty(_))),
-                "{text:?}"
-            );
+            assert!(matches!(parse_password(PASSWORD_FILE, text), Err(PasswordError::Empty(_))), "{text:?}");
         }
         let long = "ä".repeat(36);
         assert_eq!(parse_password(PASSWORD, &long).unwrap(), long);
         let refusal = parse_password(PASSWORD, &(long + "x")).unwrap_err().to_string();
         assert!(refusal.starts_with("the password in ETCD_ROOT_PASSWORD is longer than 72 bytes"));
-        assert!(matches!(
-            parse_password(PASSWORD_FILE, "a\0b"),
-            Err(PasswordError::ZeroByte(_))
-        ));
+        assert!(matches!(parse_password(PASSWORD_FILE, "a\0b"), Err(PasswordError::ZeroByte(_))));
     }
 }

@@ -130,10 +130,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify");
         let listener = UnixDatagram::bind(&path).unwrap();
-        let systemd = systemd(&[
-            ("NOTIFY_SOCKET", path.to_str().unwrap()),
-            ("SYSTEMD_EXEC_PID", "6"),
-        ]);
+        let systemd = systemd(&[("NOTIFY_SOCKET", path.to_str().unwrap()), ("SYSTEMD_EXEC_PID", "6")]);
         systemd.stopping();
         systemd.ready();
         assert_eq!(received(&listener), "READY=1");
@@ -157,19 +154,12 @@ mod tests {
         let watchdog = |variables: &[(&str, &str)]| systemd(variables).watchdog;
         let second = ("WATCHDOG_USEC", "1000000");
         assert_eq!(watchdog(&[second]), Some(Duration::from_secs(1)));
-        assert_eq!(
-            watchdog(&[second, ("WATCHDOG_PID", "7")]),
-            Some(Duration::from_secs(1))
-        );
+        assert_eq!(watchdog(&[second, ("WATCHDOG_PID", "7")]), Some(Duration::from_secs(1)));
         assert_eq!(watchdog(&[second, ("WATCHDOG_PID", "8")]), None);
         assert_eq!(watchdog(&[("WATCHDOG_USEC", "0")]), None);
         assert_eq!(systemd(&[("NOTIFY_SOCKET", "")]), Systemd::default());
         assert!(!systemd(&[]).send("READY=1", None).unwrap());
-        assert!(
-            systemd(&[("NOTIFY_SOCKET", "/nowhere/at/all")])
-                .send("READY=1", None)
-                .is_err()
-        );
+        assert!(systemd(&[("NOTIFY_SOCKET", "/nowhere/at/all")]).send("READY=1", None).is_err());
     }
 
     #[tokio::test(start_paused = true)]
@@ -178,10 +168,7 @@ mod tests {
         let path = dir.path().join("notify");
         let listener = UnixDatagram::bind(&path).unwrap();
         listener.set_nonblocking(true).unwrap();
-        let variables = [
-            ("NOTIFY_SOCKET", path.to_str().unwrap()),
-            ("WATCHDOG_USEC", "1000000"),
-        ];
+        let variables = [("NOTIFY_SOCKET", path.to_str().unwrap()), ("WATCHDOG_USEC", "1000000")];
         let life = tokio::spawn(systemd(&variables).notify_watchdog());
         tokio::time::sleep(Duration::from_millis(2250)).await;
         life.abort();

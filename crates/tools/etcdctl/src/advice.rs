@@ -35,10 +35,7 @@ impl From<Error> for Failure {
                 .advice("An endpoint is host:port, http://host:port, https://host:port, or unix:path."),
             other => {
                 let text = other.to_string();
-                Failure {
-                    advice: advice_for(&text).map(Into::into),
-                    ..Failure::error(text)
-                }
+                Failure { advice: advice_for(&text).map(Into::into), ..Failure::error(text) }
             }
         }
     }
@@ -51,10 +48,7 @@ pub fn with_creation_status<T>(made: Result<T, Error>) -> Result<T, Failure> {
             Error::Config(_) => Status::Arguments,
             _ => Status::Connection,
         };
-        Failure {
-            status: status as u8,
-            ..error.into()
-        }
+        Failure { status: status as u8, ..error.into() }
     })
 }
 
@@ -69,15 +63,9 @@ pub fn for_destination(failure: Failure) -> Failure {
         ("--password", "--dest-password"),
         (", or by ETCDCTL_PASSWORD", ""),
     ];
-    let renamed = |text: String| {
-        FLAGS
-            .iter()
-            .fold(text, |text, (of_source, here)| text.replace(of_source, here))
-    };
-    let advice = failure
-        .advice
-        .map(|advice| format!(" {}", renamed(advice)))
-        .unwrap_or_default();
+    let renamed =
+        |text: String| FLAGS.iter().fold(text, |text, (of_source, here)| text.replace(of_source, here));
+    let advice = failure.advice.map(|advice| format!(" {}", renamed(advice))).unwrap_or_default();
     Failure {
         text: renamed(failure.text),
         advice: Some(format!("This concerns the destination cluster.{advice}")),
@@ -232,10 +220,7 @@ mod tests {
 
     #[test]
     fn connection_errors_name_cause_and_advice() {
-        let why = Unreachable {
-            endpoint: "127.0.0.1:2379".into(),
-            cause: Cause::Refused,
-        };
+        let why = Unreachable { endpoint: "127.0.0.1:2379".into(), cause: Cause::Refused };
         assert_eq!(
             shown(Error::Deadline(Some(why))),
             "Error: 127.0.0.1:2379 refused the connection (context deadline exceeded)\n  Is etcd running there? Set its address with --endpoints.\n"
@@ -245,14 +230,8 @@ mod tests {
     #[test]
     fn certificate_advice_fits_the_reason() {
         for (why, advice) in [
-            (
-                "x509: certificate specifies an incompatible key usage",
-                "serverAuth",
-            ),
-            (
-                "x509: cannot verify signature: insecure algorithm SHA1-RSA",
-                "SHA-256",
-            ),
+            ("x509: certificate specifies an incompatible key usage", "serverAuth"),
+            ("x509: cannot verify signature: insecure algorithm SHA1-RSA", "SHA-256"),
             ("tls: invalid peer certificate: BadEncoding", "can't be parsed"),
             ("x509: certificate signed by unknown authority", "--cacert"),
         ] {
@@ -276,18 +255,12 @@ mod tests {
              This concerns the destination cluster. Are --dest-user and --dest-password right?\n"
         );
         let without_key = Failure::arguments("--cert is given without --key");
-        assert_eq!(
-            for_destination(without_key).text,
-            "--dest-cert is given without --dest-key"
-        );
+        assert_eq!(for_destination(without_key).text, "--dest-cert is given without --dest-key");
     }
 
     #[test]
     fn server_errors_are_printed_unchanged() {
-        let server = |message: &str| Error::Server {
-            code: tonic::Code::NotFound,
-            message: message.into(),
-        };
+        let server = |message: &str| Error::Server { code: tonic::Code::NotFound, message: message.into() };
         assert_eq!(
             shown(server("etcdserver: requested lease not found")),
             "Error: etcdserver: requested lease not found\n"

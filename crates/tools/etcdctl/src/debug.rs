@@ -34,23 +34,11 @@ fn flags(global: &Global) -> Vec<(&'static str, String)> {
         ("ETCDCTL_DIAL_TIMEOUT", time(global.dial_timeout)),
         ("ETCDCTL_DISCOVERY_SRV", global.discovery_srv.clone()),
         ("ETCDCTL_DISCOVERY_SRV_NAME", global.discovery_srv_name.clone()),
-        (
-            "ETCDCTL_ENDPOINTS",
-            format!("[{}]", without_user(&global.endpoints.join(","))),
-        ),
+        ("ETCDCTL_ENDPOINTS", format!("[{}]", without_user(&global.endpoints.join(",")))),
         ("ETCDCTL_HEX", global.hex.to_string()),
-        (
-            "ETCDCTL_INSECURE_DISCOVERY",
-            global.insecure_discovery.to_string(),
-        ),
-        (
-            "ETCDCTL_INSECURE_SKIP_TLS_VERIFY",
-            global.insecure_skip_tls_verify.to_string(),
-        ),
-        (
-            "ETCDCTL_INSECURE_TRANSPORT",
-            global.insecure_transport.to_string(),
-        ),
+        ("ETCDCTL_INSECURE_DISCOVERY", global.insecure_discovery.to_string()),
+        ("ETCDCTL_INSECURE_SKIP_TLS_VERIFY", global.insecure_skip_tls_verify.to_string()),
+        ("ETCDCTL_INSECURE_TRANSPORT", global.insecure_transport.to_string()),
         ("ETCDCTL_KEEPALIVE_TIME", time(global.keepalive_time)),
         ("ETCDCTL_KEEPALIVE_TIMEOUT", time(global.keepalive_timeout)),
         ("ETCDCTL_KEY", global.key.clone()),
@@ -103,19 +91,13 @@ mod tests {
 
     #[test]
     fn debug_prints_all_flags_without_secrets() {
-        let words = [
-            "--user=root:s3cret",
-            "--password=s3cret",
-            "--auth-jwt-token=s3cret",
-        ];
+        let words = ["--user=root:s3cret", "--password=s3cret", "--auth-jwt-token=s3cret"];
         let line: OnlyGlobal = crate::parse::line(["etcdctl"].iter().chain(&words).map(Into::into)).unwrap();
         let shown = flags(&line.global);
         assert!(shown.iter().all(|(_, value)| !value.contains("s3cret")));
         assert!(shown.contains(&("ETCDCTL_USER", "root".to_owned())));
         // All but --debug itself.
-        let count = <OnlyGlobal as clap::CommandFactory>::command()
-            .get_arguments()
-            .count();
+        let count = <OnlyGlobal as clap::CommandFactory>::command().get_arguments().count();
         assert_eq!(shown.len(), count - 1);
     }
 }

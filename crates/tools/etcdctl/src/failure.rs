@@ -32,11 +32,7 @@ pub struct Failure {
 impl Failure {
     /// A failure without advice.
     pub fn new(status: Status, text: impl fmt::Display) -> Self {
-        Self {
-            status: status as u8,
-            text: text.to_string(),
-            advice: None,
-        }
+        Self { status: status as u8, text: text.to_string(), advice: None }
     }
 
     /// A failure with the general exit status, 1.
@@ -50,18 +46,12 @@ impl Failure {
 
     /// A failure that only sets the exit status, because its message has been printed already.
     pub fn silent(status: u8) -> Self {
-        Self {
-            status,
-            ..Self::error("")
-        }
+        Self { status, ..Self::error("") }
     }
 
     /// Puts `what` in front of the message, which follows in parentheses as the reason.
     pub fn with_context(self, what: &str) -> Self {
-        Self {
-            text: format!("{what} ({})", self.text),
-            ..self
-        }
+        Self { text: format!("{what} ({})", self.text), ..self }
     }
 
     pub fn advice(mut self, advice: impl Into<String>) -> Self {
@@ -76,9 +66,7 @@ impl fmt::Display for Failure {
             // A carriage return would hide what precedes it.
             writeln!(f, "Error: {}", self.text.replace('\r', "\\r"))?;
         }
-        self.advice
-            .iter()
-            .try_for_each(|advice| writeln!(f, "  {advice}"))
+        self.advice.iter().try_for_each(|advice| writeln!(f, "  {advice}"))
     }
 }
 

@@ -37,21 +37,13 @@ pub struct Usage {
 impl Usage {
     /// The prefix for display.
     pub fn name(&self, in_hex: bool) -> String {
-        if self.prefix.is_empty() {
-            "(all)".to_owned()
-        } else {
-            printable(&self.prefix, in_hex)
-        }
+        if self.prefix.is_empty() { "(all)".to_owned() } else { printable(&self.prefix, in_hex) }
     }
 }
 
 impl KeyTree {
     pub fn new(prefix: &[u8], depth: usize) -> Self {
-        Self {
-            prefix: prefix.to_vec(),
-            depth,
-            root: Node::default(),
-        }
+        Self { prefix: prefix.to_vec(), depth, root: Node::default() }
     }
 
     /// Adds a key, which has to begin with the prefix, and its size.
@@ -73,11 +65,7 @@ impl KeyTree {
         let mut usages = Vec::new();
         self.root.usages(&self.prefix, &mut usages);
         usages.sort_by_key(|usage| std::cmp::Reverse(usage.bytes));
-        usages.push(Usage {
-            prefix: self.prefix,
-            keys: self.root.keys,
-            bytes: self.root.bytes,
-        });
+        usages.push(Usage { prefix: self.prefix, keys: self.root.keys, bytes: self.root.bytes });
         usages
     }
 
@@ -105,11 +93,7 @@ impl Node {
         for (part, child) in &self.children {
             let prefix = [name, part].concat();
             if child.children.is_empty() {
-                usages.push(Usage {
-                    prefix,
-                    keys: child.keys,
-                    bytes: child.bytes,
-                })
+                usages.push(Usage { prefix, keys: child.keys, bytes: child.bytes })
             } else {
                 child.usages(&prefix, usages)
             }
@@ -126,8 +110,7 @@ fn parts<'a>(key: &'a [u8], separator: &[u8], depth: usize) -> Vec<&'a [u8]> {
         let at = if separator.is_empty() {
             None
         } else {
-            rest.windows(separator.len())
-                .position(|window| window == separator)
+            rest.windows(separator.len()).position(|window| window == separator)
         };
         let (part, after) = rest.split_at(at.map_or(rest.len(), |at| at + separator.len()));
         parts.push(part);
@@ -140,11 +123,8 @@ fn parts<'a>(key: &'a [u8], separator: &[u8], depth: usize) -> Vec<&'a [u8]> {
 /// several.
 fn draw(node: &Node, indent: &str, depth: usize, in_hex: bool, out: &mut String) {
     for (number, (name, child)) in node.children.iter().enumerate() {
-        let (branch, below) = if number + 1 == node.children.len() {
-            ("└── ", "    ")
-        } else {
-            ("├── ", "│   ")
-        };
+        let (branch, below) =
+            if number + 1 == node.children.len() { ("└── ", "    ") } else { ("├── ", "│   ") };
         let hidden = if depth == 1 && child.keys > 1 {
             format!(" ({})", count(child.keys, "key"))
         } else {
@@ -193,16 +173,10 @@ mod tests {
             tree.add(key.as_bytes(), b"/", bytes);
         }
         assert_eq!(tree.to_text(false), "x/\n├── a/\n└── b/ (2 keys)\n\n3 keys\n");
-        let usages: Vec<_> = tree
-            .usages()
-            .into_iter()
-            .map(|usage| (usage.prefix, usage.keys, usage.bytes))
-            .collect();
+        let usages: Vec<_> =
+            tree.usages().into_iter().map(|usage| (usage.prefix, usage.keys, usage.bytes)).collect();
         let expected = [(&b"x/b/"[..], 2, 4), (b"x/a/", 1, 3), (b"x/", 3, 7)];
-        assert_eq!(
-            usages,
-            expected.map(|(prefix, keys, bytes)| (prefix.to_vec(), keys, bytes))
-        );
+        assert_eq!(usages, expected.map(|(prefix, keys, bytes)| (prefix.to_vec(), keys, bytes)));
     }
 
     #[test]

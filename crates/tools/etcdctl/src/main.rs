@@ -62,10 +62,8 @@ fn try_main() -> Result<(), Failure> {
     for name in parse::unknown_variables(names) {
         warn(format!("unrecognized environment variable {name}"));
     }
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(Failure::error)?;
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Failure::error)?;
     let done = runtime.block_on(run::run(line, given));
     // Dropping the runtime instead would wait until a pending read from standard input returns.
     runtime.shutdown_background();

@@ -97,15 +97,11 @@ fn remove_surplus(command: &mut Chosen, line: &[OsString], warn: &mut dyn FnMut(
         },
         _ => return,
     };
-    let is_switch = |word: &OsString| {
-        word.to_str()
-            .is_some_and(|word| word.starts_with("--") && !word.contains('='))
-    };
+    let is_switch =
+        |word: &OsString| word.to_str().is_some_and(|word| word.starts_with("--") && !word.contains('='));
     let is_for_switch = |word: &OsString| {
         (word == "true" || word == "false")
-            && line
-                .windows(2)
-                .any(|pair| is_switch(&pair[0]) && pair[1] == *word)
+            && line.windows(2).any(|pair| is_switch(&pair[0]) && pair[1] == *word)
     };
     while let Some(last) = words.get(max..).and_then(<[_]>::last) {
         match last {
@@ -131,19 +127,9 @@ fn with_variables(
             return arg;
         };
         if let Err(why) = check_value(&arg, &value) {
-            let arg = if arg.is_require_equals_set() {
-                arg.default_value("false")
-            } else {
-                arg
-            };
-            let used = arg
-                .get_default_values()
-                .first()
-                .map(|used| used.to_string_lossy());
-            warn(format!(
-                "invalid value {value:?} for {name} ({why}); using {}",
-                used.unwrap_or_default()
-            ));
+            let arg = if arg.is_require_equals_set() { arg.default_value("false") } else { arg };
+            let used = arg.get_default_values().first().map(|used| used.to_string_lossy());
+            warn(format!("invalid value {value:?} for {name} ({why}); using {}", used.unwrap_or_default()));
             return arg;
         }
         found.push(arg.get_id().to_string());
@@ -179,10 +165,7 @@ fn variable_notes(advice: &str, variable: impl Fn(&str) -> Option<String>) -> Ve
     let words = Vec::from_iter(advice.split(|it: char| !it.is_ascii_alphanumeric() && it != '-'));
     let command = CommandLine::command();
     let note = |arg: &Arg| {
-        let (flag, name) = (
-            format!("--{}", arg.get_long()?),
-            variable_of(arg.get_id().as_str()),
-        );
+        let (flag, name) = (format!("--{}", arg.get_long()?), variable_of(arg.get_id().as_str()));
         let is_set = variable(&name).is_some_and(|value| !value.is_empty());
         (is_set && words.contains(&flag.as_str()) && !advice.contains(&name)).then(|| {
             format!("{name} is set, so change that variable instead of {flag}: {name}=... etcdctl ...")
@@ -201,10 +184,7 @@ pub fn print_variable_notes(advice: &str) {
 /// Those of `names` that begin with `ETCDCTL_` but are not known.
 pub fn unknown_variables(names: impl Iterator<Item = String>) -> Vec<String> {
     let command = CommandLine::command();
-    let known: Vec<_> = command
-        .get_arguments()
-        .map(|arg| variable_of(arg.get_id().as_str()))
-        .collect();
+    let known: Vec<_> = command.get_arguments().map(|arg| variable_of(arg.get_id().as_str())).collect();
     names
         .filter(|name| name.starts_with("ETCDCTL_"))
         .filter(|name| !known.contains(name) && !OTHER_VARIABLES.contains(&name.as_str()))
@@ -293,16 +273,10 @@ fn explain(error: &clap::Error, words: &[OsString]) -> (String, Option<String>) 
             }
             let (text, word) = unknown_flag(arg, words);
             let advice = || format!("If it is a key or a value and not a flag, write it after --: -- {word}");
-            (
-                text,
-                suggestion(ContextKind::SuggestedArg).or_else(|| Some(advice())),
-            )
+            (text, suggestion(ContextKind::SuggestedArg).or_else(|| Some(advice())))
         }
         ErrorKind::InvalidSubcommand => {
-            let usage = error
-                .get(ContextKind::Usage)
-                .map(ToString::to_string)
-                .unwrap_or_default();
+            let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
             let group: Vec<_> = usage
                 .trim_start_matches("Usage: ")
                 .split([' ', '\n'])
@@ -341,10 +315,7 @@ fn suggest_command(group: &[&str], word: &str) -> Option<String> {
         return Some("Did you mean etcdutl snapshot restore?".to_owned());
     }
     let tree = CommandLine::command();
-    let parent = group
-        .iter()
-        .skip(1)
-        .try_fold(&tree, |parent, name| parent.find_subcommand(*name))?;
+    let parent = group.iter().skip(1).try_fold(&tree, |parent, name| parent.find_subcommand(*name))?;
     let nearest = cli::suggestion::commands(parent, word);
     (!nearest.is_empty()).then(|| format!("Did you mean {}?", nearest.join(", ")))
 }
@@ -381,9 +352,7 @@ mod tests {
             found.map(|(_, value)| (*value).to_owned())
         };
         let mut warnings = Vec::new();
-        let parsed = parse(words.split(' ').map(OsString::from), look, &mut |warning| {
-            warnings.push(warning)
-        });
+        let parsed = parse(words.split(' ').map(OsString::from), look, &mut |warning| warnings.push(warning));
         (parsed, warnings)
     }
 
@@ -438,9 +407,7 @@ mod tests {
             "etcdctl get --prefix --endpoints=a,b --limit 3 k --limit=4 --prefix=false -w json --endpoints c",
             &[],
         );
-        let Chosen::Get(get) = line.command else {
-            panic!("{line:?}")
-        };
+        let Chosen::Get(get) = line.command else { panic!("{line:?}") };
         assert_eq!((get.prefix, get.limit, get.words), (false, 4, vec!["k".into()]));
         assert_eq!(line.global.write_out, "json");
         assert!(line.global.insecure_transport && !line.global.hex);
@@ -467,9 +434,7 @@ mod tests {
         let flags: Vec<_> = above.1.iter().chain(flags).cloned().collect();
         if command.has_subcommands() {
             let below = command.get_subcommands();
-            below
-                .flat_map(|command| leaves(command, (&path, &flags)))
-                .collect()
+            below.flat_map(|command| leaves(command, (&path, &flags))).collect()
         } else {
             vec![(path, flags)]
         }
@@ -478,21 +443,14 @@ mod tests {
     #[test]
     fn command_flags_may_precede_command_and_group() {
         let shown = |words: &[String]| {
-            let words = ["etcdctl".to_owned()]
-                .iter()
-                .chain(words)
-                .map(OsString::from)
-                .collect::<Vec<_>>();
+            let words = ["etcdctl".to_owned()].iter().chain(words).map(OsString::from).collect::<Vec<_>>();
             match parse(words, |_| None, &mut drop) {
                 Ok(Parsed::Run(line, _)) => Some(format!("{line:?}")),
                 _ => None,
             }
         };
         let mut count = 0;
-        for (path, flags) in command()
-            .get_subcommands()
-            .flat_map(|command| leaves(command, (&[], &[])))
-        {
+        for (path, flags) in command().get_subcommands().flat_map(|command| leaves(command, (&[], &[]))) {
             for flag in flags {
                 let name = format!("--{}", flag.get_long().expect("a flag"));
                 let after = |value: &str| shown(&[&path[..], &[format!("{name}={value}")]].concat());
@@ -502,11 +460,7 @@ mod tests {
                 let together = vec![format!("{name}={value}")];
                 let apart = vec![name.clone(), value.to_owned()];
                 // In front of its group, a switch without `=` is recognized only if it belongs to the group.
-                let ways = if flag.is_require_equals_set() {
-                    vec![together]
-                } else {
-                    vec![together, apart]
-                };
+                let ways = if flag.is_require_equals_set() { vec![together] } else { vec![together, apart] };
                 for (at, way) in (0..path.len()).flat_map(|at| ways.iter().map(move |way| (at, way))) {
                     let words = [&path[..at], way, &path[at..]].concat();
                     assert_eq!(shown(&words).as_ref(), Some(&expected), "{words:?}");
@@ -520,10 +474,7 @@ mod tests {
     #[test]
     fn commands_may_be_abbreviated_if_unambiguous() {
         let (line, _) = line_of("etcdctl lea keep 1f --once", &[]);
-        let Chosen::Lease(Group {
-            command: Lease::KeepAlive { words, once },
-        }) = line.command
-        else {
+        let Chosen::Lease(Group { command: Lease::KeepAlive { words, once } }) = line.command else {
             panic!("{line:?}")
         };
         assert_eq!((words, once), (vec!["1f".into()], true));
@@ -532,27 +483,16 @@ mod tests {
     #[test]
     fn words_after_double_dash_are_not_flags() {
         let (line, _) = line_of("etcdctl put k -- -v", &[]);
-        let Chosen::Put(put) = line.command else {
-            panic!("{line:?}")
-        };
+        let Chosen::Put(put) = line.command else { panic!("{line:?}") };
         assert_eq!(put.words, ["k", "-v"]);
         let (line, _) = line_of("etcdctl watch k --rev=3 -- echo -n", &[]);
-        let Chosen::Watch(watch) = line.command else {
-            panic!("{line:?}")
-        };
-        assert_eq!(
-            (watch.words, watch.exec),
-            (vec!["k".into()], vec!["echo".into(), "-n".into()])
-        );
+        let Chosen::Watch(watch) = line.command else { panic!("{line:?}") };
+        assert_eq!((watch.words, watch.exec), (vec!["k".into()], vec!["echo".into(), "-n".into()]));
     }
 
     #[test]
     fn flag_and_its_variable_exclude_each_other() {
-        let variables = [
-            ("ETCDCTL_ENDPOINTS", "a,b"),
-            ("ETCDCTL_HEX", "true"),
-            ("ETCDCTL_KEY", ""),
-        ];
+        let variables = [("ETCDCTL_ENDPOINTS", "a,b"), ("ETCDCTL_HEX", "true"), ("ETCDCTL_KEY", "")];
         let (line, given) = line_of("etcdctl get k", &variables);
         assert_eq!(line.global.endpoints, ["a", "b"]);
         assert!(line.global.hex && line.global.key.is_empty());
@@ -564,18 +504,12 @@ mod tests {
 
     #[test]
     fn invalid_variable_is_named_and_ignored() {
-        let variables = [
-            ("ETCDCTL_DIAL_TIMEOUT", "3"),
-            ("ETCDCTL_INSECURE_TRANSPORT", "no"),
-        ];
+        let variables = [("ETCDCTL_DIAL_TIMEOUT", "3"), ("ETCDCTL_INSECURE_TRANSPORT", "no")];
         let (line, given) = line_of("etcdctl get k", &variables);
         assert_eq!(line.global.dial_timeout, Duration::from_secs(2));
         assert!(!line.global.insecure_transport && !given.has("dial_timeout"));
         let (_, warnings) = with_warnings("etcdctl get k", &variables);
-        assert!(
-            warnings[0].starts_with("invalid value \"3\" for ETCDCTL_DIAL_TIMEOUT ("),
-            "{warnings:?}"
-        );
+        assert!(warnings[0].starts_with("invalid value \"3\" for ETCDCTL_DIAL_TIMEOUT ("), "{warnings:?}");
         assert!(warnings[0].ends_with("; using 2s") && warnings[1].ends_with("; using false"));
     }
 
@@ -590,11 +524,7 @@ mod tests {
             ("put k v  \r", "put k v", 0),
             ("put k v --prev-kv true", "put k v --prev-kv", 1),
             ("get a b ", "get a b", 0),
-            (
-                "role grant-permission r read a b ",
-                "role grant-permission r read a b",
-                0,
-            ),
+            ("role grant-permission r read a b ", "role grant-permission r read a b", 0),
         ] {
             let [words, without] = [words, without].map(|words| format!("etcdctl {words}"));
             let shown = |words: &str| format!("{:?}", line_of(words, &[]).0);
@@ -602,9 +532,7 @@ mod tests {
             assert_eq!(with_warnings(&words, &[]).1.len(), warnings, "{words}");
         }
         for (words, count) in [("etcdctl put k is true", 3), ("etcdctl put k ", 2)] {
-            let Chosen::Put(put) = line_of(words, &[]).0.command else {
-                panic!("{words}")
-            };
+            let Chosen::Put(put) = line_of(words, &[]).0.command else { panic!("{words}") };
             assert_eq!(put.words.len(), count, "{words}");
         }
     }
@@ -612,10 +540,7 @@ mod tests {
     #[test]
     fn command_line_errors_have_cobra_texts_and_suggestions() {
         let text = |words| parsed(words, &[]).unwrap_err().to_string();
-        assert_eq!(
-            text("etcdctl get --prefx k"),
-            "Error: unknown flag: --prefx\n  Did you mean --prefix?\n"
-        );
+        assert_eq!(text("etcdctl get --prefx k"), "Error: unknown flag: --prefx\n  Did you mean --prefix?\n");
         assert_eq!(
             text("etcdctl gte k"),
             "Error: unknown command \"gte\" for \"etcdctl\"\n  Did you mean get?\n"
@@ -674,24 +599,15 @@ mod tests {
         assert!(long.contains("--prefix") && long.contains("--endpoints"));
         assert!(!long.contains("[default: \"\"]"));
         let undo = help("etcdctl undo --help");
-        assert!(
-            undo.contains("etcdctl options") && !undo.contains("--dial-timeout"),
-            "{undo}"
-        );
+        assert!(undo.contains("etcdctl options") && !undo.contains("--dial-timeout"), "{undo}");
         assert!(undo.contains("The exit status is 5"), "{undo}");
-        assert!(
-            undo.contains("never expire") && !undo.contains("Read the state"),
-            "{undo}"
-        );
+        assert!(undo.contains("never expire") && !undo.contains("Read the state"), "{undo}");
         assert!(help("etcdctl --help").contains("--dial-timeout"));
     }
 
     #[test]
     fn unknown_etcdctl_variables_are_reported() {
         let names = ["ETCDCTL_API", "ETCDCTL_ENDPOINTS", "ETCDCTL_ENDPOINT", "HOME"];
-        assert_eq!(
-            unknown_variables(names.iter().map(|name| (*name).to_owned())),
-            ["ETCDCTL_ENDPOINT"]
-        );
+        assert_eq!(unknown_variables(names.iter().map(|name| (*name).to_owned())), ["ETCDCTL_ENDPOINT"]);
     }
 }

@@ -18,31 +18,19 @@ pub struct Range {
 
 impl From<Range> for RangeRequest {
     fn from(range: Range) -> Self {
-        Self {
-            key: range.key.into(),
-            range_end: range.range_end.into(),
-            ..Self::default()
-        }
+        Self { key: range.key.into(), range_end: range.range_end.into(), ..Self::default() }
     }
 }
 
 impl From<Range> for DeleteRangeRequest {
     fn from(range: Range) -> Self {
-        Self {
-            key: range.key.into(),
-            range_end: range.range_end.into(),
-            ..Self::default()
-        }
+        Self { key: range.key.into(), range_end: range.range_end.into(), ..Self::default() }
     }
 }
 
 impl From<Range> for WatchCreateRequest {
     fn from(range: Range) -> Self {
-        Self {
-            key: range.key.into(),
-            range_end: range.range_end.into(),
-            ..Self::default()
-        }
+        Self { key: range.key.into(), range_end: range.range_end.into(), ..Self::default() }
     }
 }
 
@@ -50,9 +38,9 @@ impl From<Range> for WatchCreateRequest {
 pub fn from_arguments(words: &[OsString], prefix: bool, from_key: bool) -> Result<Range, Failure> {
     let key = bytes(&words[0]);
     match words.get(1) {
-        _ if prefix && from_key => Err(Failure::arguments(
-            "`--prefix` and `--from-key` cannot be set at the same time, choose one",
-        )),
+        _ if prefix && from_key => {
+            Err(Failure::arguments("`--prefix` and `--from-key` cannot be set at the same time, choose one"))
+        }
         Some(_) if prefix || from_key => Err(Failure::arguments(
             "too many arguments, only accept one argument when `--prefix` or `--from-key` is set",
         )),
@@ -64,29 +52,20 @@ pub fn from_arguments(words: &[OsString], prefix: bool, from_key: bool) -> Resul
 
 /// `[key, end)`, or only `key` if there is no end.
 pub fn between(key: Vec<u8>, end: Option<&OsString>) -> Range {
-    Range {
-        key,
-        range_end: end.map(bytes).unwrap_or_default(),
-    }
+    Range { key, range_end: end.map(bytes).unwrap_or_default() }
 }
 
 /// All keys that begin with `prefix`; all keys of the store if it is empty.
 pub fn under(prefix: &[u8]) -> Range {
     match prefix {
         [] => from(prefix),
-        _ => Range {
-            key: prefix.to_vec(),
-            range_end: client::prefix_end(prefix).to_vec(),
-        },
+        _ => Range { key: prefix.to_vec(), range_end: client::prefix_end(prefix).to_vec() },
     }
 }
 
 /// All keys from `key` on. Keys are never empty, so an empty `key` becomes `\0`, the lowest one possible.
 pub fn from(key: &[u8]) -> Range {
-    Range {
-        key: if key.is_empty() { vec![0] } else { key.to_vec() },
-        range_end: vec![0],
-    }
+    Range { key: if key.is_empty() { vec![0] } else { key.to_vec() }, range_end: vec![0] }
 }
 
 #[cfg(test)]
@@ -94,10 +73,7 @@ mod tests {
     use super::*;
 
     fn range(key: &[u8], range_end: &[u8]) -> Range {
-        Range {
-            key: key.to_vec(),
-            range_end: range_end.to_vec(),
-        }
+        Range { key: key.to_vec(), range_end: range_end.to_vec() }
     }
 
     #[test]
@@ -111,27 +87,12 @@ mod tests {
     #[test]
     fn key_range_rejects_conflicting_arguments() {
         let words = |words: &[&str]| words.iter().map(OsString::from).collect::<Vec<_>>();
-        assert_eq!(
-            from_arguments(&words(&["a"]), false, false).unwrap(),
-            range(b"a", b"")
-        );
-        assert_eq!(
-            from_arguments(&words(&["a", "c"]), false, false).unwrap(),
-            range(b"a", b"c")
-        );
-        assert_eq!(
-            from_arguments(&words(&["a"]), false, true).unwrap(),
-            range(b"a", b"\0")
-        );
-        assert_eq!(
-            from_arguments(&words(&["", "c"]), false, false).unwrap(),
-            range(b"", b"c")
-        );
+        assert_eq!(from_arguments(&words(&["a"]), false, false).unwrap(), range(b"a", b""));
+        assert_eq!(from_arguments(&words(&["a", "c"]), false, false).unwrap(), range(b"a", b"c"));
+        assert_eq!(from_arguments(&words(&["a"]), false, true).unwrap(), range(b"a", b"\0"));
+        assert_eq!(from_arguments(&words(&["", "c"]), false, false).unwrap(), range(b"", b"c"));
         for (line, prefix, from_key) in [(&["a"][..], true, true), (&["a", "b"][..], true, false)] {
-            assert_eq!(
-                from_arguments(&words(line), prefix, from_key).unwrap_err().status,
-                128
-            );
+            assert_eq!(from_arguments(&words(line), prefix, from_key).unwrap_err().status, 128);
         }
     }
 }

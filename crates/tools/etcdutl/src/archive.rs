@@ -69,9 +69,7 @@ impl ArchiveSource {
 
 fn choose(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
     let Some(name) = &source.history else {
-        return Err(Failure::arguments(
-            "name the history with --history; `etcdutl archive list` shows all",
-        ));
+        return Err(Failure::arguments("name the history with --history; `etcdutl archive list` shows all"));
     };
     let name = source.open()?.choose(name)?;
     let text =
@@ -88,10 +86,9 @@ fn check_free(file: &Path) -> Result<(), Failure> {
         |problem, advice| Err(Failure::new(1, format!("{}: {problem}", file.display())).advice(advice));
     match (file.symlink_metadata().is_ok(), disk::parent(file).is_dir()) {
         (true, _) => failure("the file exists", "Choose another name: nothing is overwritten."),
-        (false, false) => failure(
-            "its directory does not exist",
-            "Create the directory, or choose another one.",
-        ),
+        (false, false) => {
+            failure("its directory does not exist", "Create the directory, or choose another one.")
+        }
         (false, true) => Ok(()),
     }
 }
@@ -101,12 +98,7 @@ fn list(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
     let (archive, mut wrong_key) = (source.open()?, None);
     for history in source.histories(&archive)? {
         let (name, summary) = (history.name.to_string(), history.summary()?);
-        wrong_key = summary
-            .problems
-            .iter()
-            .find(|it| is_wrong_key(it))
-            .cloned()
-            .or(wrong_key);
+        wrong_key = summary.problems.iter().find(|it| is_wrong_key(it)).cloned().or(wrong_key);
         rows.extend(summary.spans.iter().map(|Span { first, last, .. }| {
             vec![
                 name.clone(),
@@ -116,22 +108,11 @@ fn list(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
                 last.revision.to_string(),
             ]
         }));
-        let check = summary
-            .last_check
-            .as_ref()
-            .map_or("not checked yet".to_owned(), |check| {
-                let result = if check.failure.is_empty() {
-                    "passed"
-                } else {
-                    "failed"
-                };
-                format!("the check at {} has {result}", moment::format(check.secs))
-            });
-        notes += &format!(
-            "{name}: {} in {} objects, {check}\n",
-            print::size(summary.bytes),
-            summary.objects
-        );
+        let check = summary.last_check.as_ref().map_or("not checked yet".to_owned(), |check| {
+            let result = if check.failure.is_empty() { "passed" } else { "failed" };
+            format!("the check at {} has {result}", moment::format(check.secs))
+        });
+        notes += &format!("{name}: {} in {} objects, {check}\n", print::size(summary.bytes), summary.objects);
         notes.extend(summary.fork.map(|fork| format!("  {fork}\n")));
         let problems: Vec<String> = summary.problems.iter().map(Error::to_string).collect();
         for problem in &problems {

@@ -48,21 +48,13 @@ pub fn run(backup: Backup) -> Result<String, Failure> {
 /// The directory of the raft log of `member`. An empty `wal_dir` means the default, as in etcd.
 fn log_of(member: &Path, wal_dir: String) -> Result<PathBuf, Failure> {
     let default = member.join("wal");
-    let wal = if wal_dir.is_empty() {
-        default.clone()
-    } else {
-        wal_dir.into()
-    };
+    let wal = if wal_dir.is_empty() { default.clone() } else { wal_dir.into() };
     let found = wal.canonicalize().map_err(|error| {
         let text = format!("cannot read the raft log in {}: {error}", wal.display());
         Failure::new(1, text).advice("Give --data-dir and --wal-dir as the member had them.")
     })?;
     if default.canonicalize().is_ok_and(|other| other != found) {
-        let text = format!(
-            "there are two raft logs: {} and {}",
-            wal.display(),
-            default.display()
-        );
+        let text = format!("there are two raft logs: {} and {}", wal.display(), default.display());
         return Err(Failure::new(1, text).advice("Move away the one that the member did not use."));
     }
     Ok(wal)

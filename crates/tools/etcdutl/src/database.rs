@@ -49,10 +49,7 @@ impl Database {
         if let Some(warning) = unused_log(path, &backup) {
             eprintln!("Warning: {warning}");
         }
-        Ok(Database {
-            file: backup.file,
-            _scratch: Some(scratch),
-        })
+        Ok(Database { file: backup.file, _scratch: Some(scratch) })
     }
 
     /// Copies standard input to a file. That is the only way into a container without `tar`.
@@ -62,10 +59,7 @@ impl Database {
         File::create(&file)
             .and_then(|mut copy| io::copy(&mut io::stdin(), &mut copy))
             .map_err(disk::error_at(&file))?;
-        Ok(Database {
-            file,
-            _scratch: Some(scratch),
-        })
+        Ok(Database { file, _scratch: Some(scratch) })
     }
 }
 

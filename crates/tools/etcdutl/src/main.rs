@@ -55,11 +55,7 @@ struct Failure {
 
 impl Failure {
     fn new(status: u8, text: impl ToString) -> Self {
-        Self {
-            status,
-            text: text.to_string(),
-            advice: None,
-        }
+        Self { status, text: text.to_string(), advice: None }
     }
 
     /// The arguments are invalid.
@@ -73,10 +69,7 @@ impl Failure {
     }
 
     fn advice(self, advice: &'static str) -> Self {
-        Self {
-            advice: Some(advice),
-            ..self
-        }
+        Self { advice: Some(advice), ..self }
     }
 }
 
@@ -94,10 +87,7 @@ fn import_failure(error: ImportError) -> Failure {
                 .advice("The file is truncated, damaged or not a backup: save it again.")
         }
         ImportError::NotEtcd(file) => {
-            let text = format!(
-                "cannot read {}: it is a bbolt database, but not etcd's",
-                file.display()
-            );
+            let text = format!("cannot read {}: it is a bbolt database, but not etcd's", file.display());
             Failure::new(1, text).advice("Use a file that `etcdctl snapshot save` has written.")
         }
         other => Failure::new(1, other),
@@ -202,11 +192,7 @@ fn usage_failure(error: &clap::Error) -> Failure {
                 nearest => format!("{text}\n  Did you mean {}?", nearest.join(", ")),
             }
         }
-        _ => error
-            .to_string()
-            .trim_start_matches("error: ")
-            .trim_end()
-            .to_owned(),
+        _ => error.to_string().trim_start_matches("error: ").trim_end().to_owned(),
     };
     Failure::new(1, text).advice("etcdutl --help lists commands, and etcdutl <command> --help their options.")
 }
@@ -216,13 +202,8 @@ fn run(arguments: Arguments) -> Result<String, Failure> {
     let format = Format::parse(&arguments.write_out)
         .ok_or_else(|| Failure::feature("unsupported output format").advice(Format::ADVICE))?;
     match arguments.command {
-        Command::Snapshot {
-            command: Snapshot::Status { file },
-        } => {
-            let file = one_file(
-                file,
-                Failure::arguments("snapshot status requires exactly one argument"),
-            )?;
+        Command::Snapshot { command: Snapshot::Status { file } } => {
+            let file = one_file(file, Failure::arguments("snapshot status requires exactly one argument"))?;
             let database = Database::at(&file, "stat", "")?;
             let mut progress = Steps::default();
             let status = snapshot_db::status(&RealDisk, &database.file, &mut |done, total| {
@@ -231,9 +212,7 @@ fn run(arguments: Arguments) -> Result<String, Failure> {
             drop(progress);
             render(format, &status_fields(status.map_err(import_failure)?)).map_err(Failure::feature)
         }
-        Command::Snapshot {
-            command: Snapshot::Restore(flags),
-        } => restore_backup(flags),
+        Command::Snapshot { command: Snapshot::Restore(flags) } => restore_backup(flags),
         Command::Backup(flags) => backup::run(flags),
         Command::Hashkv { file, rev } => {
             let error = Failure::new(1, format!("accepts 1 arg(s), received {}", file.len()));
@@ -273,11 +252,7 @@ fn run(arguments: Arguments) -> Result<String, Failure> {
             }
             Ok(String::new())
         }
-        Command::Migrate {
-            data_dir,
-            target_version,
-            force,
-        } => {
+        Command::Migrate { data_dir, target_version, force } => {
             let target = target(&target_version)?;
             let _owner = KeepOwner::of_existing(&DataDir::new(&data_dir, None));
             let done = retry_while_locked(arguments.timeout, || maintain::migrate(&data_dir, target, force))?;
@@ -286,19 +261,8 @@ fn run(arguments: Arguments) -> Result<String, Failure> {
             }
             Ok(String::new())
         }
-        Command::Convert {
-            data_dir,
-            wal_dir,
-            to,
-            target_version,
-        } => {
-            let (dir, now) = (
-                DataDir {
-                    path: data_dir,
-                    wal_dir,
-                },
-                SystemTime::now(),
-            );
+        Command::Convert { data_dir, wal_dir, to, target_version } => {
+            let (dir, now) = (DataDir { path: data_dir, wal_dir }, SystemTime::now());
             let _owner = KeepOwner::of_existing(&dir);
             let report = match to {
                 Layout::Bolt => to_bolt(&dir, target_version, now)?,
@@ -413,9 +377,7 @@ fn restore_request(flags: NewMember, backup: PathBuf) -> Result<data_dir::restor
     Ok(data_dir::restore::Restore {
         backup,
         data_dir: data_dir_of(&flags).into(),
-        wal_dir: Some(flags.wal_dir)
-            .filter(|folder| !folder.is_empty())
-            .map(PathBuf::from),
+        wal_dir: Some(flags.wal_dir).filter(|folder| !folder.is_empty()).map(PathBuf::from),
         name: flags.name,
         initial_cluster: parse_initial_cluster(&flags.initial_cluster).map_err(initial_cluster_failure)?,
         token: flags.initial_cluster_token,

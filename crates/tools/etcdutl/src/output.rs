@@ -24,23 +24,16 @@ pub fn render(format: Format, fields: &[Field]) -> Result<String, &'static str> 
             .iter()
             .map(|field| {
                 // Strings are printed without quotes.
-                let value = field
-                    .value
-                    .as_str()
-                    .map_or(field.value.to_string(), str::to_owned);
+                let value = field.value.as_str().map_or(field.value.to_string(), str::to_owned);
                 format!("\"{}\" : {value}\n", field.field)
             })
             .collect()),
         Format::Json => {
-            let fields = fields
-                .iter()
-                .map(|field| format!("{:?}:{}", field.json, field.value));
+            let fields = fields.iter().map(|field| format!("{:?}:{}", field.json, field.value));
             Ok(format!("{{{}}}\n", fields.collect::<Vec<_>>().join(",")))
         }
         Format::Yaml => {
-            let fields = fields
-                .iter()
-                .map(|field| format!("{}: {}\n", field.json, field.value));
+            let fields = fields.iter().map(|field| format!("{}: {}\n", field.json, field.value));
             Ok(format!("---\n{}", fields.collect::<String>()))
         }
         Format::Table => {
@@ -54,23 +47,11 @@ pub fn render(format: Format, fields: &[Field]) -> Result<String, &'static str> 
 /// The result of `snapshot status`.
 pub fn status_fields(status: snapshot_db::Status) -> [Field; 5] {
     [
-        field(
-            ["HASH", "Hash", "hash"],
-            status.hash.into(),
-            format!("{:x}", status.hash),
-        ),
+        field(["HASH", "Hash", "hash"], status.hash.into(), format!("{:x}", status.hash)),
         number(["REVISION", "Revision", "revision"], status.revision.into()),
         number(["TOTAL KEYS", "Keys", "totalKey"], status.keys.into()),
-        field(
-            ["TOTAL SIZE", "Size", "totalSize"],
-            status.bytes.into(),
-            size(status.bytes),
-        ),
-        field(
-            ["VERSION", "Version", "version"],
-            status.version.clone().into(),
-            status.version,
-        ),
+        field(["TOTAL SIZE", "Size", "totalSize"], status.bytes.into(), size(status.bytes)),
+        field(["VERSION", "Version", "version"], status.version.clone().into(), status.version),
     ]
 }
 
@@ -78,25 +59,13 @@ pub fn status_fields(status: snapshot_db::Status) -> [Field; 5] {
 pub fn hash_fields(hash: HashKv) -> [Field; 3] {
     [
         number(["HASH", "Hash", "hash"], hash.hash.into()),
-        number(
-            ["HASH REVISION", "Hash revision", "hashRevision"],
-            hash.revision.into(),
-        ),
-        number(
-            ["COMPACT REVISION", "Compact revision", "compactRevision"],
-            hash.compact_revision.into(),
-        ),
+        number(["HASH REVISION", "Hash revision", "hashRevision"], hash.revision.into()),
+        number(["COMPACT REVISION", "Compact revision", "compactRevision"], hash.compact_revision.into()),
     ]
 }
 
 fn field([column, field, json]: [&'static str; 3], value: Value, text: String) -> Field {
-    Field {
-        column,
-        field,
-        json,
-        value,
-        text,
-    }
+    Field { column, field, json, value, text }
 }
 
 fn number(names: [&'static str; 3], value: Value) -> Field {

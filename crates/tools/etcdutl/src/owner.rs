@@ -35,10 +35,7 @@ impl KeepOwner {
     /// For a command that changes the data of a member. This includes files that an earlier command has left.
     pub fn of_existing(dir: &DataDir) -> Self {
         let dirs = [dir.member(), dir.wal()].into_iter();
-        KeepOwner {
-            existing: dirs.filter_map(of_other_user).collect(),
-            new: Vec::new(),
-        }
+        KeepOwner { existing: dirs.filter_map(of_other_user).collect(), new: Vec::new() }
     }
 
     /// For a command that creates a member. If there is no data directory yet, everything belongs to root.
@@ -47,13 +44,8 @@ impl KeepOwner {
             return KeepOwner::default();
         };
         let outermost_missing = |path: PathBuf| disk::missing_dirs(&RealDisk, &path).ok()?.pop();
-        let dirs = [dir.member(), dir.wal()]
-            .into_iter()
-            .filter_map(outermost_missing);
-        KeepOwner {
-            existing: Vec::new(),
-            new: dirs.map(|path| (path, owner)).collect(),
-        }
+        let dirs = [dir.member(), dir.wal()].into_iter().filter_map(outermost_missing);
+        KeepOwner { existing: Vec::new(), new: dirs.map(|path| (path, owner)).collect() }
     }
 }
 

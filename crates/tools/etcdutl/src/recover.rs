@@ -28,9 +28,7 @@ struct Sources {
 
 pub fn recover(flags: Recover, format: Format) -> Result<String, Failure> {
     if flags.sources.is_empty() {
-        return Err(Failure::arguments(
-            "recover requires at least one data directory or backup",
-        ));
+        return Err(Failure::arguments("recover requires at least one data directory or backup"));
     }
     if !matches!(format, Format::Simple | Format::Table | Format::Json) {
         return Err(Failure::feature(format.unsupported()));
@@ -40,10 +38,7 @@ pub fn recover(flags: Recover, format: Format) -> Result<String, Failure> {
             "Otherwise watches and caches of the old cluster would not notice that writes are missing.",
         ));
     }
-    flags
-        .sources
-        .iter()
-        .try_for_each(|source| check_no_stream(source))?;
+    flags.sources.iter().try_for_each(|source| check_no_stream(source))?;
     let initial_cluster = parse_initial_cluster(&flags.initial_cluster).map_err(initial_cluster_failure)?;
     let advertise_peer =
         Url::parse_list(&flags.initial_advertise_peer_urls).map_err(initial_cluster_failure)?;
@@ -74,9 +69,7 @@ pub fn recover(flags: Recover, format: Format) -> Result<String, Failure> {
         let request = restore::Restore {
             backup: best.file.clone(),
             data_dir: flags.data_dir.clone().into(),
-            wal_dir: Some(flags.wal_dir)
-                .filter(|dir| !dir.is_empty())
-                .map(PathBuf::from),
+            wal_dir: Some(flags.wal_dir).filter(|dir| !dir.is_empty()).map(PathBuf::from),
             name: flags.name,
             initial_cluster,
             token: flags.initial_cluster_token,
@@ -87,10 +80,7 @@ pub fn recover(flags: Recover, format: Format) -> Result<String, Failure> {
             now: SystemTime::now(),
         };
         create_data_dir(&request)?;
-        created = Some((
-            flags.data_dir,
-            best.copy.revision.saturating_add_unsigned(flags.bump_revision),
-        ));
+        created = Some((flags.data_dir, best.copy.revision.saturating_add_unsigned(flags.bump_revision)));
     }
     let needs_advice = created.is_some() && flags.sources.iter().any(|path| had_archive(path));
     let mut text = report(created);
@@ -125,10 +115,7 @@ fn several_lineages(backups: &[&Backup]) -> Failure {
 }
 
 fn read_all(paths: &[PathBuf], scratch: &Path) -> Sources {
-    let mut sources = Sources {
-        found: Vec::new(),
-        failed: Vec::new(),
-    };
+    let mut sources = Sources { found: Vec::new(), failed: Vec::new() };
     for (number, path) in paths.iter().enumerate() {
         eprintln!("Reading {}", path.display());
         match Source::at(path).read(&scratch.join(number.to_string()), SystemTime::now()) {
@@ -141,10 +128,7 @@ fn read_all(paths: &[PathBuf], scratch: &Path) -> Sources {
 
 /// The time at which the files of a copy were last changed, as in logs.
 fn written(found: &Backup) -> Option<String> {
-    found
-        .written
-        .and_then(|time| time.duration_since(UNIX_EPOCH).ok())
-        .map(logging::timestamp)
+    found.written.and_then(|time| time.duration_since(UNIX_EPOCH).ok()).map(logging::timestamp)
 }
 
 fn to_text(sources: &Sources, lineages: &[RelatedCopies], created: Option<(String, i64)>) -> String {
@@ -165,32 +149,17 @@ fn to_text(sources: &Sources, lineages: &[RelatedCopies], created: Option<(Strin
         ]
     };
     let rows: Vec<_> = sources.found.iter().map(row).collect();
-    let header = [
-        "SOURCE",
-        "MEMBER",
-        "TERM",
-        "INDEX",
-        "REVISION",
-        "KEYS",
-        "LAST WRITTEN",
-    ];
+    let header = ["SOURCE", "MEMBER", "TERM", "INDEX", "REVISION", "KEYS", "LAST WRITTEN"];
     let mut text = cli_output::table(&header, &rows);
     for (path, reason) in &sources.failed {
         text += &format!("{} was left out: {reason}\n", path.display());
     }
-    for warning in sources
-        .found
-        .iter()
-        .filter_map(|(path, found)| unused_log(path, found))
-    {
+    for warning in sources.found.iter().filter_map(|(path, found)| unused_log(path, found)) {
         text += &format!("{warning}\n");
     }
     let [only] = lineages else {
         for (number, lineage) in (1..).zip(lineages) {
-            let paths = lineage
-                .copies
-                .iter()
-                .map(|copy| sources.found[*copy].0.display().to_string());
+            let paths = lineage.copies.iter().map(|copy| sources.found[*copy].0.display().to_string());
             let Backup { copy, .. } = &sources.found[lineage.copies[0]].1;
             text += &format!(
                 "\nHistory {number}, with {} keys at revision {}: {}",
@@ -203,10 +172,7 @@ fn to_text(sources: &Sources, lineages: &[RelatedCopies], created: Option<(Strin
     };
     let (path, best) = &sources.found[only.copies[0]];
     let revision = best.copy.revision;
-    text += &format!(
-        "\nThe most complete copy is {}, at revision {revision}.\n",
-        path.display()
-    );
+    text += &format!("\nThe most complete copy is {}, at revision {revision}.\n", path.display());
     text += &match &only.completeness {
         Completeness::Whole => {
             "It has every acknowledged write, because a majority of the members was read, \
@@ -240,9 +206,7 @@ fn to_text(sources: &Sources, lineages: &[RelatedCopies], created: Option<(Strin
 
 fn to_json(sources: &Sources, lineages: &[RelatedCopies], created: Option<(String, i64)>) -> String {
     let copy = |(position, (path, found)): (usize, &(PathBuf, Backup))| {
-        let lineage = lineages
-            .iter()
-            .position(|lineage| lineage.copies.contains(&position));
+        let lineage = lineages.iter().position(|lineage| lineage.copies.contains(&position));
         json!({
             "source": path.to_string_lossy(),
             "history": lineage.map(|number| number + 1),
@@ -288,11 +252,7 @@ mod tests {
         let store = directory.path().join("member/kv");
         fs::create_dir_all(&store).unwrap();
         fs::write(store.join("MANIFEST"), "").unwrap();
-        let paths = [
-            directory.path().to_owned(),
-            directory.path().join("member"),
-            store.clone(),
-        ];
+        let paths = [directory.path().to_owned(), directory.path().join("member"), store.clone()];
         assert!(!paths.iter().any(|path| had_archive(path)));
         fs::write(store.join("ARCHIVE"), "{}").unwrap();
         assert!(paths.iter().all(|path| had_archive(path)));

@@ -40,12 +40,7 @@ impl Go {
             .arg("--data-dir")
             .arg(data_dir)
             .args(["--name", "m", "--snapshot-count", "40", "--log-level", "error"])
-            .args([
-                "--listen-client-urls",
-                &client,
-                "--advertise-client-urls",
-                &client,
-            ])
+            .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
             .args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer])
             .args(["--initial-cluster", &format!("m={peer}")])
             .stdout(Stdio::null())
@@ -53,11 +48,7 @@ impl Go {
             .unwrap();
         let go = Go { process, client };
         let first_read = go.try_ctl("get --write-out=json --command-timeout=20s --dial-timeout=20s none");
-        assert!(
-            first_read.status.success(),
-            "{}",
-            String::from_utf8_lossy(&first_read.stderr)
-        );
+        assert!(first_read.status.success(), "{}", String::from_utf8_lossy(&first_read.stderr));
         go
     }
 
@@ -71,11 +62,7 @@ impl Go {
 
     fn ctl(&self, words: &str) -> String {
         let output = self.try_ctl(words);
-        assert!(
-            output.status.success(),
-            "{words}: {}",
-            String::from_utf8_lossy(&output.stderr)
-        );
+        assert!(output.status.success(), "{words}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap()
     }
 
@@ -85,41 +72,22 @@ impl Go {
             let json = self.ctl(&format!("endpoint hashkv -w json --rev {revision}"));
             let json: Value = serde_json::from_str(&json).unwrap();
             let hash = &json[0]["HashKV"];
-            (
-                hash["hash"].as_u64().unwrap(),
-                hash["header"]["revision"].as_i64().unwrap(),
-            )
+            (hash["hash"].as_u64().unwrap(), hash["header"]["revision"].as_i64().unwrap())
         };
         let (_, last) = hash(0);
-        (first..=last)
-            .rev()
-            .step_by(5)
-            .map(|revision| (revision, hash(revision).0))
-            .collect()
+        (first..=last).rev().step_by(5).map(|revision| (revision, hash(revision).0)).collect()
     }
 
     /// Other data that clients can read.
     fn facts(&self) -> Vec<String> {
-        [
-            "lease list",
-            "user list",
-            "role get r",
-            "alarm list",
-            "get --prefix --keys-only k",
-        ]
-        .map(|words| self.ctl(words))
-        .into()
+        ["lease list", "user list", "role get r", "alarm list", "get --prefix --keys-only k"]
+            .map(|words| self.ctl(words))
+            .into()
     }
 
     fn stop(mut self, signal: &str) {
         let id = self.process.id().to_string();
-        assert!(
-            Command::new("kill")
-                .args([signal, &id])
-                .status()
-                .unwrap()
-                .success()
-        );
+        assert!(Command::new("kill").args([signal, &id]).status().unwrap().success());
         self.process.wait().unwrap();
     }
 }
@@ -174,10 +142,7 @@ fn convert_both_ways(signal: &str) {
     let (hashes, facts) = (go.hashes(20), go.facts());
 
     let (done, text) = convert(&data_dir, "native");
-    assert!(
-        !done && text.contains("lock"),
-        "a running server keeps its folder: {text}"
-    );
+    assert!(!done && text.contains("lock"), "a running server keeps its folder: {text}");
     go.stop(signal);
 
     let (done, text) = convert(&data_dir, "native");
@@ -230,10 +195,7 @@ fn convert_refuses_directory_without_member_data() {
     let directory = tempfile::tempdir().unwrap();
     for to in ["bolt", "native", "native-1"] {
         let (done, text) = convert(directory.path(), to);
-        assert!(
-            !done && text.contains("is not the data directory of a member"),
-            "{text}"
-        );
+        assert!(!done && text.contains("is not the data directory of a member"), "{text}");
     }
 }
 
@@ -251,15 +213,9 @@ fn version_names_keelson_after_the_lines_of_etcd() {
 
 #[test]
 fn unknown_command_gets_the_nearest_as_a_suggestion() {
-    for (word, meant) in [
-        ("covnert", "convert"),
-        ("restore", "snapshot restore, archive restore"),
-    ] {
+    for (word, meant) in [("covnert", "convert"), ("restore", "snapshot restore, archive restore")] {
         let mut etcdutl = Command::new(env!("CARGO_BIN_EXE_etcdutl"));
         let printed = String::from_utf8(etcdutl.arg(word).output().unwrap().stderr).unwrap();
-        assert!(
-            printed.contains(&format!("\n  Did you mean {meant}?\n")),
-            "{printed}"
-        );
+        assert!(printed.contains(&format!("\n  Did you mean {meant}?\n")), "{printed}");
     }
 }

@@ -67,11 +67,8 @@ impl Archived {
         let selection = archive.select(location.history.as_deref(), target)?;
         let (history, mut children) = (selection.history, selection.restored);
         children.retain(|it| it.fork.parent == history.name);
-        let source = SourceIds {
-            cluster_id: Some(history.name.cluster_id),
-            children,
-            ..SourceIds::default()
-        };
+        let source =
+            SourceIds { cluster_id: Some(history.name.cluster_id), children, ..SourceIds::default() };
         // The revision is fixed now, because the archive may grow while it is read.
         let revision = history.revision_of(target)?;
         request.revision = revision.unwrap_or(0);
@@ -82,12 +79,7 @@ impl Archived {
                 let _ = sender.blocking_send(Err(error.into()));
             }
         }));
-        Ok(Archived {
-            messages: Messages::Bucket(receiver),
-            is_complete: false,
-            source,
-            revision,
-        })
+        Ok(Archived { messages: Messages::Bucket(receiver), is_complete: false, source, revision })
     }
 
     /// Returns the next message. The stream ends with `None` only after the final message, which has the

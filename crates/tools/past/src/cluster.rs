@@ -18,12 +18,8 @@ use crate::{Error, Moment, Selection, Source, State};
 /// Checks that a revision can be read, without fetching any keys. Revision 0 is the current one. Returns the
 /// header of the response.
 pub async fn probe(client: &Client, selection: &Selection, revision: i64) -> Result<ResponseHeader, Error> {
-    let request = RangeRequest {
-        key: selection.key.clone(),
-        revision,
-        count_only: true,
-        ..Default::default()
-    };
+    let request =
+        RangeRequest { key: selection.key.clone(), revision, count_only: true, ..Default::default() };
     match client.range(request).await {
         Err(error) if is_kind(&error, ErrorKind::Compacted) => Err(Error::Compacted),
         response => Ok(response?.header.unwrap_or_default()),
@@ -41,9 +37,8 @@ pub async fn each_key(
     selection: &Selection,
     mut take: impl FnMut(KeyValue),
 ) -> Result<(), Error> {
-    let mut pages = State::open(&Source::Cluster(client.clone()), selection, Moment::Latest)
-        .await?
-        .pages(false);
+    let mut pages =
+        State::open(&Source::Cluster(client.clone()), selection, Moment::Latest).await?.pages(false);
     while let Some(page) = pages.next().await? {
         page.kvs.into_iter().for_each(&mut take);
     }
@@ -51,11 +46,7 @@ pub async fn each_key(
 }
 
 pub fn mark(mark: &v1::Mark) -> Mark {
-    Mark {
-        secs: mark.secs,
-        revision: mark.revision,
-        index: 0,
-    }
+    Mark { secs: mark.secs, revision: mark.revision, index: 0 }
 }
 
 /// Returns the times of revisions that one member knows, or `None` if it records none.
@@ -137,13 +128,7 @@ struct Members<'a> {
 
 impl<'a> Members<'a> {
     fn of(client: &'a Client) -> Self {
-        Members {
-            client,
-            has_begun: false,
-            endpoints: None,
-            cluster_id: 0,
-            untried: Vec::new(),
-        }
+        Members { client, has_begun: false, endpoints: None, cluster_id: 0, untried: Vec::new() }
     }
 
     async fn next(&mut self) -> Option<Client> {

@@ -86,10 +86,7 @@ struct Side {
 
 impl Side {
     fn of(state: &State) -> Self {
-        Side {
-            pages: state.pages(false),
-            page: VecDeque::new(),
-        }
+        Side { pages: state.pages(false), page: VecDeque::new() }
     }
 
     /// Returns the next key without consuming it.

@@ -26,12 +26,7 @@ pub enum Error {
     #[error("the revision at {} is not known{}", moment::format(*secs), nearest_text(nearest))]
     UnknownTime { secs: i64, nearest: Nearest },
     #[error("{} has the revisions from {first} to {last}, but not {revision}", path.display())]
-    NotInPath {
-        path: PathBuf,
-        revision: i64,
-        first: i64,
-        last: i64,
-    },
+    NotInPath { path: PathBuf, revision: i64, first: i64, last: i64 },
     /// A backup or a data directory can't be read. The text names it.
     #[error("{0}")]
     Path(String),
@@ -46,10 +41,7 @@ pub enum Error {
         "no deletion of the namespace {namespace} was found{}",
         warning.as_ref().map(|warning| format!("; {warning}")).unwrap_or_default()
     )]
-    NoDeletion {
-        namespace: String,
-        warning: Option<String>,
-    },
+    NoDeletion { namespace: String, warning: Option<String> },
     #[error(
         "the namespace {0} is stored encrypted or in an unknown format, so the start of its deletion is not known"
     )]
@@ -85,11 +77,7 @@ fn nearest_text(nearest: &Nearest) -> String {
     let text = |mark: &Mark| format!("{} (revision {})", moment::format(mark.secs), mark.revision);
     match (&nearest.before, &nearest.after) {
         (Some(before), Some(after)) => {
-            format!(
-                "; the nearest known times are {} and {}",
-                text(before),
-                text(after)
-            )
+            format!("; the nearest known times are {} and {}", text(before), text(after))
         }
         (Some(last), None) => format!("; the last known time is {}", text(last)),
         (None, Some(first)) => format!("; the first known time is {}", text(first)),

@@ -39,10 +39,7 @@ pub struct Limits {
 
 impl Limits {
     /// These limits are within the defaults of `--max-txn-ops` and `--max-request-bytes`.
-    pub const DEFAULT: Limits = Limits {
-        steps: 128,
-        bytes: 1 << 20,
-    };
+    pub const DEFAULT: Limits = Limits { steps: 128, bytes: 1 << 20 };
 
     /// Whether a transaction of this size may be sent. A single step is always tried, however large it is.
     pub fn admit(self, steps: usize, bytes: usize) -> bool {
@@ -86,10 +83,7 @@ impl Plan {
             client: client.clone(),
             plan: self.clone(),
             file,
-            steps: Box::new(
-                self.steps()
-                    .filter(move |step| !step.as_ref().is_ok_and(is_left_out)),
-            ),
+            steps: Box::new(self.steps().filter(move |step| !step.as_ref().is_ok_and(is_left_out))),
             pending: VecDeque::new(),
             round: 0,
             limits: Limits::DEFAULT,
@@ -164,9 +158,7 @@ impl Execution {
             }
             Err(error) if is_kind(&error, ErrorKind::PermissionDenied) => {
                 let reasons = shared_leases(client, batch).await?;
-                Some(reasons)
-                    .filter(|it| it.iter().any(Option::is_some))
-                    .ok_or(error)?
+                Some(reasons).filter(|it| it.iter().any(Option::is_some)).ok_or(error)?
             }
             Err(error) => return Err(explained(error)),
         };
@@ -184,11 +176,7 @@ impl Execution {
             if count == self.pending.len() {
                 self.pending.extend(self.steps.next().transpose()?);
             }
-            let Some(next) = self
-                .pending
-                .get(count)
-                .filter(|it| it.round == self.pending[0].round)
-            else {
+            let Some(next) = self.pending.get(count).filter(|it| it.round == self.pending[0].round) else {
                 return Ok((count, bytes));
             };
             if count > 0 && !self.plan.dependents.contains(&next.number) {
@@ -207,10 +195,7 @@ impl Execution {
         let (mut reasons, mut left_out) = (reasons.into_iter(), Vec::new());
         self.pending.retain(|step| {
             let reason = reasons.next().flatten();
-            left_out.extend(reason.map(|_| Step {
-                reason,
-                ..step.clone()
-            }));
+            left_out.extend(reason.map(|_| Step { reason, ..step.clone() }));
             reason.is_none()
         });
         self.progress.left_out += left_out.len() as u64;
@@ -252,30 +237,18 @@ fn transaction(steps: &[Step]) -> TxnRequest {
     };
     let write = |step: &Step| match step.put() {
         Some(put) => Request::RequestPut(put),
-        None => Request::RequestDeleteRange(DeleteRangeRequest {
-            key: step.key.clone(),
-            ..Default::default()
-        }),
+        None => {
+            Request::RequestDeleteRange(DeleteRangeRequest { key: step.key.clone(), ..Default::default() })
+        }
     };
     let read = |step: &Step| {
-        Request::RequestRange(RangeRequest {
-            key: step.key.clone(),
-            keys_only: true,
-            ..Default::default()
-        })
+        Request::RequestRange(RangeRequest { key: step.key.clone(), keys_only: true, ..Default::default() })
     };
-    let operation = |request| RequestOp {
-        request: Some(request),
-    };
+    let operation = |request| RequestOp { request: Some(request) };
     TxnRequest {
         compare: steps.iter().map(guard).collect(),
         success: steps.iter().map(write).map(operation).collect(),
-        failure: steps
-            .iter()
-            .filter(|_| steps.len() > 1)
-            .map(read)
-            .map(operation)
-            .collect(),
+        failure: steps.iter().filter(|_| steps.len() > 1).map(read).map(operation).collect(),
     }
 }
 
@@ -298,11 +271,7 @@ async fn is_unchanged(client: &Client, step: &Step) -> bool {
 
 /// Whether a transaction with these steps and this error has certainly written nothing.
 async fn has_no_effect(client: &Client, error: &client::Error, steps: &[Step]) -> bool {
-    let refusals = [
-        ErrorKind::LeaseNotFound,
-        ErrorKind::TooManyOps,
-        ErrorKind::PermissionDenied,
-    ];
+    let refusals = [ErrorKind::LeaseNotFound, ErrorKind::TooManyOps, ErrorKind::PermissionDenied];
     is_too_large(error)
         || refusals.into_iter().any(|kind| is_kind(error, kind))
         || (is_kind(error, ErrorKind::NoSpace) && !may_have_filled_store(client, steps).await)
@@ -324,11 +293,7 @@ async fn may_have_filled_store(client: &Client, steps: &[Step]) -> bool {
 /// Replaces the error of a full store. Its usual advice is to compact, which would destroy the history that
 /// an undo needs.
 fn explained(error: client::Error) -> Error {
-    if is_kind(&error, ErrorKind::NoSpace) {
-        Error::NoSpace
-    } else {
-        error.into()
-    }
+    if is_kind(&error, ErrorKind::NoSpace) { Error::NoSpace } else { error.into() }
 }
 
 /// Finds the steps that are denied only because of their leases, and fails if a step is denied for its key.
@@ -342,10 +307,7 @@ async fn shared_leases(client: &Client, steps: &[Step]) -> Result<Vec<Option<Rea
             wanted: step.wanted.as_ref().map(|_| Content { value, lease }),
             ..step.clone()
         };
-        client
-            .txn(transaction(&[probe]))
-            .await
-            .is_err_and(|it| is_kind(&it, ErrorKind::PermissionDenied))
+        client.txn(transaction(&[probe])).await.is_err_and(|it| is_kind(&it, ErrorKind::PermissionDenied))
     };
     let mut reasons = Vec::new();
     for step in steps {
@@ -377,11 +339,7 @@ async fn ended_leases(client: &Client, steps: &[Step]) -> Result<Vec<Option<Reas
     }
     Ok(steps
         .iter()
-        .map(|step| {
-            lease(step)
-                .filter(|id| ended.contains(id))
-                .map(|_| Reason::LeaseEnded)
-        })
+        .map(|step| lease(step).filter(|id| ended.contains(id)).map(|_| Reason::LeaseEnded))
         .collect())
 }
 

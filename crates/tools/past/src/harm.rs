@@ -113,16 +113,9 @@ pub(crate) fn of_leases(step: &Step, has_lease_ended: bool) -> impl Iterator<Ite
     let is_lock = |it: &Content| it.lease != 0 && step.key.ends_with(format!("/{:x}", it.lease).as_bytes());
     let reasons = [
         has_lease_ended.then_some(Reason::LeaseEnded),
-        step.wanted
-            .iter()
-            .chain(&step.found)
-            .any(is_lock)
-            .then_some(Reason::Lock),
+        step.wanted.iter().chain(&step.found).any(is_lock).then_some(Reason::Lock),
         // A key is deleted with its lease, so the lease of an existing one is alive.
-        step.found
-            .as_ref()
-            .is_some_and(|it| it.lease != 0)
-            .then_some(Reason::Held),
+        step.found.as_ref().is_some_and(|it| it.lease != 0).then_some(Reason::Held),
     ];
     reasons.into_iter().flatten()
 }

@@ -132,21 +132,13 @@ pub async fn newest_changes<T>(
         has_more = true;
         if changes.len() < limit {
             let until = Moment::Revision(compacted);
-            let older = newest(
-                Period { until, ..period },
-                Compacted::Archived,
-                limit - changes.len(),
-            )
-            .await?;
+            let older =
+                newest(Period { until, ..period }, Compacted::Archived, limit - changes.len()).await?;
             changes = older.0.into_iter().chain(changes).collect();
             (has_more, coverage.compacted, coverage.warning) = (older.1, older.2.compacted, older.2.warning);
         }
     }
-    Ok(Newest {
-        changes: changes.into_iter().map(|(_, kept)| kept).collect(),
-        has_more,
-        coverage,
-    })
+    Ok(Newest { changes: changes.into_iter().map(|(_, kept)| kept).collect(), has_more, coverage })
 }
 
 pub(crate) async fn read(
@@ -173,18 +165,14 @@ pub(crate) async fn read(
         Source::Cluster(client) => reader.read_cluster(client, period.until).await?,
         Source::Archive(location) => {
             let request = archived::request(selection, period.until, reader.start());
-            reader
-                .read_archive(Archived::at(location, request).await?)
-                .await?;
+            reader.read_archive(Archived::at(location, request).await?).await?;
         }
         Source::Path(path) => {
             reader.times = match (local::times(path), period.since) {
                 (None, Some(Moment::Time(_))) => return Err(Error::PathWithoutTimes(path.clone())),
                 (times, _) => times.unwrap_or_default(),
             };
-            reader
-                .read_copy(local::open_path(path, period.until).await?)
-                .await?;
+            reader.read_copy(local::open_path(path, period.until).await?).await?;
         }
     }
     Ok(reader.coverage)
@@ -237,25 +225,15 @@ impl Reader<'_> {
             .remove(&kv.key[..])
             .filter(|_| is_deletion)
             .or_else(|| kubernetes::object_name(&kv.key, &kv.value));
-        if let Some(name) = object
-            .as_ref()
-            .filter(|_| !is_deletion && self.names.len() < NAMES_MAX)
-        {
+        if let Some(name) = object.as_ref().filter(|_| !is_deletion && self.names.len() < NAMES_MAX) {
             self.names.insert(kv.key.to_vec(), name.clone());
         }
         let times = [&self.times, &self.archived_times].map(|it| it.time_of(kv.mod_revision));
         let change = Change {
-            time: times
-                .into_iter()
-                .flatten()
-                .min_by_key(|time| time.end().abs_diff(*time.start())),
+            time: times.into_iter().flatten().min_by_key(|time| time.end().abs_diff(*time.start())),
             // The key and the value are copied, so that a few changes do not keep many large responses in
             // memory.
-            kv: KeyValue {
-                key: kv.key.to_vec().into(),
-                value: kv.value.to_vec().into(),
-                ..kv
-            },
+            kv: KeyValue { key: kv.key.to_vec().into(), value: kv.value.to_vec().into(), ..kv },
             is_deletion,
             object,
             header: self.coverage.header,
@@ -301,10 +279,7 @@ impl Reader<'_> {
     /// is enough for all changes up to `until`.
     async fn wait_for_times(&mut self, client: &Client, kv: &KeyValue, until: i64) {
         let lacks = |times: &Timeline, revision| {
-            times
-                .marks()
-                .next_back()
-                .is_some_and(|last| last.revision < revision)
+            times.marks().next_back().is_some_and(|last| last.revision < revision)
         };
         if self.has_waited_for_times || !lacks(&self.times, kv.mod_revision) || !self.is_wanted(kv) {
             return;
@@ -382,8 +357,7 @@ impl Reader<'_> {
             None if self.compacted == Compacted::Nothing => self.coverage.skipped = Some(revision),
             None => {
                 let source = Source::Cluster(client.clone());
-                self.read_kept_puts(State::open(&source, self.selection, moment).await?)
-                    .await?;
+                self.read_kept_puts(State::open(&source, self.selection, moment).await?).await?;
             }
         }
         self.reached = revision;
@@ -394,10 +368,7 @@ impl Reader<'_> {
         self.note_compacted(state.revision);
         let (mut pages, mut backlog) = (state.pages(false), Backlog::default());
         while let Some(page) = pages.next().await? {
-            page.kvs
-                .iter()
-                .filter(|kv| self.is_wanted(kv))
-                .try_for_each(|kv| backlog.push(kv, false))?;
+            page.kvs.iter().filter(|kv| self.is_wanted(kv)).try_for_each(|kv| backlog.push(kv, false))?;
         }
         self.pass_on_up_to(backlog, i64::MAX).map(drop)
     }
@@ -444,8 +415,7 @@ impl Reader<'_> {
         self.coverage.header = local::header(copy.revision);
         let compacted = copy.mvcc.compacted().max(Revision::FIRST);
         if compacted > self.start() {
-            self.read_kept_puts(State::of_copy(&copy, self.selection, compacted))
-                .await?;
+            self.read_kept_puts(State::of_copy(&copy, self.selection, compacted)).await?;
         }
         let mut next = Some(Revision::new(compacted + 1, 0));
         while let Some(from) = next {
@@ -480,8 +450,5 @@ async fn open_watch(
 
 /// Decodes a stored change. A stored deletion has only its key, so the revision is filled in.
 fn stored(revision: i64, kv: Bytes) -> Result<KeyValue, Error> {
-    Ok(KeyValue {
-        mod_revision: revision,
-        ..KeyValue::decode(kv)?
-    })
+    Ok(KeyValue { mod_revision: revision, ..KeyValue::decode(kv)? })
 }

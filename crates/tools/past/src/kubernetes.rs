@@ -61,12 +61,8 @@ pub fn is_routine(prefix: &str, key: &[u8]) -> bool {
 
 /// Whether the deletion of this key is most likely a controller's ordinary work.
 pub fn is_short_lived(prefix: &str, key: &[u8]) -> bool {
-    Path::parse(&with_slashes(prefix), key).is_some_and(|path| {
-        SHORT_LIVED
-            .split(' ')
-            .chain(ROUTINE)
-            .any(|it| it == path.resource)
-    })
+    Path::parse(&with_slashes(prefix), key)
+        .is_some_and(|path| SHORT_LIVED.split(' ').chain(ROUTINE).any(|it| it == path.resource))
 }
 
 /// Whether an undo of a namespace leaves this object alone, because it only reflects what runs now. That
@@ -75,9 +71,7 @@ pub(crate) fn is_recreated(prefix: &str, kv: &KeyValue) -> bool {
     match Path::parse(prefix, &kv.key).map(|it| it.resource) {
         Some("events") => true,
         Some("pods" | "endpointslices") => {
-            let mut owners = Object::stored(&kv.key, &kv.value)
-                .into_iter()
-                .flat_map(|it| it.owners);
+            let mut owners = Object::stored(&kv.key, &kv.value).into_iter().flat_map(|it| it.owners);
             // An API group with a dot belongs to a third-party operator. Nothing shows that it would create
             // its pods again.
             owners.any(|it| it.controller && !it.api_version.contains('.'))
@@ -99,9 +93,7 @@ pub(crate) async fn terminating(state: &State) -> Result<Option<Note>, Error> {
     };
     let found = state.get(namespace.key().into()).await?;
     let text = "The namespace is still being deleted, so its controller may delete objects again. If it does, repeat the undo.";
-    Ok(found
-        .filter(|kv| is_being_deleted(&kv.key, &kv.value))
-        .map(|_| Note::new("terminating", text, &[])))
+    Ok(found.filter(|kv| is_being_deleted(&kv.key, &kv.value)).map(|_| Note::new("terminating", text, &[])))
 }
 
 pub fn is_being_deleted(key: &[u8], value: &[u8]) -> bool {
@@ -116,10 +108,7 @@ pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
 
 /// The fields of a version of an object. The result is null if there is none, or it can't be read.
 fn fields_of(content: &Option<Content>) -> Value {
-    content
-        .as_ref()
-        .and_then(|it| kube_object::fields(&it.value))
-        .unwrap_or_default()
+    content.as_ref().and_then(|it| kube_object::fields(&it.value)).unwrap_or_default()
 }
 
 /// Whether only the status of an object has changed. A controller's update of the status is not a conflict.
@@ -136,11 +125,7 @@ pub fn object_name(key: &[u8], value: &[u8]) -> Option<String> {
         (Some(object), _) => (object.kind, object.namespace, object.name),
         (None, Some(path)) if value.is_empty() || kube_object::is_encrypted(value) => {
             let kind = path.kind().or_else(|| path.group.map(|_| path.resource))?;
-            (
-                kind.into(),
-                path.namespace.unwrap_or_default().into(),
-                path.name.into(),
-            )
+            (kind.into(), path.namespace.unwrap_or_default().into(), path.name.into())
         }
         _ => return None,
     };
@@ -199,11 +184,7 @@ mod tests {
 
     #[test]
     fn kubernetes_namespace_has_only_its_own_keys() {
-        let contains = |name, key: &str| {
-            Namespace::new("registry/", name)
-                .unwrap()
-                .contains(key.as_bytes())
-        };
+        let contains = |name, key: &str| Namespace::new("registry/", name).unwrap().contains(key.as_bytes());
         for key in [
             "/registry/namespaces/shop",
             "/registry/pods/shop/a",
@@ -229,17 +210,11 @@ mod tests {
     #[test]
     fn kubernetes_objects_without_a_readable_value_are_named_by_their_keys() {
         let name = |key: &str, value: &str| object_name(key.as_bytes(), value.as_bytes());
-        assert_eq!(
-            name("/registry/secrets/a/b", "k8s:enc:aescbc:v1:k:x").unwrap(),
-            "Secret a/b"
-        );
+        assert_eq!(name("/registry/secrets/a/b", "k8s:enc:aescbc:v1:k:x").unwrap(), "Secret a/b");
         assert_eq!(name("/registry/minions/n", "").unwrap(), "Node n");
         assert_eq!(name("/registry/x.io/ys/a/b", "").unwrap(), "x.io/ys a/b");
         assert_eq!(name("/registry/secrets/a/b", "text"), None);
         assert_eq!(name("/registry/mine/b", ""), None);
-        assert_eq!(
-            name("/copies/1", r#"{"kind":"Pod","metadata":{"name":"a"}}"#),
-            None
-        );
+        assert_eq!(name("/copies/1", r#"{"kind":"Pod","metadata":{"name":"a"}}"#), None);
     }
 }

@@ -51,11 +51,7 @@ pub async fn open_path(path: &Path, moment: Moment) -> Result<Copy, Error> {
         Moment::Revision(revision) => Some(revision),
         Moment::Time(secs) => {
             let times = times(path).ok_or_else(|| Error::PathWithoutTimes(path.to_owned()))?;
-            Some(
-                times
-                    .revision_at(secs)
-                    .map_err(|nearest| Error::UnknownTime { secs, nearest })?,
-            )
+            Some(times.revision_at(secs).map_err(|nearest| Error::UnknownTime { secs, nearest })?)
         }
     };
     let directory = private_directory()?;
@@ -64,12 +60,7 @@ pub async fn open_path(path: &Path, moment: Moment) -> Result<Copy, Error> {
     let (first, last) = (copy.mvcc.compacted().max(Revision::FIRST), copy.revision);
     match wanted.unwrap_or(last) {
         revision if (first..=last).contains(&revision) => Ok(Copy { revision, ..copy }),
-        revision => Err(Error::NotInPath {
-            path: path.to_owned(),
-            revision,
-            first,
-            last,
-        }),
+        revision => Err(Error::NotInPath { path: path.to_owned(), revision, first, last }),
     }
 }
 
@@ -99,12 +90,7 @@ fn read_path(path: &Path, scratch: &Path) -> Result<Copy, Error> {
         let path = path.display();
         format!("{path} was read without its raft log, so the last writes may be missing: {why}")
     };
-    let unchecked = || {
-        format!(
-            "{} has no hash, so it can't be checked for damage",
-            path.display()
-        )
-    };
+    let unchecked = || format!("{} has no hash, so it can't be checked for damage", path.display());
     Ok(Copy {
         revision: mvcc.current(),
         mvcc,
@@ -113,10 +99,7 @@ fn read_path(path: &Path, scratch: &Path) -> Result<Copy, Error> {
             voters: backup.copy.voters.into_iter().collect(),
             children: Vec::new(),
         },
-        warning: missing
-            .or(backup.log_error)
-            .map(warning)
-            .or((!backup.has_hash).then(unchecked)),
+        warning: missing.or(backup.log_error).map(warning).or((!backup.has_hash).then(unchecked)),
     })
 }
 
@@ -166,12 +149,9 @@ fn write_store(
             let rev = Revision::new(change.main, change.sub);
             let fields = KvFields::parse(&change.kv).ok().filter(|_| rev > last);
             if selection.contains(
-                fields
-                    .ok_or_else(|| Error::Archive(format!("the archived change {rev} is damaged")))?
-                    .key,
+                fields.ok_or_else(|| Error::Archive(format!("the archived change {rev} is damaged")))?.key,
             ) {
-                load.push_change(rev, change.tombstone, &change.kv)
-                    .map_err(io::Error::other)?;
+                load.push_change(rev, change.tombstone, &change.kv).map_err(io::Error::other)?;
             }
             last = rev;
         }
@@ -180,22 +160,14 @@ fn write_store(
         return Err(Error::Archive("the archive was not read to its end".into()));
     }
     // With this compact revision, the key index has only the last change of each key.
-    let end = Batch::default().seal(Commit {
-        revision,
-        compact_revision: revision,
-        ..Commit::default()
-    });
-    load.push(&end)
-        .and_then(|()| load.finish()?.adopt(&empty.mvcc))
-        .map_err(io::Error::other)?;
+    let end = Batch::default().seal(Commit { revision, compact_revision: revision, ..Commit::default() });
+    load.push(&end).and_then(|()| load.finish()?.adopt(&empty.mvcc)).map_err(io::Error::other)?;
     Ok(empty.mvcc)
 }
 
 fn private_directory() -> io::Result<TempDir> {
     let mut builder = tempfile::Builder::new();
-    builder
-        .prefix("etcdctl-")
-        .permissions(Permissions::from_mode(0o700));
+    builder.prefix("etcdctl-").permissions(Permissions::from_mode(0o700));
     builder.tempdir_in(temporary::directory())
 }
 
@@ -204,11 +176,7 @@ pub fn range(mvcc: &Arc<Mvcc>, request: RangeRequest) -> Result<RangeResponse, E
     let result = mvcc.range(&state_machine::range_options(&request), Wait::Yes)?;
     Ok(RangeResponse {
         header: Some(header(result.revision)),
-        kvs: result
-            .kvs
-            .into_iter()
-            .map(KeyValue::decode)
-            .collect::<Result<_, _>>()?,
+        kvs: result.kvs.into_iter().map(KeyValue::decode).collect::<Result<_, _>>()?,
         more: result.more,
         count: result.count,
     })
@@ -216,8 +184,5 @@ pub fn range(mvcc: &Arc<Mvcc>, request: RangeRequest) -> Result<RangeResponse, E
 
 /// Returns a header for a response that was computed locally, and so has only a revision.
 pub fn header(revision: i64) -> ResponseHeader {
-    ResponseHeader {
-        revision,
-        ..Default::default()
-    }
+    ResponseHeader { revision, ..Default::default() }
 }

@@ -33,15 +33,8 @@ impl Note {
     pub(crate) fn new(kind: &'static str, text: &str, subjects: &[&str]) -> Note {
         let subjects: Vec<_> = subjects.iter().map(|it| harmless(it)).collect();
         let mut names = subjects.iter().map(String::as_str);
-        let parts = text
-            .split("{}")
-            .flat_map(|part| [part, names.next().unwrap_or_default()]);
-        Note {
-            kind,
-            text: parts.collect(),
-            subjects,
-            alternative: None,
-        }
+        let parts = text.split("{}").flat_map(|part| [part, names.next().unwrap_or_default()]);
+        Note { kind, text: parts.collect(), subjects, alternative: None }
     }
 
     pub(crate) fn or(self, alternative: Option<Alternative>) -> Note {
@@ -69,11 +62,7 @@ impl Alternative {
 
 /// Quotes a name that could control a terminal, or reorder the text around it.
 pub fn harmless(name: &str) -> String {
-    if name.contains(is_obeyed) {
-        quoted(name.as_bytes())
-    } else {
-        name.to_owned()
-    }
+    if name.contains(is_obeyed) { quoted(name.as_bytes()) } else { name.to_owned() }
 }
 
 pub(crate) fn is_obeyed(character: char) -> bool {

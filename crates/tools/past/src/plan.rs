@@ -54,11 +54,7 @@ impl Summary {
     /// Returns the number of steps of a saved plan that are left out because their keys have changed since,
     /// or may have.
     pub fn conflicts(&self) -> u64 {
-        let reasons = [
-            Reason::ChangedSincePlan,
-            Reason::ChangedSinceUndo,
-            Reason::InDoubt,
-        ];
+        let reasons = [Reason::ChangedSincePlan, Reason::ChangedSinceUndo, Reason::InDoubt];
         reasons.iter().filter_map(|reason| self.reasons.get(reason)).sum()
     }
 }
@@ -89,10 +85,7 @@ impl Header {
         selection: &Selection,
         options: &Options,
     ) -> Header {
-        let prefix = selection
-            .namespace()
-            .map(|it| it.prefix())
-            .or(options.kubernetes_prefix.as_deref());
+        let prefix = selection.namespace().map(|it| it.prefix()).or(options.kubernetes_prefix.as_deref());
         Header {
             statement,
             cluster_id: present.cluster_id,
@@ -206,9 +199,7 @@ impl<'a> Builder<'a> {
         number: u64,
         last_reason: Option<Reason>,
     ) -> Result<(), Error> {
-        let has_lease_ended = self
-            .has_ended(step.wanted.as_ref().map_or(0, |it| it.lease))
-            .await?;
+        let has_lease_ended = self.has_ended(step.wanted.as_ref().map_or(0, |it| it.lease)).await?;
         let lease = if has_lease_ended { 0 } else { step.lease() };
         let wanted_now = |step: &Step| step.wanted.clone().map(|it| Content { lease, ..it });
         if wanted_now(&step) == step.found {
@@ -232,11 +223,7 @@ impl<'a> Builder<'a> {
             .reason
             .into_iter()
             .chain(harm::of_leases(&step, has_lease_ended))
-            .chain(
-                objects
-                    .iter()
-                    .flat_map(|it| it.harm(&step, self.header.is_namespace)),
-            )
+            .chain(objects.iter().flat_map(|it| it.harm(&step, self.header.is_namespace)))
             .chain(last_reason)
             .find(|reason| !self.header.overrides(*reason));
         if step.reason.is_none() {
@@ -269,9 +256,7 @@ impl<'a> Builder<'a> {
         if self.leases.len() == KNOWN_LEASES_MAX {
             self.leases.clear();
         }
-        let lease = self
-            .client
-            .lease_time_to_live(LeaseTimeToLiveRequest { id, keys: false });
+        let lease = self.client.lease_time_to_live(LeaseTimeToLiveRequest { id, keys: false });
         let has_ended = lease.await?.ttl < 0;
         self.leases.insert(id, has_ended);
         Ok(has_ended)
@@ -281,15 +266,10 @@ impl<'a> Builder<'a> {
         let (mut objects, mut dependents, mut round) = (self.objects.finish()?.start, HashSet::new(), 0);
         for place in self.order.into_sorted() {
             (objects.offset, round) = (place.offset, place.round);
-            let mut step = Step {
-                round,
-                ..read_step(&mut objects)?
-            };
+            let mut step = Step { round, ..read_step(&mut objects)? };
             if let Some(claim) = step.wanted.as_mut().filter(|_| place.drops_owners) {
                 let value = kube_object::without_owners(&claim.value);
-                claim.value = value
-                    .ok_or_else(|| Error::Read("a claim cannot be decoded".into()))?
-                    .into();
+                claim.value = value.ok_or_else(|| Error::Read("a claim cannot be decoded".into()))?.into();
                 self.review.add_orphan(&step);
             }
             if place.lacks_owner() {

@@ -90,14 +90,9 @@ impl PlanFile {
         }
         let now = SystemTime::now();
         let time = moment::format(moment::secs(now)).replace(['-', ':'], "");
-        let nanos = now
-            .duration_since(SystemTime::UNIX_EPOCH)
-            .unwrap_or_default()
-            .subsec_nanos();
-        let name = format!(
-            "undo-{}-{nanos:08x}.plan",
-            time.get(.."20261226T140500".len()).unwrap_or_default()
-        );
+        let nanos = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().subsec_nanos();
+        let name =
+            format!("undo-{}-{nanos:08x}.plan", time.get(.."20261226T140500".len()).unwrap_or_default());
         state_directory()
             .and_then(|directory| write(directory.join(&name)).ok())
             .map_or_else(|| write(temporary::directory().join(name)), Ok)
@@ -110,17 +105,8 @@ impl PlanFile {
             secs: moment::secs(SystemTime::now()),
         };
         let written = (&*self.file).write_all(&spool::record(&entry));
-        let synced = written.and_then(|()| {
-            if revision == SENT {
-                self.file.sync_data()
-            } else {
-                Ok(())
-            }
-        });
-        synced.map_err(|error| Error::WritePlan {
-            path: self.path.clone(),
-            error,
-        })
+        let synced = written.and_then(|()| if revision == SENT { self.file.sync_data() } else { Ok(()) });
+        synced.map_err(|error| Error::WritePlan { path: self.path.clone(), error })
     }
 
     /// Plans the steps of a saved plan that are not written yet. `allowed` adds to what that plan allowed.
@@ -128,9 +114,7 @@ impl PlanFile {
         let saved = Saved::read(path)?;
         let mut header = saved.header.clone();
         header.revision = saved.check_cluster(client, allowed).await?.revision;
-        header
-            .allowed
-            .extend(allowed.iter().map(|it| it.name().to_owned()));
+        header.allowed.extend(allowed.iter().map(|it| it.name().to_owned()));
         let mut builder = Builder::new(client, header.clone())?;
         let mut steps = saved.with_present(client, |outcome| outcome.revision == 0);
         let mut deletions = None;
@@ -142,9 +126,8 @@ impl PlanFile {
                 || has_only_new_status(&rest.key, &step.found, &rest.found)
             {
                 // Only these reasons are carried over. The others are found again if they still hold.
-                rest.reason = step
-                    .reason
-                    .filter(|it| matches!(it, Reason::ChangedSinceUndo | Reason::InDoubt));
+                rest.reason =
+                    step.reason.filter(|it| matches!(it, Reason::ChangedSinceUndo | Reason::InDoubt));
             } else if step.reason.is_some_and(|reason| !header.overrides(reason)) {
                 // A changed key is not a conflict as long as its step is left out for another reason anyway.
                 last_reason = Some(Reason::ChangedSincePlan);
@@ -210,8 +193,7 @@ impl PlanFile {
                 // The key may have been created and deleted since. After a compaction, nothing shows that.
                 let deletions = saved.deletions(client, &mut deletions).await?;
                 let last = deletions.last.get(&back.key);
-                last.is_some_and(|last| *last > outcome.revision)
-                    .then_some(Reason::ChangedSinceUndo)
+                last.is_some_and(|last| *last > outcome.revision).then_some(Reason::ChangedSinceUndo)
             };
             builder.add(back).await?;
         }
@@ -268,11 +250,7 @@ struct Deletions {
 }
 
 fn state_directory() -> Option<PathBuf> {
-    let variable = |name| {
-        std::env::var_os(name)
-            .map(PathBuf::from)
-            .filter(|it| it.is_absolute())
-    };
+    let variable = |name| std::env::var_os(name).map(PathBuf::from).filter(|it| it.is_absolute());
     let state = variable("XDG_STATE_HOME").or_else(|| Some(variable("HOME")?.join(".local/state")))?;
     let directory = state.join("keelson");
     disk::create_dir(&disk::RealDisk, &directory).ok()?;
@@ -281,11 +259,7 @@ fn state_directory() -> Option<PathBuf> {
 
 /// Creates the file so that only its owner can read it, because it contains values.
 fn write_new(path: &Path, plan: &Plan) -> io::Result<File> {
-    let mut file = OpenOptions::new()
-        .append(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)?;
+    let mut file = OpenOptions::new().append(true).create_new(true).mode(0o600).open(path)?;
     let mut write = || {
         file.write_all(&[&MAGIC[..], &spool::record(&plan.header)].concat())?;
         io::copy(&mut plan.steps.start.clone(), &mut file)?;
@@ -324,15 +298,10 @@ impl Saved {
         let file = Arc::new(File::open(path)?);
         let (mut position, mut magic) = (Position::start(file), [0; MAGIC.len()]);
         if position.read_exact(&mut magic).is_err() || magic != *MAGIC {
-            return Err(io::Error::other(
-                "it is no plan of an undo, or one of a later release",
-            ));
+            return Err(io::Error::other("it is no plan of an undo, or one of a later release"));
         }
         let header: Header = spool::read_record(&mut position)?;
-        let steps = Spool {
-            start: position.clone(),
-            steps: header.steps,
-        };
+        let steps = Spool { start: position.clone(), steps: header.steps };
         (0..header.steps).try_for_each(|_| spool::read_step(&mut position).map(drop))?;
         let (mut outcomes, mut began) = (HashMap::<u64, Outcome>::new(), None);
         let (mut journal, start) = (Vec::new(), position.offset);
@@ -356,11 +325,7 @@ impl Saved {
         }
         let length = start + journal.len() as u64;
         Ok(Saved {
-            file: SavedFile {
-                path: std::path::absolute(path)?,
-                length,
-                end: length - rest.len() as u64,
-            },
+            file: SavedFile { path: std::path::absolute(path)?, length, end: length - rest.len() as u64 },
             header,
             steps,
             outcomes,
@@ -370,17 +335,11 @@ impl Saved {
 
     /// Fails if the plan is not for this cluster. Otherwise returns a current response header of the cluster.
     async fn check_cluster(&self, client: &Client, allowed: &[Allow]) -> Result<ResponseHeader, Error> {
-        let Header {
-            cluster_id, revision, ..
-        } = self.header;
+        let Header { cluster_id, revision, .. } = self.header;
         // The check reads a key of the plan, because the user may have no permission for others. A plan
         // without steps fits any cluster.
         let Some(first) = self.steps.clone().into_steps().next().transpose()? else {
-            return Ok(ResponseHeader {
-                cluster_id,
-                revision,
-                ..Default::default()
-            });
+            return Ok(ResponseHeader { cluster_id, revision, ..Default::default() });
         };
         let present = cluster::probe(client, &Selection::range(first.key, ""), 0).await?;
         let why = if allowed.contains(&Allow::OtherCluster) {
@@ -388,17 +347,12 @@ impl Saved {
         } else if cluster_id != present.cluster_id {
             format!("its cluster ID is {cluster_id:x}, not {:x}", present.cluster_id)
         } else if revision > present.revision {
-            format!(
-                "it was made at revision {revision}, and the cluster is only at {}",
-                present.revision
-            )
+            format!("it was made at revision {revision}, and the cluster is only at {}", present.revision)
         } else {
             return Ok(present);
         };
         let path = self.file.path.display();
-        Err(Error::OtherCluster(format!(
-            "the plan {path} is not for this cluster: {why}"
-        )))
+        Err(Error::OtherCluster(format!("the plan {path} is not for this cluster: {why}")))
     }
 
     /// A note if keys that the undo has written have other values now.
@@ -423,10 +377,7 @@ impl Saved {
             return Ok(deletions);
         }
         let selection = self.key_range()?;
-        let period = Period {
-            since: Some(Moment::Revision(self.header.revision)),
-            until: Moment::Latest,
-        };
+        let period = Period { since: Some(Moment::Revision(self.header.revision)), until: Moment::Latest };
         let mut last = HashMap::new();
         let mut sink = |change: Change| {
             if change.is_deletion {

@@ -25,9 +25,7 @@ pub async fn propose(
         (None, Some(namespace)) => Some(Deletions::of(namespace, source).await?),
         _ => None,
     };
-    let moment = given
-        .or(deletions.as_ref().map(Deletions::moment))
-        .unwrap_or_default();
+    let moment = given.or(deletions.as_ref().map(Deletions::moment)).unwrap_or_default();
     let target = State::open(source, selection, moment).await?;
     let name = statement::name_of(&target, source);
     let present = cluster::probe(client, selection, 0).await?;
@@ -56,9 +54,7 @@ pub async fn propose(
         has_differences = true;
         if options.scope == Scope::All || difference.after.is_none() {
             let wanted = difference.before.map(Into::into);
-            builder
-                .add(Step::new(difference.key, wanted, difference.after))
-                .await?;
+            builder.add(Step::new(difference.key, wanted, difference.after)).await?;
         }
     }
     let (mut plan, review) = builder.finish().await?;
@@ -93,9 +89,7 @@ async fn why_nothing_differs(source: &Source, target: &State, moment: Moment) ->
     if moment == Moment::Revision(revision) && revision > 1 && has_changed_at(source, target).await {
         let text = "Revision {} is itself a change of these keys, and selects the state after that change.";
         let before = Alternative::new("before_change", "To the state before it", selection, revision - 1);
-        return Ok(Some(
-            Note::new("revision_is_change", text, &[&revision.to_string()]).or(Some(before)),
-        ));
+        return Ok(Some(Note::new("revision_is_change", text, &[&revision.to_string()]).or(Some(before))));
     }
     if target.has_keys().await? {
         return Ok(None);
@@ -103,9 +97,7 @@ async fn why_nothing_differs(source: &Source, target: &State, moment: Moment) ->
     let meant = selection
         .likely_meant()
         .map(|it| Alternative::new("other_selection", format!("For {it}"), &it, revision));
-    Ok(Some(
-        Note::new("no_keys", "No key is selected, neither then nor now.", &[]).or(meant),
-    ))
+    Ok(Some(Note::new("no_keys", "No key is selected, neither then nor now.", &[]).or(meant)))
 }
 
 /// Whether the state differs from that of the revision before it, as far as that can be read.

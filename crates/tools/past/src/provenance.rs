@@ -43,10 +43,7 @@ impl Provenance {
         }
         let (selection, revision) = (source.selection(), source.revision);
         if revision > header.revision {
-            let why = format!(
-                "it is at revision {revision}, and the cluster only at {}",
-                header.revision
-            );
+            let why = format!("it is at revision {revision}, and the cluster only at {}", header.revision);
             return Ok(Provenance::OtherCluster(why));
         }
         let own = Source::Cluster(client.clone());
@@ -108,11 +105,7 @@ async fn id_difference(source: &SourceIds, client: &Client, cluster_id: u64) -> 
     if let Some(id) = source.cluster_id {
         return (id != cluster_id).then(|| format!("its cluster ID is {id:x}, not {cluster_id:x}"));
     }
-    let members = client
-        .member_list(MemberListRequest::default())
-        .await
-        .ok()?
-        .members;
+    let members = client.member_list(MemberListRequest::default()).await.ok()?.members;
     let has_common_member = members.iter().any(|member| source.voters.contains(&member.id));
     (!has_common_member && !source.voters.is_empty()).then(|| "none of its members is in this cluster".into())
 }
@@ -142,11 +135,7 @@ impl Evidence {
             && let Some(page) = pages.next().await?
         {
             pages_left -= usize::from(!page.kvs.is_empty());
-            for kv in page
-                .kvs
-                .into_iter()
-                .filter(|kv| kv.create_revision <= earlier.revision)
-            {
+            for kv in page.kvs.into_iter().filter(|kv| kv.create_revision <= earlier.revision) {
                 let is_unchanged = kv.mod_revision <= earlier.revision;
                 match earlier.get(kv.key.clone()).await? {
                     Some(then) if then == kv => self.has_common_key = true,

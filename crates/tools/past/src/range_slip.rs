@@ -29,10 +29,7 @@ pub async fn check(
         if step.reason.is_none() && !named.iter().any(|it| it.contains(&step.key)) {
             let prefix = named.is_empty().then(|| Selection::prefix(&range.key));
             let readings = named.iter().copied().chain(&prefix).chain([range]);
-            return Err(Error::UnclearRange {
-                key: step.key,
-                readings: readings.map(offer).collect(),
-            });
+            return Err(Error::UnclearRange { key: step.key, readings: readings.map(offer).collect() });
         }
     }
     let text = "Two arguments select a range, which ends before {}.";

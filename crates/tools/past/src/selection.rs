@@ -44,11 +44,7 @@ enum Token {
 impl Selection {
     /// A key range as requests encode it.
     pub fn range(key: impl Into<Bytes>, range_end: impl Into<Bytes>) -> Self {
-        Selection {
-            key: key.into(),
-            range_end: range_end.into(),
-            filter: None,
-        }
+        Selection { key: key.into(), range_end: range_end.into(), filter: None }
     }
 
     /// All keys that begin with `prefix`, which may be empty.
@@ -79,10 +75,7 @@ impl Selection {
     /// A namespace of Kubernetes with all its objects.
     pub fn kubernetes(namespace: Namespace) -> Self {
         let all = Selection::prefix(namespace.prefix().as_bytes());
-        Selection {
-            filter: Some(Filter::Namespace(namespace)),
-            ..all
-        }
+        Selection { filter: Some(Filter::Namespace(namespace)), ..all }
     }
 
     pub fn contains(&self, key: &[u8]) -> bool {
@@ -131,11 +124,7 @@ impl Selection {
     }
 
     pub(crate) fn request(&self) -> RangeRequest {
-        RangeRequest {
-            key: self.key.clone(),
-            range_end: self.range_end.clone(),
-            ..Default::default()
-        }
+        RangeRequest { key: self.key.clone(), range_end: self.range_end.clone(), ..Default::default() }
     }
 }
 
@@ -146,18 +135,13 @@ impl fmt::Display for Selection {
             Form::Prefix([]) => write!(f, "all keys of the cluster"),
             Form::Prefix(prefix) => write!(f, "all keys that begin with {}", quoted(prefix)),
             Form::From(key) => write!(f, "all keys from {} on", quoted(key)),
-            Form::Range(key, end) => write!(
-                f,
-                "the range of all keys from {} to before {}",
-                quoted(key),
-                quoted(end)
-            ),
+            Form::Range(key, end) => {
+                write!(f, "the range of all keys from {} to before {}", quoted(key), quoted(end))
+            }
             Form::Pattern(pattern) => write!(f, "all keys that match {}", quoted(pattern)),
-            Form::Namespace(namespace) => write!(
-                f,
-                "the Kubernetes namespace {} with its objects",
-                namespace.name()
-            ),
+            Form::Namespace(namespace) => {
+                write!(f, "the Kubernetes namespace {} with its objects", namespace.name())
+            }
         }
     }
 }

@@ -38,11 +38,7 @@ pub struct Writer {
 impl Writer {
     pub fn new() -> io::Result<Self> {
         let file = BufWriter::new(tempfile::tempfile_in(temporary::directory())?);
-        Ok(Writer {
-            file,
-            steps: 0,
-            bytes: 0,
-        })
+        Ok(Writer { file, steps: 0, bytes: 0 })
     }
 
     pub fn len(&self) -> u64 {
@@ -66,10 +62,7 @@ impl Writer {
     }
 
     pub fn finish(self) -> io::Result<Spool> {
-        Ok(Spool {
-            start: Position::start(Arc::new(self.file.into_inner()?)),
-            steps: self.steps,
-        })
+        Ok(Spool { start: Position::start(Arc::new(self.file.into_inner()?)), steps: self.steps })
     }
 }
 
@@ -103,12 +96,7 @@ pub fn read_step(reader: &mut impl Read) -> io::Result<Step> {
 /// Encodes a record: the length of the message, its checksum, and then the message.
 pub fn record(message: &impl Message) -> Vec<u8> {
     let body = message.encode_to_vec();
-    [
-        &(body.len() as u32).to_le_bytes()[..],
-        &crc32c::crc32c(&body).to_le_bytes(),
-        &body,
-    ]
-    .concat()
+    [&(body.len() as u32).to_le_bytes()[..], &crc32c::crc32c(&body).to_le_bytes(), &body].concat()
 }
 
 /// The kind of the error is `UnexpectedEof` if the file ends before the record does.
@@ -147,11 +135,7 @@ pub fn is_torn(tail: &[u8], body_bytes_max: usize) -> bool {
 fn split_record(bytes: &[u8]) -> Option<(usize, u32, &[u8])> {
     let (length, rest) = bytes.split_first_chunk::<4>()?;
     let (crc, rest) = rest.split_first_chunk::<4>()?;
-    Some((
-        u32::from_le_bytes(*length) as usize,
-        u32::from_le_bytes(*crc),
-        rest,
-    ))
+    Some((u32::from_le_bytes(*length) as usize, u32::from_le_bytes(*crc), rest))
 }
 
 pub fn damaged() -> io::Error {
@@ -185,10 +169,7 @@ mod tests {
 
     #[test]
     fn torn_record_is_told_from_a_damaged_one() {
-        let one = record(&Content {
-            value: "value".into(),
-            lease: 7,
-        });
+        let one = record(&Content { value: "value".into(), lease: 7 });
         assert!((0..one.len()).all(|length| is_torn(&one[..length], 100)));
         assert!(is_torn(&[0; 20], 100) && !is_torn(&one, 100));
         for whole in [one.clone(), one.repeat(2)] {
@@ -199,9 +180,6 @@ mod tests {
             }
         }
         // Both the length and the checksum are damaged.
-        assert!(!is_torn(
-            &[&[90, 0, 0, 0, 1, 2, 3, 4][..], &one[8..], &one[..]].concat(),
-            100
-        ));
+        assert!(!is_torn(&[&[90, 0, 0, 0, 1, 2, 3, 4][..], &one[8..], &one[..]].concat(), 100));
     }
 }

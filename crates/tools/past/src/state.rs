@@ -91,11 +91,7 @@ impl State {
         };
         let (mvcc, mark) = local::load(&mut archived, selection).await?;
         let revision = mvcc.current();
-        Ok(State {
-            ids: archived.source,
-            mark,
-            ..state(Keys::Local(mvcc), revision, Origin::Archive)
-        })
+        Ok(State { ids: archived.source, mark, ..state(Keys::Local(mvcc), revision, Origin::Archive) })
     }
 
     pub(crate) fn of_copy(copy: &local::Copy, selection: &Selection, revision: i64) -> State {
@@ -117,10 +113,7 @@ impl State {
     /// Returns another selection at the same moment. It is `None` for an archive, from which only the
     /// selected keys were read.
     pub(crate) fn of_other(&self, selection: Selection) -> Option<State> {
-        (self.origin != Origin::Archive).then(|| State {
-            selection,
-            ..self.clone()
-        })
+        (self.origin != Origin::Archive).then(|| State { selection, ..self.clone() })
     }
 
     pub async fn has_keys(&self) -> Result<bool, Error> {
@@ -139,10 +132,7 @@ impl State {
 
     /// Reads at the revision of this state. The request must be for selected keys.
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
-        let request = RangeRequest {
-            revision: self.revision,
-            ..request
-        };
+        let request = RangeRequest { revision: self.revision, ..request };
         match &self.keys {
             Keys::Cluster(client) => Ok(client.range(request).await?),
             Keys::Local(mvcc) => {
@@ -192,10 +182,7 @@ pub(crate) async fn locate(
         Err(error) => return Err(error),
     };
     let request = archived::request(selection, moment, since_revision);
-    Archived::of_cluster(client, &request)
-        .await?
-        .map(Located::Archive)
-        .ok_or(error)
+    Archived::of_cluster(client, &request).await?.map(Located::Archive).ok_or(error)
 }
 
 pub struct Pages {
@@ -234,10 +221,8 @@ impl Pages {
     /// Reads the values of the selected ones among these adjacent keys. The result may include other keys
     /// too.
     async fn with_values(&self, keys: &[KeyValue]) -> Result<Vec<KeyValue>, Error> {
-        let mut runs: Vec<_> = keys
-            .split(|kv| !self.state.selection.contains(&kv.key))
-            .filter(|run| !run.is_empty())
-            .collect();
+        let mut runs: Vec<_> =
+            keys.split(|kv| !self.state.selection.contains(&kv.key)).filter(|run| !run.is_empty()).collect();
         if runs.len() > RUNS_MAX {
             runs = vec![keys];
         }

@@ -53,12 +53,7 @@ impl Statement {
         let when = match (self.earliest, self.latest) {
             (Some(first), Some(last)) if first >= last => format!("as of {} ({})", time(first), age(first)),
             (Some(first), Some(last)) => {
-                format!(
-                    "as of a time between {} ({}) and {}",
-                    time(first),
-                    age(first),
-                    time(last)
-                )
+                format!("as of a time between {} ({}) and {}", time(first), age(first), time(last))
             }
             (Some(first), None) => format!("as of {} ({}) or later", time(first), age(first)),
             (None, Some(last)) => format!("as of {} ({}) or earlier", time(last), age(last)),
@@ -84,10 +79,7 @@ pub(crate) fn name_of(state: &State, source: &Source) -> String {
 /// Returns the bounds of the last known time at which the state was the newest.
 async fn time_of(state: &State, source: &Source) -> (Option<i64>, Option<i64>) {
     let (times, end) = match source {
-        Source::Cluster(client) => (
-            cluster::times(client).await.ok().flatten(),
-            Some(SystemTime::now()),
-        ),
+        Source::Cluster(client) => (cluster::times(client).await.ok().flatten(), Some(SystemTime::now())),
         Source::Path(path) if path.is_file() => (None, path.metadata().and_then(|it| it.modified()).ok()),
         Source::Path(path) => (local::times(path), None),
         Source::Archive(_) => (None, None),
@@ -118,22 +110,11 @@ mod tests {
     #[test]
     fn statement_gives_only_the_times_that_are_known() {
         let marks = [(100, 2), (160, 2), (161, 5), (200, 9)];
-        let times: Timeline = marks
-            .into_iter()
-            .map(|(secs, revision)| Mark {
-                secs,
-                revision,
-                index: 0,
-            })
-            .collect();
+        let times: Timeline =
+            marks.into_iter().map(|(secs, revision)| Mark { secs, revision, index: 0 }).collect();
         let target = |revision| {
             let (earliest, latest) = bounds(&times, None, revision);
-            let statement = Statement {
-                revision,
-                earliest,
-                latest,
-                ..Statement::default()
-            };
+            let statement = Statement { revision, earliest, latest, ..Statement::default() };
             let [_, (_, text), _] = statement.lines(&Zone::east_of_utc(3600).unwrap(), 760);
             text.replace("1970-01-01T", "")
         };

@@ -84,10 +84,7 @@ impl Step {
 
     /// The lease to put the key with, or that of the key to delete.
     pub fn lease(&self) -> i64 {
-        self.wanted
-            .as_ref()
-            .or(self.found.as_ref())
-            .map_or(0, |it| it.lease)
+        self.wanted.as_ref().or(self.found.as_ref()).map_or(0, |it| it.lease)
     }
 
     /// Returns the object's kind and name, if the key holds a Kubernetes object.

@@ -22,10 +22,7 @@ pub fn unified_diff(key: &[u8], before: &[u8], after: &[u8], secrets: Secrets) -
     let as_text = |value: &[u8]| {
         let is_hidden =
             kube_object::is_encrypted(value) || secrets == Secrets::Masked && is_secret(key, value);
-        str::from_utf8(value)
-            .ok()
-            .filter(|text| !text.contains('\0') && !is_hidden)
-            .map(str::to_owned)
+        str::from_utf8(value).ok().filter(|text| !text.contains('\0') && !is_hidden).map(str::to_owned)
     };
     let [old, new] = kube_object::both_as_yaml(key, [before, after], secrets);
     let (Some(old), Some(new)) = (old.or_else(|| as_text(before)), new.or_else(|| as_text(after))) else {
@@ -46,9 +43,7 @@ pub fn unified_diff(key: &[u8], before: &[u8], after: &[u8], secrets: Secrets) -
             escaped(&text) + "\n"
         }
     });
-    let diff = TextDiff::configure()
-        .timeout(SEARCH_TIMEOUT)
-        .diff_lines(&old, &new);
+    let diff = TextDiff::configure().timeout(SEARCH_TIMEOUT).diff_lines(&old, &new);
     diff.unified_diff().to_string()
 }
 
@@ -73,14 +68,8 @@ mod tests {
         let diff = |before: &[u8], after: &[u8]| unified_diff(b"k", before, after, Secrets::Masked);
         assert_eq!(diff(b"a\nb", b"a\nc"), "@@ -1,2 +1,2 @@\n a\n-b\n+c\n");
         assert_eq!(diff(b"", b"\x1b[2J\r"), "@@ -0,0 +1 @@\n+\\u{1b}[2J\\r\n");
-        assert_eq!(
-            diff(b"a\n", b"a"),
-            "@@ -1 +1 @@\n-a\n+a\n\\ No newline at end of file\n"
-        );
-        assert_eq!(
-            diff(b"\xff", b"ab"),
-            "Binary values differ: 1 B before, 2 B after\n"
-        );
+        assert_eq!(diff(b"a\n", b"a"), "@@ -1 +1 @@\n-a\n+a\n\\ No newline at end of file\n");
+        assert_eq!(diff(b"\xff", b"ab"), "Binary values differ: 1 B before, 2 B after\n");
         assert_eq!(diff(b"\xff", b"\xff"), "");
     }
 }

@@ -12,10 +12,8 @@ use tracing::warn;
 /// The limit for open connections. Further ones wait to be accepted. Each connection needs two file
 /// descriptors, and a process can usually have some ten thousands of them.
 const CONNECTIONS_MAX: usize = 16 << 10;
-static CONNECTIONS: Limit = Limit::new(
-    "connections of a proxy",
-    "new ones wait; close unused ones, or run more proxies",
-);
+static CONNECTIONS: Limit =
+    Limit::new("connections of a proxy", "new ones wait; close unused ones, or run more proxies");
 
 /// The wait after a connection could not be accepted, which means that there are no free file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);

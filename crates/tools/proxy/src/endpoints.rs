@@ -41,20 +41,10 @@ pub enum TlsOrigin {
 
 /// Looks up the endpoints. Unless `is_insecure` is set, they are validated.
 pub async fn discover(discovery: &Discovery, origin: TlsOrigin) -> Result<Vec<Target>, ProxyError> {
-    let Discovery {
-        domain, service_name, ..
-    } = discovery;
+    let Discovery { domain, service_name, .. } = discovery;
     let found = srv::members(&Dns::system(), domain, service_name).await?;
-    info!(
-        "srv-server" = domain,
-        endpoints = urls(&found),
-        "discovered cluster from SRV"
-    );
-    if discovery.is_insecure {
-        Ok(found)
-    } else {
-        validated(discovery, found, origin).await
-    }
+    info!("srv-server" = domain, endpoints = urls(&found), "discovered cluster from SRV");
+    if discovery.is_insecure { Ok(found) } else { validated(discovery, found, origin).await }
 }
 
 /// The endpoints with a certificate that is valid for the domain of the SRV records. If there are none, and clients
@@ -88,20 +78,14 @@ async fn validated(
                     Ok(Ok(())) => "its SRV records are for connections without TLS".to_owned(),
                     Err(_) => "connection timed out".to_owned(),
                 };
-                warn!(
-                    endpoint = target.url(),
-                    reason, "failed to validate discovered endpoint"
-                );
+                warn!(endpoint = target.url(), reason, "failed to validate discovered endpoint");
             }
         }
     }
     if good.is_empty() && origin == TlsOrigin::Client {
         good = reachable;
     }
-    info!(
-        endpoints = urls(&good),
-        "using validated discovered SRV endpoints"
-    );
+    info!(endpoints = urls(&good), "using validated discovered SRV endpoints");
     Ok(good)
 }
 
@@ -137,11 +121,7 @@ pub async fn refuse_loops(listen: &str, targets: &[Target]) -> Result<(), ProxyE
     for target in targets {
         let found = addresses(&target.host, target.port).await?;
         if let Some(address) = found.into_iter().find(is_own) {
-            return Err(ProxyError::Loop {
-                target: target.address(),
-                address,
-                listen: listen.to_owned(),
-            });
+            return Err(ProxyError::Loop { target: target.address(), address, listen: listen.to_owned() });
         }
     }
     Ok(())
@@ -163,12 +143,9 @@ mod tests {
     #[tokio::test]
     async fn proxy_rejects_its_own_address_as_endpoint() {
         let targets = [Target::parse("127.0.0.1:1").unwrap()];
-        for (listen, is_loop) in [
-            ("127.0.0.1:1", true),
-            ("0.0.0.0:1", true),
-            ("127.0.0.1:2", false),
-            ("127.0.0.2:1", false),
-        ] {
+        for (listen, is_loop) in
+            [("127.0.0.1:1", true), ("0.0.0.0:1", true), ("127.0.0.1:2", false), ("127.0.0.2:1", false)]
+        {
             assert_eq!(refuse_loops(listen, &targets).await.is_err(), is_loop, "{listen}");
         }
     }
@@ -178,10 +155,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let [ours, foreign] = ["ours", "foreign"].map(|name| Authority::new(name).unwrap());
         certificates::write(&dir.path().join("ca.pem"), ours.pem()).unwrap();
-        let for_domain = |domain: &str| Template {
-            hosts: vec![domain.into()],
-            ..Template::new("member", 2)
-        };
+        let for_domain = |domain: &str| Template { hosts: vec![domain.into()], ..Template::new("member", 2) };
         let mut targets = vec![];
         for (name, pair) in [
             ("good", ours.sign(&for_domain("example.org"))),
@@ -190,10 +164,7 @@ mod tests {
         ] {
             pair.unwrap().write(dir.path(), name).unwrap();
             let file = |ending: &str| dir.path().join(format!("{name}.{ending}"));
-            let identity = tls::Identity {
-                cert: file("pem"),
-                key: file("key"),
-            };
+            let identity = tls::Identity { cert: file("pem"), key: file("key") };
             let server = tls::Server::new(&Settings::default(), &identity, tls::HTTP).unwrap();
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let mut target = Target::parse(&listener.local_addr().unwrap().to_string()).unwrap();
@@ -206,10 +177,7 @@ mod tests {
             targets.push(target);
         }
         // The valid endpoint again, but with SRV records that say it doesn't use TLS.
-        targets.push(Target {
-            is_secure: false,
-            ..targets[0].clone()
-        });
+        targets.push(Target { is_secure: false, ..targets[0].clone() });
         let discovery = Discovery {
             domain: "example.org".into(),
             service_name: String::new(),

@@ -55,11 +55,7 @@ async fn serve(config: Config, ready: Box<dyn FnOnce() + Send + '_>) -> Result<(
     refuse_loops(&config.listen, &targets).await?;
     let listener = endpoints::listen(&config.listen, TcpListener::bind).await?;
     let gateway = Arc::new(Gateway::new(targets));
-    let addresses: Vec<_> = gateway
-        .members
-        .iter()
-        .map(|member| member.target.address())
-        .collect();
+    let addresses: Vec<_> = gateway.members.iter().map(|member| member.target.address()).collect();
     info!(endpoints = addresses.join(","), "ready to proxy client requests");
     ready();
     let delay = match config.retry_delay {
@@ -83,11 +79,7 @@ async fn targets(config: &Config) -> Result<Vec<Target>, ProxyError> {
         |endpoint: &String| Target::parse(endpoint).ok_or_else(|| ProxyError::Endpoint(endpoint.clone()));
     let given = written_endpoints(&config.endpoints);
     let given = given.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
-    if given.is_empty() {
-        Err(ProxyError::NoEndpoints)
-    } else {
-        Ok(given)
-    }
+    if given.is_empty() { Err(ProxyError::NoEndpoints) } else { Ok(given) }
 }
 
 struct Gateway {
@@ -106,10 +98,7 @@ impl Gateway {
         Gateway {
             members: targets
                 .into_iter()
-                .map(|target| Member {
-                    target,
-                    is_unreachable: AtomicBool::new(false),
-                })
+                .map(|target| Member { target, is_unreachable: AtomicBool::new(false) })
                 .collect(),
             turn: AtomicUsize::new(0),
         }
@@ -155,11 +144,7 @@ impl Gateway {
     /// Picks a member that can be reached and has the best priority: at random by weight, or in turn if no
     /// weights are given.
     fn pick(&self, turn: usize, rng: &mut Rng) -> Option<&Member> {
-        let there = || {
-            self.members
-                .iter()
-                .filter(|member| !member.is_unreachable.load(Ordering::Relaxed))
-        };
+        let there = || self.members.iter().filter(|member| !member.is_unreachable.load(Ordering::Relaxed));
         let best = there().map(|member| member.target.priority).min()?;
         let best: Vec<_> = there().filter(|member| member.target.priority == best).collect();
         let weight = |member: &&Member| u32::from(member.target.weight);
@@ -179,11 +164,7 @@ impl Gateway {
     async fn monitor(self: Arc<Self>, delay: Duration) {
         loop {
             sleep(delay).await;
-            for member in self
-                .members
-                .iter()
-                .filter(|member| member.is_unreachable.load(Ordering::Relaxed))
-            {
+            for member in self.members.iter().filter(|member| member.is_unreachable.load(Ordering::Relaxed)) {
                 let address = member.target.address();
                 match timeout(CONNECT_TIMEOUT, connect(&member.target)).await {
                     Ok(Ok(_)) => {
@@ -235,23 +216,15 @@ mod tests {
         assert_eq!(turns(&gateway, 30), [10, 10, 10]);
         gateway.members[1].is_unreachable.store(true, Ordering::Relaxed);
         assert_eq!(turns(&gateway, 30), [15, 0, 15]);
-        gateway
-            .members
-            .iter()
-            .for_each(|member| member.is_unreachable.store(true, Ordering::Relaxed));
+        gateway.members.iter().for_each(|member| member.is_unreachable.store(true, Ordering::Relaxed));
         assert!(gateway.pick(0, &mut Rng::with_seed(7)).is_none());
     }
 
     #[test]
     fn gateway_follows_srv_priorities_and_weights() {
         let gateway = gateway(&[(1, 10), (1, 30), (2, 100)]);
-        let [first, second, third] = turns(&gateway, 4000)[..] else {
-            panic!("three members")
-        };
-        assert!(
-            (900..1100).contains(&first) && (2900..3100).contains(&second),
-            "{first} {second}"
-        );
+        let [first, second, third] = turns(&gateway, 4000)[..] else { panic!("three members") };
+        assert!((900..1100).contains(&first) && (2900..3100).contains(&second), "{first} {second}");
         assert_eq!(third, 0);
         gateway.members[0].is_unreachable.store(true, Ordering::Relaxed);
         gateway.members[1].is_unreachable.store(true, Ordering::Relaxed);

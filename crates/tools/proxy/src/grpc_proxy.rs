@@ -158,10 +158,7 @@ async fn serve(
     }
     refuse_endpoints(&config).await?;
     let socket = listen(&config.listen).await?;
-    info!(
-        address = config.listen,
-        "listening for gRPC proxy client requests"
-    );
+    info!(address = config.listen, "listening for gRPC proxy client requests");
     let metrics = match &config.listen_metrics {
         Some(url) => Some(listen(url.split_once("://").map_or(&**url, |(_, rest)| rest)).await?),
         None => None,
@@ -172,33 +169,16 @@ async fn serve(
     let accept = |port: Port, url: &str, socket: BoundSocket, tls: Option<tls::Server>| {
         let security = Security {
             plain: tls.is_none(),
-            tls: tls.map(|server| TlsAcceptor {
-                server,
-                checks_address: false,
-            }),
+            tls: tls.map(|server| TlsAcceptor { server, checks_address: false }),
         };
-        let listener = Listener {
-            socket: Arc::new(socket),
-            security,
-        };
-        let service = Box::new(Requests {
-            proxy: proxy.clone(),
-            port,
-        });
-        acceptors.accept(
-            port,
-            url.to_owned(),
-            listener,
-            service,
-            ConnectionLimit::new(connections_max),
-        );
+        let listener = Listener { socket: Arc::new(socket), security };
+        let service = Box::new(Requests { proxy: proxy.clone(), port });
+        acceptors.accept(port, url.to_owned(), listener, service, ConnectionLimit::new(connections_max));
     };
     if let (Some(socket), Some(url)) = (metrics, &config.listen_metrics) {
         let tls = match (url.starts_with("https://"), &proxy.tls) {
             (true, None) => {
-                return Err(ProxyError::Tls(format!(
-                    "cannot listen on TLS for {url}: no certificate"
-                )));
+                return Err(ProxyError::Tls(format!("cannot listen on TLS for {url}: no certificate")));
             }
             (true, tls) => tls.clone(),
             (false, _) => None,
@@ -208,11 +188,7 @@ async fn serve(
     }
     accept(Port::Client, &config.listen, socket, proxy.tls.clone());
     if let (Some(register), Some(address)) = (config.register, config.advertised) {
-        tasks::spawn(members::stay_registered(
-            proxy.pages.client.clone(),
-            register,
-            address,
-        ));
+        tasks::spawn(members::stay_registered(proxy.pages.client.clone(), register, address));
     }
     info!(address = config.listen, "started gRPC proxy");
     ready();
@@ -221,22 +197,14 @@ async fn serve(
 }
 
 async fn listen(address: &str) -> Result<BoundSocket, ProxyError> {
-    endpoints::listen(address, |found| {
-        std::future::ready(BoundSocket::bind_tcp_as_given(found))
-    })
-    .await
+    endpoints::listen(address, |found| std::future::ready(BoundSocket::bind_tcp_as_given(found))).await
 }
 
 /// Refuses endpoints that are the proxy itself. Host names that can't be resolved are accepted, since they
 /// may be added to the DNS later.
 async fn refuse_endpoints(config: &Config) -> Result<(), ProxyError> {
     // Endpoints without host and port are Unix sockets, on which no proxy listens.
-    for target in config
-        .cluster
-        .endpoints
-        .iter()
-        .filter_map(|endpoint| Target::parse(endpoint))
-    {
+    for target in config.cluster.endpoints.iter().filter_map(|endpoint| Target::parse(endpoint)) {
         match refuse_loops(&config.listen, std::slice::from_ref(&target)).await {
             Err(error @ ProxyError::Unresolved(..)) => warn!(%error, "endpoint not known yet"),
             checked => checked?,
@@ -261,17 +229,14 @@ impl Proxy {
         let no_client = |error: client::Error| ProxyError::Client(error.to_string());
         let no_tls = |error: tls::TlsError| ProxyError::Tls(error.to_string());
         let upstream = config.cluster.tls.as_ref();
-        let upstream_tls = upstream
-            .map(|settings| tls::Client::new(settings, pages::HTTP1).map_err(no_tls))
-            .transpose()?;
+        let upstream_tls =
+            upstream.map(|settings| tls::Client::new(settings, pages::HTTP1).map_err(no_tls)).transpose()?;
         refuse_common_name(upstream)?;
         let client = Client::connect(config.cluster.clone()).await.map_err(no_client)?;
         let own = match &config.advertised {
             Some(address) => {
-                let own = client::Config {
-                    tls: config.tls.clone(),
-                    ..client::Config::new([address.clone()])
-                };
+                let own =
+                    client::Config { tls: config.tls.clone(), ..client::Config::new([address.clone()]) };
                 Some(Client::connect(own).await.map_err(no_client)?)
             }
             None => None,
@@ -292,14 +257,8 @@ impl Proxy {
                 cache: cache.clone(),
                 order: config.keeps_order.then(Order::default),
             }),
-            watch: WatchServer::new(WatchService {
-                client: client.clone(),
-                sources: sources.clone(),
-            }),
-            lease: LeaseServer::new(LeaseService {
-                client: client.clone(),
-                cache: cache.clone(),
-            }),
+            watch: WatchServer::new(WatchService { client: client.clone(), sources: sources.clone() }),
+            lease: LeaseServer::new(LeaseService { client: client.clone(), cache: cache.clone() }),
             cluster: ClusterServer::new(ClusterService {
                 client: client.clone(),
                 advertised: config.advertised.clone(),
@@ -336,10 +295,7 @@ impl Proxy {
         let request = request.map(|body| call_metrics::request(method, body));
         let response = call_metrics::response(method, self.call(&path, request).await);
         if self.logs_calls {
-            let status = response
-                .headers()
-                .get("grpc-status")
-                .and_then(|status| status.to_str().ok());
+            let status = response.headers().get("grpc-status").and_then(|status| status.to_str().ok());
             info!(method = path, status, took = ?begin.elapsed(), "call");
         }
         response.map(ResponseBody::grpc)
@@ -348,9 +304,7 @@ impl Proxy {
     async fn call(&self, path: &str, request: Request<Body>) -> Response<Body> {
         let service = path.split('/').nth(1).unwrap_or_default();
         let encoding = if OWN_SERVICES.contains(&service) {
-            Encoding::Decompress {
-                message_bytes_max: MESSAGE_BYTES_MAX,
-            }
+            Encoding::Decompress { message_bytes_max: MESSAGE_BYTES_MAX }
         } else {
             Encoding::PassThrough
         };
@@ -418,10 +372,9 @@ fn invalidates_cache(path: &str) -> bool {
     match path.trim_start_matches('/').split_once('/') {
         Some(("v3lockpb.Lock", _)) => true,
         Some(("v3electionpb.Election", method)) => !matches!(method, "Leader" | "Observe"),
-        Some(("etcdserverpb.Auth", method)) => !matches!(
-            method,
-            "Authenticate" | "AuthStatus" | "UserGet" | "UserList" | "RoleGet" | "RoleList"
-        ),
+        Some(("etcdserverpb.Auth", method)) => {
+            !matches!(method, "Authenticate" | "AuthStatus" | "UserGet" | "UserList" | "RoleGet" | "RoleList")
+        }
         _ => false,
     }
 }
@@ -437,9 +390,7 @@ fn refuse_common_name(tls: Option<&tls::Settings>) -> Result<(), ProxyError> {
     // The library's error would contain a part of the file.
     let certificate = CertificateDer::from_pem_file(&file)
         .map_err(|_| ProxyError::Tls(format!("no certificate in {}", file.display())))?;
-    let presented = tls::ClientCertificate {
-        certificate: Some(certificate),
-    };
+    let presented = tls::ClientCertificate { certificate: Some(certificate) };
     match presented.common_name() {
         Some(name) => Err(ProxyError::NamedCertificate { name, file }),
         None => Ok(()),

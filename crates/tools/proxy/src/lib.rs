@@ -40,11 +40,7 @@ pub enum ProxyError {
     Unresolved(String, String),
     /// An endpoint is the proxy itself, so everything that is forwarded there would come back.
     #[error("SRV or endpoint ({target}->{address}) should not resolve to the gateway listen addr ({listen})")]
-    Loop {
-        target: String,
-        address: SocketAddr,
-        listen: String,
-    },
+    Loop { target: String, address: SocketAddr, listen: String },
     #[error("cannot listen on {0}: {1}")]
     Listen(String, String),
     /// The TLS configuration can't be used.

@@ -45,17 +45,12 @@ impl ApiServer {
         endpoint: &str,
         revision: Option<i64>,
     ) -> Result<Self, Failure> {
-        let mut changing = Resource::ALL
-            .into_iter()
-            .filter(|resource| *resource != Resource::Event);
+        let mut changing = Resource::ALL.into_iter().filter(|resource| *resource != Resource::Event);
         let (mut caches, mut tasks) = (Vec::new(), JoinSet::new());
         for number in 0..mix::WATCHES {
             let resource = changing.next();
             let name = resource.map_or(format!("other-{number}"), |resource| resource.name().into());
-            let cache = Arc::new(Cache {
-                resource,
-                revision: AtomicI64::new(0),
-            });
+            let cache = Arc::new(Cache { resource, revision: AtomicI64::new(0) });
             caches.push(cache.clone());
             // A connection's work runs on the runtime that has opened it.
             let (tls, endpoint, range) = (tls.clone(), endpoint.to_owned(), mix::all_of(&name));
@@ -114,9 +109,7 @@ impl Cache {
             progress_notify: true,
             ..Default::default()
         };
-        let request = WatchRequest {
-            request_union: Some(RequestUnion::CreateRequest(create)),
-        };
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let requests = tokio_stream::once(request).chain(tokio_stream::pending());
         let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
         let mut responses = client.watch(requests).await?.into_inner();

@@ -48,14 +48,8 @@ pub enum Resource {
 }
 
 impl Resource {
-    pub const ALL: [Self; 6] = [
-        Self::Lease,
-        Self::Node,
-        Self::Pod,
-        Self::Deployment,
-        Self::ReplicaSet,
-        Self::Event,
-    ];
+    pub const ALL: [Self; 6] =
+        [Self::Lease, Self::Node, Self::Pod, Self::Deployment, Self::ReplicaSet, Self::Event];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -180,10 +174,7 @@ mod tests {
         for owner in Resource::ALL {
             for other in Resource::ALL {
                 let range = all_of(other.name());
-                assert_eq!(
-                    (range.key..range.range_end).contains(&owner.key(7)),
-                    owner == other
-                );
+                assert_eq!((range.key..range.range_end).contains(&owner.key(7)), owner == other);
             }
         }
     }

@@ -113,13 +113,8 @@ impl Objects {
     }
 
     pub async fn compact(&self, revision: i64) -> Result<(), Failure> {
-        let request = CompactionRequest {
-            revision,
-            physical: false,
-        };
-        KvClient::new(self.channel(Resource::Node))
-            .compact(request)
-            .await?;
+        let request = CompactionRequest { revision, physical: false };
+        KvClient::new(self.channel(Resource::Node)).compact(request).await?;
         Ok(())
     }
 
@@ -132,22 +127,15 @@ impl Objects {
 
     async fn add_group(&self, group: u64) -> Result<(), Failure> {
         // The events have all ages, so that they expire as fast as new ones are created.
-        let event_lease = self
-            .grant(MIN_TTL_SECS + types::random::nth(0, group) % mix::EVENT_TTL_SECS)
-            .await?;
+        let event_lease =
+            self.grant(MIN_TTL_SECS + types::random::nth(0, group) % mix::EVENT_TTL_SECS).await?;
         for resource in Resource::ALL.into_iter().rev() {
-            let lease = if resource == Resource::Event {
-                event_lease
-            } else {
-                0
-            };
+            let lease = if resource == Resource::Event { event_lease } else { 0 };
             let numbers = group * resource.per_group()..(group + 1) * resource.per_group();
             let keys: Vec<_> = numbers.map(|number| resource.key(number)).collect();
             for keys in keys.chunks(FILL_PUTS) {
                 let puts = keys.iter().map(|key| self.put(key, resource.value_len(), lease));
-                let response = KvClient::new(self.channel(resource))
-                    .txn(txn_of_puts(puts))
-                    .await?;
+                let response = KvClient::new(self.channel(resource)).txn(txn_of_puts(puts)).await?;
                 let revision = response.into_inner().header.map_or(0, |header| header.revision);
                 if resource != Resource::Event {
                     let added = keys.iter().map(|key| Object::new(key.clone(), revision));
@@ -204,10 +192,7 @@ impl Objects {
                 read(self.channel(Resource::Node), "/registry/other".into()).await?;
             }
             Activity::CountEvents => {
-                let count = RangeRequest {
-                    count_only: true,
-                    ..mix::all_of(Resource::Event.name())
-                };
+                let count = RangeRequest { count_only: true, ..mix::all_of(Resource::Event.name()) };
                 KvClient::new(self.channel(Resource::Event)).range(count).await?;
             }
         }
@@ -258,8 +243,7 @@ impl Objects {
             shared.0
         };
         let event = self.new_object(Resource::Event);
-        self.write(Resource::Event, &event, Resource::Event.value_len(), lease)
-            .await
+        self.write(Resource::Event, &event, Resource::Event.value_len(), lease).await
     }
 
     async fn write(
@@ -278,14 +262,9 @@ impl Objects {
     async fn delete_pod(&self, pod: &Object) -> Result<(), Failure> {
         let put = self.put(&pod.key, 0, 0);
         let mut txn = conditional_put(put, pod.mod_revision.load(Ordering::Relaxed));
-        txn.success[0].request = Some(RequestDeleteRange(DeleteRangeRequest {
-            key: pod.key.clone(),
-            ..Default::default()
-        }));
-        let response = KvClient::new(self.channel(Resource::Pod))
-            .txn(txn)
-            .await?
-            .into_inner();
+        txn.success[0].request =
+            Some(RequestDeleteRange(DeleteRangeRequest { key: pod.key.clone(), ..Default::default() }));
+        let response = KvClient::new(self.channel(Resource::Pod)).txn(txn).await?.into_inner();
         if !response.succeeded {
             return Err("a pod has changed without a write".into());
         }
@@ -294,20 +273,13 @@ impl Objects {
     }
 
     async fn grant(&self, ttl_secs: u64) -> Result<i64, Failure> {
-        let request = LeaseGrantRequest {
-            ttl: ttl_secs.try_into()?,
-            id: 0,
-        };
-        let response = LeaseClient::new(self.channel(Resource::Event))
-            .lease_grant(request)
-            .await?;
+        let request = LeaseGrantRequest { ttl: ttl_secs.try_into()?, id: 0 };
+        let response = LeaseClient::new(self.channel(Resource::Event)).lease_grant(request).await?;
         Ok(response.into_inner().id)
     }
 
     fn note_write(&self, resource: Resource, revision: i64) {
-        self.collection(resource)
-            .last_write
-            .fetch_max(revision, Ordering::Relaxed);
+        self.collection(resource).last_write.fetch_max(revision, Ordering::Relaxed);
     }
 
     fn put(&self, key: &Bytes, len: usize, lease: i64) -> PutRequest {
@@ -330,10 +302,7 @@ impl Objects {
     }
 
     fn objects(&self, resource: Resource) -> MutexGuard<'_, Vec<Arc<Object>>> {
-        self.collection(resource)
-            .objects
-            .lock()
-            .expect("no holder panics")
+        self.collection(resource).objects.lock().expect("no holder panics")
     }
 
     fn collection(&self, resource: Resource) -> &Collection {
@@ -350,11 +319,7 @@ type Writes = Vec<(Instant, Duration)>;
 
 /// Reads a key, and returns the store's revision.
 async fn read(channel: Channel, key: Bytes) -> Result<i64, Failure> {
-    let request = RangeRequest {
-        key,
-        limit: 1,
-        ..Default::default()
-    };
+    let request = RangeRequest { key, limit: 1, ..Default::default() };
     let response = KvClient::new(channel).range(request).await?.into_inner();
     Ok(response.header.map_or(0, |header| header.revision))
 }

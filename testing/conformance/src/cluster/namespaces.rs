@@ -48,12 +48,7 @@ impl Namespaces {
             router.enter()?;
             run(Command::new("ip").args(["link", "set", "lo", "up"]))?;
             fs::write("/proc/sys/net/ipv4/ip_forward", "1").map_err(|e| format!("no forwarding: {e}"))?;
-            work(Self {
-                router,
-                members: Vec::new(),
-                cut: BTreeSet::new(),
-                unplugged: BTreeSet::new(),
-            })
+            work(Self { router, members: Vec::new(), cut: BTreeSet::new(), unplugged: BTreeSet::new() })
         };
         let worked = thread::scope(|scope| scope.spawn(on_router).join());
         worked.map_err(|_| "it panicked".to_owned())?
@@ -78,10 +73,7 @@ impl Namespaces {
             self.connect(self.members.len(), &member)?;
             self.members.push(member);
         }
-        Ok(Host {
-            address: address(number, MEMBER)?,
-            namespace: Some(self.members[number].pid()),
-        })
+        Ok(Host { address: address(number, MEMBER)?, namespace: Some(self.members[number].pid()) })
     }
 
     /// Connects a member with the router.
@@ -89,8 +81,7 @@ impl Namespaces {
         let (port, pid) = (port(number), member.pid().to_string());
         let [near, far] = [ROUTER, MEMBER].map(|end| address(number, end));
         let (near, far) = (near?, far?);
-        self.router
-            .ip(&format!("link add {port} type veth peer name eth0 netns {pid}"))?;
+        self.router.ip(&format!("link add {port} type veth peer name eth0 netns {pid}"))?;
         self.router.ip(&format!("address add {near}/24 dev {port}"))?;
         self.router.ip(&format!("link set {port} up"))?;
         member.ip("link set lo up")?;
@@ -104,22 +95,13 @@ impl Namespaces {
         if !link.delay.is_zero() {
             return Err("lines between namespaces are as fast as they are".into());
         }
-        let changes = if link.cut {
-            self.cut.insert((from, to))
-        } else {
-            self.cut.remove(&(from, to))
-        };
-        if changes {
-            self.rule(if link.cut { "add" } else { "delete" }, from, to)
-        } else {
-            Ok(())
-        }
+        let changes = if link.cut { self.cut.insert((from, to)) } else { self.cut.remove(&(from, to)) };
+        if changes { self.rule(if link.cut { "add" } else { "delete" }, from, to) } else { Ok(()) }
     }
 
     fn rule(&self, verb: &str, from: usize, to: usize) -> Result<(), String> {
         let [from, to] = [from, to].map(|number| address(number, MEMBER));
-        self.router
-            .ip(&format!("rule {verb} from {} to {} blackhole", from?, to?))
+        self.router.ip(&format!("rule {verb} from {} to {} blackhole", from?, to?))
     }
 
     /// Sets the link of a member down.
@@ -221,9 +203,6 @@ fn run(command: &mut Command) -> Result<(), String> {
     if output.status.success() {
         Ok(())
     } else {
-        Err(format!(
-            "{command:?}: {}",
-            String::from_utf8_lossy(&output.stderr).trim()
-        ))
+        Err(format!("{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim()))
     }
 }

@@ -38,10 +38,7 @@ pub struct LinkState {
 }
 
 impl LinkState {
-    pub const CUT: Self = Self {
-        cut: true,
-        delay: Duration::ZERO,
-    };
+    pub const CUT: Self = Self { cut: true, delay: Duration::ZERO };
 }
 
 /// The relays of a cluster. Members are identified by their numbers.
@@ -107,9 +104,7 @@ impl Relays {
                 }
             }
         });
-        let listener = listener
-            .await
-            .map_err(|_| format!("port {advertised_port} is taken"))?;
+        let listener = listener.await.map_err(|_| format!("port {advertised_port} is taken"))?;
         let relay = tokio::spawn(relay(self.shared.clone(), listener, number, listen_port));
         self.relays.insert(number, relay);
         Ok(())
@@ -154,10 +149,7 @@ impl Shared {
     fn opener(&self, source: u16, target: u16) -> Option<usize> {
         let socket = format!("socket:[{}]", inode(source, target)?);
         let processes = lock(&self.processes).clone();
-        processes
-            .into_iter()
-            .find(|(_, pid)| has_socket(*pid, &socket))
-            .map(|(number, _)| number)
+        processes.into_iter().find(|(_, pid)| has_socket(*pid, &socket)).map(|(number, _)| number)
     }
 }
 
@@ -308,10 +300,7 @@ mod tests {
         let mut relays = Relays::default();
         lock(&relays.shared.processes).insert(0, std::process::id());
         relays.open(1, 0, advertised_port, listen_port).await.unwrap();
-        (
-            relays,
-            TcpStream::connect(("127.0.0.1", advertised_port)).await.unwrap(),
-        )
+        (relays, TcpStream::connect(("127.0.0.1", advertised_port)).await.unwrap())
     }
 
     async fn echoes(stream: &mut TcpStream, word: &[u8]) -> bool {

@@ -35,10 +35,7 @@ const PHRASES: &[(&str, Advice)] = &[
     ("start it again", Advice::Restart),
     ("restart it", Advice::Restart),
     ("keep the one that came with the log", Advice::KeepOneState),
-    (
-        "put the files of one member and one time together",
-        Advice::CopyAgain,
-    ),
+    ("put the files of one member and one time together", Advice::CopyAgain),
     ("or restore a backup", Advice::CopyAgain),
     (CHOOSE_A_HISTORY, Advice::MoveAway),
     ("data directory away", Advice::MoveAway),

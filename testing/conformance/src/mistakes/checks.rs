@@ -70,9 +70,7 @@ pub async fn check_members(site: &mut Site) {
 async fn serves_or_explains(machine: &mut Machine) -> Result<(), String> {
     let (member, deadline) = (machine.member, Instant::now() + TIMEOUT / 4);
     if machine.has_served_after_removal() {
-        return Err(format!(
-            "{member} has acknowledged writes after it had learned of its removal"
-        ));
+        return Err(format!("{member} has acknowledged writes after it had learned of its removal"));
     }
     loop {
         if let Some(status) = machine.exit_status() {
@@ -86,9 +84,7 @@ async fn serves_or_explains(machine: &mut Machine) -> Result<(), String> {
             return Ok(());
         }
         if Instant::now() > deadline {
-            return Err(format!(
-                "{member} does not serve, and its /health does not say why"
-            ));
+            return Err(format!("{member} does not serve, and its /health does not say why"));
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -100,9 +96,7 @@ pub async fn check_endpoints(site: &mut Site) {
     let has_quorum = |site: &Site| {
         let branches: Vec<_> = site.machines.iter().filter_map(Machine::serving).collect();
         let count = |branch| branches.iter().filter(|it| *it == branch).count();
-        branches
-            .iter()
-            .any(|branch| count(branch) > site.machines.len() / 2)
+        branches.iter().any(|branch| count(branch) > site.machines.len() / 2)
     };
     if !has_quorum(site) {
         return;
@@ -142,9 +136,7 @@ async fn watch_a_write(machine: &Machine) -> Result<(), tonic::Status> {
         })),
     };
     let mut request = tonic::Request::new(stream::iter([create]).chain(stream::pending()));
-    request
-        .metadata_mut()
-        .insert("hasleader", tonic::metadata::MetadataValue::from_static("true"));
+    request.metadata_mut().insert("hasleader", tonic::metadata::MetadataValue::from_static("true"));
     let mut watches = WatchClient::new(channel(machine.ports.at(machine.ports.client)));
     let mut responses = watches.watch(request).await?.into_inner();
     while let Some(response) = responses.message().await? {

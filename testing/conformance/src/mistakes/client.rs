@@ -48,25 +48,16 @@ impl Client {
             }
             repeat(|| self.write(kv.clone())).await;
         };
-        join3(
-            write,
-            repeat(|| self.read(kv.clone())),
-            repeat(|| self.probe_peer_port()),
-        )
-        .await;
+        join3(write, repeat(|| self.read(kv.clone())), repeat(|| self.probe_peer_port())).await;
     }
 
     async fn write(&self, mut kv: KvClient<Channel>) -> Option<()> {
         let number = self.ledger.borrow_mut().next_number();
         let marks = self.ledger.borrow().marks(self.process);
-        let marks = marks
-            .iter()
-            .map(|mark| put(format!("{MARK_PREFIX}{mark}"), Vec::new()));
+        let marks = marks.iter().map(|mark| put(format!("{MARK_PREFIX}{mark}"), Vec::new()));
         let mut operations: Vec<_> = marks.collect();
         operations.push(put(format!("{WRITE_PREFIX}{number:06}"), disks::value(number)));
-        operations.push(RequestOp {
-            request: Some(Request::RequestRange(range("branch/", "branch0"))),
-        });
+        operations.push(RequestOp { request: Some(Request::RequestRange(range("branch/", "branch0"))) });
         let founding = put(FOUNDING_KEY.into(), number.to_string().into());
         let request = TxnRequest {
             compare: vec![Compare {
@@ -107,9 +98,7 @@ impl Client {
     async fn probe_peer_port(&self) -> Option<()> {
         let response = http::request(self.ports.at(self.ports.peer), "GET", "/members", "").await;
         response.ok().filter(|response| response.status == "200 OK")?;
-        self.ledger
-            .borrow_mut()
-            .record_reachable(self.process, self.epoch.elapsed());
+        self.ledger.borrow_mut().record_reachable(self.process, self.epoch.elapsed());
         Some(())
     }
 }
@@ -123,32 +112,19 @@ async fn repeat<F: Future>(call: impl Fn() -> F) {
 }
 
 fn put(key: String, value: Vec<u8>) -> RequestOp {
-    let put = PutRequest {
-        key: key.into(),
-        value: value.into(),
-        ..PutRequest::default()
-    };
-    RequestOp {
-        request: Some(Request::RequestPut(put)),
-    }
+    let put = PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() };
+    RequestOp { request: Some(Request::RequestPut(put)) }
 }
 
 fn range(key: &'static str, end: &'static str) -> RangeRequest {
-    RangeRequest {
-        key: key.into(),
-        range_end: end.into(),
-        ..RangeRequest::default()
-    }
+    RangeRequest { key: key.into(), range_end: end.into(), ..RangeRequest::default() }
 }
 
 fn branch(found: &[KeyValue]) -> Branch {
     let founding = found.iter().find(|kv| kv.key == FOUNDING_KEY);
     Branch {
         founding: founding.and_then(|kv| number_after("", &kv.value)),
-        marks: found
-            .iter()
-            .filter_map(|kv| number_after(MARK_PREFIX, &kv.key))
-            .collect(),
+        marks: found.iter().filter_map(|kv| number_after(MARK_PREFIX, &kv.key)).collect(),
     }
 }
 

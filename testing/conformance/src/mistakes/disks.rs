@@ -64,20 +64,13 @@ fn parse_all(mut bytes: &[u8]) -> impl Iterator<Item = Number> {
 /// Copies the files of a directory into another, where files with other names stay.
 pub async fn copy(from: &Path, to: &Path) -> Result<(), String> {
     let [from, to] = [from, to].map(|path| path.display().to_string());
-    run_on_thread(Path::new("cp"), &["-aT", &from, &to])
-        .await
-        .map(drop)
+    run_on_thread(Path::new("cp"), &["-aT", &from, &to]).await.map(drop)
 }
 
 pub fn log_segments(data_dir: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(data_dir.join("member/wal"))
-        .into_iter()
-        .flatten()
-        .flatten();
+    let entries = fs::read_dir(data_dir.join("member/wal")).into_iter().flatten().flatten();
     let paths = entries.map(|entry| entry.path());
-    paths
-        .filter(|path| path.extension() == Some("wal".as_ref()))
-        .collect()
+    paths.filter(|path| path.extension() == Some("wal".as_ref())).collect()
 }
 
 /// Flips a bit at the beginning of the raft log in a data directory, if that has one.
@@ -85,10 +78,7 @@ pub fn damage_log(data_dir: &Path) -> Result<(), String> {
     const OFFSET: u64 = 40;
     let damage = || {
         let first = log_segments(data_dir).into_iter().min();
-        let file = File::options()
-            .write(true)
-            .read(true)
-            .open(first.ok_or(ErrorKind::NotFound)?)?;
+        let file = File::options().write(true).read(true).open(first.ok_or(ErrorKind::NotFound)?)?;
         let mut byte = [0];
         file.read_exact_at(&mut byte, OFFSET)?;
         file.write_all_at(&[byte[0] ^ 1], OFFSET)

@@ -185,15 +185,8 @@ impl Ledger {
 
     /// The founding of the lineage that this data belongs to, or the last new beginning that was ordered in it.
     pub fn beginning(&self, data: &Data) -> Option<Number> {
-        let last = data
-            .writes
-            .iter()
-            .rev()
-            .find_map(|number| self.writes.get(number));
-        let marks = last
-            .iter()
-            .flat_map(|write| &write.branch.marks)
-            .chain(&data.marks);
+        let last = data.writes.iter().rev().find_map(|number| self.writes.get(number));
+        let marks = last.iter().flat_map(|write| &write.branch.marks).chain(&data.marks);
         let orders = marks.copied().filter(|mark| self.orders.contains_key(mark));
         orders.chain(self.founding(data)).max()
     }
@@ -233,25 +226,15 @@ impl Ledger {
         process.shown.entry(number).or_insert(now);
         process.first_write.get_or_insert(now);
         process.last_write = Some((branch.clone(), now));
-        let write = Write {
-            acknowledged: now,
-            by: process.member,
-            branch,
-        };
+        let write = Write { acknowledged: now, by: process.member, branch };
         self.writes.insert(number, write);
     }
 
     pub fn record_read(&mut self, mut read: Read) {
         let writes = std::mem::take(&mut read.writes);
-        let earlier = self
-            .writes
-            .iter()
-            .filter(|(_, write)| write.acknowledged < read.begin);
+        let earlier = self.writes.iter().filter(|(_, write)| write.acknowledged < read.begin);
         self.checked_reads += usize::from(earlier.clone().any(|(number, _)| writes.contains(number)));
-        let missing: Writes = earlier
-            .map(|(number, _)| *number)
-            .filter(|it| !writes.contains(it))
-            .collect();
+        let missing: Writes = earlier.map(|(number, _)| *number).filter(|it| !writes.contains(it)).collect();
         let joined = self.joined_order(&read, &writes, &missing);
         let process = &mut self.processes[read.process.0];
         for number in &writes {
@@ -269,9 +252,7 @@ impl Ledger {
     /// of that cluster, and then only the keys show the branch.
     fn joined_order(&self, read: &Read, writes: &Writes, missing: &Writes) -> Option<Number> {
         let reader = &self.processes[read.process.0];
-        let is_cut_short = missing
-            .iter()
-            .any(|it| self.writes[it].branch.founding == read.branch.founding);
+        let is_cut_short = missing.iter().any(|it| self.writes[it].branch.founding == read.branch.founding);
         if !reader.data.writes.is_empty() || !reader.shown.is_empty() || !is_cut_short {
             return None;
         }
@@ -279,24 +260,13 @@ impl Ledger {
             let mut writes = self.writes.values();
             writes.any(|it| it.acknowledged < read.begin && it.branch.marks.contains(mark))
         };
-        let is_running = |it: &&Process| {
-            it.reachable
-                .is_some_and(|(_, last)| read.begin < last + MEETING_TIME)
-        };
-        let marks = self
-            .processes
-            .iter()
-            .filter(is_running)
-            .flat_map(|it| &it.data.marks);
+        let is_running =
+            |it: &&Process| it.reachable.is_some_and(|(_, last)| read.begin < last + MEETING_TIME);
+        let marks = self.processes.iter().filter(is_running).flat_map(|it| &it.data.marks);
         let has_data_of = |mark: &Number| {
-            self.orders
-                .get(mark)
-                .is_some_and(|kept| !kept.is_empty() && kept.is_subset(writes))
+            self.orders.get(mark).is_some_and(|kept| !kept.is_empty() && kept.is_subset(writes))
         };
-        marks
-            .copied()
-            .filter(|mark| has_data_of(mark) && !has_left_mark(mark))
-            .max()
+        marks.copied().filter(|mark| has_data_of(mark) && !has_left_mark(mark)).max()
     }
 
     /// Describes the first read that lacks a write which it must have.
@@ -327,11 +297,7 @@ impl Ledger {
     /// The excuses of the reads that lack writes. Each is listed once for a read.
     pub fn excuses(&self) -> Vec<Excuse> {
         let of_read = |(read, missing): &(Read, Writes)| {
-            BTreeSet::from_iter(
-                missing
-                    .iter()
-                    .filter_map(|number| self.witness(read, *number).err()),
-            )
+            BTreeSet::from_iter(missing.iter().filter_map(|number| self.witness(read, *number).err()))
         };
         self.incomplete.iter().flat_map(of_read).collect()
     }
@@ -339,11 +305,7 @@ impl Ledger {
     /// A process because of which the read must have this write.
     fn witness(&self, read: &Read, number: Number) -> Result<&Process, Excuse> {
         let write = &self.writes[&number].branch;
-        let mut orders = read
-            .branch
-            .marks
-            .difference(&write.marks)
-            .filter_map(|it| self.orders.get(it));
+        let mut orders = read.branch.marks.difference(&write.marks).filter_map(|it| self.orders.get(it));
         let is_same_founding = read.branch.founding == write.founding;
         if orders.any(|kept| !kept.contains(&number)) {
             return Err(Excuse::Ordered);
@@ -374,9 +336,7 @@ impl Ledger {
             let orders = marks.filter(|it| self.orders.contains_key(*it));
             let began = orders.copied().chain(write.founding).max();
             let was_asked = reader.data.writes.is_empty()
-                && witness
-                    .reachable
-                    .is_some_and(|(first, _)| first + MEETING_TIME <= reader.start.time);
+                && witness.reachable.is_some_and(|(first, _)| first + MEETING_TIME <= reader.start.time);
             match () {
                 () if read.branch.founding.is_some() && read.branch.founding <= began => {
                     Some(Excuse::OtherBranch)
@@ -439,10 +399,7 @@ mod tests {
     }
 
     fn founded(founding: Number) -> Branch {
-        Branch {
-            founding: Some(founding),
-            marks: BTreeSet::new(),
-        }
+        Branch { founding: Some(founding), marks: BTreeSet::new() }
     }
 
     /// Member `a` can be reached from second 10 to 20, and has write 1, which founded its history.
@@ -483,10 +440,7 @@ mod tests {
             if is_disowned {
                 ledger.disown();
             }
-            let start = Start {
-                time: secs(started),
-                lists_others: true,
-            };
+            let start = Start { time: secs(started), lists_others: true };
             let b = ledger.start(Member(1), Data::default(), start);
             assert_eq!(read(&mut ledger, b, 15, Branch::default(), &[]), is_right);
         }
@@ -551,11 +505,7 @@ mod tests {
             let mut old = ledger.data(a);
             let later = ledger.next_number();
             ledger.record_write(a, later, founded(1), secs(11));
-            let third = if is_third_current {
-                ledger.data(a)
-            } else {
-                old.clone()
-            };
+            let third = if is_third_current { ledger.data(a) } else { old.clone() };
             ledger.put_back(&mut old, &[ledger.data(a), third]);
             let b = ledger.start(Member(1), old, Start::default());
             ledger.record_reachable(b, secs(12));

@@ -26,11 +26,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 const SERVING_TIME: Duration = Duration::from_millis(700);
 
 /// Short times keep sequences short. The strict check would delay each change of the members by five seconds.
-const FLAGS: [&str; 3] = [
-    "--heartbeat-interval=50",
-    "--election-timeout=500",
-    "--strict-reconfig-check=false",
-];
+const FLAGS: [&str; 3] =
+    ["--heartbeat-interval=50", "--election-timeout=500", "--strict-reconfig-check=false"];
 const REPLACE_SOON: &str = "--auto-replace-delay=500ms";
 const SHORT_LOG_FLAGS: [&str; 2] = ["--snapshot-count=20", "--snapshot-catchup-entries=5"];
 
@@ -119,11 +116,7 @@ impl Machine {
             initial_cluster: settings.initial_cluster.clone(),
             joins: settings.state == ClusterState::Existing,
         };
-        let binary = if settings.is_go {
-            &tools.reference
-        } else {
-            &tools.ours
-        };
+        let binary = if settings.is_go { &tools.reference } else { &tools.ours };
         let mut server = Server::new(binary, &self.flags(), self.ports, config)?;
         if settings.clock_offset_hours != 0 {
             let library = run(Path::new("faketime"), &["-f", "+0", "printenv", "LD_PRELOAD"]);
@@ -132,10 +125,8 @@ impl Machine {
             server.set_variable("FAKETIME", &format!("{:+}h", settings.clock_offset_hours));
             server.set_variable("FAKETIME_DONT_FAKE_MONOTONIC", "1");
         }
-        let start = Start {
-            time: self.epoch.elapsed(),
-            lists_others: settings.initial_cluster.contains(','),
-        };
+        let start =
+            Start { time: self.epoch.elapsed(), lists_others: settings.initial_cluster.contains(',') };
         (self.settings.forces_new_cluster, self.settings.is_replaced_late) = (false, false);
         let data = self.saved_data()?;
         server.spawn()?;
@@ -182,14 +173,10 @@ impl Machine {
         ];
         if let Some(outside) = settings.outside.as_ref().map(|it| it.display()) {
             let (address, port) = (self.ports.at(self.ports.client), self.ports.client);
-            own.push(format!(
-                "--auth-token=jwt,sign-method=HS256,priv-key={outside}/{JWT_KEY}"
-            ));
+            own.push(format!("--auth-token=jwt,sign-method=HS256,priv-key={outside}/{JWT_KEY}"));
             // The reference takes only a socket in its working directory.
             if !settings.is_go {
-                own.push(format!(
-                    "--listen-client-urls=http://{address},unix://{outside}/socket:{port}"
-                ));
+                own.push(format!("--listen-client-urls=http://{address},unix://{outside}/socket:{port}"));
             }
         }
         flags.into_iter().map(str::to_owned).chain(own).collect()
@@ -211,8 +198,7 @@ impl Machine {
         {
             process.server.kill();
             process.client.abort();
-            self.directories
-                .insert(directory, self.ledger.borrow().data(process.id));
+            self.directories.insert(directory, self.ledger.borrow().data(process.id));
         }
     }
 
@@ -220,10 +206,7 @@ impl Machine {
     /// removal is committed, no member calls it, so it can't know of its former cluster.
     pub fn has_left_its_cluster(&self) -> bool {
         let log = self.all_logs();
-        let mut while_alone = log
-            .iter()
-            .rev()
-            .take_while(|line| !line.contains("peer became active"));
+        let mut while_alone = log.iter().rev().take_while(|line| !line.contains("peer became active"));
         while_alone.any(|line| line.contains("removing the ID of this member"))
             && !self.settings.initial_cluster.contains(',')
             && !self.data_dir().join("member").exists()
@@ -254,10 +237,7 @@ impl Machine {
     /// Whether the last process has begun to serve after it had learned of its removal, and has acknowledged a write.
     pub fn has_served_after_removal(&self) -> bool {
         let has_written = |process: &Process| self.ledger.borrow().last_write(process.id).is_some();
-        let mut after = self
-            .log()
-            .into_iter()
-            .skip_while(|line| !line.contains("permanently removed"));
+        let mut after = self.log().into_iter().skip_while(|line| !line.contains("permanently removed"));
         self.process.as_ref().is_some_and(has_written) && after.any(|line| line.contains("ready to serve"))
     }
 
@@ -312,8 +292,7 @@ impl Machine {
     pub fn move_data_to(&mut self, directory: &str) -> Result<(), String> {
         disks::move_content(&self.data_dir(), &self.path(directory))?;
         let data = self.directories.remove(self.settings.data_dir);
-        self.directories
-            .insert(directory.to_owned(), data.unwrap_or_default());
+        self.directories.insert(directory.to_owned(), data.unwrap_or_default());
         if let Some(used) = self.process.as_mut().and_then(|it| it.directory.as_mut()) {
             *used = directory.to_owned();
         }
@@ -346,9 +325,7 @@ impl Machine {
     /// The log of the last process.
     pub fn log(&self) -> Vec<String> {
         let process = self.process.as_ref();
-        process
-            .map(|process| process.server.log_lines())
-            .unwrap_or_default()
+        process.map(|process| process.server.log_lines()).unwrap_or_default()
     }
 
     pub fn all_logs(&self) -> Vec<String> {

@@ -149,11 +149,7 @@ impl Planner {
         // The reference is too old to join a cluster that has the version of ours, or to start from its backup.
         let is_uniform = in_go.is_empty() || in_go == all;
         let is_restored = is_uniform && self.random.random_bool(0.4);
-        let first_size = if is_restored {
-            self.random.random_range(1..=size)
-        } else {
-            size
-        };
+        let first_size = if is_restored { self.random.random_range(1..=size) } else { size };
         let founders = match self.random.random_range(0..5) {
             _ if !in_go.is_empty() && !in_go.contains(&Member(0)) => first_size,
             0 | 1 => 1,
@@ -165,22 +161,18 @@ impl Planner {
         {
             self.steps.push(Step::KeepCopy(copied.remove(0)));
         }
-        self.steps
-            .extend(all[founders..first_size].iter().copied().map(Step::Add));
+        self.steps.extend(all[founders..first_size].iter().copied().map(Step::Add));
         if is_restored {
             let how = Restore {
                 is_by_go: !in_go.is_empty() && self.random.random_bool(0.7),
                 has_new_token: self.random.random_bool(0.3),
                 // Wiped members whose flags name another cluster bootstrap that one, as in etcd.
                 updates_flags: self.random.random_bool(0.5)
-                    || mistakes
-                        .iter()
-                        .any(|it| matches!(it, Step::RollOutWithoutVolumes)),
+                    || mistakes.iter().any(|it| matches!(it, Step::RollOutWithoutVolumes)),
             };
             let restore = [Step::SaveBackup, Step::Kill(all.clone()), Step::RestoreAll(how)];
             self.steps.extend(restore);
-            self.steps
-                .extend([Step::Start(all.clone()), Step::AwaitServing(all.clone())]);
+            self.steps.extend([Step::Start(all.clone()), Step::AwaitServing(all.clone())]);
         } else if founders == size && size > 1 && self.random.random_bool(0.3) {
             let existing = |member: &Member| Step::SetState(*member, ClusterState::Existing);
             self.steps.extend(all.iter().map(existing));
@@ -197,8 +189,7 @@ impl Planner {
     fn migrate_all(&mut self) {
         for member in std::mem::take(&mut self.in_go) {
             let one = || vec![member];
-            self.steps
-                .extend([Step::Stop(one()), Step::UseKeelson(member), Step::Start(one())]);
+            self.steps.extend([Step::Stop(one()), Step::UseKeelson(member), Step::Start(one())]);
             self.steps.push(Step::AwaitServing(self.all.clone()));
         }
         self.steps.push(Step::Observe);
@@ -207,11 +198,7 @@ impl Planner {
     /// No mistake follows, because what a member copies from another one would then depend on chance.
     fn migrate_members_that_differ(&mut self) {
         let (all, differing) = (self.all.clone(), self.pick(&self.all.clone(), 1)[0]);
-        let how = Restore {
-            is_by_go: true,
-            has_new_token: false,
-            updates_flags: true,
-        };
+        let how = Restore { is_by_go: true, has_new_token: false, updates_flags: true };
         self.steps.extend([
             Step::Found(all.clone()),
             Step::SaveBackup,
@@ -248,16 +235,10 @@ impl Planner {
             _ => self.random.random_range(1..=self.exposed.len()),
         };
         let victims = self.pick(&self.exposed.clone(), count);
-        let others: Vec<_> = self
-            .all
-            .iter()
-            .copied()
-            .filter(|it| !victims.contains(it))
-            .collect();
+        let others: Vec<_> = self.all.iter().copied().filter(|it| !victims.contains(it)).collect();
         if self.random.random_bool(0.1) {
             let hours = [-48, 48][self.random.random_range(0..2)];
-            self.steps
-                .extend(victims.iter().map(|it| Step::SetClock(*it, hours)));
+            self.steps.extend(victims.iter().map(|it| Step::SetClock(*it, hours)));
         }
         if !others.is_empty() && self.random.random_bool(0.5) {
             let count = self.random.random_range(1..=others.len());
@@ -291,9 +272,7 @@ impl Planner {
             Mistake::FoundAgain => self.found_again(),
             Mistake::RemovedReturn => self.start_alone(victims[0], Step::ForceNewCluster),
             Mistake::FirstBootsEmpty => self.start_alone(Member(0), Step::Wipe),
-            Mistake::Rollout => self
-                .steps
-                .extend([Step::RollOutWithoutVolumes, Step::Stop(victims)]),
+            Mistake::Rollout => self.steps.extend([Step::RollOutWithoutVolumes, Step::Stop(victims)]),
         }
         self.steps.extend([Step::Start(self.all.clone()), Step::Observe]);
         if mistake == Mistake::Twin {
@@ -303,11 +282,7 @@ impl Planner {
 
     /// After a power failure, one member is changed and starts first. The others return together.
     fn start_alone(&mut self, member: Member, change: impl Fn(Member) -> Step) {
-        self.steps.extend([
-            Step::Kill(self.all.clone()),
-            change(member),
-            Step::Start(vec![member]),
-        ]);
+        self.steps.extend([Step::Kill(self.all.clone()), change(member), Step::Start(vec![member])]);
         self.steps.extend([Step::Pause, Step::Pause, Step::Pause]);
     }
 
@@ -340,8 +315,7 @@ impl Planner {
     /// The member is down for a while, and its twin could take its place.
     fn twin(&mut self, member: Member) {
         self.migrate(&[member]);
-        self.steps
-            .extend([Step::StartTwin(member), Step::Pause, Step::Pause]);
+        self.steps.extend([Step::StartTwin(member), Step::Pause, Step::Pause]);
         self.stop(&[member]);
         self.steps.extend([Step::Pause, Step::Pause]);
     }
@@ -351,19 +325,13 @@ impl Planner {
         if victims.len() == 1 && self.random.random_bool(0.4) {
             return self.restart(victims, Step::RestoreAlone);
         }
-        let count = self
-            .random
-            .random_range(victims.len().div_ceil(2)..=victims.len());
+        let count = self.random.random_range(victims.len().div_ceil(2)..=victims.len());
         let restored = self.pick(victims, count);
         let state = [ClusterState::New, ClusterState::Existing][self.random.random_range(0..2)];
         let emptied = victims.iter().filter(|it| !restored.contains(it));
         self.steps.extend(emptied.map(|it| Step::SetState(*it, state)));
         self.restart(victims, |member| {
-            if restored.contains(&member) {
-                Step::Restore(member)
-            } else {
-                Step::Wipe(member)
-            }
+            if restored.contains(&member) { Step::Restore(member) } else { Step::Wipe(member) }
         });
     }
 
@@ -379,10 +347,7 @@ impl Planner {
         self.steps.push(Step::GiveUp { has_new_token });
         for member in &founders {
             self.stop(&[*member]);
-            self.steps.extend([
-                Step::Refound(*member, founders.clone()),
-                Step::Start(vec![*member]),
-            ]);
+            self.steps.extend([Step::Refound(*member, founders.clone()), Step::Start(vec![*member])]);
             self.steps.extend(is_rolling.then_some(Step::Pause));
         }
         self.steps.push(Step::AwaitServing(founders));
@@ -403,11 +368,7 @@ impl Planner {
         self.steps.push(Step::Start(members.to_vec()));
         if self.random.random_bool(0.25) {
             let linger = Step::Linger(self.random.random_range(100..1500));
-            self.steps.extend([
-                linger,
-                Step::Kill(self.all.clone()),
-                Step::Start(members.to_vec()),
-            ]);
+            self.steps.extend([linger, Step::Kill(self.all.clone()), Step::Start(members.to_vec())]);
         }
         self.steps.extend([Step::Pause, Step::Pause]);
     }
@@ -419,11 +380,7 @@ impl Planner {
 
     fn stop(&mut self, members: &[Member]) {
         if !members.is_empty() {
-            let stop = if self.random.random_bool(0.5) {
-                Step::Stop
-            } else {
-                Step::Kill
-            };
+            let stop = if self.random.random_bool(0.5) { Step::Stop } else { Step::Kill };
             self.steps.push(stop(members.to_vec()));
         }
     }
@@ -457,10 +414,7 @@ mod tests {
     fn mistakes_of_a_hundred_seeds_have_every_step_and_size() {
         let plans: Vec<_> = (0..100).map(|seed| Plan::new(seed, true)).collect();
         let steps = plans.iter().flat_map(|plan| &plan.steps);
-        assert_eq!(
-            steps.map(std::mem::discriminant).collect::<HashSet<_>>().len(),
-            34
-        );
+        assert_eq!(steps.map(std::mem::discriminant).collect::<HashSet<_>>().len(), 34);
         let sizes: BTreeSet<_> = plans.iter().map(|plan| plan.size).collect();
         assert_eq!(sizes, (1..=5).collect());
     }

@@ -54,16 +54,9 @@ pub async fn repair(site: &mut Site) -> Result<(), String> {
             followed.retain(|it| it.1 != Advice::Restart || serving.is_none());
             continue;
         };
-        let members: Vec<_> = advised
-            .iter()
-            .filter(|it| it.1 == advice)
-            .map(|it| it.0)
-            .collect();
+        let members: Vec<_> = advised.iter().filter(|it| it.1 == advice).map(|it| it.0).collect();
         followed.extend(members.iter().map(|member| (*member, advice)));
-        site.note(format_args!(
-            "follow the advice {advice:?} for {}",
-            names(&members)
-        ));
+        site.note(format_args!("follow the advice {advice:?} for {}", names(&members)));
         match follow(site, advice, &members, serving).await {
             Ok(()) if advice >= Advice::Recover => followed.clear(),
             Ok(()) => {}
@@ -80,9 +73,7 @@ pub async fn repair(site: &mut Site) -> Result<(), String> {
     for member in site.members() {
         let state = match site[member].exit_status() {
             Some(status) => format!("has ended with {status}"),
-            None => health_problem(&site[member])
-                .await
-                .unwrap_or("reports no problem".into()),
+            None => health_problem(&site[member]).await.unwrap_or("reports no problem".into()),
         };
         site.note(format_args!("{member}: {state}"));
     }
@@ -106,19 +97,13 @@ async fn wait_for_healing(site: &Site) -> Option<Serving> {
 
 /// Of the clusters that have served since then, the one with the most writes.
 async fn wanted_cluster(site: &Site, since: Instant) -> Option<Serving> {
-    let serving = site
-        .machines
-        .iter()
-        .filter_map(|it| Some((it, it.serving_since(since)?)));
+    let serving = site.machines.iter().filter_map(|it| Some((it, it.serving_since(since)?)));
     let (best, branch) = serving.max_by_key(|(machine, _)| machine.data().writes.len())?;
     let list = site.member_list(best.member).await.ok()?;
     let mut members = vec![best.member];
     for other in site.machines.iter().filter(|it| it.member != best.member) {
         if other.serving_since(since).as_ref() == Some(&branch)
-            && site
-                .member_list(other.member)
-                .await
-                .is_ok_and(|it| it.members == list.members)
+            && site.member_list(other.member).await.is_ok_and(|it| it.members == list.members)
         {
             members.push(other.member);
         }
@@ -218,9 +203,7 @@ async fn follow(
             site.start(members)
         }
         (Advice::KeepOneState, _) => {
-            members
-                .iter()
-                .try_for_each(|member| keep_one_state(&site[*member]))?;
+            members.iter().try_for_each(|member| keep_one_state(&site[*member]))?;
             site.start(members)
         }
         (Advice::CopyAgain, _) => {
@@ -245,11 +228,7 @@ async fn follow(
 }
 
 fn keep_one_state(machine: &Machine) -> Result<(), String> {
-    let other = if machine.has_log_of_go {
-        "member/kv"
-    } else {
-        "member/snap/db"
-    };
+    let other = if machine.has_log_of_go { "member/kv" } else { "member/snap/db" };
     let aside = machine.path(&format!("aside-{}", other.replace('/', "-")));
     std::fs::rename(machine.data_dir().join(other), aside).map_err(|error| format!("{other}: {error}"))
 }
@@ -276,9 +255,7 @@ async fn disarm(site: &mut Site, at: Member) -> Result<(), String> {
     let ports = site[remaining.unwrap_or(at)].ports;
     move_away(site, &corrupt).await?;
     site.start(&corrupt)?;
-    etcdctl(&site.tools, ports.at(ports.client), &["alarm", "disarm"])
-        .await
-        .map(drop)
+    etcdctl(&site.tools, ports.at(ports.client), &["alarm", "disarm"]).await.map(drop)
 }
 
 async fn replace(site: &mut Site, members: &[Member], at: Member) -> Result<(), String> {
@@ -312,26 +289,19 @@ async fn recover(site: &mut Site) -> Result<(), String> {
         }
     }
     let paths: Vec<_> = sources.iter().map(|(path, _)| path.as_str()).collect();
-    let output = match site
-        .create_data(false, &[&["recover"][..], &paths[..]].concat(), first, &[first])
-        .await
-    {
-        Err(error) if error.contains("Choose a history") => {
-            let own = site[first].path(&name).display().to_string();
-            site.create_data(false, &["recover", &own], first, &[first])
-                .await?
-        }
-        output => output?,
-    };
+    let output =
+        match site.create_data(false, &[&["recover"][..], &paths[..]].concat(), first, &[first]).await {
+            Err(error) if error.contains("Choose a history") => {
+                let own = site[first].path(&name).display().to_string();
+                site.create_data(false, &["recover", &own], first, &[first]).await?
+            }
+            output => output?,
+        };
     let is_chosen = |(path, _): &&(String, _)| output.contains(&format!("copy is {path},"));
     let chosen = sources.iter().find(is_chosen);
-    let mut data = chosen
-        .ok_or(format!("recover does not say which copy it uses: {output}"))?
-        .1
-        .clone();
+    let mut data = chosen.ok_or(format!("recover does not say which copy it uses: {output}"))?.1.clone();
     if output.contains("It has every acknowledged write") {
-        data.writes
-            .extend(sources.iter().flat_map(|(_, data)| &data.writes));
+        data.writes.extend(sources.iter().flat_map(|(_, data)| &data.writes));
     }
     site.ledger.borrow_mut().order(&mut data);
     site[first].set_data(data);

@@ -118,8 +118,7 @@ impl Site {
     }
 
     pub fn note(&mut self, text: impl Display) {
-        self.journal
-            .push(format!("{:5.1}s {text}", self.epoch.elapsed().as_secs_f64()));
+        self.journal.push(format!("{:5.1}s {text}", self.epoch.elapsed().as_secs_f64()));
     }
 
     pub fn members(&self) -> Vec<Member> {
@@ -136,20 +135,13 @@ impl Site {
             Step::SaveBackup => {
                 self.backup = self[Member(0)].data();
                 let ports = self[Member(0)].ports;
-                etcdctl(
-                    &self.tools,
-                    ports.at(ports.client),
-                    &["snapshot", "save", &self.backup_path()],
-                )
-                .await?;
+                etcdctl(&self.tools, ports.at(ports.client), &["snapshot", "save", &self.backup_path()])
+                    .await?;
             }
             Step::KeepCopy(member) => {
                 let path = self.directory.path().join(format!("copy-of-{member}"));
                 let mut data = self[member].copy_data(&path).await?;
-                data.is_isolated = self
-                    .machines
-                    .iter()
-                    .any(|it| it.settings.initial_cluster.is_empty());
+                data.is_isolated = self.machines.iter().any(|it| it.settings.initial_cluster.is_empty());
                 self.old_copies.insert(member, data);
             }
             Step::Stop(ref members) => self.stop(members).await,
@@ -181,8 +173,7 @@ impl Site {
             }
             Step::PutBackCopy(member, arrival) => {
                 let path = self.directory.path().join(format!("copy-of-{member}"));
-                self.put(&path, self.old_copies[&member].clone(), member, arrival)
-                    .await?;
+                self.put(&path, self.old_copies[&member].clone(), member, arrival).await?;
             }
             Step::Unmount(member) => self[member].move_data_to(VOLUME)?,
             Step::Mount(member, arrival) => self.mount(member, arrival).await?,
@@ -268,11 +259,7 @@ impl Site {
     }
 
     fn check_disks(&mut self) -> Result<(), String> {
-        if self.is_go_only {
-            Ok(())
-        } else {
-            checks::check_disks(self)
-        }
+        if self.is_go_only { Ok(()) } else { checks::check_disks(self) }
     }
 
     fn set_founders(&mut self, member: Member, founders: &[Member]) {
@@ -296,10 +283,7 @@ impl Site {
             let machine = &mut self.machines[member.0];
             if !machine.is_running() {
                 if machine.has_left_its_cluster() {
-                    let mut data = Data {
-                        is_isolated: true,
-                        ..Data::default()
-                    };
+                    let mut data = Data { is_isolated: true, ..Data::default() };
                     self.ledger.borrow_mut().order(&mut data);
                     machine.set_data(data);
                 }
@@ -327,10 +311,8 @@ impl Site {
 
     /// Adds a member without data to the cluster of another one, starts it, and waits until it serves.
     pub async fn add(&mut self, member: Member, at: Member) -> Result<(), String> {
-        let request = MemberAddRequest {
-            peer_ur_ls: vec![self[member].ports.peer_url()],
-            ..Default::default()
-        };
+        let request =
+            MemberAddRequest { peer_ur_ls: vec![self[member].ports.peer_url()], ..Default::default() };
         let added = with_timeout(self.cluster_client(at).member_add(request)).await;
         let listed = added.map_err(|status| format!("member add: {status}"))?.members;
         self.join_listed(member, &listed);
@@ -341,11 +323,7 @@ impl Site {
     /// Sets the flags with which a member joins the cluster of these members.
     pub fn join_listed(&mut self, member: Member, listed: &[proto::etcdserverpb::Member]) {
         let mut members = self.members();
-        members.retain(|it| {
-            listed
-                .iter()
-                .any(|listed| listed.peer_ur_ls == [self[*it].ports.peer_url()])
-        });
+        members.retain(|it| listed.iter().any(|listed| listed.peer_ur_ls == [self[*it].ports.peer_url()]));
         self[member].settings.initial_cluster = self.initial_cluster(&members);
         self[member].settings.state = ClusterState::Existing;
     }
@@ -370,9 +348,7 @@ impl Site {
             peer_ur_ls: vec![self[member].ports.peer_url()],
         };
         let updated = with_timeout(self.cluster_client(member).member_update(request)).await;
-        updated
-            .map(drop)
-            .map_err(|status| format!("member update: {status}"))
+        updated.map(drop).map_err(|status| format!("member update: {status}"))
     }
 
     pub async fn member_list(&self, at: Member) -> Result<MemberListResponse, String> {
@@ -407,11 +383,7 @@ impl Site {
             format!("--initial-advertise-peer-urls={}", self[member].ports.peer_url()),
         ];
         let flags: Vec<_> = flags.iter().map(String::as_str).collect();
-        let etcdutl = if is_by_go || self.is_go_only {
-            &self.go_etcdutl
-        } else {
-            &self.tools.etcdutl
-        };
+        let etcdutl = if is_by_go || self.is_go_only { &self.go_etcdutl } else { &self.tools.etcdutl };
         run_on_thread(etcdutl, &[command, &flags].concat()).await
     }
 
@@ -421,13 +393,7 @@ impl Site {
 
     async fn restore(&mut self, member: Member, founders: &[Member]) -> Result<(), String> {
         self.wipe(member)?;
-        self.create_data(
-            false,
-            &["snapshot", "restore", &self.backup_path()],
-            member,
-            founders,
-        )
-        .await?;
+        self.create_data(false, &["snapshot", "restore", &self.backup_path()], member, founders).await?;
         let mut data = self.backup.clone();
         self.ledger.borrow_mut().order(&mut data);
         data.is_isolated = founders.len() == 1;
@@ -495,8 +461,7 @@ impl Site {
         let data = self.merged.remove(&member).ok_or("nothing was copied")?;
         self[member].kill();
         self[member].move_data_aside()?;
-        self.put(&self.merged_path(member), data, member, Arrival::Replacing)
-            .await
+        self.put(&self.merged_path(member), data, member, Arrival::Replacing).await
     }
 
     async fn mount(&mut self, member: Member, arrival: Arrival) -> Result<(), String> {

@@ -29,11 +29,7 @@ pub struct Yardstick {
 
 impl Yardstick {
     pub fn new(size: usize) -> Self {
-        Yardstick {
-            size,
-            intact: (0..size).map(Member).collect(),
-            kept: Writes::new(),
-        }
+        Yardstick { size, intact: (0..size).map(Member).collect(), kept: Writes::new() }
     }
 
     fn is_majority(&self, count: usize) -> bool {
@@ -63,9 +59,7 @@ impl Yardstick {
 
     fn correct(&self, site: &Site) -> Vec<Member> {
         let intact = self.intact.iter().copied();
-        intact
-            .filter(|member| site[*member].serves_with(&self.kept))
-            .collect()
+        intact.filter(|member| site[*member].serves_with(&self.kept)).collect()
     }
 
     /// Waits until these members serve correctly, and returns those that do.
@@ -88,10 +82,7 @@ impl Yardstick {
         if failing.is_empty() {
             return Ok(());
         }
-        Err(format!(
-            "on etcd, {} serve with all acknowledged writes, but here they do not",
-            names(&failing)
-        ))
+        Err(format!("on etcd, {} serve with all acknowledged writes, but here they do not", names(&failing)))
     }
 }
 

@@ -25,17 +25,10 @@ pub fn compare(reference: &[Step], ours: &[Step], differences: &[Difference]) ->
     let mut report = String::new();
     for (step, ours) in reference.iter().zip(ours) {
         let mut expected = step.response.clone();
-        for difference in differences
-            .iter()
-            .filter(|difference| step.tags.contains(difference.name))
-        {
+        for difference in differences.iter().filter(|difference| step.tags.contains(difference.name)) {
             let rewritten = (difference.rewrite)(&expected);
             if rewritten == expected {
-                let _ = writeln!(
-                    report,
-                    "{}\n  the difference {} is gone",
-                    step.call, difference.name
-                );
+                let _ = writeln!(report, "{}\n  the difference {} is gone", step.call, difference.name);
             }
             expected = rewritten;
         }
@@ -75,38 +68,20 @@ mod tests {
         }
     }
 
-    const SHOUTS: Difference = Difference {
-        name: "shouts",
-        listed_as: "",
-        rewrite: str::to_uppercase,
-    };
+    const SHOUTS: Difference = Difference { name: "shouts", listed_as: "", rewrite: str::to_uppercase };
 
     #[test]
     fn compare_accepts_equal_responses() {
-        let steps = [
-            step("put a 1", None, "put: revision=2"),
-            step("range a", None, "range: revision=2"),
-        ];
+        let steps = [step("put a 1", None, "put: revision=2"), step("range a", None, "range: revision=2")];
         assert_eq!(compare(&steps, &steps, &[]), "");
     }
 
     #[test]
     fn compare_reports_the_line_that_differs() {
-        let reference = [step(
-            "range a",
-            None,
-            "range: revision=2 count=1\n  \"a\" = \"1\" mod=2",
-        )];
-        let ours = [step(
-            "range a",
-            None,
-            "range: revision=2 count=1\n  \"a\" = \"1\" mod=3",
-        )];
+        let reference = [step("range a", None, "range: revision=2 count=1\n  \"a\" = \"1\" mod=2")];
+        let ours = [step("range a", None, "range: revision=2 count=1\n  \"a\" = \"1\" mod=3")];
         let report = compare(&reference, &ours, DIFFERENCES);
-        assert_eq!(
-            report,
-            "range a\n  -   \"a\" = \"1\" mod=2\n  +   \"a\" = \"1\" mod=3\n"
-        );
+        assert_eq!(report, "range a\n  -   \"a\" = \"1\" mod=2\n  +   \"a\" = \"1\" mod=3\n");
     }
 
     #[test]

@@ -56,9 +56,7 @@ mod tests {
     #[test]
     fn differences_match_the_tags_of_scripts() {
         let listed = BTreeSet::from_iter(DIFFERENCES.iter().map(|it| it.name.to_owned()));
-        let steps = script::all()
-            .into_iter()
-            .flat_map(|script| script.steps().unwrap());
+        let steps = script::all().into_iter().flat_map(|script| script.steps().unwrap());
         let used: BTreeSet<_> = steps.flat_map(|(_, tags)| tags).collect();
         assert_eq!(listed, used);
     }

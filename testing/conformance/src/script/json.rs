@@ -60,15 +60,7 @@ impl JsonClient {
                 _ => self.close(command, names).await,
             }
         };
-        const COMMANDS: [&str; 7] = [
-            "json",
-            "json_stream",
-            "lines",
-            "socket",
-            "send",
-            "receive",
-            "close",
-        ];
+        const COMMANDS: [&str; 7] = ["json", "json_stream", "lines", "socket", "send", "receive", "close"];
         if !COMMANDS.contains(&&*command.name) {
             return None;
         }
@@ -162,9 +154,7 @@ impl JsonClient {
         };
         self.sockets.insert(name.to_owned(), socket);
         let protocol = response.headers().get("sec-websocket-protocol");
-        let protocol = protocol
-            .and_then(|protocol| protocol.to_str().ok())
-            .unwrap_or("-");
+        let protocol = protocol.and_then(|protocol| protocol.to_str().ok()).unwrap_or("-");
         Ok(format!("socket: open, protocol {protocol}"))
     }
 
@@ -248,10 +238,7 @@ impl JsonClient {
         for token in &self.tokens {
             shown = shown.replace(token, "TOKEN");
         }
-        let ids = [
-            (names.cluster, "CLUSTER".to_owned()),
-            (names.member, "M1".to_owned()),
-        ];
+        let ids = [(names.cluster, "CLUSTER".to_owned()), (names.member, "M1".to_owned())];
         let leases = names.leases.iter().enumerate();
         let leases = leases.map(|(number, id)| (id.unsigned_abs(), format!("L{}", number + 1)));
         for (id, name) in ids.into_iter().chain(leases) {

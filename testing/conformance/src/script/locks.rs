@@ -53,12 +53,7 @@ enum QueueResponse {
 
 impl LockClients {
     pub fn new(lock: LockClient<AuthChannel>, election: ElectionClient<AuthChannel>) -> Self {
-        LockClients {
-            lock,
-            election,
-            waiters: HashMap::new(),
-            observers: HashMap::new(),
-        }
+        LockClients { lock, election, waiters: HashMap::new(), observers: HashMap::new() }
     }
 
     /// Runs a command. Returns `None` if it is not one of these.
@@ -169,11 +164,7 @@ impl LockClients {
                 let value = optional_bytes(&mut args);
                 args.end()?;
                 let proclaimed = within(self.election.proclaim(ProclaimRequest { leader, value })).await?;
-                Ok(ResponseText::of(
-                    name,
-                    names,
-                    &proclaimed.map(Response::into_inner),
-                ))
+                Ok(ResponseText::of(name, names, &proclaimed.map(Response::into_inner)))
             }
         }
     }
@@ -225,9 +216,7 @@ fn join_error(error: tokio::task::JoinError) -> Status {
 }
 
 fn optional_bytes(args: &mut Args<'_>) -> Bytes {
-    args.optional()
-        .map(crate::script::requests::bytes)
-        .unwrap_or_default()
+    args.optional().map(crate::script::requests::bytes).unwrap_or_default()
 }
 
 fn leader_key(args: &mut Args<'_>) -> Result<Option<LeaderKey>, ScriptError> {

@@ -59,10 +59,7 @@ pub struct Args<'a> {
 impl<'a> Args<'a> {
     /// The arguments of `command`. `names` has the IDs of leases and members that scripts refer to by name.
     pub fn new(command: &'a Command, names: &'a IdNames) -> Self {
-        Self {
-            rest: command.consume_args(),
-            names,
-        }
+        Self { rest: command.consume_args(), names }
     }
 
     /// The next argument, if there is one.
@@ -100,25 +97,18 @@ impl<'a> Args<'a> {
         name: &str,
         from_name: fn(&str) -> Option<E>,
     ) -> Result<i32, ScriptError> {
-        self.rest
-            .take_key(name)
-            .map_or(Ok(0), |text| number(text, from_name))
+        self.rest.take_key(name).map_or(Ok(0), |text| number(text, from_name))
     }
 
     /// The next argument as a lease ID: a number, or `L1` for the first one that the server chose.
     pub fn lease(&mut self) -> Result<i64, ScriptError> {
         let text = self.word()?;
-        self.names
-            .lease_id(text)
-            .ok_or_else(|| format!("no lease {text}").into())
+        self.names.lease_id(text).ok_or_else(|| format!("no lease {text}").into())
     }
 
     pub fn lease_option(&mut self, name: &str) -> Result<i64, ScriptError> {
         match self.rest.take_key(name) {
-            Some(text) => self
-                .names
-                .lease_id(text)
-                .ok_or_else(|| format!("no lease {text}").into()),
+            Some(text) => self.names.lease_id(text).ok_or_else(|| format!("no lease {text}").into()),
             None => Ok(0),
         }
     }
@@ -131,9 +121,7 @@ impl<'a> Args<'a> {
 
     /// All remaining arguments.
     pub fn words(&mut self) -> Vec<String> {
-        std::iter::from_fn(|| self.rest.next_pos())
-            .map(str::to_owned)
-            .collect()
+        std::iter::from_fn(|| self.rest.next_pos()).map(str::to_owned).collect()
     }
 
     /// Returns an error if there are arguments left.
@@ -143,8 +131,7 @@ impl<'a> Args<'a> {
 }
 
 fn parse<T: FromStr>(text: &str) -> Result<T, ScriptError> {
-    text.parse()
-        .map_err(|_| format!("{text:?} is not a {}", std::any::type_name::<T>()).into())
+    text.parse().map_err(|_| format!("{text:?} is not a {}", std::any::type_name::<T>()).into())
 }
 
 /// Converts the name of an enum value, or a number, to a number. Scripts also send numbers that the API does
@@ -223,10 +210,7 @@ impl Call for DeleteRangeRequest {
 
 impl Call for CompactionRequest {
     fn read(args: &mut Args<'_>) -> Result<Self, ScriptError> {
-        Ok(Self {
-            revision: args.parsed()?,
-            physical: args.option("physical")?,
-        })
+        Ok(Self { revision: args.parsed()?, physical: args.option("physical")? })
     }
 }
 
@@ -239,9 +223,7 @@ impl Call for WatchCreateRequest {
             range_end: args.bytes_option("range_end"),
             start_revision: args.option("start_revision")?,
             progress_notify: args.option("progress_notify")?,
-            filters: filters
-                .map(|name| number(name, FilterType::from_str_name))
-                .collect::<Result<_, _>>()?,
+            filters: filters.map(|name| number(name, FilterType::from_str_name)).collect::<Result<_, _>>()?,
             prev_kv: args.option("prev_kv")?,
             watch_id: args.option("watch_id")?,
             fragment: args.option("fragment")?,
@@ -251,10 +233,7 @@ impl Call for WatchCreateRequest {
 
 impl Call for LeaseGrantRequest {
     fn read(args: &mut Args<'_>) -> Result<Self, ScriptError> {
-        Ok(Self {
-            ttl: args.parsed()?,
-            id: args.option("id")?,
-        })
+        Ok(Self { ttl: args.parsed()?, id: args.option("id")? })
     }
 }
 
@@ -266,10 +245,7 @@ impl Call for LeaseRevokeRequest {
 
 impl Call for LeaseTimeToLiveRequest {
     fn read(args: &mut Args<'_>) -> Result<Self, ScriptError> {
-        Ok(Self {
-            id: args.lease()?,
-            keys: args.option("keys")?,
-        })
+        Ok(Self { id: args.lease()?, keys: args.option("keys")? })
     }
 }
 
@@ -277,9 +253,7 @@ impl Call for AlarmRequest {
     fn read(args: &mut Args<'_>) -> Result<Self, ScriptError> {
         Ok(Self {
             action: number(args.word()?, AlarmAction::from_str_name)?,
-            alarm: args
-                .optional()
-                .map_or(Ok(0), |text| number(text, AlarmType::from_str_name))?,
+            alarm: args.optional().map_or(Ok(0), |text| number(text, AlarmType::from_str_name))?,
             member_id: match args.rest.take_key("member") {
                 None => 0,
                 Some(text) => args.names.member_id(text).map_or_else(|| parse(text), Ok)?,
@@ -290,17 +264,13 @@ impl Call for AlarmRequest {
 
 impl Call for HashKvRequest {
     fn read(args: &mut Args<'_>) -> Result<Self, ScriptError> {
-        Ok(Self {
-            revision: args.optional().map_or(Ok(0), parse)?,
-        })
+        Ok(Self { revision: args.optional().map_or(Ok(0), parse)? })
     }
 }
 
 impl Call for MoveLeaderRequest {
     fn read(args: &mut Args<'_>) -> Result<Self, ScriptError> {
-        Ok(Self {
-            target_id: args.member()?,
-        })
+        Ok(Self { target_id: args.member()? })
     }
 }
 
@@ -315,9 +285,7 @@ impl Call for DowngradeRequest {
 
 impl Call for MemberListRequest {
     fn read(args: &mut Args<'_>) -> Result<Self, ScriptError> {
-        Ok(Self {
-            linearizable: args.option("linearizable")?,
-        })
+        Ok(Self { linearizable: args.option("linearizable")? })
     }
 }
 
@@ -339,10 +307,7 @@ impl Call for MemberRemoveRequest {
 
 impl Call for MemberUpdateRequest {
     fn read(args: &mut Args<'_>) -> Result<Self, ScriptError> {
-        Ok(Self {
-            id: args.member()?,
-            peer_ur_ls: args.words(),
-        })
+        Ok(Self { id: args.member()?, peer_ur_ls: args.words() })
     }
 }
 
@@ -387,10 +352,7 @@ named_calls!(
 
 impl Call for AuthenticateRequest {
     fn read(args: &mut Args<'_>) -> Result<Self, ScriptError> {
-        Ok(Self {
-            name: args.word()?.to_owned(),
-            password: args.optional().unwrap_or_default().to_owned(),
-        })
+        Ok(Self { name: args.word()?.to_owned(), password: args.optional().unwrap_or_default().to_owned() })
     }
 }
 
@@ -422,19 +384,13 @@ impl Call for AuthUserChangePasswordRequest {
 
 impl Call for AuthUserGrantRoleRequest {
     fn read(args: &mut Args<'_>) -> Result<Self, ScriptError> {
-        Ok(Self {
-            user: args.word()?.to_owned(),
-            role: args.word()?.to_owned(),
-        })
+        Ok(Self { user: args.word()?.to_owned(), role: args.word()?.to_owned() })
     }
 }
 
 impl Call for AuthUserRevokeRoleRequest {
     fn read(args: &mut Args<'_>) -> Result<Self, ScriptError> {
-        Ok(Self {
-            name: args.word()?.to_owned(),
-            role: args.word()?.to_owned(),
-        })
+        Ok(Self { name: args.word()?.to_owned(), role: args.word()?.to_owned() })
     }
 }
 
@@ -465,9 +421,7 @@ impl Call for AuthRoleRevokePermissionRequest {
 
 impl Call for HealthCheckRequest {
     fn read(args: &mut Args<'_>) -> Result<Self, ScriptError> {
-        Ok(Self {
-            service: args.optional().unwrap_or_default().to_owned(),
-        })
+        Ok(Self { service: args.optional().unwrap_or_default().to_owned() })
     }
 }
 
@@ -516,12 +470,8 @@ fn in_clause(command: &Command, words: &mut Words<'_>) -> Command {
 fn operation(command: &Command, words: &mut Words<'_>, names: &IdNames) -> Result<RequestOp, ScriptError> {
     if words.next_if(|word| is_one_of(word, &["txn"])).is_some() {
         let inner = txn_clauses(command, words, names)?;
-        words
-            .next_if(|word| is_one_of(word, &["end"]))
-            .ok_or("an inner txn needs its end")?;
-        return Ok(RequestOp {
-            request: Some(Request::RequestTxn(inner)),
-        });
+        words.next_if(|word| is_one_of(word, &["end"])).ok_or("an inner txn needs its end")?;
+        return Ok(RequestOp { request: Some(Request::RequestTxn(inner)) });
     }
     let clause = in_clause(command, words);
     let mut args = Args::new(&clause, names);
@@ -552,9 +502,7 @@ fn compare_of(args: &mut Args<'_>) -> Result<Compare, ScriptError> {
             ("version", Some(operand)) => Some(TargetUnion::Version(parse(operand)?)),
             ("create", Some(operand)) => Some(TargetUnion::CreateRevision(parse(operand)?)),
             ("lease", Some(operand)) => Some(TargetUnion::Lease(
-                args.names
-                    .lease_id(operand)
-                    .ok_or_else(|| format!("no lease {operand}"))?,
+                args.names.lease_id(operand).ok_or_else(|| format!("no lease {operand}"))?,
             )),
             (_, Some(operand)) => Some(TargetUnion::ModRevision(parse(operand)?)),
         },

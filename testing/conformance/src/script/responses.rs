@@ -47,11 +47,7 @@ impl IdNames {
 
     /// The member IDs that have names, beginning with that of `M1`.
     pub fn all_members(&self) -> &[u64] {
-        if self.members.is_empty() {
-            std::slice::from_ref(&self.member)
-        } else {
-            &self.members
-        }
+        if self.members.is_empty() { std::slice::from_ref(&self.member) } else { &self.members }
     }
 
     /// The ID of a member by its name, such as `M1`.
@@ -71,10 +67,7 @@ impl IdNames {
     /// The ID of a lease by its name, or by its ID.
     pub fn lease_id(&self, name: &str) -> Option<i64> {
         match name.strip_prefix('L') {
-            Some(number) => self
-                .leases
-                .get(number.parse::<usize>().ok()?.checked_sub(1)?)
-                .copied(),
+            Some(number) => self.leases.get(number.parse::<usize>().ok()?.checked_sub(1)?).copied(),
             None => name.parse().ok(),
         }
     }
@@ -96,11 +89,7 @@ pub trait Show {
 impl<'a> ResponseText<'a> {
     /// Begins the text of a response. `call` is the name of the command.
     pub fn new(call: &str, names: &'a IdNames) -> Self {
-        Self {
-            names,
-            depth: 0,
-            text: format!("{call}:"),
-        }
+        Self { names, depth: 0, text: format!("{call}:") }
     }
 
     /// The complete text of a response.
@@ -470,10 +459,7 @@ impl Show for StatusResponse {
         out.text("version", &self.version);
         out.masked("dbSize", self.db_size);
         // This is masked as positive only if it is not greater than dbSize.
-        out.masked(
-            "dbSizeInUse",
-            self.db_size_in_use.min(self.db_size - self.db_size_in_use + 1),
-        );
+        out.masked("dbSizeInUse", self.db_size_in_use.min(self.db_size - self.db_size_in_use + 1));
         out.field("leader", out.names.member(self.leader));
         out.masked("raftTerm", self.raft_term);
         out.masked("raftIndex", self.raft_index);
@@ -482,10 +468,7 @@ impl Show for StatusResponse {
         out.text("storageVersion", &self.storage_version);
         out.number("dbSizeQuota", self.db_size_quota);
         if let Some(info) = &self.downgrade_info {
-            out.word(format_args!(
-                "downgradeInfo({} {:?})",
-                info.enabled, info.target_version
-            ));
+            out.word(format_args!("downgradeInfo({} {:?})", info.enabled, info.target_version));
         }
         // The number of blanks in the text form of a protobuf message varies.
         let mut errors = self.errors.clone();
@@ -593,12 +576,7 @@ mod tests {
 
     use super::*;
 
-    const NAMES: IdNames = IdNames {
-        cluster: 1,
-        member: 2,
-        members: Vec::new(),
-        leases: Vec::new(),
-    };
+    const NAMES: IdNames = IdNames { cluster: 1, member: 2, members: Vec::new(), leases: Vec::new() };
 
     fn text(message: &impl Show) -> String {
         ResponseText::of("call", &NAMES, message)
@@ -650,24 +628,12 @@ mod tests {
     }
 
     fn header() -> Option<ResponseHeader> {
-        Some(ResponseHeader {
-            cluster_id: 1,
-            member_id: 2,
-            revision: 5,
-            raft_term: 3,
-        })
+        Some(ResponseHeader { cluster_id: 1, member_id: 2, revision: 5, raft_term: 3 })
     }
 
     fn kv(key: &'static str) -> KeyValue {
         let (key, value) = (key.into(), "v".into());
-        KeyValue {
-            key,
-            value,
-            create_revision: 3,
-            mod_revision: 4,
-            version: 2,
-            lease: 7,
-        }
+        KeyValue { key, value, create_revision: 3, mod_revision: 4, version: 2, lease: 7 }
     }
 
     fn member() -> Member {
@@ -684,42 +650,20 @@ mod tests {
 
     #[test]
     fn response_text_has_all_fields() {
-        let range = RangeResponse {
-            header: header(),
-            kvs: vec![kv("a"), kv("b")],
-            more: true,
-            count: 3,
-        };
-        let put = PutResponse {
-            header: header(),
-            prev_kv: Some(kv("a")),
-        };
-        let delete = DeleteRangeResponse {
-            header: header(),
-            deleted: 1,
-            prev_kvs: vec![kv("a")],
-        };
-        let op = |response| ResponseOp {
-            response: Some(response),
-        };
+        let range = RangeResponse { header: header(), kvs: vec![kv("a"), kv("b")], more: true, count: 3 };
+        let put = PutResponse { header: header(), prev_kv: Some(kv("a")) };
+        let delete = DeleteRangeResponse { header: header(), deleted: 1, prev_kvs: vec![kv("a")] };
+        let op = |response| ResponseOp { response: Some(response) };
         let responses = vec![
             op(ResponseRange(range.clone())),
             op(ResponsePut(put.clone())),
             op(ResponseDeleteRange(delete.clone())),
-            op(ResponseTxn(TxnResponse {
-                header: header(),
-                succeeded: true,
-                responses: Vec::new(),
-            })),
+            op(ResponseTxn(TxnResponse { header: header(), succeeded: true, responses: Vec::new() })),
         ];
         every_field_shows(range);
         every_field_shows(put);
         every_field_shows(delete);
-        every_field_shows(TxnResponse {
-            header: header(),
-            succeeded: true,
-            responses,
-        });
+        every_field_shows(TxnResponse { header: header(), succeeded: true, responses });
         every_field_shows(WatchResponse {
             header: header(),
             watch_id: 1,
@@ -728,40 +672,15 @@ mod tests {
             compact_revision: 4,
             cancel_reason: "why".into(),
             fragment: true,
-            events: vec![Event {
-                r#type: 1,
-                kv: Some(kv("a")),
-                prev_kv: Some(kv("a")),
-            }],
+            events: vec![Event { r#type: 1, kv: Some(kv("a")), prev_kv: Some(kv("a")) }],
         });
         every_field_shows(CompactionResponse { header: header() });
-        every_field_shows(LeaseGrantResponse {
-            header: header(),
-            id: 7,
-            ttl: 5,
-            error: "no".into(),
-        });
-        every_field_shows(LeaseKeepAliveResponse {
-            header: header(),
-            id: 7,
-            ttl: 5,
-        });
+        every_field_shows(LeaseGrantResponse { header: header(), id: 7, ttl: 5, error: "no".into() });
+        every_field_shows(LeaseKeepAliveResponse { header: header(), id: 7, ttl: 5 });
         let keys = vec!["a".into(), "b".into()];
-        every_field_shows(LeaseTimeToLiveResponse {
-            header: header(),
-            id: 7,
-            ttl: 5,
-            granted_ttl: 5,
-            keys,
-        });
-        every_field_shows(LeaseLeasesResponse {
-            header: header(),
-            leases: vec![LeaseStatus { id: 7 }],
-        });
-        every_field_shows(MemberListResponse {
-            header: header(),
-            members: vec![member()],
-        });
+        every_field_shows(LeaseTimeToLiveResponse { header: header(), id: 7, ttl: 5, granted_ttl: 5, keys });
+        every_field_shows(LeaseLeasesResponse { header: header(), leases: vec![LeaseStatus { id: 7 }] });
+        every_field_shows(MemberListResponse { header: header(), members: vec![member()] });
         every_field_shows(MemberAddResponse {
             header: header(),
             member: Some(member()),
@@ -769,16 +688,7 @@ mod tests {
         });
         every_field_shows(AlarmResponse {
             header: header(),
-            alarms: vec![
-                AlarmMember {
-                    member_id: 2,
-                    alarm: 1,
-                },
-                AlarmMember {
-                    member_id: 9,
-                    alarm: 2,
-                },
-            ],
+            alarms: vec![AlarmMember { member_id: 2, alarm: 1 }, AlarmMember { member_id: 9, alarm: 2 }],
         });
         every_field_shows(HashKvResponse {
             header: header(),
@@ -786,10 +696,7 @@ mod tests {
             compact_revision: 4,
             hash_revision: 5,
         });
-        every_field_shows(DowngradeResponse {
-            header: header(),
-            version: "3.6".into(),
-        });
+        every_field_shows(DowngradeResponse { header: header(), version: "3.6".into() });
         every_field_shows(StatusResponse {
             header: header(),
             version: "3.7.1".into(),
@@ -803,35 +710,18 @@ mod tests {
             is_learner: true,
             storage_version: "3.7.0".into(),
             db_size_quota: 11,
-            downgrade_info: Some(DowngradeInfo {
-                enabled: true,
-                target_version: "3.6".into(),
-            }),
+            downgrade_info: Some(DowngradeInfo { enabled: true, target_version: "3.6".into() }),
         });
     }
 
     #[test]
     fn response_text_has_all_fields_of_auth_messages() {
-        every_field_shows(AuthStatusResponse {
-            header: header(),
-            enabled: true,
-            auth_revision: 3,
-        });
-        every_field_shows(AuthenticateResponse {
-            header: header(),
-            token: "abc".into(),
-        });
-        every_field_shows(AuthUserListResponse {
-            header: header(),
-            users: vec!["root".into()],
-        });
+        every_field_shows(AuthStatusResponse { header: header(), enabled: true, auth_revision: 3 });
+        every_field_shows(AuthenticateResponse { header: header(), token: "abc".into() });
+        every_field_shows(AuthUserListResponse { header: header(), users: vec!["root".into()] });
         every_field_shows(AuthRoleGetResponse {
             header: header(),
-            perm: vec![Permission {
-                perm_type: 2,
-                key: "k".into(),
-                range_end: "l".into(),
-            }],
+            perm: vec![Permission { perm_type: 2, key: "k".into(), range_end: "l".into() }],
         });
     }
 
@@ -848,10 +738,7 @@ mod tests {
 
     #[test]
     fn leases_are_named_in_the_order_of_their_grants() {
-        let names = IdNames {
-            leases: vec![1234, 99],
-            ..NAMES
-        };
+        let names = IdNames { leases: vec![1234, 99], ..NAMES };
         assert_eq!(names.lease(99), "L2");
         assert_eq!(
             (names.lease_id("L1"), names.lease_id("L3"), names.lease_id("7")),

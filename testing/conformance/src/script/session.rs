@@ -104,10 +104,7 @@ pub fn run(tools: &Tools, binary: &Path, script: &str) -> Run {
         steps: Vec::new(),
     };
     let recording = goldenscript::generate(&mut session, script).map_err(|e| e.to_string());
-    Run {
-        steps: session.steps,
-        recording,
-    }
+    Run { steps: session.steps, recording }
 }
 
 #[derive(Debug)]
@@ -154,14 +151,11 @@ impl Session {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let out = self.run_command(command, member)?;
-            let settled = wait_text
-                .as_ref()
-                .is_none_or(|(text, is_wanted)| out.contains(text) == *is_wanted);
+            let settled = wait_text.as_ref().is_none_or(|(text, is_wanted)| out.contains(text) == *is_wanted);
             if settled || Instant::now() > deadline {
                 return Ok(out);
             }
-            self.runtime
-                .block_on(async { tokio::time::sleep(POLL_INTERVAL).await });
+            self.runtime.block_on(async { tokio::time::sleep(POLL_INTERVAL).await });
         }
     }
 
@@ -176,14 +170,10 @@ impl Session {
             _ => {}
         }
         let command = self.with_addresses(command);
-        let running = self
-            .running
-            .get_mut(at)
-            .ok_or("no such member; a script begins with `start`")?;
+        let running = self.running.get_mut(at).ok_or("no such member; a script begins with `start`")?;
         let out = match &command.name[..] {
             line if line.starts_with("etcd") => {
-                self.runtime
-                    .block_on(tool::run(&self.tools, &running.server, &mut running.names, line))?
+                self.runtime.block_on(tool::run(&self.tools, &running.server, &mut running.names, line))?
             }
             _ => self.runtime.block_on(running.step(&command))?,
         };
@@ -203,14 +193,10 @@ impl Session {
             .filter(|argument| !matches!(argument, Argument::KeyValue(key, _) if key == "members"));
         self.flags = flags.map(flag).collect();
         self.running = match members {
-            None => vec![
-                self.runtime
-                    .block_on(RunningServer::start(&self.binary, &self.flags))?,
-            ],
+            None => vec![self.runtime.block_on(RunningServer::start(&self.binary, &self.flags))?],
             Some(members) => {
                 self.spare = (0..SPARE_MEMBERS).map(|_| Ports::free()).collect();
-                self.runtime
-                    .block_on(RunningServer::start_cluster(&self.binary, &self.flags, members))?
+                self.runtime.block_on(RunningServer::start_cluster(&self.binary, &self.flags, members))?
             }
         };
         Ok("start: ready".to_owned())
@@ -257,9 +243,8 @@ impl Session {
             return alone.server.masked(&out, "");
         }
         let running = self.running.iter().enumerate();
-        let out = running.fold(out, |out, (number, running)| {
-            running.server.masked(&out, &format!("{}", number + 1))
-        });
+        let out = running
+            .fold(out, |out, (number, running)| running.server.masked(&out, &format!("{}", number + 1)));
         let spare = self.spare.iter().enumerate();
         let out = spare.fold(out, |out, (number, ports)| {
             ports.masked(&out, &format!("{}", self.running.len() + number + 1))
@@ -272,20 +257,13 @@ impl Session {
 fn in_order(out: &str) -> String {
     let about_one = |line: &&str| {
         let rest = line.trim_start_matches([' ', '|', '!', '│']);
-        line.starts_with("  ")
-            && ["M", "CLIENT", "http://CLIENT"]
-                .iter()
-                .any(|name| rest.starts_with(name))
+        line.starts_with("  ") && ["M", "CLIENT", "http://CLIENT"].iter().any(|name| rest.starts_with(name))
     };
     let mut sorted: Vec<_> = out.lines().filter(about_one).collect();
     sorted.sort_unstable();
     let mut sorted = sorted.into_iter();
     let lines = out.lines().map(|line| {
-        if about_one(&line) {
-            sorted.next().unwrap_or(line).to_owned()
-        } else {
-            entries_in_order(line)
-        }
+        if about_one(&line) { sorted.next().unwrap_or(line).to_owned() } else { entries_in_order(line) }
     });
     lines.collect::<Vec<_>>().join("\n")
 }
@@ -303,9 +281,7 @@ fn entries_in_order(line: &str) -> String {
 
 /// The index of a member, by its name.
 fn number(name: &str) -> Result<usize, ScriptError> {
-    let number = name
-        .strip_prefix('m')
-        .and_then(|number| number.parse::<usize>().ok());
+    let number = name.strip_prefix('m').and_then(|number| number.parse::<usize>().ok());
     let number = number.and_then(|number| number.checked_sub(1));
     number.ok_or_else(|| format!("no member {name}").into())
 }
@@ -346,9 +322,7 @@ struct Clients {
 
 impl Clients {
     async fn connect(server: &Server) -> Result<Self, ScriptError> {
-        let channel = Endpoint::from_shared(format!("http://{}", server.endpoint()))?
-            .connect()
-            .await?;
+        let channel = Endpoint::from_shared(format!("http://{}", server.endpoint()))?.connect().await?;
         let token = TokenInterceptor::default();
         // Without this, tonic refuses responses larger than 4 MiB.
         const MAX: usize = i32::MAX as usize;
@@ -401,18 +375,9 @@ impl RunningServer {
 
     async fn connect(server: Server) -> Result<Self, ScriptError> {
         let mut clients = Clients::connect(&server).await?;
-        let header = clients
-            .maintenance
-            .status(StatusRequest {})
-            .await?
-            .into_inner()
-            .header;
+        let header = clients.maintenance.status(StatusRequest {}).await?.into_inner().header;
         let header = header.ok_or("a status without a header")?;
-        let names = IdNames {
-            cluster: header.cluster_id,
-            member: header.member_id,
-            ..IdNames::default()
-        };
+        let names = IdNames { cluster: header.cluster_id, member: header.member_id, ..IdNames::default() };
         Ok(Self {
             server,
             names,
@@ -430,9 +395,7 @@ impl RunningServer {
         members: usize,
     ) -> Result<Vec<Self>, ScriptError> {
         let ports: Vec<_> = (1..=members).map(|number| (number, Ports::free())).collect();
-        let entries = ports
-            .iter()
-            .map(|(number, ports)| format!("m{number}={}", ports.peer_url()));
+        let entries = ports.iter().map(|(number, ports)| format!("m{number}={}", ports.peer_url()));
         let cluster = entries.collect::<Vec<_>>().join(",");
         let mut servers = Vec::new();
         for (number, ports) in ports {
@@ -466,17 +429,9 @@ impl RunningServer {
     ) -> Result<Self, ScriptError> {
         let name = format!("m{}", others.len() + 1);
         let first = others.first_mut().ok_or("nobody to join")?;
-        let list = first
-            .clients
-            .cluster
-            .member_list(MemberListRequest::default())
-            .await?;
+        let list = first.clients.cluster.member_list(MemberListRequest::default()).await?;
         let entries = list.into_inner().members.into_iter().map(|member| {
-            let name = if member.name.is_empty() {
-                &name
-            } else {
-                &member.name
-            };
+            let name = if member.name.is_empty() { &name } else { &member.name };
             format!("{name}={}", member.peer_ur_ls.join(","))
         });
         let member = MemberConfig {
@@ -618,10 +573,7 @@ impl RunningServer {
         args.end()?;
         let response = within(self.clients.cluster.member_add(request)).await?;
         let response = response.map(Response::into_inner);
-        let added = response
-            .as_ref()
-            .ok()
-            .and_then(|response| response.member.as_ref());
+        let added = response.as_ref().ok().and_then(|response| response.member.as_ref());
         self.names.members.extend(added.map(|member| member.id));
         Ok(self.print(command, &response))
     }
@@ -635,13 +587,7 @@ impl RunningServer {
             let mut whole = RangeResponse::default();
             while let Some(chunk) = chunks.message().await? {
                 // Only the last chunk has the numbers, so the chunks are merged.
-                let _ = whole.merge(
-                    chunk
-                        .range_response
-                        .unwrap_or_default()
-                        .encode_to_vec()
-                        .as_slice(),
-                );
+                let _ = whole.merge(chunk.range_response.unwrap_or_default().encode_to_vec().as_slice());
             }
             Ok::<_, Status>(whole)
         });
@@ -657,14 +603,8 @@ impl RunningServer {
         let mut last = Err(Status::invalid_argument("nothing to put"));
         for number in 0..count {
             let key = [&prefix[..], format!("{number:04}").as_bytes()].concat().into();
-            let request = PutRequest {
-                key,
-                value: value.clone(),
-                ..PutRequest::default()
-            };
-            last = within(self.clients.kv.put(request))
-                .await?
-                .map(Response::into_inner);
+            let request = PutRequest { key, value: value.clone(), ..PutRequest::default() };
+            last = within(self.clients.kv.put(request)).await?.map(Response::into_inner);
             if last.is_err() {
                 break;
             }
@@ -677,9 +617,7 @@ impl RunningServer {
         let request = LeaseGrantRequest::read(&mut args)?;
         args.end()?;
         let server_chooses = request.id == 0;
-        let response = within(self.clients.lease.lease_grant(request))
-            .await?
-            .map(Response::into_inner);
+        let response = within(self.clients.lease.lease_grant(request)).await?.map(Response::into_inner);
         if let (true, Ok(granted)) = (server_chooses, &response) {
             self.names.leases.push(granted.id);
         }
@@ -693,12 +631,7 @@ impl RunningServer {
             requests.push(LeaseKeepAliveRequest { id: args.lease()? });
         }
         let responses = within(async {
-            let mut stream = self
-                .clients
-                .lease
-                .lease_keep_alive(stream::iter(requests))
-                .await?
-                .into_inner();
+            let mut stream = self.clients.lease.lease_keep_alive(stream::iter(requests)).await?.into_inner();
             let mut responses = Vec::new();
             while let Some(response) = stream.message().await? {
                 responses.push(response);
@@ -718,17 +651,13 @@ impl RunningServer {
         let name = args.word()?;
         let request = match command.name.as_str() {
             "watch" => RequestUnion::CreateRequest(WatchCreateRequest::read(&mut args)?),
-            "watch_cancel" => RequestUnion::CancelRequest(WatchCancelRequest {
-                watch_id: args.parsed()?,
-            }),
+            "watch_cancel" => RequestUnion::CancelRequest(WatchCancelRequest { watch_id: args.parsed()? }),
             _ => RequestUnion::ProgressRequest(WatchProgressRequest {}),
         };
         args.end()?;
         let creates = matches!(request, RequestUnion::CreateRequest(_));
-        let watch = self
-            .watches
-            .entry(name.to_owned())
-            .or_insert_with(|| WatchStream::open(&self.clients.watch));
+        let watch =
+            self.watches.entry(name.to_owned()).or_insert_with(|| WatchStream::open(&self.clients.watch));
         watch.send(request)?;
         if !creates {
             return Ok(format!("{}: sent", command.name));
@@ -782,12 +711,7 @@ impl RunningServer {
 
     async fn snapshot(&mut self) -> Result<String, ScriptError> {
         let chunks = within(async {
-            let mut stream = self
-                .clients
-                .maintenance
-                .snapshot(SnapshotRequest {})
-                .await?
-                .into_inner();
+            let mut stream = self.clients.maintenance.snapshot(SnapshotRequest {}).await?.into_inner();
             let mut chunks = Vec::new();
             while let Some(chunk) = stream.message().await? {
                 chunks.push(chunk);
@@ -831,19 +755,9 @@ impl RunningServer {
         let response = timeout(RESPONSE_TIMEOUT, http::request(at, method, path, &body)).await??;
         let mut out = ResponseText::new("http", &self.names);
         out.word(&response.status);
-        let heads = [
-            "content-type",
-            "x-content-type-options",
-            "allow",
-            "access-control-allow-origin",
-        ];
-        let heads: Vec<_> = heads
-            .iter()
-            .filter_map(|name| Some((name, response.header(name)?)))
-            .collect();
-        out.lines(&heads, |out, (name, value)| {
-            out.word(format_args!("{name}: {value}"))
-        });
+        let heads = ["content-type", "x-content-type-options", "allow", "access-control-allow-origin"];
+        let heads: Vec<_> = heads.iter().filter_map(|name| Some((name, response.header(name)?))).collect();
+        out.lines(&heads, |out, (name, value)| out.word(format_args!("{name}: {value}")));
         let body = String::from_utf8_lossy(&response.body);
         let mut lines: Vec<_> = body.split_inclusive('\n').collect();
         match &*print {
@@ -859,31 +773,20 @@ impl RunningServer {
         let names = Args::new(command, &self.names).words();
         let response = timeout(
             RESPONSE_TIMEOUT,
-            http::request(
-                self.server.ports.at(self.server.ports.metrics),
-                "GET",
-                "/metrics",
-                "",
-            ),
+            http::request(self.server.ports.at(self.server.ports.metrics), "GET", "/metrics", ""),
         )
         .await??;
         let body = String::from_utf8_lossy(&response.body);
         let mut samples: Vec<_> = body
             .lines()
-            .filter(|line| {
-                names
-                    .iter()
-                    .any(|name| line.split([' ', '{']).next() == Some(name))
-            })
+            .filter(|line| names.iter().any(|name| line.split([' ', '{']).next() == Some(name)))
             .filter_map(|line| line.rsplit_once(' '))
             // One server prints 2e+09 where another prints all digits.
             .map(|(sample, value)| (sample, value.parse().unwrap_or(f64::NAN)))
             .collect();
         samples.sort_by_key(|(sample, _)| *sample);
         let mut out = ResponseText::new("metrics", &self.names);
-        out.lines(&samples, |out, (sample, value)| {
-            out.word(format_args!("{sample} {value}"))
-        });
+        out.lines(&samples, |out, (sample, value)| out.word(format_args!("{sample} {value}")));
         Ok(out.finish())
     }
 
@@ -922,16 +825,9 @@ async fn lead(members: &mut [RunningServer], leader: u64) -> Result<(), ScriptEr
                 return Ok::<_, Status>(());
             }
             let target_id = leader;
-            for member in members
-                .iter_mut()
-                .filter(|member| member.names.member == leaders[0])
-            {
+            for member in members.iter_mut().filter(|member| member.names.member == leaders[0]) {
                 // If this fails, it is repeated.
-                let _ = member
-                    .clients
-                    .maintenance
-                    .move_leader(MoveLeaderRequest { target_id })
-                    .await;
+                let _ = member.clients.maintenance.move_leader(MoveLeaderRequest { target_id }).await;
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -944,9 +840,7 @@ async fn lead(members: &mut [RunningServer], leader: u64) -> Result<(), ScriptEr
 pub async fn within<T>(
     call: impl Future<Output = Result<T, Status>>,
 ) -> Result<Result<T, Status>, ScriptError> {
-    let response = timeout(RESPONSE_TIMEOUT, call)
-        .await
-        .map_err(|_| "no answer comes")?;
+    let response = timeout(RESPONSE_TIMEOUT, call).await.map_err(|_| "no answer comes")?;
     match &response {
         Err(status) if status.source().is_some() => Err(format!("the connection breaks: {status:?}").into()),
         _ => Ok(response),
@@ -959,30 +853,18 @@ fn print_snapshot(chunks: &[SnapshotResponse], out: &mut ResponseText<'_>) {
     let Some((trailer, blobs)) = chunks.split_last() else {
         return out.word("nothing");
     };
-    let whole: Vec<u8> = blobs
-        .iter()
-        .flat_map(|chunk| chunk.blob.iter().copied())
-        .collect();
+    let whole: Vec<u8> = blobs.iter().flat_map(|chunk| chunk.blob.iter().copied()).collect();
     let mut remaining = whole.len() as u64;
     let counts_down = blobs.iter().all(|chunk| {
         remaining = remaining.saturating_sub(chunk.blob.len() as u64);
         chunk.remaining_bytes == remaining
     });
     out.masked("bytes", whole.len());
-    out.field(
-        "in_small_chunks",
-        blobs.iter().all(|chunk| chunk.blob.len() <= CHUNK_MAX),
-    );
-    out.field(
-        "remaining_counts_down",
-        counts_down && trailer.remaining_bytes == 0,
-    );
+    out.field("in_small_chunks", blobs.iter().all(|chunk| chunk.blob.len() <= CHUNK_MAX));
+    out.field("remaining_counts_down", counts_down && trailer.remaining_bytes == 0);
     out.field("checksum", trailer.blob[..] == Sha256::digest(&whole)[..]);
     // Page 0 is a meta page. bbolt's magic number follows its header of 16 bytes.
     out.field("bbolt", whole.get(16..20) == Some(&0xED0C_DAED_u32.to_le_bytes()));
-    out.field(
-        "headers",
-        chunks.iter().filter(|chunk| chunk.header.is_some()).count(),
-    );
+    out.field("headers", chunks.iter().filter(|chunk| chunk.header.is_some()).count());
     out.text("version", &trailer.version);
 }

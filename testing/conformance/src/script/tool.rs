@@ -56,19 +56,14 @@ pub async fn run(
     let directory = server.directory().to_string_lossy();
     let words = line.words[1..].iter();
     command.args(words.map(|word| tool_word(word, names).replace("DIRECTORY", &directory)));
-    let output = timeout(TIMEOUT, line.output(command))
-        .await
-        .map_err(|_| "the tool does not end")??;
+    let output = timeout(TIMEOUT, line.output(command)).await.map_err(|_| "the tool does not end")??;
 
     let mut out = vec![match line.head {
         Some(_) => format!("{}:", line.words[0]),
         None => format!(
             "{}: {}",
             line.words[0],
-            output
-                .status
-                .code()
-                .map_or("killed".into(), |code| code.to_string())
+            output.status.code().map_or("killed".into(), |code| code.to_string())
         ),
     }];
     let stdout = if line.words.iter().any(|word| word == "--write-out=protobuf") && !output.stdout.is_empty()
@@ -91,11 +86,7 @@ pub async fn run(
         (stdout.to_string(), errors.to_string())
     };
     out.extend(stdout.lines().map(|line| {
-        let line = if of_file {
-            masked_file(line)
-        } else {
-            line.to_owned()
-        };
+        let line = if of_file { masked_file(line) } else { line.to_owned() };
         let line = masked(&line, names);
         format!("  | {}", if in_cells { masked_cells(&line, ", ") } else { line })
     }));
@@ -111,11 +102,7 @@ fn protobuf(words: &[String], bytes: &[u8], names: &IdNames) -> Result<String, S
     fn shown<T: Show + Message + Default>(bytes: &[u8], names: &IdNames) -> Result<String, ScriptError> {
         Ok(ResponseText::of("protobuf", names, &T::decode(bytes)?))
     }
-    let words: Vec<_> = words
-        .iter()
-        .skip(1)
-        .filter(|word| !word.starts_with('-'))
-        .collect();
+    let words: Vec<_> = words.iter().skip(1).filter(|word| !word.starts_with('-')).collect();
     let (first, second) = (words[0].as_str(), words.get(1).map_or("", |word| word.as_str()));
     let show = match (first, second) {
         ("get" | "lock" | "elect", _) => shown::<RangeResponse>,
@@ -176,14 +163,8 @@ impl CommandLine {
     /// Runs the tool to its end, or up to the last line that is wanted.
     async fn output(&self, mut command: Command) -> Result<Output, ScriptError> {
         // The tools must not see the environment variables of the machine.
-        command
-            .env_clear()
-            .env("PATH", std::env::var_os("PATH").unwrap_or_default());
-        command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .kill_on_drop(true);
+        command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn()?;
         let mut stdin = child.stdin.take().ok_or("no standard input")?;
         stdin.write_all(self.stdin.as_bytes()).await?;
@@ -238,9 +219,7 @@ fn words(text: &str) -> Result<Vec<String>, ScriptError> {
 
 /// Replaces the name of a lease or member by its ID.
 fn tool_word(word: &str, names: &IdNames) -> String {
-    let (flag, value) = word
-        .split_once('=')
-        .map_or(("", word), |(flag, value)| (flag, value));
+    let (flag, value) = word.split_once('=').map_or(("", word), |(flag, value)| (flag, value));
     let id = match value {
         _ if value.starts_with('M') => names.member_id(value).map(|id| id as i64),
         _ if value.starts_with('L') => names.lease_id(value),
@@ -260,14 +239,8 @@ fn learn_lease(words: &[String], stdout: &str, names: &mut IdNames) {
     if words.get(1..3).is_none_or(|call| call != ["lease", "grant"]) {
         return;
     }
-    let hex = HEX
-        .captures(stdout)
-        .and_then(|captures| i64::from_str_radix(&captures[1], 16).ok());
-    let decimal = || {
-        DECIMAL
-            .captures(stdout)
-            .and_then(|captures| captures[1].parse().ok())
-    };
+    let hex = HEX.captures(stdout).and_then(|captures| i64::from_str_radix(&captures[1], 16).ok());
+    let decimal = || DECIMAL.captures(stdout).and_then(|captures| captures[1].parse().ok());
     names.leases.extend(hex.or_else(decimal));
 }
 
@@ -275,9 +248,7 @@ fn learn_lease(words: &[String], stdout: &str, names: &mut IdNames) {
 fn learn_member(stdout: &str, names: &mut IdNames) {
     static ADDED: LazyLock<Regex> =
         LazyLock::new(|| pattern("^Member +([0-9a-f]+) added (?:as learner )?to cluster"));
-    let id = ADDED
-        .captures(stdout)
-        .and_then(|captures| u64::from_str_radix(&captures[1], 16).ok());
+    let id = ADDED.captures(stdout).and_then(|captures| u64::from_str_radix(&captures[1], 16).ok());
     if let Some(id) = id {
         names.members = [names.all_members(), &[id]].concat();
     }
@@ -316,17 +287,10 @@ fn masked(line: &str, names: &IdNames) -> String {
             _ => captures[0].to_owned(),
         })
         .into_owned();
-    let members = names
-        .all_members()
-        .iter()
-        .enumerate()
-        .map(|(number, id)| (*id, format!("M{}", number + 1)));
+    let members =
+        names.all_members().iter().enumerate().map(|(number, id)| (*id, format!("M{}", number + 1)));
     let ids = members.chain([(names.cluster, "CLUSTER".to_owned())]);
-    let leases = names
-        .leases
-        .iter()
-        .enumerate()
-        .map(|(number, id)| (*id as u64, format!("L{}", number + 1)));
+    let leases = names.leases.iter().enumerate().map(|(number, id)| (*id as u64, format!("L{}", number + 1)));
     for (id, name) in ids.chain(leases) {
         // One ID in sixteen is shorter. It is padded with zeros, with blanks, or not at all.
         line = line
@@ -357,9 +321,7 @@ fn masked_file(line: &str) -> String {
 fn masked_cells(row: &str, separator: &str) -> String {
     static NUMBER: LazyLock<Regex> = LazyLock::new(|| pattern(r"^[0-9]+(\.[0-9]+)?( [kMG]?B|%)?$"));
     let cells = row.split(separator).map(str::trim);
-    let cells: Vec<_> = cells
-        .map(|cell| if NUMBER.is_match(cell) { "+" } else { cell })
-        .collect();
+    let cells: Vec<_> = cells.map(|cell| if NUMBER.is_match(cell) { "+" } else { cell }).collect();
     cells.join(&format!(" {} ", separator.trim())).trim().to_owned()
 }
 
@@ -396,10 +358,7 @@ mod tests {
         let json = r#"{"header":{"cluster_id":180150000,"member_id":305419896,"revision":2,"raft_term":2}}"#;
         let masked_json = r#"{"header":{"cluster_id":CLUSTER,"member_id":M1,"revision":2,"raft_term":+}}"#;
         assert_eq!(masked(json, &names), masked_json);
-        assert_eq!(
-            masked("lease 0000000077777777 granted", &names),
-            "lease L1 granted"
-        );
+        assert_eq!(masked("lease 0000000077777777 granted", &names), "lease L1 granted");
         for padded in ["Member         12345678 updated", "Member 12345678 updated"] {
             assert_eq!(masked(padded, &names), "Member M1 updated");
         }
@@ -411,12 +370,7 @@ mod tests {
 
     #[test]
     fn tool_word_replaces_names_by_ids() {
-        let names = IdNames {
-            cluster: 1,
-            member: 255,
-            members: Vec::new(),
-            leases: vec![16],
-        };
+        let names = IdNames { cluster: 1, member: 255, members: Vec::new(), leases: vec![16] };
         assert_eq!(tool_word("--lease=L1", &names), "--lease=10");
         assert_eq!(tool_word("M1", &names), "ff");
         assert_eq!(tool_word("Lx", &names), "Lx");

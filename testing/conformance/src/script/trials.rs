@@ -25,9 +25,8 @@ pub fn of_directory(directory: &str) -> Vec<Trial> {
         };
         trials.push(with_etcd("as recorded", check_recording));
         if script.runs_tools() {
-            trials.push(with_etcd("with the tools of etcd", |script, tools| {
-                check(script, tools, &tools.ours)
-            }));
+            trials
+                .push(with_etcd("with the tools of etcd", |script, tools| check(script, tools, &tools.ours)));
             trials.push(with_etcd("with the server of etcd", |script, tools| {
                 check(script, &tools.with_our_tools(), &tools.reference)
             }));
@@ -53,11 +52,7 @@ fn check(script: &Script, tools: &Tools, server: &Path) -> Result<(), String> {
             *response = tool_differences::in_common(response);
         }
     }
-    let differences = if server == tools.reference {
-        &[]
-    } else {
-        DIFFERENCES
-    };
+    let differences = if server == tools.reference { &[] } else { DIFFERENCES };
     let mut report = compare(&recorded, &ours.steps, differences);
     if let Err(error) = ours.recording {
         report.push_str(&error);
@@ -89,9 +84,7 @@ fn check_recording(script: &Script, tools: &Tools) -> Result<(), String> {
             Some(found) => change = found,
         }
     }
-    Err(format!(
-        "the real etcd does not say what is recorded (UPDATE=1 records it):\n{change}"
-    ))
+    Err(format!("the real etcd does not say what is recorded (UPDATE=1 records it):\n{change}"))
 }
 
 /// Describes the first line that differs between two versions of a script.

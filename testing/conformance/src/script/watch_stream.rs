@@ -59,9 +59,7 @@ impl WatchStream {
 
     pub fn send(&self, request: RequestUnion) -> Result<(), ScriptError> {
         let requests = self.requests.as_ref().ok_or("the stream is closed")?;
-        Ok(requests.try_send(WatchRequest {
-            request_union: Some(request),
-        })?)
+        Ok(requests.try_send(WatchRequest { request_union: Some(request) })?)
     }
 
     /// Ends the stream of requests. Responses are still received.
@@ -97,12 +95,8 @@ impl WatchStream {
     /// Takes the events out of a response. The events of one revision have to be in one response, or in
     /// fragments. No complete revision may be newer than the header's.
     fn take_events(&mut self, response: WatchResponse) -> Result<(), ScriptError> {
-        let revisions = || {
-            response
-                .events
-                .iter()
-                .map(|event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision))
-        };
+        let revisions =
+            || response.events.iter().map(|event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision));
         let (Some(first), Some(last)) = (revisions().next(), revisions().next_back()) else {
             return Err(format!("an answer without events: {response:?}").into());
         };
@@ -117,12 +111,7 @@ impl WatchStream {
         if !response.fragment {
             *complete = last;
         }
-        self.events.extend(
-            response
-                .events
-                .into_iter()
-                .map(|event| (response.watch_id, event)),
-        );
+        self.events.extend(response.events.into_iter().map(|event| (response.watch_id, event)));
         Ok(())
     }
 

@@ -33,12 +33,7 @@ pub async fn grpc(command: &Command, at: SocketAddr, names: &IdNames) -> Result<
     let call = raw_grpc::call(at, path, &headers, &messages, false, usize::MAX);
     let response = timeout(RESPONSE_TIMEOUT, call).await??;
     let mut lines = fields("header", &response.headers);
-    lines.extend(
-        response
-            .messages
-            .first()
-            .map(|(flag, _)| format!("messages with flag {flag}")),
-    );
+    lines.extend(response.messages.first().map(|(flag, _)| format!("messages with flag {flag}")));
     lines.extend(fields("trailer", &response.trailers));
     let mut out = ResponseText::new("wire", names);
     out.word(response.status.as_u16());
@@ -47,11 +42,7 @@ pub async fn grpc(command: &Command, at: SocketAddr, names: &IdNames) -> Result<
 }
 
 fn fields(kind: &str, fields: &HeaderMap) -> Vec<String> {
-    let mut lines = Vec::from_iter(
-        fields
-            .iter()
-            .map(|(name, value)| format!("{kind} {name}: {value:?}")),
-    );
+    let mut lines = Vec::from_iter(fields.iter().map(|(name, value)| format!("{kind} {name}: {value:?}")));
     lines.sort();
     lines
 }

@@ -21,9 +21,7 @@ use self::table::{ALARM, AUTH_DISABLE, LEASE_REVOKE, RANGE, Row, table};
 use crate::callers::{AuthServer, CALLERS, Outcome};
 
 pub fn trials() -> Vec<Trial> {
-    let mut trials = vec![Trial::new("table_covers_every_rpc", |_| {
-        check_table_is_complete()
-    })];
+    let mut trials = vec![Trial::new("table_covers_every_rpc", |_| check_table_is_complete())];
     trials.extend(on_each(
         "rpcs_and_http_paths_admit_the_right_callers",
         &["--client-cert-auth"],
@@ -51,11 +49,7 @@ fn check_table_is_complete() -> Result<(), String> {
     let table = table();
     let rows: BTreeSet<_> = table.iter().map(|row| row.call).collect();
     let calls: BTreeSet<_> = proto::RPCS.iter().copied().collect();
-    let routed: BTreeSet<_> = ROUTES
-        .iter()
-        .map(|(call, _)| *call)
-        .chain(WITHOUT_ROUTE)
-        .collect();
+    let routed: BTreeSet<_> = ROUTES.iter().map(|(call, _)| *call).chain(WITHOUT_ROUTE).collect();
     let missing: Vec<_> = calls.difference(&rows).collect();
     let unknown: Vec<_> = rows.difference(&calls).collect();
     let unrouted: Vec<_> = calls.symmetric_difference(&routed).collect();
@@ -95,11 +89,7 @@ where
             let server = AuthServer::open(binary, dir.path(), flags).await?;
             work(server, tested).await
         })?;
-        if report.is_empty() {
-            Ok(())
-        } else {
-            Err(report.join("\n"))
-        }
+        if report.is_empty() { Ok(()) } else { Err(report.join("\n")) }
     })
 }
 
@@ -149,10 +139,7 @@ async fn check_json_access(mut server: AuthServer, tested: TestedServer) -> Resu
 #[derive(Debug)]
 enum Protocol {
     Grpc,
-    Json {
-        route: &'static str,
-        headers: &'static str,
-    },
+    Json { route: &'static str, headers: &'static str },
 }
 
 /// Makes the call of a row as each caller. Returns an error if a result is not the expected one.
@@ -171,9 +158,7 @@ async fn check_row(
         let outcome = match protocol {
             Protocol::Grpc => server.call_as(caller, row.call, row.request.clone()).await?,
             Protocol::Json { route, headers } => {
-                server
-                    .json_as(caller, (row.call, route), &row.request, headers)
-                    .await?
+                server.json_as(caller, (row.call, route), &row.request, headers).await?
             }
         };
         if outcome.has_access() {
@@ -198,10 +183,7 @@ async fn undo(server: &mut AuthServer, call: &str) -> Result<(), String> {
                 member_id: 0,
                 alarm: AlarmType::Nospace.into(),
             };
-            server
-                .call_as("root", ALARM, disarm.encode_to_vec())
-                .await
-                .map(drop)
+            server.call_as("root", ALARM, disarm.encode_to_vec()).await.map(drop)
         }
         _ => Ok(()),
     }
@@ -224,12 +206,7 @@ async fn check_certificate_users(mut server: AuthServer, _: TestedServer) -> Res
         ("root", &[], "list", None),
         // A token has precedence over a certificate.
         ("root", &[norole], "f", Some(denied)),
-        (
-            "root",
-            &[("token", "bad.1")],
-            "f",
-            Some((Code::Unauthenticated, "etcdserver: invalid auth token")),
-        ),
+        ("root", &[("token", "bad.1")], "f", Some((Code::Unauthenticated, "etcdserver: invalid auth token"))),
         // With this metadata, the caller is a gateway.
         ("root", &[gateway], "f", Some(empty)),
         ("root", &[gateway], "list", Some(empty)),
@@ -266,10 +243,7 @@ async fn check_certificate(
     expected: Option<(Code, &str)>,
 ) -> Result<Option<String>, String> {
     let (path, request) = match call {
-        "list" => (
-            "etcdserverpb.Auth/UserList",
-            AuthUserListRequest {}.encode_to_vec(),
-        ),
+        "list" => ("etcdserverpb.Auth/UserList", AuthUserListRequest {}.encode_to_vec()),
         key => (RANGE, range(key, "").encode_to_vec()),
     };
     let outcome = server.call(path, request, metadata, Some(certificate)).await?;
@@ -277,8 +251,5 @@ async fn check_certificate(
         None => Outcome::Succeeded,
         Some((code, text)) => Outcome::Failed(code, text.to_owned()),
     };
-    Ok(
-        (outcome != wanted)
-            .then(|| format!("{certificate} {metadata:?} {call}: {outcome:?}, not {wanted:?}")),
-    )
+    Ok((outcome != wanted).then(|| format!("{certificate} {metadata:?} {call}: {outcome:?}, not {wanted:?}")))
 }

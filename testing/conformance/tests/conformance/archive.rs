@@ -22,24 +22,14 @@ use testkit::{eventually, http};
 
 pub fn trials() -> Vec<Trial> {
     vec![
-        Trial::new(
-            "directory_restores_random_revisions_after_kills_and_compactions",
-            |tools: &Tools| {
-                trial::runtime()?.block_on(load::check(
-                    &tools.with_our_tools(),
-                    &Place::directory(tools)?,
-                    None,
-                ))
-            },
-        ),
-        Trial::new(
-            "s3_restores_random_revisions_after_faults_of_the_bucket",
-            |tools: &Tools| {
-                s3::with_bucket(tools, async |place, relay| {
-                    load::check(&tools.with_our_tools(), place, Some(relay)).await
-                })
-            },
-        ),
+        Trial::new("directory_restores_random_revisions_after_kills_and_compactions", |tools: &Tools| {
+            trial::runtime()?.block_on(load::check(&tools.with_our_tools(), &Place::directory(tools)?, None))
+        }),
+        Trial::new("s3_restores_random_revisions_after_faults_of_the_bucket", |tools: &Tools| {
+            s3::with_bucket(tools, async |place, relay| {
+                load::check(&tools.with_our_tools(), place, Some(relay)).await
+            })
+        }),
         Trial::new("s3_errors_name_their_cause_and_no_secret", |tools: &Tools| {
             s3::with_bucket(tools, async |place, _| s3::check_errors(tools, place))
         }),
@@ -48,35 +38,28 @@ pub fn trials() -> Vec<Trial> {
             "storage_with_one_write_a_second_to_a_name_passes_the_probe",
             stand_in::one_write_a_second,
         ),
-        Trial::new(
-            "learner_archives_a_cluster_of_etcd_which_restores_the_backups",
-            |tools: &Tools| trial::runtime()?.block_on(archive_as_learner(tools)),
-        )
+        Trial::new("learner_archives_a_cluster_of_etcd_which_restores_the_backups", |tools: &Tools| {
+            trial::runtime()?.block_on(archive_as_learner(tools))
+        })
         .with_etcd(),
-        Trial::new(
-            "restore_brings_back_keys_users_and_leases_and_adds_a_history",
-            |tools: &Tools| trial::runtime()?.block_on(lose_everything(&tools.with_our_tools())),
-        ),
-        Trial::new(
-            "damaged_object_is_named_and_a_failed_restore_leaves_nothing",
-            |tools: &Tools| trial::runtime()?.block_on(damage_an_object(&tools.with_our_tools())),
-        ),
-        Trial::new(
-            "restored_members_are_equal_or_form_no_cluster",
-            |tools: &Tools| trial::runtime()?.block_on(restore::three_members(&tools.with_our_tools())),
-        ),
-        Trial::new(
-            "killed_restore_is_not_served_and_can_be_repeated",
-            |tools: &Tools| trial::runtime()?.block_on(restore::after_a_kill(&tools.with_our_tools())),
-        ),
-        Trial::new(
-            "if_empty_needs_a_flag_only_if_a_variable_differs",
-            |tools: &Tools| trial::runtime()?.block_on(restore::with_variables(&tools.with_our_tools())),
-        ),
-        Trial::new(
-            "no_member_begins_anew_while_the_volume_is_not_mounted",
-            |tools: &Tools| trial::runtime()?.block_on(members::lose_the_volume(&tools.with_our_tools())),
-        ),
+        Trial::new("restore_brings_back_keys_users_and_leases_and_adds_a_history", |tools: &Tools| {
+            trial::runtime()?.block_on(lose_everything(&tools.with_our_tools()))
+        }),
+        Trial::new("damaged_object_is_named_and_a_failed_restore_leaves_nothing", |tools: &Tools| {
+            trial::runtime()?.block_on(damage_an_object(&tools.with_our_tools()))
+        }),
+        Trial::new("restored_members_are_equal_or_form_no_cluster", |tools: &Tools| {
+            trial::runtime()?.block_on(restore::three_members(&tools.with_our_tools()))
+        }),
+        Trial::new("killed_restore_is_not_served_and_can_be_repeated", |tools: &Tools| {
+            trial::runtime()?.block_on(restore::after_a_kill(&tools.with_our_tools()))
+        }),
+        Trial::new("if_empty_needs_a_flag_only_if_a_variable_differs", |tools: &Tools| {
+            trial::runtime()?.block_on(restore::with_variables(&tools.with_our_tools()))
+        }),
+        Trial::new("no_member_begins_anew_while_the_volume_is_not_mounted", |tools: &Tools| {
+            trial::runtime()?.block_on(members::lose_the_volume(&tools.with_our_tools()))
+        }),
         Trial::new("archive_in_the_data_directory_is_noted", |tools: &Tools| {
             trial::runtime()?.block_on(archive_in_data_dir(&tools.with_our_tools()))
         }),
@@ -102,12 +85,7 @@ impl Place {
     ) -> Result<Place, String> {
         let dir = tempfile::tempdir().map_err(text)?;
         let url = url.map_or(format!("file://{}/archive", dir.path().display()), str::to_owned);
-        let place = Place {
-            dir,
-            url,
-            variables,
-            etcdutl: tools.with_our_tools().etcdutl,
-        };
+        let place = Place { dir, url, variables, etcdutl: tools.with_our_tools().etcdutl };
         run(&place.etcdutl, &["archive", "keygen", &place.path("key")])?;
         Ok(place)
     }
@@ -132,23 +110,13 @@ impl Place {
     fn add_to(&self, server: &mut Server) {
         self.flags().into_iter().for_each(|flag| server.add_flag(flag));
         server.add_flag("--bcrypt-cost=4".to_owned());
-        self.variables
-            .iter()
-            .for_each(|(name, value)| server.set_variable(name, value));
+        self.variables.iter().for_each(|(name, value)| server.set_variable(name, value));
     }
 
     /// Runs a command of `etcdutl archive`.
     async fn etcdutl(&self, command: &str, words: &[&str]) -> Result<String, String> {
         let mut process = tokio::process::Command::new(&self.etcdutl);
-        process
-            .args([
-                "archive",
-                command,
-                &self.url,
-                "--archive-key-file",
-                &self.path("key"),
-            ])
-            .args(words);
+        process.args(["archive", command, &self.url, "--archive-key-file", &self.path("key")]).args(words);
         let output = process
             .envs(self.variables.iter().cloned())
             .current_dir(self.dir.path())
@@ -156,11 +124,7 @@ impl Place {
             .await
             .map_err(text)?;
         let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        if output.status.success() {
-            Ok(printed)
-        } else {
-            Err(printed)
-        }
+        if output.status.success() { Ok(printed) } else { Err(printed) }
     }
 
     /// Waits until the newest history can restore a revision, and returns its spans.
@@ -168,17 +132,9 @@ impl Place {
         eventually("the archive has the revision", async || {
             let listed = self.etcdutl("list", &["-w", "json"]).await?;
             let histories: Vec<Value> = serde_json::from_str(&listed).map_err(text)?;
-            let spans = histories
-                .last()
-                .and_then(|it| it["spans"].as_array())
-                .cloned()
-                .unwrap_or_default();
+            let spans = histories.last().and_then(|it| it["spans"].as_array()).cloned().unwrap_or_default();
             let last = spans.last().and_then(|span| span["last"]["revision"].as_i64());
-            if last >= Some(revision) {
-                Ok(spans)
-            } else {
-                Err(listed)
-            }
+            if last >= Some(revision) { Ok(spans) } else { Err(listed) }
         })
         .await
     }
@@ -235,18 +191,10 @@ async fn lose_everything(tools: &Tools) -> Result<(), String> {
     let (address, flags) = (server.address(), member_flags(&server));
     let ctl = async |line: &str| etcdctl(tools, address, &line.split(' ').collect::<Vec<_>>()).await;
     let restore = async |more: &str| {
-        place
-            .etcdutl(
-                "restore",
-                &[&flags.each_ref().map(String::as_str)[..], &[more]].concat(),
-            )
-            .await
+        place.etcdutl("restore", &[&flags.each_ref().map(String::as_str)[..], &[more]].concat()).await
     };
     fs::create_dir(place.path("archive")).map_err(text)?;
-    expect(
-        restore("--if-empty").await?.contains("the archive is empty"),
-        "an empty archive is restored",
-    )?;
+    expect(restore("--if-empty").await?.contains("the archive is empty"), "an empty archive is restored")?;
     place.add_to(&mut server);
     server.launch().await?;
     let granted = ctl("lease grant 1000").await?;
@@ -265,20 +213,14 @@ async fn lose_everything(tools: &Tools) -> Result<(), String> {
     ctl("--user=root:secret compact 3").await?;
     expect_error(ctl("archive status").await, "user name is empty")?;
     server.stop().await?;
-    expect(
-        restore("--if-empty").await?.contains("Nothing was restored"),
-        "data is restored over data",
-    )?;
+    expect(restore("--if-empty").await?.contains("Nothing was restored"), "data is restored over data")?;
     expect_error(restore("--revision=2").await, "not empty")?;
 
     server.remove_data()?;
     server.launch().await?;
     eventually("the empty cluster is refused", async || {
         let report = crate::replacement::doctor(tools, &[&server])?;
-        expect(
-            report.contains("archive-fails") && report.contains("another history"),
-            &report,
-        )
+        expect(report.contains("archive-fails") && report.contains("another history"), &report)
     })
     .await?;
     server.kill();
@@ -292,10 +234,7 @@ async fn lose_everything(tools: &Tools) -> Result<(), String> {
     expect(left.contains("TTL(1000s)") && left.contains("[key]"), &left)?;
     expect_error(ctl("--user=root:secret get key --rev=2").await, "compacted")?;
     place.wait_for(1_000_000_002).await?;
-    expect(
-        ctl("--user=root:secret archive status").await.is_err(),
-        "status passes beside another history",
-    )?;
+    expect(ctl("--user=root:secret archive status").await.is_err(), "status passes beside another history")?;
     place.etcdutl("choose", &["--history=2"]).await?;
     let earlier = ctl(&format!(
         "--user=root:secret get key --rev=2 --from={} --archive-key-file={}",
@@ -306,14 +245,9 @@ async fn lose_everything(tools: &Tools) -> Result<(), String> {
     expect(earlier.contains("precious"), "the parent is not read")?;
     let mut without_flag = tokio::process::Command::new(&tools.etcdctl);
     without_flag.args(["get", "key", "--rev=2", "--from", &place.url]);
-    let output = without_flag
-        .env("ETCD_ARCHIVE_KEY_FILE", place.path("key"))
-        .output();
+    let output = without_flag.env("ETCD_ARCHIVE_KEY_FILE", place.path("key")).output();
     let output = output.await.map_err(text)?;
-    expect(
-        output.stdout == b"key\nprecious\n",
-        &format!("the variable is not read: {output:?}"),
-    )?;
+    expect(output.stdout == b"key\nprecious\n", &format!("the variable is not read: {output:?}"))?;
     let plan = ctl(&format!(
         "--user=root:secret undo key --rev=2 --history=1 --dry-run --from={} --archive-key-file={}",
         place.url,
@@ -330,10 +264,7 @@ async fn archive_in_data_dir(tools: &Tools) -> Result<(), String> {
     let mut server = new_server(&tools.ours)?;
     server.launch().await?;
     server.stop().await?;
-    server.add_flag(format!(
-        "--archive-url=file://{}/archive",
-        server.data_dir().display()
-    ));
+    server.add_flag(format!("--archive-url=file://{}/archive", server.data_dir().display()));
     server.launch().await?;
     eventually("status and log have the warning", async || {
         let status = etcdctl(tools, server.address(), &["archive", "status"]).await?;
@@ -355,20 +286,9 @@ async fn give_key_as_file(tools: &Tools) -> Result<(), String> {
         expect(report.contains("a secret key was given"), &report).map(|()| report)
     })
     .await?;
-    let refused = etcdctl(
-        tools,
-        server.address(),
-        &["--debug", "--key", secret, "get", "key"],
-    )
-    .await;
-    expect(
-        refused.is_err_and(|it| it.contains("not its content")),
-        "etcdctl takes a key for a file",
-    )?;
-    expect(
-        !report.contains(secret) && !server.has_logged(secret),
-        "the key is shown",
-    )
+    let refused = etcdctl(tools, server.address(), &["--debug", "--key", secret, "get", "key"]).await;
+    expect(refused.is_err_and(|it| it.contains("not its content")), "etcdctl takes a key for a file")?;
+    expect(!report.contains(secret) && !server.has_logged(secret), "the key is shown")
 }
 
 async fn damage_an_object(tools: &Tools) -> Result<(), String> {
@@ -385,16 +305,10 @@ async fn damage_an_object(tools: &Tools) -> Result<(), String> {
     server.stop().await?;
     let list = |dir: &Path| {
         Ok::<_, String>(
-            fs::read_dir(dir)
-                .map_err(text)?
-                .flatten()
-                .map(|entry| entry.path())
-                .collect::<Vec<_>>(),
+            fs::read_dir(dir).map_err(text)?.flatten().map(|entry| entry.path()).collect::<Vec<_>>(),
         )
     };
-    let history = list(&place.dir.path().join("archive"))?
-        .pop()
-        .ok_or("no history")?;
+    let history = list(&place.dir.path().join("archive"))?.pop().ok_or("no history")?;
     for base in list(&history.join("bases"))? {
         fs::write(base.join("000000"), "damaged").map_err(text)?;
     }
@@ -405,10 +319,7 @@ async fn damage_an_object(tools: &Tools) -> Result<(), String> {
             place.etcdutl("restore", &[target, &place.path("restored")]).await,
             "/000000 is damaged",
         )?;
-        expect(
-            list(place.dir.path())? == before,
-            "a failed restore has left files",
-        )?;
+        expect(list(place.dir.path())? == before, "a failed restore has left files")?;
     }
     server.launch().await?;
     eventually("the member names the object, and adds a base", async || {
@@ -416,15 +327,9 @@ async fn damage_an_object(tools: &Tools) -> Result<(), String> {
         ctl(&["archive", "check"]).await
     })
     .await?;
-    place
-        .etcdutl("restore", &["--output", &place.path("restored")])
-        .await?;
-    let metrics = http::request(server.ports.at(server.ports.metrics), "GET", "/metrics", "")
-        .await
-        .map_err(text)?;
+    place.etcdutl("restore", &["--output", &place.path("restored")]).await?;
+    let metrics =
+        http::request(server.ports.at(server.ports.metrics), "GET", "/metrics", "").await.map_err(text)?;
     let metrics = String::from_utf8_lossy(&metrics.body);
-    expect(
-        metrics.contains("\nkeelson_archive_last_revision 2\n"),
-        "the metrics lack the archive",
-    )
+    expect(metrics.contains("\nkeelson_archive_last_revision 2\n"), "the metrics lack the archive")
 }

@@ -88,15 +88,9 @@ impl AuditLog {
 
 fn lines_of(path: &Path) -> Result<Vec<Value>, String> {
     let content = std::fs::read_to_string(path).map_err(text)?;
-    check(
-        !content.contains(SECRET) && !content.contains(SECRET_BASE64),
-        "no secrets",
-        &content,
-    )?;
+    check(!content.contains(SECRET) && !content.contains(SECRET_BASE64), "no secrets", &content)?;
     let complete = content.split_inclusive('\n').filter(|line| line.ends_with('\n'));
-    complete
-        .map(|line| serde_json::from_str(line).map_err(text))
-        .collect()
+    complete.map(|line| serde_json::from_str(line).map_err(text)).collect()
 }
 
 fn text(error: impl ToString) -> String {
@@ -104,9 +98,7 @@ fn text(error: impl ToString) -> String {
 }
 
 fn check(holds: bool, expected: &str, found: impl std::fmt::Debug) -> Result<(), String> {
-    holds
-        .then_some(())
-        .ok_or_else(|| format!("expected {expected}: {found:?}"))
+    holds.then_some(()).ok_or_else(|| format!("expected {expected}: {found:?}"))
 }
 
 /// A server that is not started yet.
@@ -144,18 +136,11 @@ async fn enable_auth(tools: &Tools, server: &Server) -> Result<String, String> {
     let login = json!({"name": "ann", "password": SECRET}).to_string();
     let response = http::request(server.address(), "POST", "/v3/auth/authenticate", &login).await;
     let response: Value = serde_json::from_slice(&response.map_err(text)?.body).map_err(text)?;
-    response["token"]
-        .as_str()
-        .map(text)
-        .ok_or_else(|| response.to_string())
+    response["token"].as_str().map(text).ok_or_else(|| response.to_string())
 }
 
 fn put(key: impl Into<Bytes>) -> PutRequest {
-    PutRequest {
-        key: key.into(),
-        value: SECRET.into(),
-        ..Default::default()
-    }
+    PutRequest { key: key.into(), value: SECRET.into(), ..Default::default() }
 }
 
 /// The field `keys` of a line about puts.
@@ -170,38 +155,23 @@ async fn ended_leases(tools: &Tools) -> Result<(), String> {
     let leased = |key, lease| PutRequest { lease, ..put(key) };
     let deletion = |key| json!([{"op": "delete", "key": key}]);
     for id in 1..=50 {
-        leases
-            .lease_grant(LeaseGrantRequest { ttl: 600, id })
-            .await
-            .map_err(text)?;
+        leases.lease_grant(LeaseGrantRequest { ttl: 600, id }).await.map_err(text)?;
         kv.put(leased("raced", id)).await.map_err(text)?;
-        let delete = DeleteRangeRequest {
-            key: "raced".into(),
-            ..Default::default()
-        };
-        let (deleted, revoked) = tokio::join!(
-            kv.delete_range(delete),
-            leases.lease_revoke(LeaseRevokeRequest { id })
-        );
+        let delete = DeleteRangeRequest { key: "raced".into(), ..Default::default() };
+        let (deleted, revoked) =
+            tokio::join!(kv.delete_range(delete), leases.lease_revoke(LeaseRevokeRequest { id }));
         revoked.map_err(text)?;
         let (keys, revision) = match deleted.map_err(text)?.into_inner().deleted {
             0 => (deletion("raced"), json!(2 * id + 1)),
             _ => (json!([]), Value::Null),
         };
         let lease = format!("{id:016x}");
-        log.has(json!({"method": "LeaseRevoke", "lease": lease, "keys": keys, "revision": revision}))
-            .await?;
+        log.has(json!({"method": "LeaseRevoke", "lease": lease, "keys": keys, "revision": revision})).await?;
     }
     // On a busy machine, the lease may end before the put.
     let put = eventually("a key has a short lease", async || {
-        let granted = leases
-            .clone()
-            .lease_grant(LeaseGrantRequest { ttl: 1, id: 0 })
-            .await;
-        kv.clone()
-            .put(leased("expires", granted.map_err(text)?.into_inner().id))
-            .await
-            .map_err(text)
+        let granted = leases.clone().lease_grant(LeaseGrantRequest { ttl: 1, id: 0 }).await;
+        kv.clone().put(leased("expires", granted.map_err(text)?.into_inner().id)).await.map_err(text)
     });
     let revision = put.await?.into_inner().header.unwrap_or_default().revision + 1;
     let line = json!({"method": "LeaseExpire", "via": "member", "keys": deletion("expires"), "revision": revision, "result": "OK"});
@@ -212,24 +182,16 @@ async fn mistyped_login(tools: &Tools) -> Result<(), String> {
     let (server, log) = start(tools, &[]).await?;
     enable_auth(tools, &server).await?;
     let login = json!({"name": format!("ann:{SECRET}"), "password": "x"}).to_string();
-    http::request(server.address(), "POST", "/v3/auth/authenticate", &login)
-        .await
-        .map_err(text)?;
-    log.has(json!({"method": "Authenticate", "name": null, "result": "InvalidArgument"}))
-        .await?;
-    check(
-        !server.has_logged(SECRET),
-        "no password in the log",
-        server.log_end(),
-    )
+    http::request(server.address(), "POST", "/v3/auth/authenticate", &login).await.map_err(text)?;
+    log.has(json!({"method": "Authenticate", "name": null, "result": "InvalidArgument"})).await?;
+    check(!server.has_logged(SECRET), "no password in the log", server.log_end())
 }
 
 async fn commands(tools: &Tools) -> Result<(), String> {
     let (mut server, log) = start(tools, &[]).await?;
     let granted = run(tools, &server, "lease grant 600").await?;
     let lease = granted.split(' ').nth(1).unwrap_or_default();
-    log.has(json!({"method": "LeaseGrant", "lease": lease, "ttl": 600}))
-        .await?;
+    log.has(json!({"method": "LeaseGrant", "lease": lease, "ttl": 600})).await?;
     let backup = server.directory().join("backup");
     let range = json!([{"op": "delete", "key": "/a/", "range_end": "/a0"}]);
     let permission = |op| json!([{"op": op, "key": "/k"}]);
@@ -238,32 +200,17 @@ async fn commands(tools: &Tools) -> Result<(), String> {
             "put /a/1 s3cr3t",
             json!({"method": "Put", "keys": puts(&["/a/1"]), "revision": 2, "via": "grpc", "address": "127.0.0.1"}),
         ),
-        (
-            "del /a/ --prefix",
-            json!({"method": "DeleteRange", "keys": range, "deleted": 1, "revision": 3}),
-        ),
-        (
-            "del /a/ --prefix",
-            json!({"method": "DeleteRange", "deleted": 0, "revision": null}),
-        ),
-        (
-            &*format!("put /b s3cr3t --lease={lease}"),
-            json!({"method": "Put", "lease": lease}),
-        ),
+        ("del /a/ --prefix", json!({"method": "DeleteRange", "keys": range, "deleted": 1, "revision": 3})),
+        ("del /a/ --prefix", json!({"method": "DeleteRange", "deleted": 0, "revision": null})),
+        (&*format!("put /b s3cr3t --lease={lease}"), json!({"method": "Put", "lease": lease})),
         (
             &*format!("lease revoke {lease}"),
             json!({"method": "LeaseRevoke", "keys": [{"op": "delete", "key": "/b"}], "revision": 5}),
         ),
-        (
-            "compaction 3",
-            json!({"method": "Compact", "compact_revision": 3}),
-        ),
+        ("compaction 3", json!({"method": "Compact", "compact_revision": 3})),
         ("defrag", json!({"method": "Defragment"})),
         ("endpoint hashkv", json!({"method": "HashKV"})),
-        (
-            &*format!("snapshot save {}", backup.display()),
-            json!({"method": "Snapshot"}),
-        ),
+        (&*format!("snapshot save {}", backup.display()), json!({"method": "Snapshot"})),
         ("user add bob:s3cr3t", json!({"method": "UserAdd", "name": "bob"})),
         ("role add r", json!({"method": "RoleAdd", "role": "r"})),
         (
@@ -274,14 +221,8 @@ async fn commands(tools: &Tools) -> Result<(), String> {
             "role revoke-permission r /k",
             json!({"method": "RoleRevokePermission", "keys": permission("revoke")}),
         ),
-        (
-            "user grant-role bob r",
-            json!({"method": "UserGrantRole", "name": "bob", "role": "r"}),
-        ),
-        (
-            "user revoke-role bob r",
-            json!({"method": "UserRevokeRole", "name": "bob", "role": "r"}),
-        ),
+        ("user grant-role bob r", json!({"method": "UserGrantRole", "name": "bob", "role": "r"})),
+        ("user revoke-role bob r", json!({"method": "UserRevokeRole", "name": "bob", "role": "r"})),
         ("role delete r", json!({"method": "RoleDelete", "role": "r"})),
         ("user delete bob", json!({"method": "UserDelete", "name": "bob"})),
         (
@@ -292,72 +233,42 @@ async fn commands(tools: &Tools) -> Result<(), String> {
     for (command, fields) in &calls {
         run(tools, &server, command).await?;
         let line = log.has(fields.clone()).await?;
-        check(
-            line["result"] == "OK" && line["time"].is_string(),
-            "success",
-            &line,
-        )?;
+        check(line["result"] == "OK" && line["time"].is_string(), "success", &line)?;
     }
     let added = log.has(json!({"method": "MemberAdd"})).await?;
     let member = added["member"].as_str().unwrap_or_default();
     run(tools, &server, &format!("member remove {member}")).await?;
-    for read in [
-        "get /a",
-        "alarm list",
-        "member list",
-        "user list",
-        "lease list",
-        "endpoint status",
-    ] {
+    for read in ["get /a", "alarm list", "member list", "user list", "lease list", "endpoint status"] {
         run(tools, &server, read).await?;
     }
     server.stop().await?;
-    log.has(json!({"method": "MemberRemove", "member": member}))
-        .await?;
+    log.has(json!({"method": "MemberRemove", "member": member})).await?;
     let lines = log.lines()?;
     check(lines.len() == calls.len() + 2, "one line for each call", &lines)
 }
 
 /// A transaction whose comparison holds or fails.
 fn txn(holds: bool, success: Vec<Operation>, failure: Vec<Operation>) -> TxnRequest {
-    let ops = |ops: Vec<Operation>| {
-        ops.into_iter()
-            .map(|op| RequestOp { request: Some(op) })
-            .collect()
-    };
+    let ops = |ops: Vec<Operation>| ops.into_iter().map(|op| RequestOp { request: Some(op) }).collect();
     let compare = Compare {
         key: "/missing".into(),
         target: CompareTarget::Version.into(),
         target_union: Some(TargetUnion::Version((!holds).into())),
         ..Default::default()
     };
-    TxnRequest {
-        compare: vec![compare],
-        success: ops(success),
-        failure: ops(failure),
-    }
+    TxnRequest { compare: vec![compare], success: ops(success), failure: ops(failure) }
 }
 
 async fn nested(tools: &Tools) -> Result<(), String> {
     let (mut server, log) = start(tools, &[]).await?;
     let mut kv = KvClient::new(channel(server.address()));
     let write = |key: &'static str| Operation::RequestPut(put(key));
-    let read = Operation::RequestRange(RangeRequest {
-        key: "/a".into(),
-        ..Default::default()
-    });
-    let delete = Operation::RequestDeleteRange(DeleteRangeRequest {
-        key: "/a".into(),
-        ..Default::default()
-    });
+    let read = Operation::RequestRange(RangeRequest { key: "/a".into(), ..Default::default() });
+    let delete = Operation::RequestDeleteRange(DeleteRangeRequest { key: "/a".into(), ..Default::default() });
     let nest = |holds, success, failure| Operation::RequestTxn(txn(holds, vec![success], vec![failure]));
     let cases = [
         (
-            txn(
-                true,
-                vec![write("/a"), nest(false, write("/b"), write("/c"))],
-                vec![write("/d")],
-            ),
+            txn(true, vec![write("/a"), nest(false, write("/b"), write("/c"))], vec![write("/d")]),
             json!({"keys": puts(&["/a", "/c"]), "skipped_keys": puts(&["/b", "/d"]), "succeeded": true, "revision": 2}),
         ),
         (
@@ -386,13 +297,9 @@ async fn refused(tools: &Tools) -> Result<(), String> {
     let (server, log) = start(tools, &flags).await?;
     let token = enable_auth(tools, &server).await?;
     log.has(json!({"method": "AuthEnable", "result": "OK"})).await?;
-    log.has(json!({"method": "Authenticate", "user": "ann", "name": "ann", "result": "OK"}))
-        .await?;
+    log.has(json!({"method": "Authenticate", "user": "ann", "name": "ann", "result": "OK"})).await?;
     let sized = |key: &'static str, bytes: usize| {
-        uncompressed(&PutRequest {
-            value: SECRET.repeat(bytes / SECRET.len()).into(),
-            ..put(key)
-        })
+        uncompressed(&PutRequest { value: SECRET.repeat(bytes / SECRET.len()).into(), ..put(key) })
     };
     // The header for compression takes a call through tonic, which direct calls skip.
     for (encoding, key) in [("identity", "/direct"), ("gzip", "/tonic")] {
@@ -412,16 +319,8 @@ async fn refused(tools: &Tools) -> Result<(), String> {
                 sized(key, 210_000),
                 json!({"error": "etcdserver: request is too large", "keys": puts(&[key])}),
             ),
-            (
-                &*token,
-                sized(key, 800_000),
-                json!({"user": "ann", "result": "ResourceExhausted", "keys": []}),
-            ),
-            (
-                &*token,
-                framed(0, b"\xff"),
-                json!({"user": "ann", "result": "Internal"}),
-            ),
+            (&*token, sized(key, 800_000), json!({"user": "ann", "result": "ResourceExhausted", "keys": []})),
+            (&*token, framed(0, b"\xff"), json!({"user": "ann", "result": "Internal"})),
         ];
         for (token, message, fields) in cases {
             std::fs::write(&log.0, "").map_err(text)?;
@@ -432,22 +331,10 @@ async fn refused(tools: &Tools) -> Result<(), String> {
         }
     }
     let headers = [("token", &*token)];
-    raw_grpc::call(
-        server.address(),
-        PUT,
-        &headers,
-        &[sized("/app/full", 450_000)],
-        false,
-        1,
-    )
-    .await?;
+    raw_grpc::call(server.address(), PUT, &headers, &[sized("/app/full", 450_000)], false, 1).await?;
     let error = "etcdserver: mvcc: database space exceeded";
-    log.has(json!({"user": "ann", "error": error, "keys": puts(&["/app/full"]), "revision": null}))
-        .await?;
-    for command in [
-        "--user=ann:s3cr3t-not get /app/",
-        "--user=ann:s3cr3t user delete root",
-    ] {
+    log.has(json!({"user": "ann", "error": error, "keys": puts(&["/app/full"]), "revision": null})).await?;
+    for command in ["--user=ann:s3cr3t-not get /app/", "--user=ann:s3cr3t user delete root"] {
         check(run(tools, &server, command).await.is_err(), "a refusal", command)?;
     }
     log.has(json!({"method": "Authenticate", "user": "", "name": "ann", "result": "InvalidArgument"}))
@@ -455,8 +342,7 @@ async fn refused(tools: &Tools) -> Result<(), String> {
     log.has(json!({"method": "UserDelete", "user": "ann", "name": "root", "result": "PermissionDenied"}))
         .await?;
     run(tools, &server, "--user=root:s3cr3t alarm disarm").await?;
-    log.has(json!({"method": "Alarm", "user": "root", "action": "DEACTIVATE", "alarm": "NOSPACE"}))
-        .await?;
+    log.has(json!({"method": "Alarm", "user": "root", "action": "DEACTIVATE", "alarm": "NOSPACE"})).await?;
     Ok(())
 }
 
@@ -495,11 +381,7 @@ async fn abandoned(tools: &Tools) -> Result<(), String> {
         let stored = eventually("a read", async || run(tools, &pair[leader], &get).await).await?;
         let stored: Value = serde_json::from_str(&stored).map_err(text)?;
         let is_exact = line["revision"].is_number() && line["revision"] == stored["kvs"][0]["mod_revision"];
-        check(
-            is_exact && line["keys"] == puts(&[&key]),
-            "the revision of the write",
-            (&line, &stored),
-        )?;
+        check(is_exact && line["keys"] == puts(&[&key]), "the revision of the write", (&line, &stored))?;
 
         pair[1 - leader].kill();
         eventually("no leader", async || {
@@ -512,10 +394,7 @@ async fn abandoned(tools: &Tools) -> Result<(), String> {
         let fields = json!({"keys": puts(&["/alone"]), "error": "etcdserver: no leader", "abandoned": null});
         return log.has(fields).await.map(drop);
     }
-    Err(format!(
-        "no write is logged as applied: {:?}",
-        logs.iter().map(AuditLog::lines).collect::<Vec<_>>()
-    ))
+    Err(format!("no write is logged as applied: {:?}", logs.iter().map(AuditLog::lines).collect::<Vec<_>>()))
 }
 
 async fn certificate_names(tools: &Tools) -> Result<(), String> {
@@ -523,9 +402,7 @@ async fn certificate_names(tools: &Tools) -> Result<(), String> {
     let (log, directory) = (AuditLog::of(&mut server), server.directory().to_owned());
     let authority = Authority::new("ca")?;
     certificates::write(&directory.join("ca.pem"), authority.pem())?;
-    authority
-        .sign(&Template::new("root", 2))?
-        .write(&directory, "root")?;
+    authority.sign(&Template::new("root", 2))?.write(&directory, "root")?;
     let (url, path) = (format!("https://{}", server.endpoint()), directory.display());
     for flag in [
         format!("--listen-client-urls=http://{},{url}", server.endpoint()),
@@ -546,20 +423,17 @@ async fn certificate_names(tools: &Tools) -> Result<(), String> {
         String::from_utf8(output.stdout).map_err(text)
     };
     with_certificate(&["put", "/before", SECRET])?;
-    log.has(json!({"keys": puts(&["/before"]), "certificate": "root", "user": ""}))
-        .await?;
+    log.has(json!({"keys": puts(&["/before"]), "certificate": "root", "user": ""})).await?;
     enable_auth(tools, &server).await?;
     with_certificate(&["put", "/after", SECRET])?;
-    log.has(json!({"keys": puts(&["/after"]), "certificate": "root", "user": "root"}))
-        .await?;
+    log.has(json!({"keys": puts(&["/after"]), "certificate": "root", "user": "root"})).await?;
     eventually("top shows callers by name to root's certificate", async || {
         with_certificate(&["--user=ann:s3cr3t", "put", "/app/1", SECRET])?;
         let top = with_certificate(&["top", "--once"])?;
         check(top.contains("ann (root) 127.0.0.1"), "user and certificate", top)
     })
     .await?;
-    log.has(json!({"keys": puts(&["/app/1"]), "certificate": "root", "user": "ann"}))
-        .await?;
+    log.has(json!({"keys": puts(&["/app/1"]), "certificate": "root", "user": "ann"})).await?;
     Ok(())
 }
 
@@ -567,10 +441,7 @@ async fn unusual_keys(tools: &Tools) -> Result<(), String> {
     let (server, log) = start(tools, &[]).await?;
     let mut kv = KvClient::new(channel(server.address()));
     for (key, shown) in [
-        (
-            &b"\"}\n{\"user\":\"root\"\x1b[2J\x7f"[..],
-            "\"}\n{\"user\":\"root\"\x1b[2J\x7f",
-        ),
+        (&b"\"}\n{\"user\":\"root\"\x1b[2J\x7f"[..], "\"}\n{\"user\":\"root\"\x1b[2J\x7f"),
         ("鍵\u{9b}\u{2028}".as_bytes(), "鍵\u{9b}\u{2028}"),
         (b"\xff", r"\xff"),
         (br"\xff", r"\x5cxff"),
@@ -579,28 +450,12 @@ async fn unusual_keys(tools: &Tools) -> Result<(), String> {
         log.has(json!({"keys": puts(&[shown]), "user": ""})).await?;
     }
     let long = |number: u8| Operation::RequestPut(put([vec![number], vec![1; 5000]].concat()));
-    kv.txn(txn(
-        true,
-        (0..100).map(long).collect(),
-        (0..100).map(long).collect(),
-    ))
-    .await
-    .map_err(text)?;
+    kv.txn(txn(true, (0..100).map(long).collect(), (0..100).map(long).collect())).await.map_err(text)?;
     let line = log.has(json!({"method": "Txn", "result": "OK"})).await?;
     let listed = line["keys"].as_array().map_or(0, Vec::len);
-    check(
-        listed > 0 && line["keys_left_out"] == 200 - listed,
-        "all keys listed or counted",
-        &line,
-    )?;
+    check(listed > 0 && line["keys_left_out"] == 200 - listed, "all keys listed or counted", &line)?;
     let content = std::fs::read_to_string(&log.0).map_err(text)?;
     let is_plain = |line: &str| !line.contains(|c: char| c.is_control() || c == '\u{2028}');
-    let is_bounded = content
-        .lines()
-        .all(|line| line.len() < 64 << 10 && is_plain(line));
-    check(
-        is_bounded && content.lines().count() == 5,
-        "five short lines",
-        content,
-    )
+    let is_bounded = content.lines().all(|line| line.len() < 64 << 10 && is_plain(line));
+    check(is_bounded && content.lines().count() == 5, "five short lines", content)
 }

@@ -87,14 +87,8 @@ impl Outcome {
             return Outcome::Failed(Code::Unknown, reason.to_owned());
         }
         // The error of a stream is an object. That of a unary call is a text, which is repeated as `message`.
-        let refusal = if response["error"].is_object() {
-            &response["error"]
-        } else {
-            &response
-        };
-        let code = [&refusal["code"], &refusal["grpc_code"]]
-            .into_iter()
-            .find_map(serde_json::Value::as_i64);
+        let refusal = if response["error"].is_object() { &response["error"] } else { &response };
+        let code = [&refusal["code"], &refusal["grpc_code"]].into_iter().find_map(serde_json::Value::as_i64);
         match (code, refusal["message"].as_str()) {
             (Some(code), Some(text)) => Outcome::Failed(Code::from_i32(code as i32), text.to_owned()),
             (None, _) if response.is_object() => Outcome::Succeeded,
@@ -173,12 +167,8 @@ impl AuthServer {
         all.extend(flags.iter().map(|&flag| flag.to_owned()));
         let mut server = Server::new(binary, &all, ports, MemberConfig::alone(ports))?;
         server.launch().await?;
-        let server = Self {
-            server,
-            dir: dir.to_owned(),
-            tokens: HashMap::new(),
-            tls_channels: HashMap::new(),
-        };
+        let server =
+            Self { server, dir: dir.to_owned(), tokens: HashMap::new(), tls_channels: HashMap::new() };
         server.create_users().await?;
         Ok(server)
     }
@@ -213,8 +203,7 @@ impl AuthServer {
         }
         for (user, role) in [("root", "root"), ("keyed", "keys"), ("named", "keys")] {
             let (user, role) = (user.into(), role.into());
-            self.set_up("Auth/UserGrantRole", AuthUserGrantRoleRequest { user, role })
-                .await?;
+            self.set_up("Auth/UserGrantRole", AuthUserGrantRoleRequest { user, role }).await?;
         }
         self.enable_auth().await
     }
@@ -226,10 +215,7 @@ impl AuthServer {
 
     async fn set_up(&self, call: &str, request: impl Message) -> Result<(), String> {
         let path = format!("etcdserverpb.{call}");
-        match self
-            .first_response(&self.plain(), &path, request.encode_to_vec(), &[])
-            .await?
-        {
+        match self.first_response(&self.plain(), &path, request.encode_to_vec(), &[]).await? {
             Ok(_) => Ok(()),
             Err(status) => Err(format!("{call}: {status}")),
         }
@@ -243,11 +229,7 @@ impl AuthServer {
             sleep(Duration::from_secs(TTL_SECS + 2)).await;
             let request = MemberListRequest::default().encode_to_vec();
             let (path, metadata) = ("etcdserverpb.Cluster/MemberList", [("token", token.as_str())]);
-            if self
-                .first_response(&self.plain(), path, request, &metadata)
-                .await?
-                .is_err()
-            {
+            if self.first_response(&self.plain(), path, request, &metadata).await?.is_err() {
                 return Ok(token);
             }
         }
@@ -258,16 +240,9 @@ impl AuthServer {
     pub async fn create_leases(&mut self) -> Result<(), String> {
         for (id, key) in [(7, "f"), (8, "k")] {
             let grant = LeaseGrantRequest { id, ttl: 1000 };
-            let put = PutRequest {
-                key: key.into(),
-                lease: id,
-                ..Default::default()
-            };
-            self.call_as("root", "etcdserverpb.Lease/LeaseGrant", grant.encode_to_vec())
-                .await?;
-            let outcome = self
-                .call_as("root", "etcdserverpb.KV/Put", put.encode_to_vec())
-                .await?;
+            let put = PutRequest { key: key.into(), lease: id, ..Default::default() };
+            self.call_as("root", "etcdserverpb.Lease/LeaseGrant", grant.encode_to_vec()).await?;
+            let outcome = self.call_as("root", "etcdserverpb.KV/Put", put.encode_to_vec()).await?;
             if outcome != Outcome::Succeeded {
                 return Err(format!("{key} can't be put: {outcome:?}"));
             }
@@ -340,12 +315,8 @@ impl AuthServer {
         let stream = self.client(certificate, tls::NO_ALPN)?.open(at).await;
         let stream = stream.map_err(|e| e.to_string())?;
         let response = http1::first_line(stream, at, path, headers, body.as_bytes());
-        let response = timeout(TIMEOUT, response)
-            .await
-            .map_err(|_| format!("{path}: there is no answer"))?;
-        Ok(Outcome::of_json(
-            &response.map_err(|e| format!("{path}: {e}"))?.body,
-        ))
+        let response = timeout(TIMEOUT, response).await.map_err(|_| format!("{path}: there is no answer"))?;
+        Ok(Outcome::of_json(&response.map_err(|e| format!("{path}: {e}"))?.body))
     }
 
     /// Makes a call with this metadata. With a certificate, it uses TLS.
@@ -417,13 +388,9 @@ impl AuthServer {
 
     /// Logs in as a user. Returns the encoded response, or the server's error.
     pub async fn try_to_log_in(&self, name: &str) -> Result<Result<Bytes, Status>, String> {
-        let request = AuthenticateRequest {
-            name: name.into(),
-            password: "pw".into(),
-        };
+        let request = AuthenticateRequest { name: name.into(), password: "pw".into() };
         let path = "etcdserverpb.Auth/Authenticate";
-        self.first_response(&self.plain(), path, request.encode_to_vec(), &[])
-            .await
+        self.first_response(&self.plain(), path, request.encode_to_vec(), &[]).await
     }
 
     /// Makes a unary or streaming call, and returns the first message of its response.
@@ -439,10 +406,8 @@ impl AuthServer {
         client.ready().await.map_err(|e| e.to_string())?;
         // The requests of a stream must not end before its response arrives.
         let requests = stream::iter([Bytes::from(request)]).chain(stream::pending());
-        let is_streamed = matches!(
-            path.path(),
-            "/etcdserverpb.Watch/Watch" | "/etcdserverpb.Lease/LeaseKeepAlive"
-        );
+        let is_streamed =
+            matches!(path.path(), "/etcdserverpb.Watch/Watch" | "/etcdserverpb.Lease/LeaseKeepAlive");
         let mut request = Request::new(requests.take(if is_streamed { usize::MAX } else { 1 }));
         for (key, value) in metadata {
             let value = value.parse().map_err(|_| format!("no metadata: {value}"))?;
@@ -453,9 +418,7 @@ impl AuthServer {
             let message = response.into_inner().message().await?;
             message.ok_or_else(|| Status::internal(CLOSED))
         };
-        timeout(TIMEOUT, first)
-            .await
-            .map_err(|_| "there is no answer".to_owned())
+        timeout(TIMEOUT, first).await.map_err(|_| "there is no answer".to_owned())
     }
 
     fn plain(&self) -> Channel {
@@ -485,10 +448,7 @@ impl AuthServer {
             ..Default::default()
         };
         let client = tls::Client::new(&settings, alpn).map_err(|e| e.to_string())?;
-        Ok(Connector {
-            client,
-            at: self.server.address(),
-        })
+        Ok(Connector { client, at: self.server.address() })
     }
 }
 

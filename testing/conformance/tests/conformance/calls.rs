@@ -26,17 +26,11 @@ use testkit::tools::Tools;
 pub fn trials() -> Vec<Trial> {
     vec![
         Trial::new("gzip_requests_get_gzip_responses", gzip),
-        Trial::new(
-            "message_limit_applies_to_the_decompressed_size",
-            decompressed_size,
-        ),
+        Trial::new("message_limit_applies_to_the_decompressed_size", decompressed_size),
         Trial::new("unknown_encodings_are_refused", unknown_encodings),
         Trial::new("deeply_nested_txn_has_too_many_operations", nested_txn),
         Trial::new("watch_stream_can_be_compressed", compressed_watch),
-        Trial::new(
-            "deadline_ends_a_call_and_removes_it_from_the_lock_queue",
-            deadline,
-        ),
+        Trial::new("deadline_ends_a_call_and_removes_it_from_the_lock_queue", deadline),
         Trial::new("deadline_ends_a_stream", stream_deadline),
         Trial::new("malformed_deadlines_are_refused", malformed_deadlines),
         Trial::new("range_stream_header_has_the_current_revision", range_stream),
@@ -59,25 +53,16 @@ pub fn compressed(message: &[u8]) -> Bytes {
 fn decompressed((flag, message): &(u8, Bytes)) -> Vec<u8> {
     assert_eq!(*flag, 1, "it is compressed");
     let mut decompressed = Vec::new();
-    GzDecoder::new(&message[..])
-        .read_to_end(&mut decompressed)
-        .expect("it is gzip");
+    GzDecoder::new(&message[..]).read_to_end(&mut decompressed).expect("it is gzip");
     decompressed
 }
 
 fn put(key: &str, value: &str) -> PutRequest {
-    PutRequest {
-        key: key.to_owned().into(),
-        value: value.to_owned().into(),
-        ..PutRequest::default()
-    }
+    PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..PutRequest::default() }
 }
 
 fn get(key: &str) -> RangeRequest {
-    RangeRequest {
-        key: key.to_owned().into(),
-        ..RangeRequest::default()
-    }
+    RangeRequest { key: key.to_owned().into(), ..RangeRequest::default() }
 }
 
 /// Starts our server and runs `work` on it.
@@ -107,10 +92,7 @@ fn gzip(tools: &Tools) -> Result<(), String> {
             assert_eq!(call(at, PUT, &[GZIP], put).await?.grpc_status().0, "0");
             let found = call(at, RANGE, &[GZIP], compressed(&get("a").encode_to_vec())).await?;
             assert_eq!(found.grpc_status().0, "0");
-            assert_eq!(
-                found.headers.get("grpc-encoding").map(|value| value.as_bytes()),
-                Some(&b"gzip"[..])
-            );
+            assert_eq!(found.headers.get("grpc-encoding").map(|value| value.as_bytes()), Some(&b"gzip"[..]));
             let found = RangeResponse::decode(&decompressed(&found.messages[0])[..])
                 .map_err(|error| error.to_string())?;
             assert_eq!(found.kvs[0].value, value);
@@ -119,17 +101,8 @@ fn gzip(tools: &Tools) -> Result<(), String> {
         let found = call(at, RANGE, &[GZIP], uncompressed(&get("a"))).await?;
         assert_eq!(found.grpc_status().0, "0");
         // A response is compressed only if the request was.
-        let found = call(
-            at,
-            RANGE,
-            &[("grpc-accept-encoding", "gzip")],
-            uncompressed(&get("a")),
-        )
-        .await?;
-        assert_eq!(
-            (found.messages[0].0, found.headers.get("grpc-encoding")),
-            (0, None)
-        );
+        let found = call(at, RANGE, &[("grpc-accept-encoding", "gzip")], uncompressed(&get("a"))).await?;
+        assert_eq!((found.messages[0].0, found.headers.get("grpc-encoding")), (0, None));
         Ok(())
     })
 }
@@ -146,21 +119,12 @@ fn decompressed_size(tools: &Tools) -> Result<(), String> {
             assert_eq!(refused.grpc_status(), ("8".into(), text.clone()));
         }
         // A message of the maximum size is decompressed, and then refused as invalid.
-        let refused = call(
-            server.address(),
-            PUT,
-            &[GZIP],
-            compressed(&vec![0; MESSAGE_BYTES_MAX]),
-        )
-        .await?;
+        let refused = call(server.address(), PUT, &[GZIP], compressed(&vec![0; MESSAGE_BYTES_MAX])).await?;
         assert_eq!(refused.grpc_status().0, "13");
         let damaged = call(server.address(), PUT, &[GZIP], framed(1, b"no gzip")).await?;
         let (code, text) = damaged.grpc_status();
         assert_eq!(code, "13");
-        assert!(
-            text.starts_with("grpc: failed to decompress the message: "),
-            "{text}"
-        );
+        assert!(text.starts_with("grpc: failed to decompress the message: "), "{text}");
         Ok(())
     })
 }
@@ -168,23 +132,14 @@ fn decompressed_size(tools: &Tools) -> Result<(), String> {
 fn unknown_encodings(tools: &Tools) -> Result<(), String> {
     with_server(tools, async |server| {
         for encoding in ["deflate", "br"] {
-            let refused = call(
-                server.address(),
-                RANGE,
-                &[("grpc-encoding", encoding)],
-                uncompressed(&get("a")),
-            )
-            .await?;
+            let refused =
+                call(server.address(), RANGE, &[("grpc-encoding", encoding)], uncompressed(&get("a")))
+                    .await?;
             let text = format!("grpc: Decompressor is not installed for grpc-encoding {encoding:?}");
             assert_eq!(refused.grpc_status(), ("12".into(), text));
         }
-        let response = call(
-            server.address(),
-            RANGE,
-            &[("grpc-encoding", "identity")],
-            uncompressed(&get("a")),
-        )
-        .await?;
+        let response =
+            call(server.address(), RANGE, &[("grpc-encoding", "identity")], uncompressed(&get("a"))).await?;
         assert_eq!(response.grpc_status().0, "0");
         Ok(())
     })
@@ -193,21 +148,15 @@ fn unknown_encodings(tools: &Tools) -> Result<(), String> {
 /// The decoder gives up at a depth of 50. With a subtype, the call takes tonic's path instead of the direct one.
 fn nested_txn(tools: &Tools) -> Result<(), String> {
     let nest = |inner, _| TxnRequest {
-        success: vec![RequestOp {
-            request: Some(request_op::Request::RequestTxn(inner)),
-        }],
+        success: vec![RequestOp { request: Some(request_op::Request::RequestTxn(inner)) }],
         ..TxnRequest::default()
     };
     let txn = uncompressed(&(0..60).fold(TxnRequest::default(), nest));
     with_server(tools, async |server| {
         for kind in ["application/grpc", "application/grpc+other"] {
-            let refused = call(
-                server.address(),
-                "/etcdserverpb.KV/Txn",
-                &[("content-type", kind)],
-                txn.clone(),
-            )
-            .await?;
+            let refused =
+                call(server.address(), "/etcdserverpb.KV/Txn", &[("content-type", kind)], txn.clone())
+                    .await?;
             let text = "etcdserver: too many operations in txn request";
             assert_eq!(refused.grpc_status(), ("3".into(), text.into()), "{kind}");
         }
@@ -216,14 +165,9 @@ fn nested_txn(tools: &Tools) -> Result<(), String> {
 }
 
 fn watch(key: &str) -> WatchRequest {
-    let create = WatchCreateRequest {
-        key: key.to_owned().into(),
-        start_revision: 1,
-        ..WatchCreateRequest::default()
-    };
-    WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(create)),
-    }
+    let create =
+        WatchCreateRequest { key: key.to_owned().into(), start_revision: 1, ..WatchCreateRequest::default() };
+    WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
 
 fn compressed_watch(tools: &Tools) -> Result<(), String> {
@@ -232,10 +176,8 @@ fn compressed_watch(tools: &Tools) -> Result<(), String> {
         call(at, PUT, &[], uncompressed(&put("a", "1"))).await?;
         let create = compressed(&watch("a").encode_to_vec());
         let stream = raw_grpc::call(at, WATCH, &[GZIP], &[create], true, 2).await?;
-        let responses = stream
-            .messages
-            .iter()
-            .map(|message| WatchResponse::decode(&decompressed(message)[..]));
+        let responses =
+            stream.messages.iter().map(|message| WatchResponse::decode(&decompressed(message)[..]));
         let responses: Result<Vec<_>, _> = responses.collect();
         let responses = responses.map_err(|error| error.to_string())?;
         assert!(responses[0].created);
@@ -256,17 +198,9 @@ fn deadline(tools: &Tools) -> Result<(), String> {
         let mut leases = LeaseClient::new(channel(at));
         for id in [7, 8, 9] {
             let grant = LeaseGrantRequest { ttl: 3600, id };
-            leases
-                .lease_grant(grant)
-                .await
-                .map_err(|error| error.to_string())?;
+            leases.lease_grant(grant).await.map_err(|error| error.to_string())?;
         }
-        let lock = |lease| {
-            uncompressed(&LockRequest {
-                name: "l".into(),
-                lease,
-            })
-        };
+        let lock = |lease| uncompressed(&LockRequest { name: "l".into(), lease });
         let path = "/v3lockpb.Lock/Lock";
         assert_eq!(call(at, path, &[], lock(7)).await?.grpc_status().0, "0");
         for timeout in ["300m", "0S"] {
@@ -279,10 +213,7 @@ fn deadline(tools: &Tools) -> Result<(), String> {
             call(at, path, &[], lock(9)),
             call(at, "/v3lockpb.Lock/Unlock", &[], uncompressed(&unlock))
         );
-        assert_eq!(
-            (locked?.grpc_status().0, unlocked?.grpc_status().0),
-            ("0".into(), "0".into())
-        );
+        assert_eq!((locked?.grpc_status().0, unlocked?.grpc_status().0), ("0".into(), "0".into()));
         Ok(())
     })
 }
@@ -310,24 +241,14 @@ fn malformed_deadlines(tools: &Tools) -> Result<(), String> {
         for (timeout, problem) in [
             ("S", "transport: timeout string is too short: \"S\""),
             ("1s", "transport: timeout unit is not recognized: \"1s\""),
-            (
-                "123456789S",
-                "transport: timeout string is too long: \"123456789S\"",
-            ),
+            ("123456789S", "transport: timeout string is too long: \"123456789S\""),
         ] {
             for path in [RANGE, WATCH] {
-                let refused = call(
-                    server.address(),
-                    path,
-                    &[("grpc-timeout", timeout)],
-                    uncompressed(&get("a")),
-                )
-                .await?;
+                let refused =
+                    call(server.address(), path, &[("grpc-timeout", timeout)], uncompressed(&get("a")))
+                        .await?;
                 let text = format!("malformed grpc-timeout: {problem}");
-                assert_eq!(
-                    (refused.status.as_u16(), refused.grpc_status()),
-                    (400, ("13".into(), text))
-                );
+                assert_eq!((refused.status.as_u16(), refused.grpc_status()), (400, ("13".into(), text)));
             }
         }
         Ok(())
@@ -341,11 +262,7 @@ fn range_stream(tools: &Tools) -> Result<(), String> {
             call(at, PUT, &[], uncompressed(&put("a", "1"))).await?;
         }
         for (revision, count_only) in [(0, false), (5, false), (5, true), (8, false)] {
-            let range = RangeRequest {
-                revision,
-                count_only,
-                ..get("a")
-            };
+            let range = RangeRequest { revision, count_only, ..get("a") };
             let response = call(at, "/etcdserverpb.KV/RangeStream", &[], uncompressed(&range)).await?;
             let last = response.messages.last().ok_or("no message")?;
             let last = RangeStreamResponse::decode(&last.1[..]).map_err(|error| error.to_string())?;
@@ -374,12 +291,8 @@ fn sorted_range_stream(tools: &Tools) -> Result<(), String> {
             (SortTarget::Mod, "bca"),
         ] {
             for keys_only in [false, true] {
-                let range = RangeRequest {
-                    range_end: "d".into(),
-                    sort_target: target.into(),
-                    keys_only,
-                    ..get("a")
-                };
+                let range =
+                    RangeRequest { range_end: "d".into(), sort_target: target.into(), keys_only, ..get("a") };
                 let response = call(at, "/etcdserverpb.KV/RangeStream", &[], uncompressed(&range)).await?;
                 let first = response.messages.first().ok_or("no message")?;
                 let first = RangeStreamResponse::decode(&first.1[..]).map_err(|error| error.to_string())?;
@@ -400,9 +313,7 @@ fn lease_ids(tools: &Tools) -> Result<(), String> {
         let mut leases = LeaseClient::new(channel(server.address()));
         let mut grant = async |id| {
             let granted = leases.lease_grant(LeaseGrantRequest { ttl: 3600, id }).await;
-            granted
-                .map(|lease| lease.into_inner().id)
-                .map_err(|error| error.to_string())
+            granted.map(|lease| lease.into_inner().id).map_err(|error| error.to_string())
         };
         let first = grant(0).await?;
         // Each request needs an ID as well, so there are some IDs between `first` and the first one of these.

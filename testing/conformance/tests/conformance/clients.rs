@@ -52,42 +52,23 @@ pub fn trials() -> Vec<Trial> {
 }
 
 fn put(key: String, value_bytes: usize) -> PutRequest {
-    PutRequest {
-        key: key.into(),
-        value: vec![b'v'; value_bytes].into(),
-        ..PutRequest::default()
-    }
+    PutRequest { key: key.into(), value: vec![b'v'; value_bytes].into(), ..PutRequest::default() }
 }
 
 fn txn(requests: impl Iterator<Item = Request>) -> TxnRequest {
     TxnRequest {
-        success: requests
-            .map(|request| RequestOp {
-                request: Some(request),
-            })
-            .collect(),
+        success: requests.map(|request| RequestOp { request: Some(request) }).collect(),
         ..TxnRequest::default()
     }
 }
 
 fn create(start_revision: i64) -> WatchRequest {
-    let create = WatchCreateRequest {
-        key: "k".into(),
-        start_revision,
-        ..WatchCreateRequest::default()
-    };
-    WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(create)),
-    }
+    let create = WatchCreateRequest { key: "k".into(), start_revision, ..WatchCreateRequest::default() };
+    WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
 
 async fn wait_for_line(server: &Server, text: &str) -> Outcome {
-    let logged = async || {
-        server
-            .has_logged(text)
-            .then_some(())
-            .ok_or_else(|| server.log_end())
-    };
+    let logged = async || server.has_logged(text).then_some(()).ok_or_else(|| server.log_end());
     Ok(eventually(text, logged).await?)
 }
 
@@ -98,15 +79,8 @@ async fn wait_for_limit(server: &Server, name: &str) -> Outcome {
 /// The exit status of `etcdctl` is ignored, and both its outputs are returned.
 async fn printed(tools: &Tools, endpoint: SocketAddr, words: &[&str]) -> Outcome<(String, String)> {
     let mut command = tokio::process::Command::new(&tools.etcdctl);
-    let output = command
-        .arg(format!("--endpoints={endpoint}"))
-        .args(words)
-        .output()
-        .await?;
-    Ok((
-        String::from_utf8(output.stdout)?,
-        String::from_utf8(output.stderr)?,
-    ))
+    let output = command.arg(format!("--endpoints={endpoint}")).args(words).output().await?;
+    Ok((String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?))
 }
 
 /// The IDs of the findings of `doctor`.
@@ -134,11 +108,7 @@ async fn gateway_watch_can_resume_after_every_header(tools: &Tools) -> Outcome {
         assert_eq!(number(&created["result"]["header"]["revision"]), Some(LAST));
         let response: Value = serde_json::from_str(&lines.next().await?.ok_or("the watch ends")?)?;
         let events = response["result"]["events"].as_array().ok_or("no events")?;
-        seen.extend(
-            events
-                .iter()
-                .filter_map(|event| number(&event["kv"]["mod_revision"])),
-        );
+        seen.extend(events.iter().filter_map(|event| number(&event["kv"]["mod_revision"])));
         next = number(&response["result"]["header"]["revision"]).ok_or("no header")? + 1;
         connections += 1;
     }
@@ -177,22 +147,9 @@ async fn closed_watchers_free_their_streams(tools: &Tools) -> Outcome {
         let cancel = WatchRequest {
             request_union: Some(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 0 })),
         };
-        let mut responses = watches
-            .watch(stream::iter([create(0), cancel]))
-            .await?
-            .into_inner();
-        assert!(
-            responses
-                .message()
-                .await?
-                .is_some_and(|response| response.created)
-        );
-        assert!(
-            responses
-                .message()
-                .await?
-                .is_some_and(|response| response.canceled)
-        );
+        let mut responses = watches.watch(stream::iter([create(0), cancel])).await?.into_inner();
+        assert!(responses.message().await?.is_some_and(|response| response.created));
+        assert!(responses.message().await?.is_some_and(|response| response.canceled));
         assert_eq!(responses.message().await?, None);
     }
     assert!(!server.has_logged("streams of a connection"));
@@ -216,12 +173,10 @@ async fn limit_of_watchers_is_logged(tools: &Tools) -> Outcome {
     let mut watches = WatchClient::new(channel(server.address()));
     // Crate `h2` closes a connection on which too many small responses are unread, so each response permits a request.
     static PERMITS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(100);
-    let requests = stream::repeat(create(0))
-        .take(WATCHERS_MAX + 1)
-        .then(|request| async {
-            PERMITS.acquire().await.expect("it stays open").forget();
-            request
-        });
+    let requests = stream::repeat(create(0)).take(WATCHERS_MAX + 1).then(|request| async {
+        PERMITS.acquire().await.expect("it stays open").forget();
+        request
+    });
     let mut responses = watches.watch(requests).await?.into_inner();
     for number in 0..=WATCHERS_MAX {
         PERMITS.add_permits(1);
@@ -264,12 +219,7 @@ async fn limit_of_logins_is_logged(tools: &Tools) -> Outcome {
     printed(tools, server.address(), &["auth", "enable"]).await?;
     // The limit allows more guesses on a slow machine.
     for guess in (0..50).take_while(|_| !server.has_logged(LINE)) {
-        printed(
-            tools,
-            server.address(),
-            &[&format!("--user=root:{guess}"), "get", "k"],
-        )
-        .await?;
+        printed(tools, server.address(), &[&format!("--user=root:{guess}"), "get", "k"]).await?;
     }
     wait_for_line(&server, LINE).await
 }
@@ -279,25 +229,13 @@ async fn watch_from_a_future_revision_is_reported(tools: &Tools) -> Outcome {
     let mut watches = WatchClient::new(channel(server.address()));
     let mut next = watches.watch(stream::iter([create(2)])).await?.into_inner();
     next.message().await?;
-    assert!(
-        !findings(tools, server.address())
-            .await?
-            .contains(&"future-watch".into())
-    );
+    assert!(!findings(tools, server.address()).await?.contains(&"future-watch".into()));
     assert!(!server.has_logged("a watcher starts at a future revision"));
 
     let mut future = watches.watch(stream::iter([create(5000)])).await?.into_inner();
     future.message().await?;
-    wait_for_line(
-        &server,
-        r#"a future revision","start-revision":5000,"current-revision":1"#,
-    )
-    .await?;
-    assert!(
-        findings(tools, server.address())
-            .await?
-            .contains(&"future-watch".into())
-    );
+    wait_for_line(&server, r#"a future revision","start-revision":5000,"current-revision":1"#).await?;
+    assert!(findings(tools, server.address()).await?.contains(&"future-watch".into()));
     Ok(())
 }
 
@@ -312,11 +250,7 @@ async fn leader_renews_a_lease_while_it_applies_a_long_entry(tools: &Tools) -> O
         kv.txn(txn(puts)).await?;
     }
     let mut leases = LeaseClient::new(channel(cluster.address(leader)));
-    let id = leases
-        .lease_grant(LeaseGrantRequest { ttl: 600, id: 0 })
-        .await?
-        .into_inner()
-        .id;
+    let id = leases.lease_grant(LeaseGrantRequest { ttl: 600, id: 0 }).await?.into_inner().id;
 
     // Each range reads and sorts all keys.
     let range = Request::RequestRange(RangeRequest {
@@ -335,11 +269,7 @@ async fn leader_renews_a_lease_while_it_applies_a_long_entry(tools: &Tools) -> O
         let committed = status().await?.raft_index;
         let renewal = stream::iter([LeaseKeepAliveRequest { id }]);
         let responses = leases.clone().lease_keep_alive(renewal).await;
-        let response = responses
-            .map_err(|status| status.to_string())?
-            .into_inner()
-            .next()
-            .await;
+        let response = responses.map_err(|status| status.to_string())?.into_inner().next().await;
         let is_renewed = matches!(response, Some(Ok(LeaseKeepAliveResponse { ttl: 600, .. })));
         let has_overtaken = is_renewed && status().await?.raft_applied_index < committed;
         has_overtaken.then_some(()).ok_or_else(|| format!("{response:?}"))
@@ -353,14 +283,8 @@ async fn member_without_a_leader_names_the_cause_and_logs_its_backlog(tools: &To
     let [left, mut other] = Server::start_pair(&tools.ours, |_| ()).await?;
     other.kill();
     let mut leases = LeaseClient::new(channel(left.address()));
-    let mut responses = leases
-        .lease_keep_alive(stream::iter([LeaseKeepAliveRequest { id: 1 }]))
-        .await?;
-    let error = responses
-        .get_mut()
-        .message()
-        .await
-        .expect_err("there is no quorum");
+    let mut responses = leases.lease_keep_alive(stream::iter([LeaseKeepAliveRequest { id: 1 }])).await?;
+    let error = responses.get_mut().message().await.expect_err("there is no quorum");
     assert_eq!(error.message(), "etcdserver: no leader");
 
     // Proposals that wait for a leader may have 64 MiB. The first put to end is one that is refused.

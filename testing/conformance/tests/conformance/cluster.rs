@@ -48,44 +48,23 @@ fn default_trials() -> Vec<Trial> {
         some_faults("our_cluster_survives_some_faults", Relays, 3),
         some_faults("our_cluster_survives_some_faults_in_namespaces", Namespaces, 3),
         some_faults("cluster_with_one_etcd_member_survives_some_faults", Relays, 2),
-        some_faults(
-            "cluster_with_two_etcd_members_survives_some_faults_in_namespaces",
-            Namespaces,
-            1,
-        ),
+        some_faults("cluster_with_two_etcd_members_survives_some_faults_in_namespaces", Namespaces, 1),
     ];
     for (name, ours) in [
         ("members_that_lose_their_disks_are_replaced", 3),
-        (
-            "members_that_lose_their_disks_beside_one_etcd_member_are_replaced",
-            2,
-        ),
-        (
-            "members_that_lose_their_disks_beside_two_etcd_members_are_replaced",
-            1,
-        ),
+        ("members_that_lose_their_disks_beside_one_etcd_member_are_replaced", 2),
+        ("members_that_lose_their_disks_beside_two_etcd_members_are_replaced", 1),
     ] {
-        let members = Members {
-            ours,
-            has_auth: false,
-        };
-        trials.push(run_with_faults(name, Relays, members, |_| {
-            Ok(vec![Fault::LostDisks])
-        }));
+        let members = Members { ours, has_auth: false };
+        trials.push(run_with_faults(name, Relays, members, |_| Ok(vec![Fault::LostDisks])));
     }
     for (name, snapshot_count) in [
         ("users_are_equal_on_all_members_with_a_snapshot_per_entry", 1),
-        (
-            "users_are_equal_on_all_members_with_a_snapshot_per_ten_entries",
-            10,
-        ),
+        ("users_are_equal_on_all_members_with_a_snapshot_per_ten_entries", 10),
     ] {
         trials.push(change_users_during_snapshots(name, snapshot_count));
     }
-    let ours = Members {
-        ours: 3,
-        has_auth: false,
-    };
+    let ours = Members { ours: 3, has_auth: false };
     trials.push(run_with_faults(
         "write_that_times_out_without_a_leader_is_applied_once",
         Relays,
@@ -99,28 +78,15 @@ fn default_trials() -> Vec<Trial> {
     trials.push(Trial::new("nospace_is_cleared_while_a_member_is_down", |tools| {
         trial::runtime()?.block_on(full_store::fill_and_empty_while_a_member_is_down(tools))
     }));
-    trials.push(Trial::new(
-        "uncompressed_copies_stop_no_writes_by_surprise",
-        |tools| trial::runtime()?.block_on(full_store::fill_with_compressible_data(tools)),
-    ));
+    trials.push(Trial::new("uncompressed_copies_stop_no_writes_by_surprise", |tools| {
+        trial::runtime()?.block_on(full_store::fill_with_compressible_data(tools))
+    }));
     trials.push(slow_down_disk("leader_with_slow_disk_hands_over", 3));
-    trials.push(slow_down_disk(
-        "leader_with_slow_disk_hands_over_to_etcd_member",
-        1,
-    ));
-    trials.push(return_after_compaction(
-        "returning_member_gets_only_missing_changes_despite_restart",
-        3,
-    ));
-    trials.push(return_after_compaction(
-        "returning_etcd_member_gets_a_database",
-        2,
-    ));
+    trials.push(slow_down_disk("leader_with_slow_disk_hands_over_to_etcd_member", 1));
+    trials.push(return_after_compaction("returning_member_gets_only_missing_changes_despite_restart", 3));
+    trials.push(return_after_compaction("returning_etcd_member_gets_a_database", 2));
     trials.push(join_beside_lagging_member("member_joins_beside_one_that_lags", 5));
-    trials.push(join_beside_lagging_member(
-        "member_joins_beside_etcd_member_that_lags",
-        3,
-    ));
+    trials.push(join_beside_lagging_member("member_joins_beside_etcd_member_that_lags", 3));
     for (name, is_etcd) in [
         ("follower_catches_up_from_a_restarted_leader", false),
         ("etcd_follower_catches_up_from_a_restarted_leader", true),
@@ -138,14 +104,12 @@ fn default_trials() -> Vec<Trial> {
         })
         .with_etcd(),
     );
-    trials.push(Trial::new(
-        "leader_reports_the_progress_of_a_new_member",
-        |tools| trial::runtime()?.block_on(missing_changes::send_to_new(tools)),
-    ));
-    trials.push(Trial::new(
-        "new_member_receives_and_stores_compressed_changes",
-        |tools| trial::runtime()?.block_on(missing_changes::send_compressed(tools)),
-    ));
+    trials.push(Trial::new("leader_reports_the_progress_of_a_new_member", |tools| {
+        trial::runtime()?.block_on(missing_changes::send_to_new(tools))
+    }));
+    trials.push(Trial::new("new_member_receives_and_stores_compressed_changes", |tools| {
+        trial::runtime()?.block_on(missing_changes::send_compressed(tools))
+    }));
     trials.extend(script::trials::of_directory("cluster"));
     trials
 }
@@ -176,28 +140,14 @@ fn all_trials() -> Vec<Trial> {
 
 /// A cluster with one fault of each kind.
 fn some_faults(name: &str, network: NetworkKind, ours: usize) -> Trial {
-    run_with_faults(
-        name,
-        network,
-        Members {
-            ours,
-            has_auth: false,
-        },
-        |_| Ok(SOME_FAULTS.to_vec()),
-    )
+    run_with_faults(name, network, Members { ours, has_auth: false }, |_| Ok(SOME_FAULTS.to_vec()))
 }
 
 /// A cluster with all faults, or with those that the environment selects.
 fn all_faults(name: &str, network: NetworkKind, ours: usize) -> Trial {
-    run_with_faults(
-        name,
-        network,
-        Members {
-            ours,
-            has_auth: false,
-        },
-        move |seed| selected_faults(network, seed),
-    )
+    run_with_faults(name, network, Members { ours, has_auth: false }, move |seed| {
+        selected_faults(network, seed)
+    })
 }
 
 /// Like [`all_faults`], with authentication enabled. Learners are left out, because clients can't log in to
@@ -292,11 +242,7 @@ fn return_after_compaction(name: &str, ours: usize) -> Trial {
 fn join_beside_lagging_member(name: &str, ours: usize) -> Trial {
     let work = move |tools: &Tools| {
         let binaries = std::array::from_fn(|number| {
-            if number < 5 - ours {
-                tools.reference.as_path()
-            } else {
-                tools.ours.as_path()
-            }
+            if number < 5 - ours { tools.reference.as_path() } else { tools.ours.as_path() }
         });
         trial::runtime()?.block_on(lagging_peers::join_beside_lagging_member(binaries))
     };

@@ -26,11 +26,7 @@ pub fn trials() -> Vec<Trial> {
             trial::runtime()?.block_on(compare_effects(tools))
         })
         .with_etcd(),
-        Trial::new(
-            "invalid_config_files_are_refused_except_known_ones",
-            compare_refusals,
-        )
-        .with_etcd(),
+        Trial::new("invalid_config_files_are_refused_except_known_ones", compare_refusals).with_etcd(),
     ]
 }
 
@@ -71,22 +67,13 @@ host-whitelist: 'a.example,127.0.0.1'
 
 /// Starts both servers with each file, and compares their behavior.
 pub async fn compare_effects(tools: &Tools) -> Result<(), String> {
-    let json = json(
-        MEMBER_SETTINGS,
-        "\"max-txn-ops\": 2, \"enable-grpc-gateway\": true, \"cors\": \"\"",
-    );
-    for file in [
-        [MEMBER_SETTINGS, YAML].concat(),
-        [MEMBER_SETTINGS, YAML_1_1].concat(),
-        json,
-    ] {
+    let json = json(MEMBER_SETTINGS, "\"max-txn-ops\": 2, \"enable-grpc-gateway\": true, \"cors\": \"\"");
+    for file in [[MEMBER_SETTINGS, YAML].concat(), [MEMBER_SETTINGS, YAML_1_1].concat(), json] {
         let ports = Ports::free();
         let reference = visible_effects(&tools.reference, &file, ports).await?;
         let ours = visible_effects(&tools.ours, &file, ports).await?;
         if reference != ours {
-            return Err(format!(
-                "of this file\n{file}\netcd makes\n{reference:#?}\nand ours\n{ours:#?}"
-            ));
+            return Err(format!("of this file\n{file}\netcd makes\n{reference:#?}\nand ours\n{ours:#?}"));
         }
     }
     Ok(())
@@ -95,9 +82,7 @@ pub async fn compare_effects(tools: &Tools) -> Result<(), String> {
 /// Converts `lines` to a JSON object, and adds the members `more`.
 fn json(lines: &str, more: &str) -> String {
     let members = lines.lines().filter_map(|line| line.split_once(": "));
-    let members: Vec<_> = members
-        .map(|(key, value)| format!("\t{key:?}: {value:?}"))
-        .collect();
+    let members: Vec<_> = members.map(|(key, value)| format!("\t{key:?}: {value:?}")).collect();
     format!("{{\n{},\n\t{more}\n}}\n", members.join(",\n"))
 }
 
@@ -110,30 +95,18 @@ async fn visible_effects(binary: &Path, file: &str, ports: Ports) -> Result<Vec<
     server.launch().await?;
     let member_list = ("/v3/cluster/member/list", "{}".to_owned());
     let operation = r#"{"requestRange":{"key":"YQ=="}}"#;
-    let txn = |count: usize| {
-        (
-            "/v3/kv/txn",
-            format!("{{\"success\":[{}]}}", vec![operation; count].join(",")),
-        )
-    };
+    let txn =
+        |count: usize| ("/v3/kv/txn", format!("{{\"success\":[{}]}}", vec![operation; count].join(",")));
     let put = |length: usize| {
-        (
-            "/v3/kv/put",
-            format!(r#"{{"key":"YQ==","value":"{}"}}"#, "YWFh".repeat(length / 3)),
-        )
+        ("/v3/kv/put", format!(r#"{{"key":"YQ==","value":"{}"}}"#, "YWFh".repeat(length / 3)))
     };
     let mut effects = Vec::new();
     for (path, body) in [member_list, txn(2), txn(3), txn(8), txn(9), put(600), put(1200)] {
-        effects.push(format!(
-            "{path}: {}",
-            comparable_response(&server, path, "", &body).await?
-        ));
+        effects.push(format!("{path}: {}", comparable_response(&server, path, "", &body).await?));
     }
-    for headers in [
-        "Origin: http://a.example:80\r\n",
-        "Origin: http://b.example:80\r\n",
-        "Host: b.example\r\n",
-    ] {
+    for headers in
+        ["Origin: http://a.example:80\r\n", "Origin: http://b.example:80\r\n", "Host: b.example\r\n"]
+    {
         effects.push(format!(
             "{headers:?}: {}",
             comparable_response(&server, "/v3/maintenance/status", headers, "").await?
@@ -145,10 +118,7 @@ async fn visible_effects(binary: &Path, file: &str, ports: Ports) -> Result<Vec<
     effects.push(format!("times of calls: {}", has("grpc_server_handling_seconds")));
     let log = fs::read_to_string(server.directory().join("own.log")).unwrap_or_default();
     effects.push(format!("talkative: {}", log.contains("\"level\":\"info\"")));
-    effects.push(format!(
-        "silent: {}",
-        !server.has_logged("\"msg\":\"ready to serve client requests\"")
-    ));
+    effects.push(format!("silent: {}", !server.has_logged("\"msg\":\"ready to serve client requests\"")));
     server.stop().await?;
     Ok(effects)
 }
@@ -167,11 +137,7 @@ async fn comparable_response(
     let response = response.map_err(|e| e.to_string())?;
     let allowed = response.header("access-control-allow-origin");
     Ok(match headers {
-        "" => format!(
-            "{} {}",
-            response.status,
-            String::from_utf8_lossy(&response.body).replace(", ", ",")
-        ),
+        "" => format!("{} {}", response.status, String::from_utf8_lossy(&response.body).replace(", ", ",")),
         headers if headers.starts_with("Origin") => format!("{allowed:?}"),
         _ => response.status,
     })
@@ -201,21 +167,14 @@ pub fn compare_refusals(tools: &Tools) -> Result<(), String> {
     let directory = tempfile::tempdir().map_err(|e| e.to_string())?;
     let path = directory.path().join("etcd.yml");
     for (file, refused) in REFUSED {
-        let ports = Ports {
-            peer: port,
-            ..Ports::free()
-        };
+        let ports = Ports { peer: port, ..Ports::free() };
         let text = with_addresses(&format!("{file}\n{MEMBER_SETTINGS}"), directory.path(), ports);
         fs::write(&path, text).map_err(|e| e.to_string())?;
         for (binary, refused) in [(&tools.reference, true), (&tools.ours, refused)] {
             let output = run(binary, &path)?;
             let log = String::from_utf8_lossy(&output.stderr);
             if output.status.code() != Some(1) || log.contains("failed to verify flags") != refused {
-                return Err(format!(
-                    "{file}: {} with {}:\n{log}",
-                    binary.display(),
-                    output.status
-                ));
+                return Err(format!("{file}: {} with {}:\n{log}", binary.display(), output.status));
             }
         }
     }

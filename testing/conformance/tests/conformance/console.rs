@@ -26,24 +26,15 @@ use tokio::net::TcpStream;
 pub fn trials() -> Vec<Trial> {
     vec![
         Trial::new("shows_the_next_leader", next_leader),
-        Trial::new(
-            "shows_certificates_and_disks_of_doctor",
-            findings::certificate_and_disk,
-        ),
-        Trial::new(
-            "shows_unreachable_addresses_of_doctor",
-            findings::unreachable_address,
-        ),
+        Trial::new("shows_certificates_and_disks_of_doctor", findings::certificate_and_disk),
+        Trial::new("shows_unreachable_addresses_of_doctor", findings::unreachable_address),
         Trial::new("shows_keys_as_text", keys_as_text),
         Trial::new("shows_details_only_to_root", details_of_root),
         Trial::new("shows_keys_that_the_role_permits", permitted_keys),
         Trial::new("changes_keys_only_with_its_flag", changed_keys),
         Trial::new("creates_keys_by_keyboard", new_key::created_by_keyboard),
         Trial::new("hides_details_from_unknown_hosts", unknown_hosts),
-        Trial::new(
-            "shows_live_changes_after_many_at_once",
-            stored_values::many_changes,
-        ),
+        Trial::new("shows_live_changes_after_many_at_once", stored_values::many_changes),
         Trial::new("shows_json_as_it_is_stored", stored_values::exact_json),
         Trial::new("saves_the_line_ends_that_are_stored", stored_values::line_ends),
         Trial::new("logout_clears_the_page", stored_values::logout),
@@ -56,25 +47,13 @@ pub fn trials() -> Vec<Trial> {
         Trial::new("etcdctl_has_only_the_permissions_of_its_user", local::permissions),
         Trial::new("etcdctl_refuses_other_callers", local::other_callers),
         Trial::new("etcdctl_shows_members_in_go", local::members_in_go).with_etcd(),
-        Trial::new(
-            "etcdctl_finds_and_links_keys_by_keyboard",
-            browsing::through_etcdctl,
-        ),
+        Trial::new("etcdctl_finds_and_links_keys_by_keyboard", browsing::through_etcdctl),
         Trial::new("finds_and_links_keys_by_keyboard", browsing::on_a_member),
-        Trial::new(
-            "history_shows_diffs_and_asks_before_an_undo",
-            history::diff_and_undo,
-        ),
+        Trial::new("history_shows_diffs_and_asks_before_an_undo", history::diff_and_undo),
         Trial::new("history_undo_needs_its_plan_and_permissions", history::guards),
-        Trial::new(
-            "history_reads_times_in_the_zone_that_it_shows",
-            history::time_zone,
-        ),
+        Trial::new("history_reads_times_in_the_zone_that_it_shows", history::time_zone),
         Trial::new("history_undoes_the_deletion_of_a_namespace", history::namespace),
-        Trial::new(
-            "history_has_times_and_reads_the_archive",
-            history::from_the_archive,
-        ),
+        Trial::new("history_has_times_and_reads_the_archive", history::from_the_archive),
         Trial::new("pictures", pictures::of_the_overview),
         Trial::new("pictures_of_history", pictures::of_the_history),
     ]
@@ -102,15 +81,11 @@ fn next_leader(tools: &Tools) -> Result<(), TrialError> {
         let (leader, follower) = (cluster.leader().await?, cluster.follower().await?);
         browser.open(&url(console(cluster.server(follower)))).await?;
         browser.wait_for(&has_role(&cluster, leader, "leader")).await?;
-        browser
-            .wait_for("document.getElementById('status').textContent === 'Healthy'")
-            .await?;
+        browser.wait_for("document.getElementById('status').textContent === 'Healthy'").await?;
         cluster.kill(leader);
         let next = cluster.leader().await?;
         browser.wait_for(&has_role(&cluster, next, "leader")).await?;
-        browser
-            .wait_for(&has_role(&cluster, leader, "unreachable"))
-            .await?;
+        browser.wait_for(&has_role(&cluster, leader, "unreachable")).await?;
         browser
             .wait_for("document.querySelector('#problems').textContent.includes('does not respond')")
             .await?;
@@ -130,9 +105,7 @@ fn keys_as_text(tools: &Tools) -> Result<(), TrialError> {
         browser.open(&url(console(&server))).await?;
         let shows_key = format!("document.getElementById('prefixes').textContent.includes({HTML:?})");
         browser.wait_for(&shows_key).await?;
-        let images = browser
-            .run("return document.querySelectorAll('main img').length")
-            .await?;
+        let images = browser.run("return document.querySelectorAll('main img').length").await?;
         let title = browser.run("return document.title").await?;
         if images != 0 || title == "owned" {
             return Err(format!("the key became HTML: {images} images, title {title}").into());
@@ -175,9 +148,7 @@ async fn click(browser: &Browser, selector: &str, text: &str) -> Result<(), Stri
 }
 
 async fn log_in(browser: &Browser, name: &str, password: &str) -> Result<(), String> {
-    browser
-        .wait_for("!document.getElementById('login').hidden")
-        .await?;
+    browser.wait_for("!document.getElementById('login').hidden").await?;
     let script = format!(
         "document.getElementById('login').click();
          document.getElementById('login-name').value = {name:?};
@@ -193,24 +164,14 @@ fn details_of_root(tools: &Tools) -> Result<(), TrialError> {
         let server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
         enable_auth(tools, &server).await?;
         browser.open(&url(console(&server))).await?;
-        browser
-            .wait_for(&shows("Log in as a user with the role root"))
-            .await?;
+        browser.wait_for(&shows("Log in as a user with the role root")).await?;
         log_in(&browser, "ann", "wrong").await?;
-        browser
-            .wait_for(&shows("The name or the password is wrong"))
-            .await?;
-        browser
-            .run("document.getElementById('login-cancel').click()")
-            .await?;
+        browser.wait_for(&shows("The name or the password is wrong")).await?;
+        browser.run("document.getElementById('login-cancel').click()").await?;
         log_in(&browser, "ann", "annpw").await?;
-        browser
-            .wait_for(&shows("Only users with the role root see this"))
-            .await?;
+        browser.wait_for(&shows("Only users with the role root see this")).await?;
         browser.run("document.getElementById('login').click()").await?;
-        browser
-            .wait_for(&shows("Log in as a user with the role root"))
-            .await?;
+        browser.wait_for(&shows("Log in as a user with the role root")).await?;
         log_in(&browser, "root", "rootpw").await?;
         browser.wait_for(&shows("/app/config/")).await?;
         Ok(())
@@ -245,10 +206,7 @@ fn changed_keys(tools: &Tools) -> Result<(), TrialError> {
     trial::runtime()?.block_on(async {
         let browser = Browser::start().await?;
         for allowed in [false, true] {
-            let flags = [
-                "--bcrypt-cost=4".to_owned(),
-                format!("--console-writes={allowed}"),
-            ];
+            let flags = ["--bcrypt-cost=4".to_owned(), format!("--console-writes={allowed}")];
             let server = Server::start(&tools.ours, &flags).await?;
             enable_auth(tools, &server).await?;
             browser.open("about:blank").await?;
@@ -259,29 +217,20 @@ fn changed_keys(tools: &Tools) -> Result<(), TrialError> {
             }
             browser.wait_for(&shows("permitted-value")).await?;
             if !allowed {
-                let buttons = browser
-                    .run("return document.querySelectorAll('.detail .buttons').length")
-                    .await?;
-                browser
-                    .wait_for("document.querySelector('.above > button').hidden")
-                    .await?;
+                let buttons =
+                    browser.run("return document.querySelectorAll('.detail .buttons').length").await?;
+                browser.wait_for("document.querySelector('.above > button').hidden").await?;
                 if buttons != 0 {
                     return Err("the page offers to change a key".to_owned().into());
                 }
                 continue;
             }
             click(&browser, ".detail button", "Edit").await?;
-            browser
-                .run("document.querySelector('textarea').value = 'edited-value'")
-                .await?;
+            browser.run("document.querySelector('textarea').value = 'edited-value'").await?;
             click(&browser, ".detail button", "Save").await?;
-            browser
-                .wait_for(&shows("Write the new value of /app/config/1?"))
-                .await?;
+            browser.wait_for(&shows("Write the new value of /app/config/1?")).await?;
             click(&browser, "#confirm-dialog button", "Change it").await?;
-            browser
-                .wait_for("document.querySelector('.detail pre')?.textContent === 'edited-value'")
-                .await?;
+            browser.wait_for("document.querySelector('.detail pre')?.textContent === 'edited-value'").await?;
             let get = ["--user=root:rootpw", "get", "/app/config/1", "--print-value-only"];
             let value = etcdctl(tools, server.address(), &get).await?;
             if value != "edited-value\n" {
@@ -294,9 +243,7 @@ fn changed_keys(tools: &Tools) -> Result<(), TrialError> {
 
 /// Requests a path as a browser would that has this host name in its address bar.
 async fn get(address: SocketAddr, host: &str, path: &str) -> Result<(String, Value), String> {
-    let stream = TcpStream::connect(address)
-        .await
-        .map_err(|error| error.to_string())?;
+    let stream = TcpStream::connect(address).await.map_err(|error| error.to_string())?;
     let headers = format!("Host: {host}\r\n");
     let response = http::exchange(stream, address, "GET", path, &headers, "").await;
     let response = response.map_err(|error| error.to_string())?;
@@ -318,10 +265,7 @@ fn unknown_hosts(tools: &Tools) -> Result<(), TrialError> {
         };
         for path in ["/console/state", "/keelson/insight"] {
             eventually("the prefix is counted", async || {
-                has_prefix("127.0.0.1", path)
-                    .await?
-                    .then_some(())
-                    .ok_or("not yet".into())
+                has_prefix("127.0.0.1", path).await?.then_some(()).ok_or("not yet".into())
             })
             .await?;
             if has_prefix("evil.example", path).await? {

@@ -28,42 +28,17 @@ use crate::replacement::doctor_on_thread;
 
 pub fn trials() -> Vec<Trial> {
     vec![
-        corrupt_member(
-            "alarm_names_our_member_after_a_txn_on_corrupt_data",
-            Check::Rolling,
-            3,
-        ),
-        corrupt_member(
-            "rolling_hash_only_reports_without_a_periodic_check",
-            Check::None,
-            3,
-        ),
+        corrupt_member("alarm_names_our_member_after_a_txn_on_corrupt_data", Check::Rolling, 3),
+        corrupt_member("rolling_hash_only_reports_without_a_periodic_check", Check::None, 3),
         corrupt_member("doctor_finds_an_etcd_member_with_another_hash", Check::None, 2),
-        corrupt_member(
-            "alarm_names_our_member_after_a_periodic_check",
-            Check::Periodic,
-            3,
-        ),
-        corrupt_member(
-            "alarm_names_an_etcd_member_after_a_periodic_check",
-            Check::Periodic,
-            2,
-        ),
+        corrupt_member("alarm_names_our_member_after_a_periodic_check", Check::Periodic, 3),
+        corrupt_member("alarm_names_an_etcd_member_after_a_periodic_check", Check::Periodic, 2),
         corrupt_member("alarm_names_our_member_after_a_compaction", Check::Compactions, 3),
-        corrupt_member(
-            "alarm_names_an_etcd_member_after_a_compaction",
-            Check::Compactions,
-            2,
-        ),
-        corrupt_member(
-            "initial_check_refuses_to_start_with_corrupt_data",
-            Check::Initial,
-            3,
-        ),
-        Trial::new(
-            "comparison_reports_differing_contents_until_endpoint_refetch",
-            |tools: &Tools| trial::runtime()?.block_on(check_comparison(tools)),
-        ),
+        corrupt_member("alarm_names_an_etcd_member_after_a_compaction", Check::Compactions, 2),
+        corrupt_member("initial_check_refuses_to_start_with_corrupt_data", Check::Initial, 3),
+        Trial::new("comparison_reports_differing_contents_until_endpoint_refetch", |tools: &Tools| {
+            trial::runtime()?.block_on(check_comparison(tools))
+        }),
     ]
 }
 
@@ -189,10 +164,7 @@ async fn check_comparison(tools: &Tools) -> Result<(), String> {
     for _ in 0..2 {
         wait_for_health(cluster.server(corrupt), &["\"true\"", "CONTENTS DIFFER"]).await?;
         let metrics = get(cluster.server(corrupt), "/metrics").await?;
-        expect(
-            metrics.contains("\nkeelson_contents_differ 1\n"),
-            "the metric is not set",
-        )?;
+        expect(metrics.contains("\nkeelson_contents_differ 1\n"), "the metric is not set")?;
         cluster.stop(corrupt).await?;
         cluster.launch(corrupt).await?;
     }
@@ -200,17 +172,9 @@ async fn check_comparison(tools: &Tools) -> Result<(), String> {
     expect(report.contains("contents-differ"), &report)?;
     let ours = tools.with_our_tools();
     let read = async |cluster: &Cluster| etcdctl(&ours, cluster.address(corrupt), &["get", KEY]).await;
-    expect(
-        read(&cluster).await?.contains(CORRUPT_VALUE),
-        "the member was overruled",
-    )?;
+    expect(read(&cluster).await?.contains(CORRUPT_VALUE), "the member was overruled")?;
     eventually("the order is accepted", async || {
-        etcdctl(
-            &ours,
-            cluster.address(corrupt),
-            &["endpoint", "refetch", "--from=m2"],
-        )
-        .await
+        etcdctl(&ours, cluster.address(corrupt), &["endpoint", "refetch", "--from=m2"]).await
     })
     .await?;
     let is_aside = |it: &fs::DirEntry| it.file_name().to_string_lossy().starts_with("kv.set-aside.");
@@ -221,10 +185,7 @@ async fn check_comparison(tools: &Tools) -> Result<(), String> {
     )?;
     eventually("the member has fetched the state", async || {
         put(&cluster, "meanwhile", "").await?;
-        if cluster
-            .server(corrupt)
-            .has_logged("replaced the store by the state of another member")
-        {
+        if cluster.server(corrupt).has_logged("replaced the store by the state of another member") {
             Ok(())
         } else {
             Err(cluster.server(corrupt).log_end())
@@ -232,46 +193,26 @@ async fn check_comparison(tools: &Tools) -> Result<(), String> {
     })
     .await?;
     expect(
-        (0..3).any(|it| {
-            cluster
-                .server(it)
-                .has_logged("sent data of the store to a member")
-        }),
+        (0..3).any(|it| cluster.server(it).has_logged("sent data of the store to a member")),
         "no member has logged that it gave out its state",
     )?;
     cluster.ready(corrupt).await?;
     cluster.wait_for_equal_hashes().await?;
-    expect(
-        read(&cluster).await?.contains(CORRECT_VALUE),
-        "the value is still wrong",
-    )?;
+    expect(read(&cluster).await?.contains(CORRECT_VALUE), "the value is still wrong")?;
     let health = get(cluster.server(corrupt), "/health").await?;
     expect(!health.contains("CONTENTS DIFFER"), &health)?;
     let alarms = request_alarm(&cluster, AlarmAction::Get, 0).await?;
-    let accused: Vec<usize> = (0..3)
-        .filter(|it| cluster.server(*it).has_logged(DIFFERS))
-        .collect();
+    let accused: Vec<usize> = (0..3).filter(|it| cluster.server(*it).has_logged(DIFFERS)).collect();
     let entries = fs::read_dir(data.join("member")).map_err(|error| error.to_string())?;
     let aside = entries.flatten().filter(is_aside);
-    match (
-        &alarms[..],
-        &accused[..],
-        aside.count(),
-        cluster.id(corrupt) == id,
-    ) {
+    match (&alarms[..], &accused[..], aside.count(), cluster.id(corrupt) == id) {
         ([], [2], 1, true) => Ok(()),
-        found => Err(format!(
-            "alarms, differing members, stores moved aside, same ID: {found:?}"
-        )),
+        found => Err(format!("alarms, differing members, stores moved aside, same ID: {found:?}")),
     }
 }
 
 fn check_refusal(error: &str) -> Result<(), String> {
-    if error.contains("found data inconsistency with peers") {
-        Ok(())
-    } else {
-        Err(error.to_owned())
-    }
+    if error.contains("found data inconsistency with peers") { Ok(()) } else { Err(error.to_owned()) }
 }
 
 fn replace_value(db: &Path) -> Result<(), String> {
@@ -293,11 +234,8 @@ fn replace_value(db: &Path) -> Result<(), String> {
 }
 
 async fn put(cluster: &Cluster, key: &str, value: &str) -> Result<(), String> {
-    let request = PutRequest {
-        key: key.to_owned().into(),
-        value: value.to_owned().into(),
-        ..PutRequest::default()
-    };
+    let request =
+        PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..PutRequest::default() };
     without_response(KvClient::new(channel(cluster.address(0))).put(request).await)
 }
 
@@ -311,10 +249,7 @@ async fn compare_and_put(cluster: &Cluster) -> Result<(), String> {
         ..Compare::default()
     };
     let write = |key: &'static str| RequestOp {
-        request: Some(Request::RequestPut(PutRequest {
-            key: key.into(),
-            ..PutRequest::default()
-        })),
+        request: Some(Request::RequestPut(PutRequest { key: key.into(), ..PutRequest::default() })),
     };
     let request = TxnRequest {
         compare: vec![is_correct],
@@ -326,10 +261,7 @@ async fn compare_and_put(cluster: &Cluster) -> Result<(), String> {
 
 async fn compact(cluster: &Cluster) -> Result<(), String> {
     put(cluster, "later", "").await?;
-    let request = CompactionRequest {
-        revision: 3,
-        physical: true,
-    };
+    let request = CompactionRequest { revision: 3, physical: true };
     without_response(KvClient::new(channel(cluster.address(0))).compact(request).await)
 }
 
@@ -338,14 +270,8 @@ fn without_response<T>(response: Result<Response<T>, tonic::Status>) -> Result<(
 }
 
 async fn wait_for_alarm(cluster: &Cluster, corrupt: usize, is_etcd: bool) -> Result<(), String> {
-    let alarm = AlarmMember {
-        member_id: cluster.id(corrupt),
-        alarm: AlarmType::Corrupt.into(),
-    };
-    let unnamed = AlarmMember {
-        member_id: 0,
-        ..alarm
-    };
+    let alarm = AlarmMember { member_id: cluster.id(corrupt), alarm: AlarmType::Corrupt.into() };
+    let unnamed = AlarmMember { member_id: 0, ..alarm };
     eventually("the member that has it wrong is named", async || {
         let alarms = request_alarm(cluster, AlarmAction::Get, 0).await?;
         if alarms == [alarm] {
@@ -367,11 +293,7 @@ async fn request_alarm(
     action: AlarmAction,
     member_id: u64,
 ) -> Result<Vec<AlarmMember>, String> {
-    let request = AlarmRequest {
-        action: action.into(),
-        member_id,
-        alarm: AlarmType::Corrupt.into(),
-    };
+    let request = AlarmRequest { action: action.into(), member_id, alarm: AlarmType::Corrupt.into() };
     let mut client = MaintenanceClient::new(channel(cluster.address(0)));
     let response = client.alarm(request).await.map_err(|status| status.to_string())?;
     Ok(response.into_inner().alarms)

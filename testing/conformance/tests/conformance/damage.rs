@@ -30,45 +30,37 @@ const VICTIMS: [&str; 2] = ["victim/0", "victim/1"];
 
 pub fn trials() -> Vec<Trial> {
     vec![
-        Trial::new(
-            "damaged_files_of_each_kind_are_repaired_under_load",
-            |tools: &Tools| trial::runtime()?.block_on(damage_each_kind_of_file(tools)),
-        ),
-        Trial::new(
-            "damaged_record_is_repaired_from_a_member_beside_etcd",
-            |tools: &Tools| trial::runtime()?.block_on(damage_beside_etcd(tools)),
-        )
+        Trial::new("damaged_files_of_each_kind_are_repaired_under_load", |tools: &Tools| {
+            trial::runtime()?.block_on(damage_each_kind_of_file(tools))
+        }),
+        Trial::new("damaged_record_is_repaired_from_a_member_beside_etcd", |tools: &Tools| {
+            trial::runtime()?.block_on(damage_beside_etcd(tools))
+        })
         .with_etcd(),
         Trial::new("damaged_single_member_names_its_lost_keys", |tools: &Tools| {
             trial::runtime()?.block_on(damage_a_single_member(tools))
         }),
-        Trial::new(
-            "damaged_leader_hands_over_if_no_member_has_the_record",
-            |tools: &Tools| trial::runtime()?.block_on(damage_all_copies(tools)),
-        ),
-        Trial::new(
-            "damaged_leader_lets_a_lagging_member_catch_up",
-            |tools: &Tools| trial::runtime()?.block_on(damage_what_a_member_lacks(tools)),
-        ),
+        Trial::new("damaged_leader_hands_over_if_no_member_has_the_record", |tools: &Tools| {
+            trial::runtime()?.block_on(damage_all_copies(tools))
+        }),
+        Trial::new("damaged_leader_lets_a_lagging_member_catch_up", |tools: &Tools| {
+            trial::runtime()?.block_on(damage_what_a_member_lacks(tools))
+        }),
         Trial::new("damaged_store_needs_a_donor_with_a_quorum", |tools: &Tools| {
             trial::runtime()?.block_on(replace_a_store_without_a_quorum(tools))
         }),
-        Trial::new(
-            "damaged_store_is_rebuilt_from_the_log_without_a_donor",
-            |tools: &Tools| trial::runtime()?.block_on(rebuild_a_store(tools)),
-        ),
-        Trial::new(
-            "no_entry_is_applied_after_one_that_needs_a_damaged_value",
-            |tools: &Tools| trial::runtime()?.block_on(write_behind_a_failing_entry(tools)),
-        ),
-        Trial::new(
-            "damaged_log_without_its_end_names_member_replace_before_recover",
-            |tools: &Tools| trial::runtime()?.block_on(cut_the_log(tools)),
-        ),
-        Trial::new(
-            "damaged_log_is_refused_and_names_member_replace",
-            |tools: &Tools| trial::runtime()?.block_on(damage_the_log(tools)),
-        ),
+        Trial::new("damaged_store_is_rebuilt_from_the_log_without_a_donor", |tools: &Tools| {
+            trial::runtime()?.block_on(rebuild_a_store(tools))
+        }),
+        Trial::new("no_entry_is_applied_after_one_that_needs_a_damaged_value", |tools: &Tools| {
+            trial::runtime()?.block_on(write_behind_a_failing_entry(tools))
+        }),
+        Trial::new("damaged_log_without_its_end_names_member_replace_before_recover", |tools: &Tools| {
+            trial::runtime()?.block_on(cut_the_log(tools))
+        }),
+        Trial::new("damaged_log_is_refused_and_names_member_replace", |tools: &Tools| {
+            trial::runtime()?.block_on(damage_the_log(tools))
+        }),
     ]
 }
 
@@ -78,10 +70,7 @@ async fn damage_the_log(tools: &Tools) -> Result<(), String> {
     let mut members = Members::grow(tools, &tools.ours, &flags).await?;
     let first = &mut members.0[0];
     first.stop().await?;
-    flip_bit(
-        &files_ending(&first.data_dir().join("member/wal"), ".wal")?[0],
-        40,
-    )?;
+    flip_bit(&files_ending(&first.data_dir().join("member/wal"), ".wal")?[0], 40)?;
     let before = content(&first.data_dir())?;
     first.spawn()?;
     let is_refused = !first.wait_for_exit().await?.success() && first.has_logged("etcdctl member replace");
@@ -91,10 +80,8 @@ async fn damage_the_log(tools: &Tools) -> Result<(), String> {
 
 async fn cut_the_log(tools: &Tools) -> Result<(), String> {
     let mut cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path(); 3], &[]).await?;
-    let (wal, older) = (
-        cluster.server(0).data_dir().join("member/wal"),
-        cluster.server(0).directory().join("older"),
-    );
+    let (wal, older) =
+        (cluster.server(0).data_dir().join("member/wal"), cluster.server(0).directory().join("older"));
     cluster.stop(0).await?;
     copy(&wal, &older)?;
     cluster.launch(0).await?;
@@ -142,10 +129,7 @@ async fn rebuild_a_store(tools: &Tools) -> Result<(), String> {
     let report = run(&etcdutl, &["recover", &server.data_dir().to_string_lossy()])?;
     expect(report.contains("every acknowledged write"), &report)?;
     server.launch().await?;
-    expect(
-        server.has_logged("rebuilt the store from the raft log"),
-        &server.log_end(),
-    )?;
+    expect(server.has_logged("rebuilt the store from the raft log"), &server.log_end())?;
     let (_, value) = put(&server, VICTIMS[0], Bytes::new()).await?;
     expect(value == value_of(VICTIMS[0]), "the value is lost")
 }
@@ -159,9 +143,7 @@ async fn replace_a_store_without_a_quorum(tools: &Tools) -> Result<(), String> {
     flip_bit(&cluster.server(1).data_dir().join("member/kv/MANIFEST"), 10)?;
     cluster.spawn(1).await?;
     cluster.server_mut(1).wait_for_exit().await?;
-    let is_refused = cluster
-        .server(1)
-        .has_logged("no member with a quorum has provided its state");
+    let is_refused = cluster.server(1).has_logged("no member with a quorum has provided its state");
     expect(is_refused, &cluster.server(1).log_end())?;
     cluster.kill(1);
     cluster.launch(2).await?;
@@ -185,28 +167,16 @@ async fn damage_each_kind_of_file(tools: &Tools) -> Result<(), String> {
         wait_until_intact(cluster.server(number)).await?;
 
         let data = cluster.server(number).data_dir().join("member");
-        for (dir, ending) in [
-            ("kv", ".seg"),
-            ("kv", ".ckpt"),
-            ("kv", "MANIFEST"),
-            ("snap", ".snap"),
-        ] {
+        for (dir, ending) in [("kv", ".seg"), ("kv", ".ckpt"), ("kv", "MANIFEST"), ("snap", ".snap")] {
             let id = cluster.id(number);
             cluster.stop(number).await?;
             let files = files_ending(&data.join(dir), ending)?;
-            let file = if dir == "snap" {
-                files.last()
-            } else {
-                files.first()
-            };
+            let file = if dir == "snap" { files.last() } else { files.first() };
             flip_bit(file.ok_or(format!("there is no {ending}"))?, 40)?;
             load.wait_for_writes(10).await?;
             cluster.launch(number).await?;
             cluster.wait_for_equal_hashes_under_load().await?;
-            expect(
-                cluster.id(number) == id,
-                &format!("the ID has changed after damage in {ending}"),
-            )?;
+            expect(cluster.id(number) == id, &format!("the ID has changed after damage in {ending}"))?;
         }
         let aside = files_ending(&data, "")?.into_iter();
         let stores = aside.filter(|path| path.to_string_lossy().contains("kv.set-aside."));
@@ -228,10 +198,7 @@ async fn damage_beside_etcd(tools: &Tools) -> Result<(), String> {
     let read = etcdctl(tools, cluster.address(damaged), &["get", VICTIMS[0]]).await;
     expect(read.is_err(), "the damaged value is served")?;
     eventually("the log names the key and the cure", async || {
-        expect(
-            cluster.server(damaged).has_logged("these keys cannot be read"),
-            "not yet",
-        )
+        expect(cluster.server(damaged).has_logged("these keys cannot be read"), "not yet")
     })
     .await?;
     cluster.launch(donor).await?;
@@ -280,11 +247,8 @@ async fn damage_all_copies(tools: &Tools) -> Result<(), String> {
     // The other member finds its damage when it is asked for the record.
     wait_for_health(cluster.server(1), &["DAMAGED STORE"]).await?;
     eventually("the leader hands over", async || {
-        let has_logged = |number| {
-            cluster
-                .server(number)
-                .has_logged("is damaged; transferring the leadership")
-        };
+        let has_logged =
+            |number| cluster.server(number).has_logged("is damaged; transferring the leadership");
         expect((0..2).any(has_logged) && term().await? > term_before, "not yet")
     })
     .await?;
@@ -292,10 +256,7 @@ async fn damage_all_copies(tools: &Tools) -> Result<(), String> {
         let ports = cluster.server(0).ports;
         let response = http::request(ports.at(ports.peer), "GET", path, "").await;
         let body = response.map_err(|error| error.to_string())?.body;
-        expect(
-            body.starts_with(b"the sender is not a member"),
-            "a stranger is served",
-        )?;
+        expect(body.starts_with(b"the sender is not a member"), "a stranger is served")?;
     }
     Ok(())
 }
@@ -305,10 +266,7 @@ async fn damage_a_single_member(tools: &Tools) -> Result<(), String> {
     let run = async |words: &[&str]| etcdctl(tools, server.address(), words).await;
     put_victims(&server).await?;
     damage_victim(&server, VICTIMS[0]).await?;
-    expect(
-        run(&["get", VICTIMS[0]]).await.is_err(),
-        "the damaged value is served",
-    )?;
+    expect(run(&["get", VICTIMS[0]]).await.is_err(), "the damaged value is served")?;
     let status = first_event(&server, VICTIMS[0], 2).await.err();
     expect(
         status
@@ -323,20 +281,14 @@ async fn damage_a_single_member(tools: &Tools) -> Result<(), String> {
         "our client does not give up with the reason",
     )?;
     let later = first_event(&server, VICTIMS[1], 3).await;
-    expect(
-        later.is_ok_and(|value| value == value_of(VICTIMS[1])),
-        "a later change cannot be watched",
-    )?;
+    expect(later.is_ok_and(|value| value == value_of(VICTIMS[1])), "a later change cannot be watched")?;
     run(&["get", VICTIMS[1], "-w", "json"]).await?;
     wait_for_health(&server, &["\"true\"", "DAMAGED STORE"]).await?;
     let report = crate::replacement::doctor(tools, &[&server])?;
     expect(report.contains("damaged-store"), &report)?;
     eventually("the metric and the log show the damage", async || {
         let metrics = get(&server, "/metrics").await?;
-        expect(
-            metrics.contains("\nkeelson_store_damaged 1\n"),
-            "there is no such series",
-        )?;
+        expect(metrics.contains("\nkeelson_store_damaged 1\n"), "there is no such series")?;
         let names_key = |line: &String| line.contains(VICTIMS[0]) && line.contains("(current, revision 2)");
         expect(server.log_lines().iter().any(names_key), "the key is not logged")
     })
@@ -392,30 +344,16 @@ async fn put_until_acknowledged(server: &Server, key: &'static str, value: Bytes
 
 /// Returns the revision and the previous value.
 async fn put(server: &Server, key: &'static str, value: Bytes) -> Result<(i64, Bytes), String> {
-    let request = PutRequest {
-        key: key.into(),
-        value,
-        prev_kv: true,
-        ..PutRequest::default()
-    };
+    let request = PutRequest { key: key.into(), value, prev_kv: true, ..PutRequest::default() };
     let response = KvClient::new(channel(server.address())).put(request).await;
     let response = response.map_err(|status| status.to_string())?.into_inner();
-    Ok((
-        response.header.unwrap_or_default().revision,
-        response.prev_kv.unwrap_or_default().value,
-    ))
+    Ok((response.header.unwrap_or_default().revision, response.prev_kv.unwrap_or_default().value))
 }
 
 /// The value in the first event of a watch.
 async fn first_event(server: &Server, key: &'static str, start_revision: i64) -> Result<Bytes, Status> {
-    let create = WatchCreateRequest {
-        key: key.into(),
-        start_revision,
-        ..WatchCreateRequest::default()
-    };
-    let request = WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(create)),
-    };
+    let create = WatchCreateRequest { key: key.into(), start_revision, ..WatchCreateRequest::default() };
+    let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let requests = stream::iter([request]).chain(stream::pending());
     let responses = WatchClient::new(channel(server.address())).watch(requests).await;
     let mut responses = responses?.into_inner();
@@ -436,10 +374,7 @@ async fn damage_victim(server: &Server, key: &str) -> Result<(), String> {
 async fn locate_victim(server: &Server, key: &str) -> Result<(PathBuf, u64), String> {
     let find = |key: &str| {
         let start = value_of(key).slice(..32);
-        for path in files_ending(&server.data_dir().join("member/kv"), ".seg")?
-            .into_iter()
-            .rev()
-        {
+        for path in files_ending(&server.data_dir().join("member/kv"), ".seg")?.into_iter().rev() {
             let bytes = fs::read(&path).map_err(|error| error.to_string())?;
             if let Some(at) = bytes.windows(start.len()).rposition(|it| it == start) {
                 return Ok((path, at as u64));

@@ -89,10 +89,8 @@ async fn directory_stays_unconverted_beside_etcd_3_4(tools: &Tools) -> Result<()
 /// Responds to every request with the versions of etcd 3.4, until the listener fails.
 async fn serve_as_etcd_3_4(listener: TcpListener) -> std::io::Error {
     const BODY: &str = r#"{"etcdserver":"3.4.23","etcdcluster":"3.4.0"}"#;
-    let response = format!(
-        "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{BODY}",
-        BODY.len()
-    );
+    let response =
+        format!("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{BODY}", BODY.len());
     loop {
         let mut stream = match listener.accept().await {
             Ok((stream, _)) => stream,
@@ -127,10 +125,7 @@ async fn data_that_arrives_before_a_replacement_prevents_it(tools: &Tools) -> Re
 
 async fn wal_dir_that_is_a_mount_point_survives_a_replacement(tools: &Tools) -> Result<(), TrialError> {
     let mut disks = SmallDisks::new()?;
-    let flags = format!(
-        "--wal-dir={} --auto-replace-delay=1ms",
-        disks.mount_point().display()
-    );
+    let flags = format!("--wal-dir={} --auto-replace-delay=1ms", disks.mount_point().display());
     let with_own_disk = disks.command(&tools.ours, &flags)?;
     let mut members = Members::start(tools.member_binaries(3)).await?;
     put(tools, &members.0[0], "kept", 1).await?;
@@ -176,18 +171,10 @@ async fn directory_copied_over_a_used_one_is_not_mixed_with_it(tools: &Tools) ->
     expect(status(tools, &aside)?["totalKey"] == 20, "the store was not kept")?;
     // Other findings determine the exit status, so that is ignored.
     let doctor = Command::new(&tools.etcdctl)
-        .args([
-            "doctor",
-            &format!("--endpoints={}", server.address()),
-            "-w",
-            "json",
-        ])
+        .args(["doctor", &format!("--endpoints={}", server.address()), "-w", "json"])
         .output();
     let findings = String::from_utf8_lossy(&doctor.map_err(|error| error.to_string())?.stdout).into_owned();
-    expect(
-        findings.contains("data-set-aside") && findings.contains(&aside),
-        &findings,
-    )?;
+    expect(findings.contains("data-set-aside") && findings.contains(&aside), &findings)?;
 
     // By index and term, it could continue a shorter one.
     server.stop().await?;
@@ -248,14 +235,9 @@ async fn recover_leaves_the_choice_between_histories_to_the_operator(tools: &Too
     put(tools, &server, "last", 5).await?;
     server.kill();
 
-    let (member, create) = (
-        server.data_dir().display().to_string(),
-        format!("--data-dir={new}"),
-    );
+    let (member, create) = (server.data_dir().display().to_string(), format!("--data-dir={new}"));
     let refused = run(&tools.etcdutl, &["recover", &member, &recent, &former, &create]);
-    let is_explained = refused
-        .as_ref()
-        .is_err_and(|error| error.contains("may be of different histories"));
+    let is_explained = refused.as_ref().is_err_and(|error| error.contains("may be of different histories"));
     expect(is_explained && !Path::new(&new).exists(), format!("{refused:?}"))?;
     let output = run(&tools.etcdutl, &["recover", &member, &recent, &create])?;
     expect(output.contains("It has every acknowledged write"), output)?;
@@ -269,24 +251,16 @@ async fn etcdutl_takes_a_data_directory_for_a_database(tools: &Tools) -> Result<
     let hash = json(&hash)?[0]["HashKV"]["hash"].clone();
     let data_dir = server.data_dir();
     let running = status(tools, &data_dir.display().to_string());
-    let is_refused = running
-        .as_ref()
-        .is_err_and(|error| error.contains("etcdctl snapshot save"));
+    let is_refused = running.as_ref().is_err_and(|error| error.contains("etcdctl snapshot save"));
     expect(is_refused, format!("{running:?}"))?;
     server.kill();
 
     let before = content(&data_dir)?;
-    for (number, below) in ["", "member", "member/kv", "member/snap/db"]
-        .into_iter()
-        .enumerate()
-    {
+    for (number, below) in ["", "member", "member/kv", "member/snap/db"].into_iter().enumerate() {
         let path = data_dir.join(below).display().to_string();
         expect(status(tools, &path)?["totalKey"] == 3, &path)?;
         let found = json(&run(&tools.etcdutl, &["hashkv", &path, "-w", "json"])?)?;
-        expect(
-            hash.is_u64() && found["hash"] == hash,
-            format!("{found} instead of {hash}"),
-        )?;
+        expect(hash.is_u64() && found["hash"] == hash, format!("{found} instead of {hash}"))?;
         let restored = server.directory().join(format!("restored-{number}"));
         let flag = format!("--data-dir={}", restored.display());
         run(&tools.etcdutl, &["snapshot", "restore", &path, &flag])?;
@@ -321,10 +295,7 @@ async fn directory_with_an_unknown_schema_is_refused_unchanged(tools: &Tools) ->
         let before = content(&server.data_dir())?;
         server.spawn()?;
         expect_refusal(&mut server, reason).await?;
-        expect(
-            content(&server.data_dir())? == before,
-            format!("{unknown}: the directory has changed"),
-        )?;
+        expect(content(&server.data_dir())? == before, format!("{unknown}: the directory has changed"))?;
         replace_in_database(&server, unknown, known)?;
     }
     Ok(())
@@ -355,10 +326,7 @@ async fn stopped_as_etcd_3_8(tools: &Tools) -> Result<Server, String> {
     server.stop().await?;
     convert_to_etcd(tools, &server.data_dir(), None).await?;
     let is_of_3_8 = |path: &Path| path.ends_with("snap/db") || path.extension().is_some_and(|it| it == "wal");
-    for path in content(&server.data_dir())?
-        .keys()
-        .filter(|path| !is_of_3_8(path))
-    {
+    for path in content(&server.data_dir())?.keys().filter(|path| !is_of_3_8(path)) {
         fs::remove_file(path).map_err(|error| error.to_string())?;
     }
     fs::remove_dir_all(server.data_dir().join("member/kv.converted")).map_err(|error| error.to_string())?;
@@ -386,9 +354,7 @@ async fn put(tools: &Tools, server: &Server, prefix: &str, count: usize) -> Resu
 /// Checks that the server has exactly the keys that [`put`] writes for these arguments.
 async fn expect_keys(tools: &Tools, server: &Server, puts: &[(&str, usize)]) -> Result<(), String> {
     let found = etcdctl(tools, server.address(), &["get", "", "--prefix", "--keys-only"]).await?;
-    let expected = puts
-        .iter()
-        .flat_map(|(prefix, count)| (0..*count).map(|number| key(prefix, number)));
+    let expected = puts.iter().flat_map(|(prefix, count)| (0..*count).map(|number| key(prefix, number)));
     expect(expected.eq(found.split_whitespace()), format!("it has {found:?}"))
 }
 
@@ -413,9 +379,7 @@ fn status(tools: &Tools, path: &str) -> Result<Value, String> {
 fn set_aside(directory: &Path) -> Result<String, String> {
     let entries = fs::read_dir(directory).map_err(|error| error.to_string())?;
     let mut paths = entries.flatten().map(|entry| entry.path().display().to_string());
-    paths
-        .find(|path| path.contains(".set-aside."))
-        .ok_or("nothing was moved aside".to_owned())
+    paths.find(|path| path.contains(".set-aside.")).ok_or("nothing was moved aside".to_owned())
 }
 
 fn rename(from: &Path, to: &Path) -> Result<(), String> {

@@ -31,24 +31,17 @@ mod clients;
 
 pub fn trials() -> Vec<Trial> {
     vec![
-        Trial::new(
-            "mixed_cluster_forms_through_the_discovery_service_of_etcd",
-            |tools| trial::runtime()?.block_on(check_discovery_service(tools)),
-        )
+        Trial::new("mixed_cluster_forms_through_the_discovery_service_of_etcd", |tools| {
+            trial::runtime()?.block_on(check_discovery_service(tools))
+        })
         .with_etcd(),
         Trial::new("clients_and_proxies_find_members_by_srv_records", |tools| {
             check_srv_support().map_err(TrialError::Unsupported)?;
             Ok::<_, TrialError>(trial::runtime()?.block_on(clients::check_clients(tools))?)
         })
         .with_etcd(),
-        srv(
-            "srv_records_form_a_cluster_with_one_etcd_member",
-            [true, false, true],
-        ),
-        srv(
-            "srv_records_form_a_cluster_with_two_etcd_members",
-            [false, true, false],
-        ),
+        srv("srv_records_form_a_cluster_with_one_etcd_member", [true, false, true]),
+        srv("srv_records_form_a_cluster_with_two_etcd_members", [false, true, false]),
     ]
 }
 
@@ -75,10 +68,7 @@ pub async fn check_discovery_service(tools: &Tools) -> Result<(), String> {
     let (cert, key) = files.identity("127.0.0.1")?;
     let (ports, tls_port) = (Ports::free(), Ports::next());
     let flags = [
-        format!(
-            "--listen-client-urls=http://127.0.0.1:{},https://127.0.0.1:{tls_port}",
-            ports.client
-        ),
+        format!("--listen-client-urls=http://127.0.0.1:{},https://127.0.0.1:{tls_port}", ports.client),
         format!("--cert-file={}", cert.display()),
         format!("--key-file={}", key.display()),
         format!("--trusted-ca-file={}", files.path("ca.pem").display()),
@@ -89,23 +79,11 @@ pub async fn check_discovery_service(tools: &Tools) -> Result<(), String> {
 
     let etcd_ports = Ports::free();
     let own = format!("m3={}", etcd_ports.peer_url());
-    put(
-        ports.client,
-        &format!("/_etcd/registry/{TOKEN}/_config/size"),
-        "3",
-    )
-    .await?;
-    put(
-        ports.client,
-        &format!("/_etcd/registry/{TOKEN}/members/abc"),
-        &own,
-    )
-    .await?;
-    for words in [
-        &["user", "add", "root:secret"][..],
-        &["user", "grant-role", "root", "root"],
-        &["auth", "enable"],
-    ] {
+    put(ports.client, &format!("/_etcd/registry/{TOKEN}/_config/size"), "3").await?;
+    put(ports.client, &format!("/_etcd/registry/{TOKEN}/members/abc"), &own).await?;
+    for words in
+        [&["user", "add", "root:secret"][..], &["user", "grant-role", "root", "root"], &["auth", "enable"]]
+    {
         etcdctl(tools, ports.client, words)?;
     }
 
@@ -143,15 +121,9 @@ pub async fn check_discovery_service(tools: &Tools) -> Result<(), String> {
     let mut second = ours("m2", &with_system_authorities, &[user("secret")])?;
     first.spawn()?;
     second.spawn()?;
-    let cluster = [
-        format!("m1={}", first.peer_url()),
-        format!("m2={}", second.peer_url()),
-        own,
-    ];
-    let member = MemberConfig {
-        initial_cluster: cluster.join(","),
-        ..MemberConfig::discovered("m3", etcd_ports)
-    };
+    let cluster = [format!("m1={}", first.peer_url()), format!("m2={}", second.peer_url()), own];
+    let member =
+        MemberConfig { initial_cluster: cluster.join(","), ..MemberConfig::discovered("m3", etcd_ports) };
     let flags = [format!("--initial-cluster-token={TOKEN}")];
     let mut third = Server::new(&tools.reference, &flags, etcd_ports, member)?;
     third.spawn()?;
@@ -166,12 +138,7 @@ pub async fn check_srv_records(binaries: [&Path; 3]) -> Result<(), String> {
     for (number, ports) in (1..).zip(ports) {
         let name = format!("m{number}.{DOMAIN}.");
         records.push(host(&name, Ipv4Addr::LOCALHOST.into()));
-        records.push(service(
-            &format!("_etcd-server._tcp.{DOMAIN}."),
-            0,
-            &name,
-            ports.peer,
-        ));
+        records.push(service(&format!("_etcd-server._tcp.{DOMAIN}."), 0, &name, ports.peer));
     }
     let dns = DnsServer::start(dns_address(), records).await;
     let dns = dns.map_err(|error| format!("no DNS server: {error}"))?;
@@ -183,10 +150,7 @@ pub async fn check_srv_records(binaries: [&Path; 3]) -> Result<(), String> {
         let mut flags = vec![format!("--discovery-srv={DOMAIN}")];
         // The first member advertises a host name, the others an address.
         if number == 1 {
-            flags.push(format!(
-                "--initial-advertise-peer-urls=http://m1.{DOMAIN}:{}",
-                ports.peer
-            ));
+            flags.push(format!("--initial-advertise-peer-urls=http://m1.{DOMAIN}:{}", ports.peer));
         }
         let mut member = Server::new(&binary, &flags, ports, MemberConfig::discovered(&name, ports))?;
         member.spawn()?;
@@ -201,9 +165,7 @@ pub async fn check_srv_records(binaries: [&Path; 3]) -> Result<(), String> {
 pub fn check_srv_support() -> Result<(), String> {
     UdpSocket::bind(dns_address()).map_err(|error| format!("port 53 can't be had: {error}"))?;
     let mount = "mount --bind /dev/null /etc/resolv.conf";
-    let tried = Command::new("unshare")
-        .args(["--mount", "sh", "-c", mount])
-        .output();
+    let tried = Command::new("unshare").args(["--mount", "sh", "-c", mount]).output();
     match tried {
         Ok(output) if output.status.success() => Ok(()),
         Ok(output) => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
@@ -245,11 +207,9 @@ async fn check_cluster(members: [&mut Server; 3]) -> Result<(), String> {
     put(clients[0], "key", "value").await?;
     for client in clients {
         let found = values(client, "key").await?;
-        let names = eventually("all have told their names", async || {
-            match names(client).await? {
-                names if names.iter().all(|name| name.starts_with('m')) => Ok(names),
-                names => Err(format!("{names:?}")),
-            }
+        let names = eventually("all have told their names", async || match names(client).await? {
+            names if names.iter().all(|name| name.starts_with('m')) => Ok(names),
+            names => Err(format!("{names:?}")),
         });
         match (found, names.await?) {
             (found, names) if found == ["value"] && names == ["m1", "m2", "m3"] => {}
@@ -269,27 +229,17 @@ async fn check_refusal(member: &mut Server, reason: &str) -> Result<(), String> 
 }
 
 pub async fn put(client: u16, key: &str, value: &str) -> Result<(), String> {
-    let request = PutRequest {
-        key: key.to_owned().into(),
-        value: value.to_owned().into(),
-        ..PutRequest::default()
-    };
-    let done = KvClient::new(channel((Ipv4Addr::LOCALHOST, client).into()))
-        .put(request)
-        .await;
+    let request =
+        PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..PutRequest::default() };
+    let done = KvClient::new(channel((Ipv4Addr::LOCALHOST, client).into())).put(request).await;
     done.map(drop).map_err(|status| status.to_string())
 }
 
 /// The values of all keys from `from` on.
 pub async fn values(client: u16, from: &str) -> Result<Vec<String>, String> {
-    let request = RangeRequest {
-        key: from.to_owned().into(),
-        range_end: "\0".into(),
-        ..RangeRequest::default()
-    };
-    let found = KvClient::new(channel((Ipv4Addr::LOCALHOST, client).into()))
-        .range(request)
-        .await;
+    let request =
+        RangeRequest { key: from.to_owned().into(), range_end: "\0".into(), ..RangeRequest::default() };
+    let found = KvClient::new(channel((Ipv4Addr::LOCALHOST, client).into())).range(request).await;
     let found = found.map_err(|status| status.to_string())?.into_inner().kvs;
     let text = |value: &[u8]| String::from_utf8_lossy(value).into_owned();
     Ok(found.iter().map(|kv| text(&kv.value)).collect())
@@ -298,9 +248,7 @@ pub async fn values(client: u16, from: &str) -> Result<Vec<String>, String> {
 /// The names of all members, sorted.
 pub async fn names(client: u16) -> Result<Vec<String>, String> {
     let request = MemberListRequest { linearizable: true };
-    let list = ClusterClient::new(channel((Ipv4Addr::LOCALHOST, client).into()))
-        .member_list(request)
-        .await;
+    let list = ClusterClient::new(channel((Ipv4Addr::LOCALHOST, client).into())).member_list(request).await;
     let members = list.map_err(|status| status.to_string())?.into_inner().members;
     let mut names: Vec<_> = members.into_iter().map(|member| member.name).collect();
     names.sort();

@@ -12,11 +12,8 @@ pub fn trials() -> Vec<Trial> {
     let mut trials = script::trials::of_directory("etcdctl");
     trials.extend([
         Trial::new("etcd_restores_our_backup", etcd_restores_our_backup).with_etcd(),
-        Trial::new(
-            "users_survive_migration_to_ours_and_back",
-            users_survive_migration_to_ours_and_back,
-        )
-        .with_etcd(),
+        Trial::new("users_survive_migration_to_ours_and_back", users_survive_migration_to_ours_and_back)
+            .with_etcd(),
     ]);
     trials
 }
@@ -28,27 +25,18 @@ fn etcd_restores_our_backup(tools: &Tools) -> Result<(), String> {
     let ours = runtime.block_on(Server::start(&tools.ours, &[]))?;
     let etcdctl = |server: &Server, words: &[&str]| {
         let endpoint = format!("--endpoints={}", server.endpoint());
-        run(
-            &tools.etcdctl,
-            &[&[endpoint.as_str(), "--write-out=json"], words].concat(),
-        )
+        run(&tools.etcdctl, &[&[endpoint.as_str(), "--write-out=json"], words].concat())
     };
 
     let lease = json(&etcdctl(&ours, &["lease", "grant", "5000"])?)?;
     let lease = format!("{:x}", lease["ID"].as_i64().ok_or("no lease id")?);
     for number in 0..80 {
-        etcdctl(
-            &ours,
-            &["put", &format!("k{:03}", number % 60), &format!("value {number}")],
-        )?;
+        etcdctl(&ours, &["put", &format!("k{:03}", number % 60), &format!("value {number}")])?;
     }
     etcdctl(&ours, &["put", "leased", "1", &format!("--lease={lease}")])?;
     etcdctl(&ours, &["put", "large", &"x".repeat(100_000)])?;
     etcdctl(&ours, &["del", "k010", "k030"])?;
-    run(
-        &tools.etcdctl,
-        &[&format!("--endpoints={}", ours.endpoint()), "compaction", "50"],
-    )?;
+    run(&tools.etcdctl, &[&format!("--endpoints={}", ours.endpoint()), "compaction", "50"])?;
     etcdctl(&ours, &["put", "last", "1"])?;
     for words in USERS {
         etcdctl(&ours, &words.split(' ').collect::<Vec<_>>())?;
@@ -58,18 +46,9 @@ fn etcd_restores_our_backup(tools: &Tools) -> Result<(), String> {
     let backup = ours.directory().join("backup.db").display().to_string();
     run(
         &tools.etcdctl,
-        &[
-            &format!("--endpoints={}", ours.endpoint()),
-            "--user=root:pw",
-            "snapshot",
-            "save",
-            &backup,
-        ],
+        &[&format!("--endpoints={}", ours.endpoint()), "--user=root:pw", "snapshot", "save", &backup],
     )?;
-    let status = json(&run(
-        &tools.etcdutl,
-        &["snapshot", "status", &backup, "--write-out=json"],
-    )?)?;
+    let status = json(&run(&tools.etcdutl, &["snapshot", "status", &backup, "--write-out=json"])?)?;
     let current = json(&etcdctl(&ours, &["get", "missing"])?)?;
     equal("revision", &status["revision"], &current["header"]["revision"])?;
 
@@ -102,11 +81,7 @@ fn etcd_restores_our_backup(tools: &Tools) -> Result<(), String> {
         &["role", "get", "reader"],
     ] {
         let [ours, real] = [&ours, &real].map(|server| etcdctl(server, words).and_then(|text| json(&text)));
-        equal(
-            &words.join(" "),
-            &without_server_fields(ours?),
-            &without_server_fields(real?),
-        )?;
+        equal(&words.join(" "), &without_server_fields(ours?), &without_server_fields(real?))?;
     }
     Ok(())
 }
@@ -177,33 +152,19 @@ fn json(text: &str) -> Result<Value, String> {
 
 /// Removes the fields that differ between servers with the same data.
 fn without_server_fields(mut response: Value) -> Value {
-    const SERVER_FIELDS: [&str; 6] = [
-        "cluster_id",
-        "member_id",
-        "raft_term",
-        "Endpoint",
-        "hash_revision",
-        "ttl",
-    ];
+    const SERVER_FIELDS: [&str; 6] =
+        ["cluster_id", "member_id", "raft_term", "Endpoint", "hash_revision", "ttl"];
     match &mut response {
         Value::Object(fields) => {
             fields.retain(|name, _| !SERVER_FIELDS.contains(&name.as_str()));
-            fields
-                .values_mut()
-                .for_each(|value| *value = without_server_fields(value.take()));
+            fields.values_mut().for_each(|value| *value = without_server_fields(value.take()));
         }
-        Value::Array(items) => items
-            .iter_mut()
-            .for_each(|item| *item = without_server_fields(item.take())),
+        Value::Array(items) => items.iter_mut().for_each(|item| *item = without_server_fields(item.take())),
         _ => {}
     }
     response
 }
 
 fn equal(what: &str, left: &Value, right: &Value) -> Result<(), String> {
-    if left == right {
-        Ok(())
-    } else {
-        Err(format!("{what}: {left} and {right}"))
-    }
+    if left == right { Ok(()) } else { Err(format!("{what}: {left} and {right}")) }
 }

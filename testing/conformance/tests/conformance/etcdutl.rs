@@ -57,30 +57,17 @@ async fn store_is_read_alone_if_its_log_is_unusable(tools: &Tools) -> Result<(),
         }
         .map_err(|error| format!("{mishap}: {error}"))?;
         let (before, source) = (content(&dir)?, text(&dir));
-        for (command, words) in [
-            ("restore", &["snapshot", "restore", "--skip-hash-check"][..]),
-            ("recover", &["recover"]),
-        ] {
+        for (command, words) in
+            [("restore", &["snapshot", "restore", "--skip-hash-check"][..]), ("recover", &["recover"])]
+        {
             let new = scratch.join(format!("{mishap}-{command}"));
             let mut etcdutl = Command::new(&tools.etcdutl);
-            let output = etcdutl
-                .args(words)
-                .args([&source, "--data-dir", &text(&new)])
-                .output();
+            let output = etcdutl.args(words).args([&source, "--data-dir", &text(&new)]).output();
             let output = output.map_err(|error| error.to_string())?;
             let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
             let is_explained = printed.contains("without its raft log, so writes after revision 5 ");
-            expect(
-                is_explained && !printed.contains("every acknowledged write"),
-                &printed,
-            )?;
-            let status = [
-                "snapshot",
-                "status",
-                &text(&new.join("member/snap/db")),
-                "-w",
-                "json",
-            ];
+            expect(is_explained && !printed.contains("every acknowledged write"), &printed)?;
+            let status = ["snapshot", "status", &text(&new.join("member/snap/db")), "-w", "json"];
             let status = json(&run(&tools.etcdutl, &status)?)?;
             expect(status["totalKey"] == 4, format!("{mishap}: {status}"))?;
         }
@@ -88,19 +75,10 @@ async fn store_is_read_alone_if_its_log_is_unusable(tools: &Tools) -> Result<(),
     }
 
     // A copy with its log is preferred, and is of the same history.
-    let both = [
-        "recover",
-        &text(&scratch.join("damaged")),
-        &text(&original),
-        "-w",
-        "json",
-    ];
+    let both = ["recover", &text(&scratch.join("damaged")), &text(&original), "-w", "json"];
     let report = json(&run(&tools.etcdutl, &both)?)?;
     let is_preferred = report["best"] == text(&original) && report["completeness"] == "whole";
-    expect(
-        is_preferred && report["copies"][0]["logError"].is_string(),
-        report,
-    )
+    expect(is_preferred && report["copies"][0]["logError"].is_string(), report)
 }
 
 /// Some playbooks restore by replacing only the directory `member`.
@@ -125,15 +103,7 @@ async fn restored_member_refuses_the_old_log_in_its_wal_dir(tools: &Tools) -> Re
         format!("--initial-cluster={name}={url}"),
         format!("--initial-advertise-peer-urls={url}"),
     ];
-    let words = [
-        "snapshot",
-        "restore",
-        &text(&backup),
-        &flags[0],
-        &flags[1],
-        &flags[2],
-        &flags[3],
-    ];
+    let words = ["snapshot", "restore", &text(&backup), &flags[0], &flags[1], &flags[2], &flags[3]];
     run(&tools.etcdutl, &words)?;
     let replace = |from: &Path, to: &Path| {
         fs::remove_dir_all(to).map_err(|error| error.to_string())?;
@@ -142,10 +112,7 @@ async fn restored_member_refuses_the_old_log_in_its_wal_dir(tools: &Tools) -> Re
     replace(&restored.join("member"), &member)?;
     server.spawn()?;
     server.wait_for_exit().await?;
-    expect(
-        server.has_logged("but --wal-dir has another one"),
-        server.log_end(),
-    )?;
+    expect(server.has_logged("but --wal-dir has another one"), server.log_end())?;
 
     replace(&member.join("wal"), &wal)?;
     server.launch().await?;
@@ -170,9 +137,7 @@ async fn root_leaves_files_to_the_owner_of_the_data_directory(tools: &Tools) -> 
     server.stop().await?;
     let (dir, scratch) = (server.data_dir(), server.directory());
     if tree(&dir).iter().any(|path| give(path).is_err()) {
-        return Err(TrialError::Unsupported(
-            "this user may not give files away".into(),
-        ));
+        return Err(TrialError::Unsupported("this user may not give files away".into()));
     }
     let expect_owner = |words: &[&str], dirs: &[&Path]| {
         run(&tools.etcdutl, words)?;
@@ -191,10 +156,7 @@ async fn root_leaves_files_to_the_owner_of_the_data_directory(tools: &Tools) -> 
     ] {
         expect_owner(&[words, &[&flag]].concat(), &[&dir])?;
     }
-    for (name, words) in [
-        ("restored", &["snapshot", "restore"][..]),
-        ("recovered", &["recover"]),
-    ] {
+    for (name, words) in [("restored", &["snapshot", "restore"][..]), ("recovered", &["recover"])] {
         let (new, logs) = (scratch.join(name), scratch.join(format!("{name}-logs")));
         fs::create_dir(&new).and_then(|()| give(&new)).map_err(failed)?;
         let (source, data_dir, wal_dir) = (text(&dir), text(&new), text(&logs.join("wal")));
@@ -225,10 +187,7 @@ fn owner(path: &Path) -> Option<(u32, u32)> {
 /// A path and all paths below it.
 fn tree(path: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(path).into_iter().flatten().flatten();
-    entries
-        .flat_map(|entry| tree(&entry.path()))
-        .chain([path.to_owned()])
-        .collect()
+    entries.flat_map(|entry| tree(&entry.path())).chain([path.to_owned()]).collect()
 }
 
 async fn bump_revision_counts_in_hashes_for_etcd_and_not_for_keelson(tools: &Tools) -> Result<(), String> {
@@ -236,10 +195,7 @@ async fn bump_revision_counts_in_hashes_for_etcd_and_not_for_keelson(tools: &Too
     const OF_ETCD: u32 = 1986774842;
     const WITHOUT_ROW: u32 = 2143169314;
     let server = bumped(tools, &tools.ours).await?;
-    expect(
-        hash(tools, &server).await? == OF_ETCD,
-        "the hash for clients differs",
-    )?;
+    expect(hash(tools, &server).await? == OF_ETCD, "the hash for clients differs")?;
     let peer = server.ports.at(server.ports.peer);
     for (headers, expected) in [("user-agent: Go-http-client/1.1\r\n", OF_ETCD), ("", WITHOUT_ROW)] {
         let request = async {
@@ -260,10 +216,7 @@ async fn bump_revision_leaves_equal_hashes_in_a_migration_and_back(tools: &Tools
     let expected = hash(tools, &server).await?;
     server.stop().await?;
     // Without a start in between, the cluster keeps its version.
-    let (dir, flag) = (
-        server.data_dir(),
-        format!("--data-dir={}", server.data_dir().display()),
-    );
+    let (dir, flag) = (server.data_dir(), format!("--data-dir={}", server.data_dir().display()));
     run(&tools.etcdutl, &["convert", "--to=native", &flag])?;
     convert_to_etcd(tools, &dir, None).await?;
     for binary in [&tools.reference, &tools.ours] {
@@ -279,10 +232,7 @@ async fn bump_revision_leaves_equal_hashes_in_a_migration_and_back(tools: &Tools
 async fn bumped(tools: &Tools, binary: &Path) -> Result<Server, String> {
     let former = Server::start(binary, &[]).await?;
     put(tools, &former, &["a", "b"]).await?;
-    let (backup, new) = (
-        text(&former.directory().join("backup")),
-        former.directory().join("new"),
-    );
+    let (backup, new) = (text(&former.directory().join("backup")), former.directory().join("new"));
     etcdctl(tools, former.address(), &["snapshot", "save", &backup]).await?;
     let ports = Ports::free();
     let words = [

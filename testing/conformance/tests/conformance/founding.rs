@@ -23,28 +23,24 @@ const WAIT_TO_JOIN: &str = "--join-timeout=1h";
 
 pub fn trials() -> Vec<Trial> {
     vec![
-        Trial::new(
-            "member_that_knows_its_cluster_founds_none_after_a_restart",
-            |tools| trial::runtime()?.block_on(restart_all_during_the_wait(tools)),
-        ),
+        Trial::new("member_that_knows_its_cluster_founds_none_after_a_restart", |tools| {
+            trial::runtime()?.block_on(restart_all_during_the_wait(tools))
+        }),
         Trial::new("new_token_founds_a_cluster_beside_the_old_one", |tools| {
             trial::runtime()?.block_on(found_with_a_new_token(tools))
         }),
         Trial::new("founder_with_another_name_replaces_no_member", |tools| {
             trial::runtime()?.block_on(start_stranger_at_a_members_url(tools))
         }),
-        Trial::new(
-            "first_member_waits_for_a_cluster_that_was_restored_without_it",
-            |tools| trial::runtime()?.block_on(wipe_first_of_a_restored_cluster(tools)),
-        ),
-        Trial::new(
-            "new_flags_overrule_the_cluster_that_a_member_remembers",
-            |tools| trial::runtime()?.block_on(join_another_cluster_after_waiting(tools)),
-        ),
-        Trial::new(
-            "moved_member_is_confirmed_by_members_that_only_its_flags_list",
-            |tools| trial::runtime()?.block_on(move_all_while_one_is_down(tools)),
-        ),
+        Trial::new("first_member_waits_for_a_cluster_that_was_restored_without_it", |tools| {
+            trial::runtime()?.block_on(wipe_first_of_a_restored_cluster(tools))
+        }),
+        Trial::new("new_flags_overrule_the_cluster_that_a_member_remembers", |tools| {
+            trial::runtime()?.block_on(join_another_cluster_after_waiting(tools))
+        }),
+        Trial::new("moved_member_is_confirmed_by_members_that_only_its_flags_list", |tools| {
+            trial::runtime()?.block_on(move_all_while_one_is_down(tools))
+        }),
         Trial::new("cluster_of_one_warns_of_other_members_in_its_flags", |tools| {
             trial::runtime()?.block_on(list_others_after_running_alone(tools))
         }),
@@ -60,17 +56,15 @@ pub fn trials() -> Vec<Trial> {
         Trial::new("force_new_cluster_is_refused_beside_a_quorum", |tools| {
             trial::runtime()?.block_on(force_beside_a_quorum(tools))
         }),
-        Trial::new(
-            "confined_member_restarts_with_its_jwt_key_and_unix_socket",
-            |tools| trial::runtime()?.block_on(restart_under_confinement(tools)),
-        ),
+        Trial::new("confined_member_restarts_with_its_jwt_key_and_unix_socket", |tools| {
+            trial::runtime()?.block_on(restart_under_confinement(tools))
+        }),
         Trial::new("join_timeout_lets_a_member_start_before_it_is_added", |tools| {
             trial::runtime()?.block_on(start_before_the_addition(tools))
         }),
-        Trial::new(
-            "join_timeout_accepts_other_members_than_the_flags_list",
-            |tools| trial::runtime()?.block_on(join_after_another_addition(tools)),
-        ),
+        Trial::new("join_timeout_accepts_other_members_than_the_flags_list", |tools| {
+            trial::runtime()?.block_on(join_after_another_addition(tools))
+        }),
         Trial::new("join_timeout_joins_a_cluster_of_another_size", |tools| {
             trial::runtime()?.block_on(scale_like_a_stateful_set(tools))
         }),
@@ -80,20 +74,15 @@ pub fn trials() -> Vec<Trial> {
         Trial::new("join_timeout_ends_with_the_usual_error", |tools| {
             trial::runtime()?.block_on(start_without_an_addition(tools))
         }),
-        Trial::new(
-            "wait_for_all_bootstrap_members_prevents_a_second_cluster",
-            |tools| trial::runtime()?.block_on(lose_two_directories_while_the_third_is_away(tools)),
-        ),
+        Trial::new("wait_for_all_bootstrap_members_prevents_a_second_cluster", |tools| {
+            trial::runtime()?.block_on(lose_two_directories_while_the_third_is_away(tools))
+        }),
     ]
 }
 
 async fn start_beside_a_silent_pod(tools: &Tools) -> Result<(), String> {
     let mut members = Members::new([tools.ours.as_path()], &[WAIT_TO_JOIN.to_owned()])?;
-    let possible = format!(
-        "{},m2=http://localhost:{}",
-        members.initial_cluster(),
-        Ports::free().peer
-    );
+    let possible = format!("{},m2=http://localhost:{}", members.initial_cluster(), Ports::free().peer);
     members.0[0].set_variable("KEELSON_POSSIBLE_MEMBERS", &possible);
     members.0[0].spawn()?;
     wait_for_reason(&members.0[0], "a pod that was scaled away").await
@@ -112,9 +101,7 @@ async fn lose_two_directories_while_the_third_is_away(tools: &Tools) -> Result<(
         // A member logs the flag after many rounds of requests. Without the flag, it would take part after one.
         let reminders = |server: &Server| {
             let lines = server.log_lines().into_iter();
-            lines
-                .filter(|line| line.contains(REMINDER) && line.contains(WAIT_FOR_ALL))
-                .count()
+            lines.filter(|line| line.contains(REMINDER) && line.contains(WAIT_FOR_ALL)).count()
         };
         let before: Vec<usize> = members.0[1..].iter().map(reminders).collect();
         members.0[1..].iter_mut().try_for_each(Server::spawn)?;
@@ -158,10 +145,8 @@ async fn scale_like_a_stateful_set(tools: &Tools) -> Result<(), String> {
     let (first, ports) = (members.0[0].address(), members.0[0].ports);
     let one = format!("m1={}", ports.peer_url());
     let set = async |list: &str| etcdctl(tools, first, &["member", "set", list]).await;
-    members.0[0].set_member(MemberConfig {
-        initial_cluster: one.clone(),
-        ..MemberConfig::discovered("m1", ports)
-    });
+    members.0[0]
+        .set_member(MemberConfig { initial_cluster: one.clone(), ..MemberConfig::discovered("m1", ports) });
     members.0[0].launch().await?;
     members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
 
@@ -188,13 +173,8 @@ async fn scale_like_a_stateful_set(tools: &Tools) -> Result<(), String> {
     set(&one).await?;
     members.0[2].wait_for_exit().await?;
     let stores_aside = |server: &Server| {
-        let entries = fs::read_dir(server.data_dir().join("member"))
-            .into_iter()
-            .flatten()
-            .flatten();
-        entries
-            .filter(|it| it.file_name().to_string_lossy().starts_with("kv.set-aside"))
-            .count()
+        let entries = fs::read_dir(server.data_dir().join("member")).into_iter().flatten().flatten();
+        entries.filter(|it| it.file_name().to_string_lossy().starts_with("kv.set-aside")).count()
     };
     members.0[2].spawn()?;
     wait_for_reason(&members.0[2], "was removed, and waits").await?;
@@ -327,16 +307,10 @@ async fn restart_all_during_the_wait(tools: &Tools) -> Result<(), String> {
     members.0[0].spawn()?;
     wait_for_health(&members.0[0], &["the members of its cluster do not respond"]).await?;
     eventually("the client port refuses connections", async || {
-        expect(
-            TcpStream::connect(members.0[0].address()).await.is_err(),
-            "it accepts one",
-        )
+        expect(TcpStream::connect(members.0[0].address()).await.is_err(), "it accepts one")
     })
     .await?;
-    expect(
-        files_ending(&directory, "")? == files,
-        "the start has created files",
-    )?;
+    expect(files_ending(&directory, "")? == files, "the start has created files")?;
     members.0[1..].iter_mut().try_for_each(Server::spawn)?;
     members.0[0].ready().await?;
     has_keys(tools, &members, 0, "before\nkept\n").await
@@ -350,10 +324,7 @@ async fn list_others_after_running_alone(tools: &Tools) -> Result<(), String> {
     let own = format!("{}={}", server.name(), server.peer_url());
     server.add_flag(format!("--initial-cluster={own},other=http://127.0.0.1:1"));
     server.launch().await?;
-    eventually("the member warns", async || {
-        expect(server.has_logged(WARNING), &server.log_end())
-    })
-    .await
+    eventually("the member warns", async || expect(server.has_logged(WARNING), &server.log_end())).await
 }
 
 /// The printed command is run as it is.
@@ -406,10 +377,7 @@ async fn start_stranger_at_a_members_url(tools: &Tools) -> Result<(), String> {
     let initial_cluster = members.initial_cluster().replace("m3=", "stranger=");
     let last = &mut members.0[LAST];
     wipe(last)?;
-    last.set_member(MemberConfig {
-        initial_cluster,
-        ..MemberConfig::discovered("stranger", last.ports)
-    });
+    last.set_member(MemberConfig { initial_cluster, ..MemberConfig::discovered("stranger", last.ports) });
     last.add_flag(REPLACE_AT_ONCE.to_owned());
     last.spawn()?;
     wait_for_health(last, &["another name or other initial members"]).await?;
@@ -480,10 +448,8 @@ async fn move_all_while_one_is_down(tools: &Tools) -> Result<(), String> {
 async fn force_beside_a_quorum(tools: &Tools) -> Result<(), String> {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     members.0[0].stop().await?;
-    eventually("the others write", async || {
-        members.etcdctl(tools, 1, &["put", "later", "kept"]).await
-    })
-    .await?;
+    eventually("the others write", async || members.etcdctl(tools, 1, &["put", "later", "kept"]).await)
+        .await?;
     let first = &mut members.0[0];
     first.add_flag("--force-new-cluster".to_owned());
     first.spawn()?;
@@ -504,19 +470,10 @@ async fn restart_under_confinement(tools: &Tools) -> Result<(), String> {
     let last = &mut members.0[LAST];
     last.stop().await?;
     flip_bit(&last.data_dir().join("member/kv/MANIFEST"), 10)?;
-    last.add_flag(format!(
-        "--auth-token=jwt,sign-method=HS256,priv-key={}",
-        key.display()
-    ));
-    last.add_flag(format!(
-        "--listen-client-urls=http://{},unix://{}",
-        last.endpoint(),
-        socket.display()
-    ));
+    last.add_flag(format!("--auth-token=jwt,sign-method=HS256,priv-key={}", key.display()));
+    last.add_flag(format!("--listen-client-urls=http://{},unix://{}", last.endpoint(), socket.display()));
     last.launch().await?;
     expect(last.has_logged("replaced the store"), &last.log_end())?;
-    tokio::net::UnixStream::connect(socket)
-        .await
-        .map_err(|error| error.to_string())?;
+    tokio::net::UnixStream::connect(socket).await.map_err(|error| error.to_string())?;
     has_keys(tools, &members, LAST, "before\nkept\n").await
 }

@@ -55,13 +55,8 @@ async fn stalled_backup(tools: &Tools) -> Result<(), TrialError> {
     member.compact(revision).await?;
     eventually("the store is rewritten", async || {
         let mut client = MaintenanceClient::new(channel(member.server.address()));
-        let status = with_timeout(client.status(StatusRequest {}))
-            .await
-            .map_err(text)?;
-        ensure(
-            status.db_size < 16 * MIB as i64,
-            format!("{} bytes", status.db_size),
-        )
+        let status = with_timeout(client.status(StatusRequest {})).await.map_err(text)?;
+        ensure(status.db_size < 16 * MIB as i64, format!("{} bytes", status.db_size))
     })
     .await?;
     let is_aborted = member.server.has_logged("the snapshot was aborted");
@@ -74,10 +69,7 @@ async fn stalled_backup(tools: &Tools) -> Result<(), TrialError> {
     })
     .await?;
     let end = read_to_end(stalled).await.map_err(|status| status.code());
-    ensure(
-        end == Err(Code::ResourceExhausted),
-        format!("the backup ended with {end:?}"),
-    )?;
+    ensure(end == Err(Code::ResourceExhausted), format!("the backup ended with {end:?}"))?;
     put_mib(&member.server, 12, 4).await?;
     Ok(read_to_end(member.backup().await?).await.map_err(text)?)
 }
@@ -100,25 +92,17 @@ async fn next_log_file(tools: &Tools) -> Result<(), TrialError> {
 async fn store_fills_disk(tools: &Tools) -> Result<(), TrialError> {
     let member = Member::start(tools, CLEAR_SOON).await?;
     let acknowledged = put_until_alarm(&member.server).await?;
-    ensure(
-        acknowledged > 100,
-        format!("the alarm came after {acknowledged} MiB"),
-    )?;
+    ensure(acknowledged > 100, format!("the alarm came after {acknowledged} MiB"))?;
 
     let mut client = KvClient::new(channel(member.server.address()));
-    let all_keys = DeleteRangeRequest {
-        key: "key".into(),
-        range_end: "kez".into(),
-        ..DeleteRangeRequest::default()
-    };
+    let all_keys =
+        DeleteRangeRequest { key: "key".into(), range_end: "kez".into(), ..DeleteRangeRequest::default() };
     let deleted = with_timeout(client.delete_range(all_keys)).await.map_err(text)?;
     ensure(
         deleted.deleted as u64 == acknowledged,
         format!("{} of {acknowledged} keys exist", deleted.deleted),
     )?;
-    member
-        .compact(deleted.header.unwrap_or_default().revision)
-        .await?;
+    member.compact(deleted.header.unwrap_or_default().revision).await?;
     Ok(wait_until_writable(&member.server).await?)
 }
 
@@ -164,11 +148,7 @@ async fn disks_fill_in_turn(tools: &Tools, third: &Path) -> Result<(), TrialErro
 
     let leaders_disk = fill(0).await?;
     put_until_alarm(cluster.server(2)).await?;
-    wait_for_line(
-        cluster.server(0),
-        "alarm NOSPACE stays until a quorum has free disk space",
-    )
-    .await?;
+    wait_for_line(cluster.server(0), "alarm NOSPACE stays until a quorum has free disk space").await?;
 
     leaders_disk.remove_filler()?;
     wait_until_writable(cluster.server(2)).await?;
@@ -240,30 +220,18 @@ impl Member {
     async fn start(tools: &Tools, flags: &str) -> Result<Self, TrialError> {
         let mut disks = SmallDisks::new()?;
         let server = Server::start(&disks.command(&tools.ours, flags)?, &[disks.data_dir_flag()]).await?;
-        Ok(Member {
-            disk: disks.of(&server)?,
-            server,
-            _disks: disks,
-        })
+        Ok(Member { disk: disks.of(&server)?, server, _disks: disks })
     }
 
     async fn compact(&self, revision: i64) -> Result<(), String> {
         let mut client = KvClient::new(channel(self.server.address()));
-        let request = CompactionRequest {
-            revision,
-            physical: true,
-        };
-        with_timeout(client.compact(request))
-            .await
-            .map(drop)
-            .map_err(text)
+        let request = CompactionRequest { revision, physical: true };
+        with_timeout(client.compact(request)).await.map(drop).map_err(text)
     }
 
     async fn backup(&self) -> Result<Streaming<SnapshotResponse>, String> {
         let mut client = MaintenanceClient::new(channel(self.server.address()));
-        with_timeout(client.snapshot(SnapshotRequest {}))
-            .await
-            .map_err(text)
+        with_timeout(client.snapshot(SnapshotRequest {})).await.map_err(text)
     }
 }
 

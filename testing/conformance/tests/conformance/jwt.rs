@@ -38,14 +38,10 @@ pub fn trials() -> Vec<Trial> {
             move |tools, other| check_tokens_on_both_servers(tools, other, method, algorithm),
         ));
     }
-    trials.extend(Trial::on_each(
-        "public_key_verifies_tokens_but_creates_none",
-        check_public_key_only,
-    ));
+    trials.extend(Trial::on_each("public_key_verifies_tokens_but_creates_none", check_public_key_only));
     trials.extend(Trial::on_each("invalid_tokens_are_refused", check_invalid_tokens));
-    trials.extend(Trial::on_each("invalid_jwt_options_are_refused", |_, binary| {
-        check_invalid_options(binary)
-    }));
+    trials
+        .extend(Trial::on_each("invalid_jwt_options_are_refused", |_, binary| check_invalid_options(binary)));
     trials
 }
 
@@ -66,30 +62,19 @@ impl Keys {
         let Some(algorithm) = algorithm else {
             write(&private, SECRET)?;
             let public = None;
-            return Ok(Self {
-                method,
-                public,
-                private,
-            });
+            return Ok(Self { method, public, private });
         };
         let pair = KeyPair::generate_for(algorithm).map_err(text)?;
         let public = dir.join(format!("{method}.pub"));
         write(&public, &pair.public_key_pem())?;
         write(&private, &pair.serialize_pem())?;
         let public = Some(public);
-        Ok(Self {
-            method,
-            public,
-            private,
-        })
+        Ok(Self { method, public, private })
     }
 
     /// The flag for a server that signs tokens.
     fn signing_flag(&self) -> String {
-        let public = self
-            .public
-            .iter()
-            .map(|file| format!(",pub-key={}", file.display()));
+        let public = self.public.iter().map(|file| format!(",pub-key={}", file.display()));
         let public: String = public.collect();
         format!(
             "--auth-token=jwt,sign-method={}{public},priv-key={},ttl=10m",
@@ -101,11 +86,7 @@ impl Keys {
     /// The flag for a server that only verifies tokens.
     fn verifying_flag(&self) -> String {
         let public = self.public.as_deref().unwrap_or(Path::new(""));
-        format!(
-            "--auth-token=jwt,sign-method={},pub-key={}",
-            self.method,
-            public.display()
-        )
+        format!("--auth-token=jwt,sign-method={},pub-key={}", self.method, public.display())
     }
 }
 
@@ -137,35 +118,19 @@ impl Pair {
         if ours == other {
             Ok(ours)
         } else {
-            Err(format!(
-                "{key} with {token}: {ours:?}, and by the other server {other:?}"
-            ))
+            Err(format!("{key} with {token}: {ours:?}, and by the other server {other:?}"))
         }
     }
 
     async fn expect(&mut self, key: &'static str, token: &str, letter: char) -> Result<(), String> {
         let outcome = self.read(key, token).await?;
-        if outcome.letter() == letter {
-            Ok(())
-        } else {
-            Err(format!("{key} with {token}: {outcome:?}"))
-        }
+        if outcome.letter() == letter { Ok(()) } else { Err(format!("{key} with {token}: {outcome:?}")) }
     }
 }
 
 async fn read(auth_server: &mut AuthServer, key: &'static str, token: &str) -> Result<Outcome, String> {
-    let request = RangeRequest {
-        key: key.into(),
-        ..Default::default()
-    };
-    auth_server
-        .call(
-            "etcdserverpb.KV/Range",
-            request.encode_to_vec(),
-            &[("token", token)],
-            None,
-        )
-        .await
+    let request = RangeRequest { key: key.into(), ..Default::default() };
+    auth_server.call("etcdserverpb.KV/Range", request.encode_to_vec(), &[("token", token)], None).await
 }
 
 fn check_tokens_on_both_servers(
@@ -178,10 +143,7 @@ fn check_tokens_on_both_servers(
     let keys = Keys::new(dir.path(), method, algorithm)?;
     trial::runtime()?.block_on(async {
         let mut pair = Pair::open(tools, other, dir.path(), &keys.signing_flag()).await?;
-        let tokens = [
-            pair.ours.log_in("keyed").await?,
-            pair.other.log_in("keyed").await?,
-        ];
+        let tokens = [pair.ours.log_in("keyed").await?, pair.other.log_in("keyed").await?];
         for token in &tokens {
             pair.expect("k", token, '.').await?;
             pair.expect("f", token, 'd').await?;
@@ -197,14 +159,10 @@ fn check_tokens_on_both_servers(
         // Any change of roles invalidates tokens.
         for auth_server in [&mut pair.ours, &mut pair.other] {
             let role = AuthRoleAddRequest { name: "more".into() };
-            auth_server
-                .call_as("root", "etcdserverpb.Auth/RoleAdd", role.encode_to_vec())
-                .await?;
+            auth_server.call_as("root", "etcdserverpb.Auth/RoleAdd", role.encode_to_vec()).await?;
         }
-        let old = Outcome::Failed(
-            Code::InvalidArgument,
-            "etcdserver: revision of auth store is old".to_owned(),
-        );
+        let old =
+            Outcome::Failed(Code::InvalidArgument, "etcdserver: revision of auth store is old".to_owned());
         for token in &tokens {
             let outcome = pair.read("k", token).await?;
             if outcome != old {
@@ -260,12 +218,7 @@ fn check_invalid_tokens(tools: &Tools, other: &Path) -> Result<(), String> {
     let valid = claims(r#","revision":14,"username":"keyed""#);
     let hmac512 = |header: &str, claims: &str| signed(hmac::HMAC_SHA512, SECRET.as_bytes(), header, claims);
     let header = r#"{"alg":"HS512","typ":"JWT"}"#;
-    let forged = signed(
-        hmac::HMAC_SHA256,
-        &public,
-        r#"{"alg":"HS256","typ":"JWT"}"#,
-        &valid,
-    );
+    let forged = signed(hmac::HMAC_SHA256, &public, r#"{"alg":"HS256","typ":"JWT"}"#, &valid);
     let secret = [
         hmac512(header, &claims(r#","revision":14"#)),
         hmac512(header, &claims(r#","username":"keyed""#)),

@@ -16,10 +16,9 @@ const REPLACE_AT_ONCE: &str = "--auto-replace-delay=1ms";
 
 pub fn trials() -> Vec<Trial> {
     let mut trials = vec![
-        Trial::new(
-            "lineage_founded_again_serves_beside_a_forgotten_member",
-            |tools| trial::runtime()?.block_on(found_again(tools, true)),
-        ),
+        Trial::new("lineage_founded_again_serves_beside_a_forgotten_member", |tools| {
+            trial::runtime()?.block_on(found_again(tools, true))
+        }),
         Trial::new("lineage_founded_again_yields_if_it_is_empty", |tools| {
             trial::runtime()?.block_on(found_again(tools, false))
         }),
@@ -29,48 +28,39 @@ pub fn trials() -> Vec<Trial> {
         Trial::new("lineage_founded_after_a_restore_reports_the_backup", |tools| {
             trial::runtime()?.block_on(found_after_a_restore(tools))
         }),
-        Trial::new(
-            "empty_founder_gets_the_backup_that_the_others_restored",
-            |tools| trial::runtime()?.block_on(restore_on_some(tools, 2, false)),
-        ),
+        Trial::new("empty_founder_gets_the_backup_that_the_others_restored", |tools| {
+            trial::runtime()?.block_on(restore_on_some(tools, 2, false))
+        }),
         Trial::new("members_that_join_get_the_backup_that_one_restored", |tools| {
             trial::runtime()?.block_on(restore_on_some(tools, 1, true))
         }),
-        Trial::new(
-            "member_of_a_cluster_restored_with_another_token_waits_for_member_replace",
-            |tools| trial::runtime()?.block_on(wipe_after_restore(tools)),
-        ),
-        Trial::new(
-            "wiped_founders_that_confirm_each_other_elect_no_member_with_data",
-            |tools| trial::runtime()?.block_on(wipe_half_while_the_others_are_down(tools)),
-        ),
-        Trial::new(
-            "first_member_of_a_grown_cluster_joins_its_restored_backup",
-            |tools| trial::runtime()?.block_on(restore_grown_cluster_but_for(tools, 0, false)),
-        ),
-        Trial::new(
-            "second_member_of_a_grown_cluster_joins_its_restored_backup",
-            |tools| trial::runtime()?.block_on(restore_grown_cluster_but_for(tools, 1, false)),
-        ),
-        Trial::new(
-            "single_member_ignores_another_cluster_that_has_only_its_address",
-            |tools| trial::runtime()?.block_on(reuse_address(tools)),
-        ),
+        Trial::new("member_of_a_cluster_restored_with_another_token_waits_for_member_replace", |tools| {
+            trial::runtime()?.block_on(wipe_after_restore(tools))
+        }),
+        Trial::new("wiped_founders_that_confirm_each_other_elect_no_member_with_data", |tools| {
+            trial::runtime()?.block_on(wipe_half_while_the_others_are_down(tools))
+        }),
+        Trial::new("first_member_of_a_grown_cluster_joins_its_restored_backup", |tools| {
+            trial::runtime()?.block_on(restore_grown_cluster_but_for(tools, 0, false))
+        }),
+        Trial::new("second_member_of_a_grown_cluster_joins_its_restored_backup", |tools| {
+            trial::runtime()?.block_on(restore_grown_cluster_but_for(tools, 1, false))
+        }),
+        Trial::new("single_member_ignores_another_cluster_that_has_only_its_address", |tools| {
+            trial::runtime()?.block_on(reuse_address(tools))
+        }),
         Trial::new("member_with_outdated_flags_joins_a_restored_backup", |tools| {
             trial::runtime()?.block_on(restore_grown_cluster_but_for(tools, 1, true))
         }),
-        Trial::new(
-            "member_left_out_of_a_restore_with_another_token_names_both_histories",
-            |tools| trial::runtime()?.block_on(restore_with_another_token_but_for_the_first(tools)),
-        ),
-        Trial::new(
-            "member_that_joins_a_restored_one_elects_no_member_of_the_former_history",
-            |tools| trial::runtime()?.block_on(join_restored_while_the_others_are_down(tools)),
-        ),
-        Trial::new(
-            "member_restored_as_a_cluster_of_one_halts_until_it_is_kept",
-            |tools| trial::runtime()?.block_on(restore_one_member_alone(tools)),
-        ),
+        Trial::new("member_left_out_of_a_restore_with_another_token_names_both_histories", |tools| {
+            trial::runtime()?.block_on(restore_with_another_token_but_for_the_first(tools))
+        }),
+        Trial::new("member_that_joins_a_restored_one_elects_no_member_of_the_former_history", |tools| {
+            trial::runtime()?.block_on(join_restored_while_the_others_are_down(tools))
+        }),
+        Trial::new("member_restored_as_a_cluster_of_one_halts_until_it_is_kept", |tools| {
+            trial::runtime()?.block_on(restore_one_member_alone(tools))
+        }),
         Trial::new("late_founder_follows_a_leader_that_was_added", |tools| {
             trial::runtime()?.block_on(start_founder_late(tools))
         }),
@@ -107,10 +97,8 @@ async fn wipe_in_grown_cluster(tools: &Tools, others: &Path, wiped: usize) -> Re
     members.0[wiped].add_flag(REPLACE_AT_ONCE.to_owned());
     members.0[wiped].launch().await?;
     // On a busy machine, the others may connect only after the member has begun to serve its empty store.
-    eventually("the member has the data", async || {
-        has_keys(tools, &members, wiped, "before\nkept\n").await
-    })
-    .await?;
+    eventually("the member has the data", async || has_keys(tools, &members, wiped, "before\nkept\n").await)
+        .await?;
     if members.id_of(tools, wiped).await? == lost_id {
         Err(format!("it has its old ID {lost_id}"))
     } else {
@@ -141,10 +129,7 @@ async fn found_again(tools: &Tools, is_written: bool) -> Result<(), String> {
             wait_for_health(server, &[&both[..], &[health]].concat()).await?;
         }
         let report = crate::replacement::doctor(tools, &[&members.0[LAST]])?;
-        if !["two-histories", "revision 21,"]
-            .iter()
-            .all(|part| report.contains(part))
-        {
+        if !["two-histories", "revision 21,"].iter().all(|part| report.contains(part)) {
             return Err(report);
         }
         has_keys(tools, &members, LAST, "new\n1\n").await?;
@@ -184,21 +169,12 @@ async fn found_again_after_the_first_write(tools: &Tools) -> Result<(), String> 
 /// The backup is restored on the first member, which starts only after the others have founded an empty cluster.
 async fn found_after_a_restore(tools: &Tools) -> Result<(), String> {
     let (mut members, backup) = back_up_and_wipe(tools).await?;
-    members.restore(
-        &tools.with_our_tools(),
-        0,
-        &backup.path().display().to_string(),
-        &[],
-    )?;
+    members.restore(&tools.with_our_tools(), 0, &backup.path().display().to_string(), &[])?;
     members.0[1].spawn()?;
     members.0[LAST].launch().await?;
     members.etcdctl(tools, LAST, &["put", "new", "1"]).await?;
     members.0[0].spawn()?;
-    wait_for_health(
-        &members.0[LAST],
-        &["\"true\"", "TWO HISTORIES", "a restored backup"],
-    )
-    .await?;
+    wait_for_health(&members.0[LAST], &["\"true\"", "TWO HISTORIES", "a restored backup"]).await?;
     has_keys(tools, &members, LAST, "new\n1\n").await
 }
 
@@ -214,9 +190,7 @@ async fn restore_one_member_alone(tools: &Tools) -> Result<(), String> {
     members.etcdctl(tools, 0, &["user", "add", "root:secret"]).await?;
     members.etcdctl(tools, 0, &["auth", "enable"]).await?;
     let lease = lease_id(&members.etcdctl(tools, 0, &[ROOT, "lease", "grant", "10"]).await?)?;
-    members
-        .etcdctl(tools, 0, &[ROOT, "snapshot", "save", &backup])
-        .await?;
+    members.etcdctl(tools, 0, &[ROOT, "snapshot", "save", &backup]).await?;
     let last = &mut members.0[LAST];
     last.kill();
     last.remove_data()?;
@@ -226,31 +200,21 @@ async fn restore_one_member_alone(tools: &Tools) -> Result<(), String> {
     wait_for_health(last, &["\"false\"", "TWO HISTORIES"]).await?;
     let write = async |members: &Members| members.etcdctl(tools, LAST, &[ROOT, "put", "alone", "1"]).await;
     crate::out_of_service::wait_until_refusing(&members.0[LAST]).await?;
-    eventually("the others write", async || {
-        members.etcdctl(tools, 0, &[ROOT, "put", "shared", "1"]).await
+    eventually("the others write", async || members.etcdctl(tools, 0, &[ROOT, "put", "shared", "1"]).await)
+        .await?;
+    eventually("doctor at a healthy member finds a critical problem", async || {
+        let endpoint = format!("--endpoints={}", members.0[0].endpoint());
+        let mut doctor = Command::new(&tools.etcdctl);
+        let output = doctor.args([endpoint.as_str(), ROOT, "doctor", "-w", "json"]).output();
+        let report = String::from_utf8_lossy(&output.map_err(|error| error.to_string())?.stdout).into_owned();
+        let is_critical = report.contains(r#""id":"two-histories","gravity":"critical""#);
+        is_critical.then_some(()).ok_or(report)
     })
-    .await?;
-    eventually(
-        "doctor at a healthy member finds a critical problem",
-        async || {
-            let endpoint = format!("--endpoints={}", members.0[0].endpoint());
-            let mut doctor = Command::new(&tools.etcdctl);
-            let output = doctor
-                .args([endpoint.as_str(), ROOT, "doctor", "-w", "json"])
-                .output();
-            let report =
-                String::from_utf8_lossy(&output.map_err(|error| error.to_string())?.stdout).into_owned();
-            let is_critical = report.contains(r#""id":"two-histories","gravity":"critical""#);
-            is_critical.then_some(()).ok_or(report)
-        },
-    )
     .await?;
     // When a later and longer lease has expired at the others, the restored lease is due as well.
     let later = lease_id(&members.etcdctl(tools, 0, &[ROOT, "lease", "grant", "11"]).await?)?;
     eventually("the later lease expires", async || {
-        let left = members
-            .etcdctl(tools, 0, &[ROOT, "lease", "timetolive", &later])
-            .await?;
+        let left = members.etcdctl(tools, 0, &[ROOT, "lease", "timetolive", &later]).await?;
         left.contains("already expired").then_some(()).ok_or(left)
     })
     .await?;
@@ -260,17 +224,9 @@ async fn restore_one_member_alone(tools: &Tools) -> Result<(), String> {
         other => return Err(format!("without a login: {other:?}")),
     }
     const LONG_TIMEOUT: &str = "--command-timeout=60s";
-    members
-        .etcdctl(tools, LAST, &[ROOT, LONG_TIMEOUT, "endpoint", "keep"])
-        .await?;
+    members.etcdctl(tools, LAST, &[ROOT, LONG_TIMEOUT, "endpoint", "keep"]).await?;
     eventually("the member serves", async || write(&members).await).await?;
-    members
-        .etcdctl(
-            tools,
-            LAST,
-            &[ROOT, LONG_TIMEOUT, "lease", "keep-alive", "--once", &lease],
-        )
-        .await?;
+    members.etcdctl(tools, LAST, &[ROOT, LONG_TIMEOUT, "lease", "keep-alive", "--once", &lease]).await?;
     members.0[LAST].stop().await?;
     members.0[LAST].launch().await?;
     members.etcdctl(tools, LAST, &[ROOT, "auth", "disable"]).await?;
@@ -280,8 +236,7 @@ async fn restore_one_member_alone(tools: &Tools) -> Result<(), String> {
 /// The ID in the output of `lease grant`.
 fn lease_id(granted: &str) -> Result<String, String> {
     let id = granted.split(' ').nth(1);
-    id.map(str::to_owned)
-        .ok_or_else(|| format!("no lease in {granted:?}"))
+    id.map(str::to_owned).ok_or_else(|| format!("no lease in {granted:?}"))
 }
 
 /// The first member lacks a write, and would get the votes of the two that have lost it.
@@ -290,10 +245,8 @@ async fn wipe_half_while_the_others_are_down(tools: &Tools) -> Result<(), String
     // It has applied the publications of all members when it returns from a read.
     has_keys(tools, &members, 0, "").await?;
     members.0[0].stop().await?;
-    eventually("a write is acknowledged", async || {
-        members.etcdctl(tools, 1, &["put", "kept", "1"]).await
-    })
-    .await?;
+    eventually("a write is acknowledged", async || members.etcdctl(tools, 1, &["put", "kept", "1"]).await)
+        .await?;
     members.0.iter_mut().for_each(Server::kill);
     for server in &mut members.0[2..] {
         server.remove_data()?;
@@ -332,10 +285,7 @@ async fn join_restored_while_the_others_are_down(tools: &Tools) -> Result<(), St
 /// The flags of the third founder do not list the leader.
 async fn start_founder_late(tools: &Tools) -> Result<(), String> {
     let ports = [(); 4].map(|()| Ports::free());
-    let listed: Vec<_> = (1..)
-        .zip(ports)
-        .map(|(n, ports)| format!("m{n}={}", ports.peer_url()))
-        .collect();
+    let listed: Vec<_> = (1..).zip(ports).map(|(n, ports)| format!("m{n}={}", ports.peer_url())).collect();
     let mut members = Members(Vec::new());
     for (number, ports) in ports.into_iter().enumerate() {
         let member = MemberConfig {
@@ -379,10 +329,8 @@ async fn restore_grown_cluster_but_for(tools: &Tools, empty: usize, joins: bool)
         ..MemberConfig::discovered(server.name(), server.ports)
     });
     server.spawn()?;
-    eventually("the member has the data", async || {
-        has_keys(tools, &members, empty, "saved\nkept\n").await
-    })
-    .await
+    eventually("the member has the data", async || has_keys(tools, &members, empty, "saved\nkept\n").await)
+        .await
 }
 
 async fn restore_with_another_token_but_for_the_first(tools: &Tools) -> Result<(), String> {
@@ -430,9 +378,7 @@ async fn request_hashes_after_force(tools: &Tools) -> Result<(), String> {
     members.0[0].launch().await?;
     let at = members.0[0].ports.at(members.0[0].ports.peer);
     for (sender, status) in [(own, "200"), (former, "412")] {
-        let stream = tokio::net::TcpStream::connect(at)
-            .await
-            .map_err(|error| error.to_string())?;
+        let stream = tokio::net::TcpStream::connect(at).await.map_err(|error| error.to_string())?;
         let header = format!("X-Server-From: {sender}\r\n");
         let response = http::exchange(stream, at, "GET", "/keelson/statehash", &header, "0").await;
         let response = response.map_err(|error| error.to_string())?;
@@ -448,12 +394,7 @@ async fn restore_on_some(tools: &Tools, restored: usize, others_join: bool) -> R
     let (mut members, backup) = back_up_and_wipe(tools).await?;
     for number in 0..=LAST {
         if number < restored {
-            members.restore(
-                &tools.with_our_tools(),
-                number,
-                &backup.path().display().to_string(),
-                &[],
-            )?;
+            members.restore(&tools.with_our_tools(), number, &backup.path().display().to_string(), &[])?;
         } else if others_join {
             members.join_existing_as(number);
             // A member that joins ends if no other responds.
@@ -476,10 +417,7 @@ async fn restore_on_some(tools: &Tools, restored: usize, others_join: bool) -> R
 async fn wipe_after_restore(tools: &Tools) -> Result<(), String> {
     let (mut members, backup) = back_up_and_wipe(tools).await?;
     for number in 0..=LAST {
-        let (backup, token) = (
-            backup.path().display().to_string(),
-            "--initial-cluster-token=restored",
-        );
+        let (backup, token) = (backup.path().display().to_string(), "--initial-cluster-token=restored");
         members.restore(&tools.with_our_tools(), number, &backup, &[token])?;
         members.0[number].spawn()?;
     }
@@ -493,9 +431,7 @@ async fn wipe_after_restore(tools: &Tools) -> Result<(), String> {
     // Its flags give another member ID, so it takes itself for a founder.
     wait_for_health(&members.0[LAST], &["`etcdctl member replace`"]).await?;
     eventually("the member is replaced", async || {
-        members
-            .etcdctl(&tools.with_our_tools(), 0, &["member", "replace", "m3"])
-            .await
+        members.etcdctl(&tools.with_our_tools(), 0, &["member", "replace", "m3"]).await
     })
     .await?;
     members.0[LAST].ready().await?;

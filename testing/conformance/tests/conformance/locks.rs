@@ -59,17 +59,10 @@ impl Service {
         match self {
             Service::Lock => {
                 let locked = LockClient::new(at).lock(LockRequest { name, lease }).await?;
-                Ok(LeaderKey {
-                    key: locked.into_inner().key,
-                    ..LeaderKey::default()
-                })
+                Ok(LeaderKey { key: locked.into_inner().key, ..LeaderKey::default() })
             }
             Service::Election => {
-                let campaign = CampaignRequest {
-                    name,
-                    lease,
-                    value: lease.to_string().into(),
-                };
+                let campaign = CampaignRequest { name, lease, value: lease.to_string().into() };
                 let elected = ElectionClient::new(at).campaign(campaign).await?;
                 Ok(elected.into_inner().leader.unwrap_or_default())
             }
@@ -84,10 +77,7 @@ impl Service {
             }
             Service::Election => {
                 let leader = Some(acquired.clone());
-                ElectionClient::new(at)
-                    .resign(ResignRequest { leader })
-                    .await
-                    .map(drop)
+                ElectionClient::new(at).resign(ResignRequest { leader }).await.map(drop)
             }
         }
     }
@@ -125,9 +115,7 @@ fn run(tools: &Tools, service: Service) -> Result<(), String> {
                 error = test.change_leaders(&cluster) => Err(error),
             }
         };
-        timeout(TIMEOUT, all)
-            .await
-            .map_err(|_| "somebody waits for ever")??;
+        timeout(TIMEOUT, all).await.map_err(|_| "somebody waits for ever")??;
         // Calls that gave up must not leave keys, which would block others.
         eventually("the queue is empty", async || {
             let left = test.read_queue().await?;
@@ -145,17 +133,11 @@ impl Test {
     async fn compact(&self) -> String {
         for at in self.members.iter().cycle().cloned() {
             let mut kv = KvClient::new(at);
-            let put = PutRequest {
-                key: "other".into(),
-                ..PutRequest::default()
-            };
+            let put = PutRequest { key: "other".into(), ..PutRequest::default() };
             // This may fail during an election.
             let Ok(put) = kv.put(put).await else { continue };
             let revision = put.into_inner().header.unwrap_or_default().revision;
-            let compaction = CompactionRequest {
-                revision,
-                physical: false,
-            };
+            let compaction = CompactionRequest { revision, physical: false };
             let _ = kv.compact(compaction).await;
         }
         unreachable!("members take turns for ever")
@@ -165,11 +147,7 @@ impl Test {
     async fn change_leaders(&self, cluster: &Cluster) -> String {
         let mut acquisitions = self.acquisitions.subscribe();
         for (turn, next) in (0..cluster.len()).cycle().enumerate() {
-            if acquisitions
-                .wait_for(|acquisitions| *acquisitions > 7 * turn)
-                .await
-                .is_err()
-            {
+            if acquisitions.wait_for(|acquisitions| *acquisitions > 7 * turn).await.is_err() {
                 break;
             }
             if let Err(error) = cluster.move_leader(next).await {
@@ -200,12 +178,7 @@ struct Caller<'a> {
 
 impl<'a> Caller<'a> {
     fn new(test: &'a Test, caller: u64, random: StdRng) -> Self {
-        Caller {
-            test,
-            caller,
-            random,
-            lease: 0,
-        }
+        Caller { test, caller, random, lease: 0 }
     }
 
     async fn run_rounds(mut self, rounds: usize) -> Result<(), String> {
@@ -220,9 +193,7 @@ impl<'a> Caller<'a> {
             if let Some(other) = before {
                 return Err(format!("{other} has it, and {} gets it", self.caller));
             }
-            self.test
-                .acquisitions
-                .send_modify(|acquisitions| *acquisitions += 1);
+            self.test.acquisitions.send_modify(|acquisitions| *acquisitions += 1);
             // In this time, another caller could receive the lock by mistake.
             for _ in 0..self.random.random_range(0..4) {
                 let _ = self.test.read_queue().await;

@@ -24,47 +24,30 @@ use tokio::net::TcpListener;
 pub fn trials() -> Vec<Trial> {
     let losses = [
         ("member_without_data_is_refused", DataLoss::Missing),
-        (
-            "member_without_data_is_refused_when_it_joins",
-            DataLoss::MissingAndExisting,
-        ),
-        (
-            "member_without_data_is_refused_when_all_start",
-            DataLoss::MissingAfterPowerFailure,
-        ),
-        (
-            "member_restored_alone_from_a_backup_is_refused",
-            DataLoss::RestoredOnOneMember,
-        ),
-        (
-            "member_with_the_data_of_another_is_refused",
-            DataLoss::CopyOfAnother,
-        ),
+        ("member_without_data_is_refused_when_it_joins", DataLoss::MissingAndExisting),
+        ("member_without_data_is_refused_when_all_start", DataLoss::MissingAfterPowerFailure),
+        ("member_restored_alone_from_a_backup_is_refused", DataLoss::RestoredOnOneMember),
+        ("member_with_the_data_of_another_is_refused", DataLoss::CopyOfAnother),
     ];
     let contradicting_logs = "member_reports_that_its_log_contradicts_the_leader";
     let mut trials = vec![
-        Trial::new(contradicting_logs, |tools| {
-            trial::runtime()?.block_on(check_contradicting_logs(tools))
-        })
-        .with_etcd(),
+        Trial::new(contradicting_logs, |tools| trial::runtime()?.block_on(check_contradicting_logs(tools)))
+            .with_etcd(),
         Trial::new("logs_of_two_leaders_of_one_term_are_not_joined", |tools| {
             trial::runtime()?.block_on(check_repeated_term(tools))
         }),
-        Trial::new(
-            "member_without_data_is_refused_after_another_has_replayed_its_log",
-            |tools| trial::runtime()?.block_on(check_report_during_replay(tools)),
-        ),
-        Trial::new(
-            "founder_without_data_is_refused_after_it_was_killed_in_an_election",
-            |tools| trial::runtime()?.block_on(check_founder_killed_in_an_election(tools, true, None)),
-        ),
+        Trial::new("member_without_data_is_refused_after_another_has_replayed_its_log", |tools| {
+            trial::runtime()?.block_on(check_report_during_replay(tools))
+        }),
+        Trial::new("founder_without_data_is_refused_after_it_was_killed_in_an_election", |tools| {
+            trial::runtime()?.block_on(check_founder_killed_in_an_election(tools, true, None))
+        }),
         Trial::new("refused_founder_keeps_a_log_with_an_uncommitted_write", |tools| {
             trial::runtime()?.block_on(check_founder_killed_in_an_election(tools, true, Some("key")))
         }),
-        Trial::new(
-            "founder_keeps_its_id_after_it_was_killed_in_the_first_election",
-            |tools| trial::runtime()?.block_on(check_founder_killed_in_an_election(tools, false, None)),
-        ),
+        Trial::new("founder_keeps_its_id_after_it_was_killed_in_the_first_election", |tools| {
+            trial::runtime()?.block_on(check_founder_killed_in_an_election(tools, false, None))
+        }),
     ];
     for (beside, ours) in [("ours", 3), ("etcd", 1)] {
         let name = format!("member_without_data_waits_for_the_other_copy_of_a_write_beside_{beside}");
@@ -249,17 +232,9 @@ pub fn append_uncommitted(server: &Server, key: Option<&'static str>) -> Result<
         let (disk, options) = (Arc::new(disk::RealDisk), wal::Options::default());
         let dir = server.data_dir().join("member/wal");
         let (mut log, replay) = wal::Wal::open(disk, &dir, &Default::default(), options)?;
-        let voted = HardState {
-            term: replay.hard_state.term + 1,
-            vote: 1,
-            ..replay.hard_state
-        };
+        let voted = HardState { term: replay.hard_state.term + 1, vote: 1, ..replay.hard_state };
         let put = key.map(|key| InternalRaftRequest {
-            put: Some(PutRequest {
-                key: key.into(),
-                value: "1".into(),
-                ..PutRequest::default()
-            }),
+            put: Some(PutRequest { key: key.into(), value: "1".into(), ..PutRequest::default() }),
             ..InternalRaftRequest::default()
         });
         let entry = put.map(|put| Entry {
@@ -281,13 +256,8 @@ async fn check_report_during_replay(tools: &Tools) -> Result<(), String> {
     let mut members = Members::start(binaries(tools, 3)).await?;
     members.etcdctl(tools, 0, &["put", "key", "value"]).await?;
     let address = members.0[0].ports.at(members.0[0].ports.peer);
-    let replayed = http::request(address, "GET", "/members", "")
-        .await
-        .map_err(text)?;
-    let cluster_id = replayed
-        .header("x-etcd-cluster-id")
-        .unwrap_or_default()
-        .to_owned();
+    let replayed = http::request(address, "GET", "/members", "").await.map_err(text)?;
+    let cluster_id = replayed.header("x-etcd-cluster-id").unwrap_or_default().to_owned();
     let replayed = String::from_utf8_lossy(&replayed.body).into_owned();
     let replaying = replayed.replace("clientURLs", "unknown");
     members.0.iter_mut().for_each(Server::kill);
@@ -342,9 +312,7 @@ pub async fn check_waiting_for_quorum(tools: &Tools, binaries: [&Path; 3]) -> Re
     // It is refused only if another member responds. Without one, it would found the cluster again.
     eventually("the second member responds to others", async || {
         let address = members.0[1].ports.at(members.0[1].ports.peer);
-        http::request(address, "GET", "/members", "")
-            .await
-            .map_err(|error| error.to_string())
+        http::request(address, "GET", "/members", "").await.map_err(|error| error.to_string())
     })
     .await?;
     members.0[LAST].spawn()?;
@@ -375,11 +343,9 @@ pub async fn check_waiting_for_quorum(tools: &Tools, binaries: [&Path; 3]) -> Re
         server.ready().await?;
     }
     let words = ["get", "important", "--print-value-only"];
-    eventually("the write is there", async || {
-        match members.etcdctl(tools, LAST, &words).await?.as_str() {
-            "yes\n" => Ok(()),
-            other => Err(format!("it has {other:?}")),
-        }
+    eventually("the write is there", async || match members.etcdctl(tools, LAST, &words).await?.as_str() {
+        "yes\n" => Ok(()),
+        other => Err(format!("it has {other:?}")),
     })
     .await
 }
@@ -399,10 +365,7 @@ pub async fn check_recovery(tools: &Tools, binaries: [&Path; 3]) -> Result<(), S
     .await?;
     members.0.iter_mut().for_each(Server::kill);
     let left = [members.0[0].data_dir(), members.0[1].data_dir()];
-    let before = left
-        .iter()
-        .map(|dir| content(dir))
-        .collect::<Result<Vec<_>, _>>()?;
+    let before = left.iter().map(|dir| content(dir)).collect::<Result<Vec<_>, _>>()?;
 
     let recovered = directory.path().join("recovered");
     let ports = Ports::free();
@@ -421,12 +384,7 @@ pub async fn check_recovery(tools: &Tools, binaries: [&Path; 3]) -> Result<(), S
     if !output.contains(&expected) || !output.contains("It has every acknowledged write") {
         return Err(output);
     }
-    if left
-        .iter()
-        .map(|dir| content(dir))
-        .collect::<Result<Vec<_>, _>>()?
-        != before
-    {
+    if left.iter().map(|dir| content(dir)).collect::<Result<Vec<_>, _>>()? != before {
         return Err("it has changed the data that it has read".into());
     }
     let server = Server::start_with_data(&tools.ours, &recovered, ports).await?;
@@ -491,9 +449,7 @@ pub async fn check_restart_without_data(tools: &Tools, binaries: [&Path; 3]) -> 
     members.0[LAST].spawn()?;
     let ports = members.0[LAST].ports;
     eventually("the last member has created a log", async || {
-        http::request(ports.at(ports.peer), "GET", "/members", "")
-            .await
-            .map_err(|error| error.to_string())
+        http::request(ports.at(ports.peer), "GET", "/members", "").await.map_err(|error| error.to_string())
     })
     .await?;
     members.0[LAST].kill();
@@ -518,11 +474,9 @@ pub async fn check_second_loss(tools: &Tools, binaries: [&Path; 3]) -> Result<()
     members.0[LAST].remove_data()?;
     members.0[LAST].add_flag("--auto-replace-delay=1ms".to_owned());
     members.0[LAST].spawn()?;
-    eventually("the last member has a new ID", async || {
-        match members.id_of(tools, LAST).await? {
-            id if id == first_id => Err(id),
-            _ => Ok(()),
-        }
+    eventually("the last member has a new ID", async || match members.id_of(tools, LAST).await? {
+        id if id == first_id => Err(id),
+        _ => Ok(()),
     })
     .await?;
     members.0[LAST].kill();
@@ -531,11 +485,7 @@ pub async fn check_second_loss(tools: &Tools, binaries: [&Path; 3]) -> Result<()
     eventually("all members are voters", async || {
         let list = members.etcdctl(tools, 0, &["member", "list"]).await?;
         let voters = list.lines().filter(|line| line.ends_with(", false"));
-        if voters.count() == binaries.len() {
-            Ok(())
-        } else {
-            Err(list)
-        }
+        if voters.count() == binaries.len() { Ok(()) } else { Err(list) }
     })
     .await
 }
@@ -678,16 +628,9 @@ pub async fn check_member_left_out_of_restore(tools: &Tools, binaries: [&Path; 3
     } else {
         "the raft logs of two members contradict each other"
     };
-    eventually(
-        "the last member reports that its log is another one",
-        async || {
-            if members.0[LAST].has_logged(report) {
-                Ok(())
-            } else {
-                Err(members.0[LAST].log_end())
-            }
-        },
-    )
+    eventually("the last member reports that its log is another one", async || {
+        if members.0[LAST].has_logged(report) { Ok(()) } else { Err(members.0[LAST].log_end()) }
+    })
     .await?;
     members.etcdctl(tools, 1, &["put", "after", "kept"]).await?;
     let alarms = members.etcdctl(tools, 0, &["alarm", "list"]).await?;
@@ -722,11 +665,7 @@ pub async fn check_contradicting_logs(tools: &Tools) -> Result<(), String> {
     eventually("it names the trouble when asked for its health", async || {
         let health = http::request(members.0[0].address(), "GET", "/health", "").await;
         let health = String::from_utf8_lossy(&health.map_err(|error| error.to_string())?.body).into_owned();
-        if health.contains("contradicts that of its leader") {
-            Ok(())
-        } else {
-            Err(health)
-        }
+        if health.contains("contradicts that of its leader") { Ok(()) } else { Err(health) }
     })
     .await?;
     if !members.0[0].has_logged("the raft logs of two members contradict each other") {
@@ -734,9 +673,7 @@ pub async fn check_contradicting_logs(tools: &Tools) -> Result<(), String> {
     }
     crate::out_of_service::wait_until_refusing(&members.0[0]).await?;
     let kept = keys_of_stopped(tools, &mut members).await?;
-    (kept == "important\nyes\n")
-        .then_some(())
-        .ok_or(format!("it has {kept:?}"))
+    (kept == "important\nyes\n").then_some(()).ok_or(format!("it has {kept:?}"))
 }
 
 /// Members without relays between them.
@@ -760,9 +697,8 @@ impl Members {
     pub fn new<const N: usize>(binaries: [&Path; N], flags: &[String]) -> Result<Self, String> {
         let ports = binaries.map(|_| Ports::free());
         let named = ports.iter().enumerate();
-        let all: Vec<String> = named
-            .map(|(number, ports)| format!("m{}={}", number + 1, ports.peer_url()))
-            .collect();
+        let all: Vec<String> =
+            named.map(|(number, ports)| format!("m{}={}", number + 1, ports.peer_url())).collect();
         let mut members = Self(Vec::new());
         for (number, (binary, ports)) in binaries.into_iter().zip(ports).enumerate() {
             let member = MemberConfig {

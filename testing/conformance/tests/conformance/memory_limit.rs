@@ -63,14 +63,10 @@ impl Cgroup {
             (None, Some(own)) => ("/sys/fs/cgroup", own, "memory.max"),
             (None, None) => return Err(unsupported("this process is in none".into())),
         };
-        let path = Path::new(root)
-            .join(own)
-            .join(format!("keelson-test-{}", std::process::id()));
+        let path = Path::new(root).join(own).join(format!("keelson-test-{}", std::process::id()));
         fs::create_dir(&path).map_err(|error| unsupported(error.to_string()))?;
         let group = Cgroup(path, file);
-        group
-            .set_limit(LIMIT_BYTES)
-            .map_err(|error| unsupported(error.to_string()))?;
+        group.set_limit(LIMIT_BYTES).map_err(|error| unsupported(error.to_string()))?;
         Ok(group)
     }
 
@@ -89,10 +85,7 @@ async fn run_members(tools: &Tools, group: &Cgroup) -> Result<(), String> {
     let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
     let script = directory.path().join("etcd");
     let (path, binary) = (group.0.display(), tools.ours.display());
-    write_script(
-        &script,
-        &format!("echo $$ >'{path}/cgroup.procs' && exec '{binary}' \"$@\""),
-    )?;
+    write_script(&script, &format!("echo $$ >'{path}/cgroup.procs' && exec '{binary}' \"$@\""))?;
     let mut server = Server::start(&script, &[]).await?;
     let limit = metric(&server, "keelson_memory_limit_bytes").await?;
     assert_eq!(limit, LIMIT_BYTES as f64);
@@ -109,17 +102,13 @@ async fn run_members(tools: &Tools, group: &Cgroup) -> Result<(), String> {
     send_empty_operations(&server).await?;
     check_list(&server, list(25), 0..25).await.map_err(failed)?;
     list_as_json(&server).await?;
-    try_join_all((0..12).map(|_| stream_list(&server, 15)))
-        .await
-        .map_err(failed)?;
+    try_join_all((0..12).map(|_| stream_list(&server, 15))).await.map_err(failed)?;
     watch_a_large_deletion(&server).await.map_err(failed)?;
     server.kill();
 
     let mut server = Server::start(&script, &[]).await?;
     delete_keys_and_fill_a_lease(&server).await.map_err(failed)?;
-    group
-        .set_limit(8 * LIMIT_BYTES)
-        .map_err(|error| error.to_string())?;
+    group.set_limit(8 * LIMIT_BYTES).map_err(|error| error.to_string())?;
     lease_more_under_a_raised_limit(&server).await?;
     server.kill();
     group.set_limit(LIMIT_BYTES).map_err(|error| error.to_string())?;
@@ -152,12 +141,7 @@ async fn put(server: &Server, number: u8) -> Result<i64, Status> {
 }
 
 fn list(limit: i64) -> RangeRequest {
-    RangeRequest {
-        key: "k".into(),
-        range_end: "l".into(),
-        limit,
-        ..RangeRequest::default()
-    }
+    RangeRequest { key: "k".into(), range_end: "l".into(), limit, ..RangeRequest::default() }
 }
 
 /// Checks that a list has the keys with these numbers, and their values.
@@ -189,10 +173,7 @@ async fn write_and_list(server: &Server) -> Result<(), Status> {
     for page in join_all((0..6).map(|_| check_list(server, list(25), 0..25))).await {
         assert!(page?.more);
     }
-    let newest = RangeRequest {
-        min_mod_revision: revision - 29,
-        ..list(30)
-    };
+    let newest = RangeRequest { min_mod_revision: revision - 29, ..list(30) };
     assert!(!check_list(server, newest, KEYS - 30..KEYS).await?.more);
     Ok(())
 }
@@ -201,11 +182,7 @@ async fn write_and_list(server: &Server) -> Result<(), Status> {
 async fn write_concurrently(server: &Server) -> Result<(), Status> {
     let shared = client(server);
     let puts = (0..KEYS).map(|number| {
-        let mut kv = if number < KEYS / 2 {
-            client(server)
-        } else {
-            shared.clone()
-        };
+        let mut kv = if number < KEYS / 2 { client(server) } else { shared.clone() };
         async move { kv.put(large_put(number)).await }
     });
     try_join_all(puts).await.map(drop)
@@ -231,10 +208,7 @@ async fn write_with_json_and_gzip(server: &Server) -> Result<(), String> {
 /// Decoded, either transaction would exceed the memory limit.
 async fn send_empty_operations(server: &Server) -> Result<(), String> {
     const TOO_MANY: &str = "too many operations";
-    let operation = TxnRequest {
-        success: vec![RequestOp::default()],
-        ..TxnRequest::default()
-    };
+    let operation = TxnRequest { success: vec![RequestOp::default()], ..TxnRequest::default() };
     let messages = [compressed(&operation.encode_to_vec().repeat(1_000_000))];
     let (at, headers) = (server.address(), [("grpc-encoding", "gzip")]);
     let response = raw_grpc::call(at, "/etcdserverpb.KV/Txn", &headers, &messages, false, usize::MAX).await?;
@@ -267,14 +241,7 @@ async fn stream_list(server: &Server, keys: u8) -> Result<(), Status> {
     let mut chunks = kv.range_stream(list(keys.into())).await?.into_inner();
     let mut numbers = Vec::new();
     while let Some(chunk) = chunks.message().await? {
-        numbers.extend(
-            chunk
-                .range_response
-                .unwrap_or_default()
-                .kvs
-                .iter()
-                .map(|kv| kv.key[1]),
-        );
+        numbers.extend(chunk.range_response.unwrap_or_default().kvs.iter().map(|kv| kv.key[1]));
     }
     assert_eq!(numbers, Vec::from_iter(0..keys));
     Ok(())
@@ -283,28 +250,16 @@ async fn stream_list(server: &Server, keys: u8) -> Result<(), Status> {
 async fn refuse_only_what_cannot_fit(server: &Server) -> Result<(), Status> {
     let is_refusal =
         |error: Option<Status>| error.is_some_and(|error| error.message().contains("memory limit"));
-    let descending = |limit| RangeRequest {
-        sort_order: SortOrder::Descend as i32,
-        ..list(limit)
-    };
+    let descending = |limit| RangeRequest { sort_order: SortOrder::Descend as i32, ..list(limit) };
     let mut kv = client(server);
     assert!(is_refusal(kv.range(descending(0)).await.err()));
-    let deletion = DeleteRangeRequest {
-        key: "k".into(),
-        range_end: "l".into(),
-        prev_kv: true,
-    };
+    let deletion = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: true };
     assert!(is_refusal(kv.delete_range(deletion).await.err()));
     check_list(server, descending(20), (KEYS - 20..KEYS).rev()).await?;
 
     // Only the branch that runs counts.
-    let all = vec![RequestOp {
-        request: Some(Operation::RequestRange(list(0))),
-    }];
-    let mut txn = TxnRequest {
-        failure: all,
-        ..TxnRequest::default()
-    };
+    let all = vec![RequestOp { request: Some(Operation::RequestRange(list(0))) }];
+    let mut txn = TxnRequest { failure: all, ..TxnRequest::default() };
     assert!(kv.txn(txn.clone()).await?.into_inner().succeeded);
     std::mem::swap(&mut txn.success, &mut txn.failure);
     assert!(is_refusal(kv.txn(txn).await.err()));
@@ -314,24 +269,14 @@ async fn refuse_only_what_cannot_fit(server: &Server) -> Result<(), Status> {
 /// The list is larger than the client's window, so most of it is not read yet when the compaction comes.
 async fn compact_during_a_list(server: &Server) -> Result<(), Status> {
     let mut grpc = tonic::client::Grpc::new(channel(server.address())).max_decoding_message_size(usize::MAX);
-    grpc.ready()
-        .await
-        .map_err(|error| Status::unknown(error.to_string()))?;
+    grpc.ready().await.map_err(|error| Status::unknown(error.to_string()))?;
     let path = PathAndQuery::from_static("/etcdserverpb.KV/Range");
     let codec = ProstCodec::<RangeRequest, RangeResponse>::default();
     let begun = grpc.server_streaming(Request::new(list(20)), path, codec).await?;
-    let compaction = CompactionRequest {
-        revision: put(server, 0).await?,
-        physical: false,
-    };
+    let compaction = CompactionRequest { revision: put(server, 0).await?, physical: false };
     client(server).compact(compaction).await?;
     let mut messages = begun.into_inner();
-    assert!(
-        messages
-            .message()
-            .await?
-            .is_some_and(|cut| cut.more && cut.kvs.len() < 20)
-    );
+    assert!(messages.message().await?.is_some_and(|cut| cut.more && cut.kvs.len() < 20));
     let error = messages.message().await.err();
     assert_eq!(error.as_ref().map(Status::code), Some(tonic::Code::Unavailable));
     Ok(())
@@ -346,25 +291,14 @@ async fn watch_a_large_deletion(server: &Server) -> Result<(), Status> {
             fragment,
             ..WatchCreateRequest::default()
         };
-        let request = WatchRequest {
-            request_union: Some(RequestUnion::CreateRequest(create)),
-        };
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let mut watches = WatchClient::new(channel(server.address()));
         let mut responses = watches.watch(stream::iter([request])).await?.into_inner();
-        assert!(
-            responses
-                .message()
-                .await?
-                .is_some_and(|response| response.created)
-        );
+        assert!(responses.message().await?.is_some_and(|response| response.created));
         Ok::<_, Status>(responses)
     };
     let (mut whole, mut fragments) = (watch(false).await?, watch(true).await?);
-    let deletion = DeleteRangeRequest {
-        key: "k".into(),
-        range_end: "l".into(),
-        prev_kv: false,
-    };
+    let deletion = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
     client(server).delete_range(deletion).await?;
     let cancelled = whole.message().await?.unwrap_or_default();
     assert!(cancelled.canceled && cancelled.cancel_reason.contains("memory limit"));
@@ -381,26 +315,15 @@ async fn watch_a_large_deletion(server: &Server) -> Result<(), Status> {
 async fn lease_more_under_a_raised_limit(server: &Server) -> Result<(), String> {
     testkit::eventually("the member reads its new limit", async || {
         let limit = metric(server, "keelson_memory_limit_bytes").await?;
-        (limit > LIMIT_BYTES as f64)
-            .then_some(())
-            .ok_or(limit.to_string())
+        (limit > LIMIT_BYTES as f64).then_some(()).ok_or(limit.to_string())
     })
     .await?;
     let grant = LeaseGrantRequest { id: 1, ttl: 3600 };
-    let granted = LeaseClient::new(channel(server.address()))
-        .lease_grant(grant)
-        .await;
+    let granted = LeaseClient::new(channel(server.address())).lease_grant(grant).await;
     granted.map_err(|status| status.to_string())?;
     for number in 0..u8::MAX {
-        let put = PutRequest {
-            key: vec![number; 200_000].into(),
-            lease: 1,
-            ..PutRequest::default()
-        };
-        client(server)
-            .put(put)
-            .await
-            .map_err(|status| status.to_string())?;
+        let put = PutRequest { key: vec![number; 200_000].into(), lease: 1, ..PutRequest::default() };
+        client(server).put(put).await.map_err(|status| status.to_string())?;
     }
     Ok(())
 }
@@ -408,17 +331,10 @@ async fn lease_more_under_a_raised_limit(server: &Server) -> Result<(), String> 
 /// Long keys fill a lease as well as many do, and faster.
 async fn delete_keys_and_fill_a_lease(server: &Server) -> Result<(), Status> {
     const KEY_BYTES: usize = 200_000;
-    let grant = LeaseGrantRequest {
-        ttl: 3600,
-        ..LeaseGrantRequest::default()
-    };
+    let grant = LeaseGrantRequest { ttl: 3600, ..LeaseGrantRequest::default() };
     let mut leases = LeaseClient::new(channel(server.address()));
     let lease = leases.lease_grant(grant).await?.into_inner().id;
-    let put = |number: u8| PutRequest {
-        key: vec![number; KEY_BYTES].into(),
-        lease,
-        ..PutRequest::default()
-    };
+    let put = |number: u8| PutRequest { key: vec![number; KEY_BYTES].into(), lease, ..PutRequest::default() };
     let mut kv = client(server);
     for number in 0..12 {
         kv.put(put(number)).await?;
@@ -426,11 +342,8 @@ async fn delete_keys_and_fill_a_lease(server: &Server) -> Result<(), Status> {
 
     // Each of these is large, so they take turns.
     let deletions = [0u8, 4, 8].map(|first| {
-        let deletion = DeleteRangeRequest {
-            key: vec![first].into(),
-            range_end: vec![first + 4].into(),
-            prev_kv: false,
-        };
+        let deletion =
+            DeleteRangeRequest { key: vec![first].into(), range_end: vec![first + 4].into(), prev_kv: false };
         async move { client(server).delete_range(deletion).await }
     });
     for response in try_join_all(deletions).await? {
@@ -444,9 +357,7 @@ async fn delete_keys_and_fill_a_lease(server: &Server) -> Result<(), Status> {
             let request = put(numbers.next().expect("so many keys can't fit"));
             let error = if is_txn {
                 let txn = TxnRequest {
-                    success: vec![RequestOp {
-                        request: Some(Operation::RequestPut(request)),
-                    }],
+                    success: vec![RequestOp { request: Some(Operation::RequestPut(request)) }],
                     ..TxnRequest::default()
                 };
                 kv.txn(txn).await.err()
@@ -478,16 +389,11 @@ async fn fill_with_keys(tools: &Tools, server: &Server) -> Result<(), String> {
                 key: keys.replace(keys.get() + 1).to_be_bytes().repeat(32_000).into(),
                 ..PutRequest::default()
             };
-            client(server)
-                .put(request)
-                .await
-                .map_err(|status| status.to_string())?;
+            client(server).put(request).await.map_err(|status| status.to_string())?;
             return Err("there is still room".to_owned());
         }
         let mut doctor = tokio::process::Command::new(&etcdctl);
-        doctor
-            .arg(format!("--endpoints={}", server.address()))
-            .arg("doctor");
+        doctor.arg(format!("--endpoints={}", server.address())).arg("doctor");
         let output = doctor.output().await.map_err(|error| error.to_string())?;
         let report = String::from_utf8_lossy(&output.stdout).into_owned();
         if report.contains("of its memory limit") && server.has_logged("memory is nearly used up") {

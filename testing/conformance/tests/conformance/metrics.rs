@@ -14,10 +14,7 @@ use testkit::metrics::{Label, Scrape, Selector};
 use testkit::tools::Tools;
 
 pub fn trials() -> Vec<Trial> {
-    vec![Trial::new(
-        "metrics_satisfy_the_official_mixin_and_match_the_list_of_etcd",
-        check_metrics,
-    )]
+    vec![Trial::new("metrics_satisfy_the_official_mixin_and_match_the_list_of_etcd", check_metrics)]
 }
 
 /// The error codes that the alerts for failing requests select.
@@ -34,23 +31,14 @@ const BAD_CODES: &[&str] = &[
 /// The selectors in the official mixin (`contrib/mixin` of etcd 3.7): names, conditions on labels, and the
 /// labels that queries group by. Labels that Prometheus adds, such as `job`, are left out.
 const MIXIN: &[Selector] = &[
-    (
-        "etcd_disk_backend_commit_duration_seconds_bucket",
-        &[Label::Exists("le")],
-    ),
-    (
-        "etcd_disk_wal_fsync_duration_seconds_bucket",
-        &[Label::Exists("le")],
-    ),
+    ("etcd_disk_backend_commit_duration_seconds_bucket", &[Label::Exists("le")]),
+    ("etcd_disk_wal_fsync_duration_seconds_bucket", &[Label::Exists("le")]),
     ("etcd_mvcc_db_total_size_in_bytes", &[]),
     ("etcd_mvcc_db_total_size_in_use_in_bytes", &[]),
     ("etcd_network_client_grpc_received_bytes_total", &[]),
     ("etcd_network_client_grpc_sent_bytes_total", &[]),
     ("etcd_network_peer_received_bytes_total", &[]),
-    (
-        "etcd_network_peer_round_trip_time_seconds_bucket",
-        &[Label::Exists("To"), Label::Exists("le")],
-    ),
+    ("etcd_network_peer_round_trip_time_seconds_bucket", &[Label::Exists("To"), Label::Exists("le")]),
     ("etcd_network_peer_sent_bytes_total", &[]),
     ("etcd_network_peer_sent_failures_total", &[Label::Exists("To")]),
     ("etcd_server_has_leader", &[]),
@@ -60,10 +48,7 @@ const MIXIN: &[Selector] = &[
     ("etcd_server_proposals_failed_total", &[]),
     ("etcd_server_proposals_pending", &[]),
     ("etcd_server_quota_backend_bytes", &[]),
-    (
-        "grpc_server_handled_total",
-        &[Label::IsOneOf("grpc_code", BAD_CODES)],
-    ),
+    ("grpc_server_handled_total", &[Label::IsOneOf("grpc_code", BAD_CODES)]),
     (
         "grpc_server_handled_total",
         &[
@@ -77,11 +62,7 @@ const MIXIN: &[Selector] = &[
     ("grpc_server_handled_total", OPEN_RENEWALS),
     (
         "grpc_server_handling_seconds_bucket",
-        &[
-            Label::IsNot("grpc_method", "Defragment"),
-            Label::Is("grpc_type", "unary"),
-            Label::Exists("le"),
-        ],
+        &[Label::IsNot("grpc_method", "Defragment"), Label::Is("grpc_type", "unary"), Label::Exists("le")],
     ),
     ("grpc_server_started_total", &[Label::Is("grpc_type", "unary")]),
     ("grpc_server_started_total", OPEN_WATCHES),
@@ -89,14 +70,10 @@ const MIXIN: &[Selector] = &[
     ("process_resident_memory_bytes", &[]),
 ];
 
-const OPEN_WATCHES: &[Label] = &[
-    Label::Is("grpc_service", "etcdserverpb.Watch"),
-    Label::Is("grpc_type", "bidi_stream"),
-];
-const OPEN_RENEWALS: &[Label] = &[
-    Label::Is("grpc_service", "etcdserverpb.Lease"),
-    Label::Is("grpc_type", "bidi_stream"),
-];
+const OPEN_WATCHES: &[Label] =
+    &[Label::Is("grpc_service", "etcdserverpb.Watch"), Label::Is("grpc_type", "bidi_stream")];
+const OPEN_RENEWALS: &[Label] =
+    &[Label::Is("grpc_service", "etcdserverpb.Lease"), Label::Is("grpc_type", "bidi_stream")];
 
 /// Prefixes of metrics that we don't have. `crates/member/metrics/tests/metrics.rs` gives the reasons.
 const OMITTED: [&str; 5] = [
@@ -117,9 +94,7 @@ struct Listed {
 
 fn list() -> Vec<Listed> {
     let list = include_str!("../../../../crates/member/metrics/tests/data/metrics.txt");
-    let lines = list
-        .lines()
-        .filter(|line| !line.starts_with('#') && !line.is_empty());
+    let lines = list.lines().filter(|line| !line.starts_with('#') && !line.is_empty());
     let listed = lines.map(|line| {
         let columns: Vec<_> = line.split('\t').collect();
         Listed {
@@ -129,9 +104,7 @@ fn list() -> Vec<Listed> {
             buckets: columns[3],
         }
     });
-    listed
-        .filter(|listed| !OMITTED.iter().any(|omitted| listed.name.starts_with(omitted)))
-        .collect()
+    listed.filter(|listed| !OMITTED.iter().any(|omitted| listed.name.starts_with(omitted))).collect()
 }
 
 fn check_metrics(tools: &Tools) -> Result<(), String> {
@@ -140,23 +113,14 @@ fn check_metrics(tools: &Tools) -> Result<(), String> {
         let binaries: [&Path; 3] = [&tools.ours; 3];
         let mut cluster = Cluster::start(Network::relayed()?, &binaries, &flags).await?;
         let leader = cluster.leader().await?;
-        let put = PutRequest {
-            key: "a".into(),
-            value: "b".into(),
-            ..Default::default()
-        };
+        let put = PutRequest { key: "a".into(), value: "b".into(), ..Default::default() };
         cluster
             .call(leader, put, async |at, put| KvClient::new(at).put(put).await)
             .await
             .map_err(|status| status.to_string())?;
-        let range = RangeRequest {
-            key: "a".into(),
-            ..Default::default()
-        };
+        let range = RangeRequest { key: "a".into(), ..Default::default() };
         cluster
-            .call(leader, range, async |at, range| {
-                KvClient::new(at).range(range).await
-            })
+            .call(leader, range, async |at, range| KvClient::new(at).range(range).await)
             .await
             .map_err(|status| status.to_string())?;
         // The metric for failed sends exists after the first failure.
@@ -164,23 +128,13 @@ fn check_metrics(tools: &Tools) -> Result<(), String> {
         let cluster = &cluster;
         let scrape = eventually("the mixin finds all it selects", async || {
             let scrape = Scrape::of(cluster.server(leader)).await?;
-            let missing: Vec<_> = MIXIN
-                .iter()
-                .filter(|selector| scrape.select(**selector).next().is_none())
-                .collect();
-            if missing.is_empty() {
-                Ok(scrape)
-            } else {
-                Err(format!("nothing is selected by {missing:?}"))
-            }
+            let missing: Vec<_> =
+                MIXIN.iter().filter(|selector| scrape.select(**selector).next().is_none()).collect();
+            if missing.is_empty() { Ok(scrape) } else { Err(format!("nothing is selected by {missing:?}")) }
         })
         .await?;
         let differences = compare(&scrape, &list());
-        if differences.is_empty() {
-            Ok(())
-        } else {
-            Err(differences.join("\n"))
-        }
+        if differences.is_empty() { Ok(()) } else { Err(differences.join("\n")) }
     })
 }
 
@@ -204,20 +158,15 @@ fn compare(scrape: &Scrape, list: &[Listed]) -> Vec<String> {
             }
         }
         let bounds = scrape.bounds(name).len();
-        let count = listed
-            .buckets
-            .strip_suffix(')')
-            .and_then(|exp| exp.rsplit_once(',')?.1.parse::<usize>().ok());
+        let count =
+            listed.buckets.strip_suffix(')').and_then(|exp| exp.rsplit_once(',')?.1.parse::<usize>().ok());
         if let Some(count) = count.filter(|count| bounds > 0 && bounds != *count) {
             differences.push(format!("{name} has {bounds} buckets and not {count}"));
         }
     }
     let listed: BTreeSet<_> = list.iter().map(|listed| listed.name).collect();
     let ours = |name: &str| name.starts_with("keelson_");
-    let unknown = scrape
-        .kinds
-        .keys()
-        .filter(|name| !listed.contains(name.as_str()) && !ours(name));
+    let unknown = scrape.kinds.keys().filter(|name| !listed.contains(name.as_str()) && !ours(name));
     differences.extend(unknown.map(|name| format!("{name} is no metric of etcd's")));
     differences
 }

@@ -40,10 +40,7 @@ pub fn trials() -> Vec<Trial> {
             etcdutl_defragments_and_migrates_data_of_etcd,
         )
         .with_etcd(),
-        Trial::new(
-            "streamed_get_prints_the_same_as_get",
-            streamed_get_prints_the_same_as_get,
-        ),
+        Trial::new("streamed_get_prints_the_same_as_get", streamed_get_prints_the_same_as_get),
         Trial::new(
             "streamed_get_reports_a_server_without_range_stream",
             streamed_get_reports_a_server_without_range_stream,
@@ -81,25 +78,12 @@ fn make_mirror_copies_existing_keys_and_changes(tools: &Tools, from: &Path) -> R
         run(&tools.etcdctl, &[&[endpoint.as_str()], words].concat())
     };
     for number in 0..300 {
-        etcdctl(
-            &from,
-            &[
-                "put",
-                &format!("a/{:03}", number % 150),
-                &format!("value {number}"),
-            ],
-        )?;
+        etcdctl(&from, &["put", &format!("a/{:03}", number % 150), &format!("value {number}")])?;
     }
     etcdctl(&from, &["put", "b", "not this one"])?;
     let endpoint = format!("--endpoints={}", from.endpoint());
     let mirror = Command::new(&tools.etcdctl)
-        .args([
-            &endpoint,
-            "make-mirror",
-            "--prefix=a/",
-            "--dest-prefix=copy/",
-            to.endpoint().as_str(),
-        ])
+        .args([&endpoint, "make-mirror", "--prefix=a/", "--dest-prefix=copy/", to.endpoint().as_str()])
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn();
@@ -174,13 +158,8 @@ fn streamed_get_reports_a_server_without_range_stream(tools: &Tools) -> Result<(
     }
     let old = trial::runtime()?.block_on(Server::start(&tools.reference, &[]))?;
     let endpoint = format!("--endpoints={}", old.endpoint());
-    let response = run(
-        &tools.with_our_tools().etcdctl,
-        &[&endpoint, "get", "--stream", "k"],
-    );
-    let has_reason = response
-        .as_ref()
-        .is_err_and(|why| why.contains("The server's release"));
+    let response = run(&tools.with_our_tools().etcdctl, &[&endpoint, "get", "--stream", "k"]);
+    let has_reason = response.as_ref().is_err_and(|why| why.contains("The server's release"));
     Ok(equal("an older server", &has_reason, &true)?)
 }
 
@@ -197,10 +176,7 @@ fn backup_of_each_server_is_restored_for_each(tools: &Tools, servers: &[&PathBuf
     for binary in servers {
         let server = runtime.block_on(Server::start(binary, &[]))?;
         for number in 0..40 {
-            etcdctl(
-                &server,
-                &["put", &format!("k{:02}", number % 30), &format!("value {number}")],
-            )?;
+            etcdctl(&server, &["put", &format!("k{:02}", number % 30), &format!("value {number}")])?;
         }
         etcdctl(&server, &["del", "k10", "k20", "--range"])?;
         etcdctl(&server, &["compaction", "20"])?;
@@ -235,11 +211,7 @@ fn backup_of_each_server_is_restored_for_each(tools: &Tools, servers: &[&PathBuf
             }
             run(&etcdutl, &words.iter().map(String::as_str).collect::<Vec<_>>())?;
             let restored = runtime.block_on(Server::start_with_data(restored_for, &directory, ports))?;
-            for words in [
-                &["get", "", "--prefix"][..],
-                &["lease", "list"],
-                &["user", "list"],
-            ] {
+            for words in [&["get", "", "--prefix"][..], &["lease", "list"], &["user", "list"]] {
                 let [before, after] = [&server, &restored].map(|server| etcdctl(server, words));
                 equal(&words.join(" "), &before?, &after?)?;
             }
@@ -267,10 +239,7 @@ fn restore_errors_name_the_cause_and_leave_no_data(tools: &Tools) -> Result<(), 
     let directory = server.directory();
     let endpoint = format!("--endpoints={}", server.endpoint());
     for number in 0..20 {
-        run(
-            &tools.etcdctl,
-            &[&endpoint, "put", &format!("k{number}"), "value"],
-        )?;
+        run(&tools.etcdctl, &[&endpoint, "put", &format!("k{number}"), "value"])?;
     }
     let run_in_directory = |tool: &str, words: &[&str]| {
         let output = Command::new(tools.ours.with_file_name(tool))
@@ -279,17 +248,11 @@ fn restore_errors_name_the_cause_and_leave_no_data(tools: &Tools) -> Result<(), 
             .output()
             .map_err(|e| e.to_string())?;
         let text = [output.stdout, output.stderr].concat();
-        Ok::<_, String>((
-            output.status.success(),
-            String::from_utf8_lossy(&text).into_owned(),
-        ))
+        Ok::<_, String>((output.status.success(), String::from_utf8_lossy(&text).into_owned()))
     };
     for (tool, words) in [
         ("etcdctl", &[&*endpoint, "snapshot", "save", "backup.db"][..]),
-        (
-            "etcdutl",
-            &["snapshot", "status", "backup.db", "--write-out=yaml"],
-        ),
+        ("etcdutl", &["snapshot", "status", "backup.db", "--write-out=yaml"]),
         ("etcdutl", &["hashkv", "backup.db", "--write-out=yaml"]),
     ] {
         let (done, text) = run_in_directory(tool, words)?;
@@ -306,30 +269,13 @@ fn restore_errors_name_the_cause_and_leave_no_data(tools: &Tools) -> Result<(), 
         (&["damaged.db", "--data-dir=new"][..], "take another backup"),
         (&["cut.db", "--data-dir=new"], "The file is truncated"),
         (&["backup.db", "--data-dir=there"], "nothing is overwritten"),
-        (
-            &["backup.db", "--data-dir=new", "--wal-dir=there"],
-            "nothing is overwritten",
-        ),
-        (
-            &["backup.db", "--data-dir=new", "--name=x"],
-            "--initial-cluster names all members",
-        ),
-        (
-            &["backup.db", "--data-dir=damaged.db/new"],
-            "cannot write damaged.db/new",
-        ),
+        (&["backup.db", "--data-dir=new", "--wal-dir=there"], "nothing is overwritten"),
+        (&["backup.db", "--data-dir=new", "--name=x"], "--initial-cluster names all members"),
+        (&["backup.db", "--data-dir=damaged.db/new"], "cannot write damaged.db/new"),
     ] {
         let (done, text) = run_in_directory("etcdutl", &[&["snapshot", "restore"], words].concat())?;
-        equal(
-            &format!("{words:?}: {text}"),
-            &(done, text.contains(advice)),
-            &(false, true),
-        )?;
-        equal(
-            &format!("{words:?}: a log"),
-            &directory.join("new/member").exists(),
-            &false,
-        )?;
+        equal(&format!("{words:?}: {text}"), &(done, text.contains(advice)), &(false, true))?;
+        equal(&format!("{words:?}: a log"), &directory.join("new/member").exists(), &false)?;
     }
     for words in [&["snapshot", "status", "cut.db"][..], &["hashkv", "cut.db"]] {
         std::fs::write(directory.join("cut.db"), &complete[..complete.len() / 2]).map_err(io)?;
@@ -369,52 +315,30 @@ fn etcdutl_defragments_and_migrates_data_of_etcd(tools: &Tools) -> Result<(), St
     runtime.block_on(server.stop())?;
 
     let db = server.data_dir().join("member/snap/db");
-    let bytes = || {
-        std::fs::metadata(&db)
-            .map(|file| file.len())
-            .map_err(|e| e.to_string())
-    };
+    let bytes = || std::fs::metadata(&db).map(|file| file.len()).map_err(|e| e.to_string());
     let before = bytes()?;
     run(&etcdutl, &["defrag", &directory])?;
     equal("it is smaller", &(bytes()? < before / 2), &true)?;
     let version = || {
         let status = run(&etcdutl, &["snapshot", "status", &db.display().to_string()])?;
-        Ok::<_, String>(
-            status
-                .trim_end()
-                .rsplit(", ")
-                .next()
-                .unwrap_or_default()
-                .to_owned(),
-        )
+        Ok::<_, String>(status.trim_end().rsplit(", ").next().unwrap_or_default().to_owned())
     };
     let own = version()?;
     run(&etcdutl, &["migrate", &directory, "--target-version=3.6"])?;
     equal("version", &version()?, &"3.6.0".to_owned())?;
-    run(
-        &etcdutl,
-        &["migrate", &directory, "--target-version=3.8", "--force"],
-    )?;
+    run(&etcdutl, &["migrate", &directory, "--target-version=3.8", "--force"])?;
     equal("forced version", &version()?, &"3.8.0".to_owned())?;
     let target = format!("--target-version={}", tools.reference_minor()?);
     run(&etcdutl, &["migrate", &directory, &target])?;
     equal("version", &version()?, &own)?;
     for wrong in ["3.4", "3.8", "3.5.1", "x"] {
         let flag = format!("--target-version={wrong}");
-        equal(
-            &flag,
-            &run(&etcdutl, &["migrate", &directory, &flag]).is_err(),
-            &true,
-        )?;
+        equal(&flag, &run(&etcdutl, &["migrate", &directory, &flag]).is_err(), &true)?;
     }
     runtime.block_on(server.launch())?;
     equal("hash", &etcdctl(&server, &["endpoint", "hashkv"])?, &hash)
 }
 
 fn equal<T: PartialEq + std::fmt::Debug>(what: &str, left: &T, right: &T) -> Result<(), String> {
-    if left == right {
-        Ok(())
-    } else {
-        Err(format!("{what}: {left:?} and {right:?}"))
-    }
+    if left == right { Ok(()) } else { Err(format!("{what}: {left:?} and {right:?}")) }
 }

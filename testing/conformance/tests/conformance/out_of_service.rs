@@ -27,22 +27,18 @@ pub fn trials() -> Vec<Trial> {
         Trial::new("halted_member_ends_its_streams_until_it_is_removed", |tools| {
             trial::runtime()?.block_on(halt_first_member(tools))
         }),
-        Trial::new(
-            "endpoint_keep_reaches_a_halted_member_at_a_unix_socket",
-            |tools| trial::runtime()?.block_on(keep_at_a_unix_socket(tools)),
-        ),
-        Trial::new(
-            "members_that_lose_their_data_together_are_not_both_replaced",
-            |tools| trial::runtime()?.block_on(wipe_two_of_five(tools)),
-        ),
-        Trial::new(
-            "restored_member_serves_beside_a_survivor_without_quorum",
-            |tools| trial::runtime()?.block_on(restore_beside_a_survivor(tools)),
-        ),
-        Trial::new(
-            "wiped_member_that_lists_only_itself_joins_after_member_replace",
-            |tools| trial::runtime()?.block_on(wipe_member_that_lists_only_itself(tools)),
-        ),
+        Trial::new("endpoint_keep_reaches_a_halted_member_at_a_unix_socket", |tools| {
+            trial::runtime()?.block_on(keep_at_a_unix_socket(tools))
+        }),
+        Trial::new("members_that_lose_their_data_together_are_not_both_replaced", |tools| {
+            trial::runtime()?.block_on(wipe_two_of_five(tools))
+        }),
+        Trial::new("restored_member_serves_beside_a_survivor_without_quorum", |tools| {
+            trial::runtime()?.block_on(restore_beside_a_survivor(tools))
+        }),
+        Trial::new("wiped_member_that_lists_only_itself_joins_after_member_replace", |tools| {
+            trial::runtime()?.block_on(wipe_member_that_lists_only_itself(tools))
+        }),
         Trial::new("members_with_exchanged_addresses_serve", |tools| {
             trial::runtime()?.block_on(exchange_addresses(tools))
         }),
@@ -55,10 +51,9 @@ pub fn trials() -> Vec<Trial> {
         Trial::new("rollout_without_volumes_stops_at_the_second_of_five", |tools| {
             trial::runtime()?.block_on(roll_out_on_five(tools))
         }),
-        Trial::new(
-            "health_names_stored_peer_urls_that_differ_from_the_flag",
-            |tools| trial::runtime()?.block_on(change_the_peer_scheme(tools)),
-        ),
+        Trial::new("health_names_stored_peer_urls_that_differ_from_the_flag", |tools| {
+            trial::runtime()?.block_on(change_the_peer_scheme(tools))
+        }),
     ]
 }
 
@@ -89,10 +84,7 @@ async fn return_after_force(tools: &Tools) -> Result<(), String> {
         expect(server.wait_for_exit().await?.success(), &server.log_end())?;
         let log = server.log_lines().join("\n");
         let (_, after) = log.split_once("permanently removed").ok_or(log.as_str())?;
-        expect(
-            !after.contains("ready to serve") && after.contains("late mount"),
-            after,
-        )?;
+        expect(!after.contains("ready to serve") && after.contains("late mount"), after)?;
     }
     Ok(())
 }
@@ -111,9 +103,7 @@ async fn halt_first_member(tools: &Tools) -> Result<(), String> {
         })),
     };
     let mut watches = WatchClient::new(channel(members.0[0].address()));
-    let watch = watches
-        .watch(stream::iter([create]).chain(stream::pending()))
-        .await;
+    let watch = watches.watch(stream::iter([create]).chain(stream::pending())).await;
     let mut watch = watch.map_err(|status| status.to_string())?.into_inner();
 
     members.0[1..].iter_mut().try_for_each(Server::spawn)?;
@@ -124,10 +114,7 @@ async fn halt_first_member(tools: &Tools) -> Result<(), String> {
 
     let remove = async || members.etcdctl(tools, 1, &["member", "remove", &id]).await;
     eventually("the other cluster removes it", remove).await?;
-    eventually("it serves again", async || {
-        has_keys(tools, &members, 0, "own\n1\n").await
-    })
-    .await
+    eventually("it serves again", async || has_keys(tools, &members, 0, "own\n1\n").await).await
 }
 
 async fn keep_at_a_unix_socket(tools: &Tools) -> Result<(), String> {
@@ -136,10 +123,7 @@ async fn keep_at_a_unix_socket(tools: &Tools) -> Result<(), String> {
     members.0.iter_mut().for_each(Server::kill);
     let first = &mut members.0[0];
     let socket = format!("unix://{}", first.directory().join("socket").display());
-    first.add_flag(format!(
-        "--listen-client-urls=http://{},{socket}",
-        first.address()
-    ));
+    first.add_flag(format!("--listen-client-urls=http://{},{socket}", first.address()));
     first.remove_data()?;
     first.launch().await?;
     members.etcdctl(tools, 0, &["put", "own", "1"]).await?;
@@ -179,23 +163,9 @@ async fn restore_beside_a_survivor(tools: &Tools) -> Result<(), String> {
     members.0[LAST].kill();
     let first = &mut members.0[0];
     wipe(first)?;
-    let (data_dir, url) = (
-        format!("--data-dir={}", first.data_dir().display()),
-        first.peer_url(),
-    );
-    let urls = [
-        format!("--initial-cluster=m1={url}"),
-        format!("--initial-advertise-peer-urls={url}"),
-    ];
-    let words = [
-        "snapshot",
-        "restore",
-        &backup,
-        &data_dir,
-        "--name=m1",
-        &urls[0],
-        &urls[1],
-    ];
+    let (data_dir, url) = (format!("--data-dir={}", first.data_dir().display()), first.peer_url());
+    let urls = [format!("--initial-cluster=m1={url}"), format!("--initial-advertise-peer-urls={url}")];
+    let words = ["snapshot", "restore", &backup, &data_dir, "--name=m1", &urls[0], &urls[1]];
     run(&tools.with_our_tools().etcdutl, &words)?;
     first.launch().await?;
     wait_for_health(first, &["\"true\"", "TWO HISTORIES"]).await?;
@@ -219,10 +189,7 @@ async fn wipe_member_that_lists_only_itself(tools: &Tools) -> Result<(), String>
     wait_for_health(second, &[&removal, "`etcdctl member replace NAME`"]).await?;
     let replace = async || members.etcdctl(tools, 0, &["member", "replace", "m2"]).await;
     eventually("the member is replaced", replace).await?;
-    eventually("it has the data", async || {
-        has_keys(tools, &members, 1, "before\nkept\n").await
-    })
-    .await
+    eventually("it has the data", async || has_keys(tools, &members, 1, "before\nkept\n").await).await
 }
 
 async fn exchange_addresses(tools: &Tools) -> Result<(), String> {
@@ -267,10 +234,7 @@ async fn roll_out(members: &mut Members) -> Result<&mut Server, String> {
     wait_for_health(first, &["is replaced after --auto-replace-delay"]).await?;
     eventually("the first one tells others that it waits", async || {
         let response = http::request(first.ports.at(first.ports.peer), "GET", "/members", "").await;
-        expect(
-            response.is_ok_and(|it| it.status.starts_with("503")),
-            "it does not",
-        )
+        expect(response.is_ok_and(|it| it.status.starts_with("503")), "it does not")
     })
     .await?;
     wipe(second)?;
@@ -299,9 +263,5 @@ async fn change_the_peer_scheme(tools: &Tools) -> Result<(), String> {
     let url = first.peer_url().replace("http:", "https:");
     first.add_flag(format!("--initial-advertise-peer-urls={url}"));
     first.spawn()?;
-    wait_for_health(
-        first,
-        &["\"false\"", "the stored peer URLs of this member differ"],
-    )
-    .await
+    wait_for_health(first, &["\"false\"", "the stored peer URLs of this member differ"]).await
 }

@@ -71,10 +71,7 @@ pub async fn compare_random_requests(tools: &Tools, rounds: usize, seed: u64) ->
             random: StdRng::seed_from_u64(seed + round),
             granted: Vec::new(),
         };
-        requests
-            .run()
-            .await
-            .map_err(|error| format!("seed {}, {error}", seed + round))?;
+        requests.run().await.map_err(|error| format!("seed {}, {error}", seed + round))?;
         cluster.wait_for_equal_hashes().await?;
     }
     Ok(())
@@ -84,11 +81,9 @@ pub async fn compare_random_requests(tools: &Tools, rounds: usize, seed: u64) ->
 /// first one; in etcd, the first one stays.
 pub async fn check_repeated_grant(tools: &Tools) -> Result<(), String> {
     let cluster = with_users(&[&tools.ours]).await?;
-    for (perm_type, key, end) in [
-        (Type::Write, "foo", "fop"),
-        (Type::Write, "foo", "foq"),
-        (Type::Read, "foo", "foq"),
-    ] {
+    for (perm_type, key, end) in
+        [(Type::Write, "foo", "fop"), (Type::Write, "foo", "foq"), (Type::Read, "foo", "foq")]
+    {
         grant(&cluster, 0, ROLES[0], permission(perm_type, key, end))
             .await
             .map_err(|status| status.to_string())?;
@@ -114,21 +109,14 @@ pub async fn check_renewal_on_lagging_member(tools: &Tools) -> Result<(), String
     let (leader, follower) = (cluster.leader().await?, cluster.follower().await?);
     let refused = |status: Status| status.to_string();
     let lease = LeaseGrantRequest { id: LEASE, ttl: 600 };
-    let granted = cluster.call(leader, lease, async |at, request| {
-        LeaseClient::new(at).lease_grant(request).await
-    });
+    let granted =
+        cluster.call(leader, lease, async |at, request| LeaseClient::new(at).lease_grant(request).await);
     granted.await.map_err(refused)?;
     let alice = User::new(USERS[0], "pw");
     renew(&cluster, follower, &alice, LEASE).await.map_err(refused)?;
     cluster.delay(leader, follower, DELAY)?;
-    let put = PutRequest {
-        key: "others".into(),
-        lease: LEASE,
-        ..PutRequest::default()
-    };
-    let put = cluster.call(leader, put, async |at, request| {
-        KvClient::new(at).put(request).await
-    });
+    let put = PutRequest { key: "others".into(), lease: LEASE, ..PutRequest::default() };
+    let put = cluster.call(leader, put, async |at, request| KvClient::new(at).put(request).await);
     put.await.map_err(refused)?;
     match renew(&cluster, follower, &alice, LEASE).await {
         Err(status) if status.code() == Code::PermissionDenied => Ok(()),
@@ -141,10 +129,7 @@ async fn renew(cluster: &Cluster, number: usize, user: &User, id: i64) -> Result
     let renewed = user.call(channel(cluster.address(number)), renewal, async |at, request| {
         let (metadata, extensions, renewal) = request.into_parts();
         let renewals = tonic::Request::from_parts(metadata, extensions, tokio_stream::once(renewal));
-        let mut responses = LeaseClient::new(at)
-            .lease_keep_alive(renewals)
-            .await?
-            .into_inner();
+        let mut responses = LeaseClient::new(at).lease_keep_alive(renewals).await?.into_inner();
         let response = responses.message().await?;
         Ok(tonic::Response::new(response.map_or(0, |response| response.ttl)))
     });
@@ -164,19 +149,11 @@ async fn with_users(binaries: &[&Path]) -> Result<Cluster, String> {
                 password: "pw".into(),
                 ..AuthUserAddRequest::default()
             };
-            cluster
-                .call(0, user, async |at, request| {
-                    AuthClient::new(at).user_add(request).await
-                })
-                .await?;
+            cluster.call(0, user, async |at, request| AuthClient::new(at).user_add(request).await).await?;
         }
         for role in ROLES {
             let role = AuthRoleAddRequest { name: role.into() };
-            cluster
-                .call(0, role, async |at, request| {
-                    AuthClient::new(at).role_add(request).await
-                })
-                .await?;
+            cluster.call(0, role, async |at, request| AuthClient::new(at).role_add(request).await).await?;
         }
         let holders = [
             ("root", "root"),
@@ -186,20 +163,13 @@ async fn with_users(binaries: &[&Path]) -> Result<Cluster, String> {
             (USERS[2], ROLES[1]),
         ];
         for (user, role) in holders {
-            let grant = AuthUserGrantRoleRequest {
-                user: user.into(),
-                role: role.into(),
-            };
+            let grant = AuthUserGrantRoleRequest { user: user.into(), role: role.into() };
             cluster
-                .call(0, grant, async |at, request| {
-                    AuthClient::new(at).user_grant_role(request).await
-                })
+                .call(0, grant, async |at, request| AuthClient::new(at).user_grant_role(request).await)
                 .await?;
         }
         cluster
-            .call(0, AuthEnableRequest {}, async |at, request| {
-                AuthClient::new(at).auth_enable(request).await
-            })
+            .call(0, AuthEnableRequest {}, async |at, request| AuthClient::new(at).auth_enable(request).await)
             .await
     };
     created.await.map_err(|status: Status| status.to_string())?;
@@ -211,34 +181,23 @@ async fn with_users(binaries: &[&Path]) -> Result<Cluster, String> {
 }
 
 fn permission(perm_type: Type, key: &str, end: &str) -> Permission {
-    Permission {
-        perm_type: perm_type.into(),
-        key: key.to_owned().into(),
-        range_end: end.to_owned().into(),
-    }
+    Permission { perm_type: perm_type.into(), key: key.to_owned().into(), range_end: end.to_owned().into() }
 }
 
 async fn grant(cluster: &Cluster, number: usize, role: &str, perm: Permission) -> Result<(), Status> {
-    let grant = AuthRoleGrantPermissionRequest {
-        name: role.into(),
-        perm: Some(perm),
-    };
-    let granted = cluster.call(number, grant, async |at, request| {
-        AuthClient::new(at).role_grant_permission(request).await
-    });
+    let grant = AuthRoleGrantPermissionRequest { name: role.into(), perm: Some(perm) };
+    let granted = cluster
+        .call(number, grant, async |at, request| AuthClient::new(at).role_grant_permission(request).await);
     granted.await.map(drop)
 }
 
 /// The permissions of a role, as a member returns them.
 async fn role(cluster: &Cluster, number: usize, name: &str) -> Result<Vec<Permission>, String> {
     let role = AuthRoleGetRequest { role: name.into() };
-    let response = cluster.call(number, role, async |at, request| {
-        AuthClient::new(at).role_get(request).await
-    });
+    let response =
+        cluster.call(number, role, async |at, request| AuthClient::new(at).role_get(request).await);
     let response = response.await;
-    response
-        .map(|role| role.perm)
-        .map_err(|status| format!("m{}: {status}", number + 1))
+    response.map(|role| role.perm).map_err(|status| format!("m{}: {status}", number + 1))
 }
 
 struct RandomRequests<'a> {
@@ -286,8 +245,7 @@ impl RandomRequests<'_> {
         let permission = permission(perm_type, key, end);
         let outcome = grant(self.cluster, ETCD, role, permission.clone()).await;
         self.granted.push((role, permission.clone()));
-        self.compare_role(role, &format!("grant of {permission:?} to {role}: {outcome:?}"))
-            .await
+        self.compare_role(role, &format!("grant of {permission:?} to {role}: {outcome:?}")).await
     }
 
     async fn revoke(&mut self) -> Result<(), String> {
@@ -295,8 +253,7 @@ impl RandomRequests<'_> {
             return Ok(());
         };
         let outcome = self.revoke_permission(role, &permission).await;
-        self.compare_role(role, &format!("revocation of {permission:?}: {outcome:?}"))
-            .await
+        self.compare_role(role, &format!("revocation of {permission:?}: {outcome:?}")).await
     }
 
     async fn revoke_permission(&self, role: &str, permission: &Permission) -> Result<(), Status> {
@@ -314,41 +271,26 @@ impl RandomRequests<'_> {
     async fn compare_role(&self, name: &str, after: &str) -> Result<(), String> {
         let real = role(self.cluster, ETCD, name).await?;
         let ours = role(self.cluster, OURS, name).await?;
-        if real == ours {
-            Ok(())
-        } else {
-            Err(format!("{after}\n  - {real:?}\n  + {ours:?}"))
-        }
+        if real == ours { Ok(()) } else { Err(format!("{after}\n  - {real:?}\n  + {ours:?}")) }
     }
 
     /// Reads a range. Each member checks the permission itself.
     async fn read(&mut self) -> Result<(), String> {
         let (key, end) = self.range();
         let user = self.random.random_range(0..USERS.len());
-        let read = RangeRequest {
-            key: key.into(),
-            range_end: end.into(),
-            ..RangeRequest::default()
-        };
+        let read = RangeRequest { key: key.into(), range_end: end.into(), ..RangeRequest::default() };
         let mut responses = Vec::new();
         for number in [ETCD, OURS] {
             let member = channel(self.cluster.address(number));
-            let response = self.users[user].call(member, read.clone(), async |at, request| {
-                KvClient::new(at).range(request).await
-            });
+            let response = self.users[user]
+                .call(member, read.clone(), async |at, request| KvClient::new(at).range(request).await);
             let response = with_timeout(response).await;
-            responses.push(
-                response
-                    .map(|response| response.kvs)
-                    .map_err(|status| status.code()),
-            );
+            responses.push(response.map(|response| response.kvs).map_err(|status| status.code()));
         }
         if responses[ETCD] == responses[OURS] {
             Ok(())
         } else {
-            Err(self
-                .describe_difference(user, &format!("{read:?}: {responses:?}"))
-                .await)
+            Err(self.describe_difference(user, &format!("{read:?}: {responses:?}")).await)
         }
     }
 
@@ -358,11 +300,7 @@ impl RandomRequests<'_> {
         let mut txn = TxnRequest::default();
         if self.random.random_ratio(1, 4) {
             let (key, end) = self.range();
-            txn.compare.push(Compare {
-                key: key.into(),
-                range_end: end.into(),
-                ..Compare::default()
-            });
+            txn.compare.push(Compare { key: key.into(), range_end: end.into(), ..Compare::default() });
         }
         let (key, end) = self.range();
         let other = if self.random.random() {
@@ -378,43 +316,29 @@ impl RandomRequests<'_> {
                 prev_kv: self.random.random(),
             })
         };
-        let put = request_op::Request::RequestPut(PutRequest {
-            key: SHARED_KEY.into(),
-            ..PutRequest::default()
-        });
-        let ops = [other, put].map(|request| RequestOp {
-            request: Some(request),
-        });
+        let put =
+            request_op::Request::RequestPut(PutRequest { key: SHARED_KEY.into(), ..PutRequest::default() });
+        let ops = [other, put].map(|request| RequestOp { request: Some(request) });
         txn.success = ops.to_vec();
         txn.failure = ops.to_vec();
         let member = channel(self.cluster.address(ETCD));
-        let outcome = self.users[user].call(member, txn.clone(), async |at, request| {
-            KvClient::new(at).txn(request).await
-        });
-        let outcome = with_timeout(outcome)
-            .await
-            .map(drop)
-            .map_err(|status| status.code());
+        let outcome = self.users[user]
+            .call(member, txn.clone(), async |at, request| KvClient::new(at).txn(request).await);
+        let outcome = with_timeout(outcome).await.map(drop).map_err(|status| status.code());
         let real = self.revision(ETCD).await?;
         let ours = self.revision(OURS).await?;
         if real == ours {
             Ok(())
         } else {
-            Err(self
-                .describe_difference(user, &format!("{txn:?}: {outcome:?}"))
-                .await)
+            Err(self.describe_difference(user, &format!("{txn:?}: {outcome:?}")).await)
         }
     }
 
     /// A member's revision after a linearizable read.
     async fn revision(&self, number: usize) -> Result<i64, String> {
-        let read = RangeRequest {
-            key: SHARED_KEY.into(),
-            ..RangeRequest::default()
-        };
-        let response = self.cluster.call(number, read, async |at, request| {
-            KvClient::new(at).range(request).await
-        });
+        let read = RangeRequest { key: SHARED_KEY.into(), ..RangeRequest::default() };
+        let response =
+            self.cluster.call(number, read, async |at, request| KvClient::new(at).range(request).await);
         let response = response.await.map_err(|status| status.to_string())?;
         Ok(response.header.unwrap_or_default().revision)
     }

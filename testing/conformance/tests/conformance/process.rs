@@ -17,11 +17,7 @@ pub fn trials() -> Vec<Trial> {
     vec![
         Trial::new("signals_end_process_1", signals_end_process_1),
         Trial::new("server_starts_if_a_filter_kills_for_landlock", |tools: &Tools| {
-            start_under_filter(
-                tools,
-                KILL_PROCESS,
-                "a system call filter ends a process that uses Landlock",
-            )
+            start_under_filter(tools, KILL_PROCESS, "a system call filter ends a process that uses Landlock")
         }),
         Trial::new("server_names_a_filter_that_refuses_landlock", |tools: &Tools| {
             start_under_filter(tools, RETURN_EPERM, "a system call filter refuses Landlock")
@@ -39,9 +35,7 @@ fn text(error: impl ToString) -> String {
 fn require(program: &str, arguments: &[&str]) -> Result<(), TrialError> {
     let output = Command::new(program).args(arguments).output();
     let works = output.is_ok_and(|output| output.status.success());
-    works
-        .then_some(())
-        .ok_or_else(|| TrialError::Unsupported(format!("{program} does not work here")))
+    works.then_some(()).ok_or_else(|| TrialError::Unsupported(format!("{program} does not work here")))
 }
 
 fn signals_end_process_1(tools: &Tools) -> Result<(), TrialError> {
@@ -54,29 +48,18 @@ fn signals_end_process_1(tools: &Tools) -> Result<(), TrialError> {
         format!("etcdctl --endpoints={endpoint} watch k"),
         format!("etcdctl --endpoints={endpoint} lease keep-alive 1"),
         format!("etcdctl --endpoints={endpoint} make-mirror --dest-prefix=p {endpoint}"),
-        format!(
-            "etcd gateway start --endpoints={endpoint} --listen-addr=127.0.0.1:{}",
-            Ports::next()
-        ),
-        format!(
-            "etcd grpc-proxy start --endpoints={endpoint} --listen-addr=127.0.0.1:{}",
-            Ports::next()
-        ),
+        format!("etcd gateway start --endpoints={endpoint} --listen-addr=127.0.0.1:{}", Ports::next()),
+        format!("etcd grpc-proxy start --endpoints={endpoint} --listen-addr=127.0.0.1:{}", Ports::next()),
         // Opening a FIFO waits for a writer, so these are at their very beginning.
         "etcd --config-file=fifo".to_owned(),
-        format!(
-            "etcdutl archive list file://{} --archive-key-file=fifo",
-            directory.path().display()
-        ),
+        format!("etcdutl archive list file://{} --archive-key-file=fifo", directory.path().display()),
     ];
     let made = Command::new("mkfifo").arg(directory.path().join("fifo")).status();
     made.map_err(text)?;
     for line in &lines {
         for signal in [Signal::TERM, Signal::INT] {
             let ended = end_process_1(tools, directory.path(), line, signal);
-            let code = trial::runtime()?
-                .block_on(ended)
-                .map_err(|error| format!("{line}: {error}"))?;
+            let code = trial::runtime()?.block_on(ended).map_err(|error| format!("{line}: {error}"))?;
             assert_eq!(code, Some(128 + signal.as_raw()), "{line}");
         }
     }
@@ -92,15 +75,8 @@ async fn end_process_1(
 ) -> Result<Option<i32>, String> {
     let (program, arguments) = line.split_once(' ').ok_or("no arguments")?;
     let mut command = tokio::process::Command::new("unshare");
-    command
-        .args(AS_PROCESS_1)
-        .arg(tools.ours.with_file_name(program))
-        .args(arguments.split(' '));
-    command
-        .current_dir(directory)
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .kill_on_drop(true);
+    command.args(AS_PROCESS_1).arg(tools.ours.with_file_name(program)).args(arguments.split(' '));
+    command.current_dir(directory).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
     let mut parent = command.spawn().map_err(text)?;
     let id = parent.id().ok_or("it has ended")?;
     let has_handler = async || {
@@ -138,13 +114,7 @@ fn start_under_filter(tools: &Tools, action: u32, reason: &str) -> Result<(), Tr
     require("python3", &["-c", FILTER, &action.to_string(), "/bin/true"])?;
     let directory = tempfile::tempdir().map_err(text)?;
     let script = directory.path().join("etcd");
-    write_script(
-        &script,
-        &format!(
-            "exec python3 -c '{FILTER}' {action} '{}' \"$@\"",
-            tools.ours.display()
-        ),
-    )?;
+    write_script(&script, &format!("exec python3 -c '{FILTER}' {action} '{}' \"$@\"", tools.ours.display()))?;
     let server = trial::runtime()?.block_on(Server::start(&script, &[]))?;
     assert!(server.has_logged(reason), "{}", server.log_lines().join("\n"));
     Ok(())

@@ -13,14 +13,8 @@ pub fn trials() -> Vec<Trial> {
         Trial::new(name, work).with_etcd()
     };
     let cases = [
-        (
-            "member_restored_as_one_of_three_needs_a_quorum_after_its_migration",
-            true,
-        ),
-        (
-            "member_restored_as_one_of_three_needs_a_quorum_at_its_first_start",
-            false,
-        ),
+        ("member_restored_as_one_of_three_needs_a_quorum_after_its_migration", true),
+        ("member_restored_as_one_of_three_needs_a_quorum_at_its_first_start", false),
     ];
     cases.map(trial).into()
 }

@@ -23,15 +23,9 @@ async fn each_interval_gets_its_file(tools: &Tools) -> Result<(), String> {
     server.stop().await?;
     let files = fs::read_dir(server.data_dir().join("member/snap")).map_err(|error| error.to_string())?;
     let index = |name: &str| u64::from_str_radix(name.strip_suffix(".snap")?.split_once('-')?.1, 16).ok();
-    let mut indexes: Vec<u64> = files
-        .filter_map(|file| index(file.ok()?.file_name().to_str()?))
-        .collect();
+    let mut indexes: Vec<u64> = files.filter_map(|file| index(file.ok()?.file_name().to_str()?)).collect();
     indexes.sort_unstable();
     // The member's own entries may be applied together with a put.
     let is_regular = indexes.is_sorted_by(|a, b| (11..=13).contains(&(b - a)));
-    if indexes.len() >= 4 && is_regular {
-        Ok(())
-    } else {
-        Err(format!("there are snapshots at {indexes:?}"))
-    }
+    if indexes.len() >= 4 && is_regular { Ok(()) } else { Err(format!("there are snapshots at {indexes:?}")) }
 }

@@ -84,12 +84,7 @@ async fn run(tools: &Tools, rounds: usize, seed: u64) -> Result<(), String> {
     for seed in seed..seed + rounds as u64 {
         let mut requests = Requests::new(seed);
         let done = round(&mut cluster, &mut requests).await;
-        done.map_err(|error| {
-            format!(
-                "seed {seed}: {error}\nlast requests:\n{}",
-                requests.last_requests()
-            )
-        })?;
+        done.map_err(|error| format!("seed {seed}: {error}\nlast requests:\n{}", requests.last_requests()))?;
     }
     Ok(())
 }
@@ -140,9 +135,7 @@ impl Requests {
         let message = [framed(0, &bytes)];
         // Any status is correct, but there must be a response.
         let response = call(cluster.address(to), &path, &[], &message, false, usize::MAX).await;
-        response
-            .map(drop)
-            .map_err(|error| format!("m{}: {error}", to + 1))
+        response.map(drop).map_err(|error| format!("m{}: {error}", to + 1))
     }
 
     fn next(&mut self) -> (&'static str, Bytes) {
@@ -244,9 +237,7 @@ async fn wait_for_equal_state(cluster: &Cluster) -> Result<(), String> {
             let response = call_all(cluster, path, request).await?;
             let [one, two, ours] = response.map(|(status, message)| (status, elements(&message)));
             if one != ours || two != ours {
-                return Err(format!(
-                    "{path} {request:?}\n  - {one:?}\n  - {two:?}\n  + {ours:?}"
-                ));
+                return Err(format!("{path} {request:?}\n  - {one:?}\n  - {two:?}\n  + {ours:?}"));
             }
         }
         let leases = call_all(cluster, "Lease/LeaseLeases", &[]).await?;
@@ -256,11 +247,7 @@ async fn wait_for_equal_state(cluster: &Cluster) -> Result<(), String> {
             ids.sort_unstable();
             ids
         });
-        if ids.iter().all(|list| *list == ids[OURS]) {
-            Ok(())
-        } else {
-            Err(format!("leases: {ids:?}"))
-        }
+        if ids.iter().all(|list| *list == ids[OURS]) { Ok(()) } else { Err(format!("leases: {ids:?}")) }
     })
     .await
 }

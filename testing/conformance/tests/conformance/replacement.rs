@@ -27,14 +27,12 @@ pub fn trials() -> Vec<Trial> {
     trials.push(Trial::new("doctor_advice_for_lost_members_works", |tools| {
         trial::runtime()?.block_on(follow_advice(tools))
     }));
-    trials.push(Trial::new(
-        "promotion_finds_a_learner_that_was_just_added",
-        |tools| trial::runtime()?.block_on(promote_at_once(tools)),
-    ));
-    trials.push(Trial::new(
-        "membership_changes_are_logged_and_audited_once",
-        |tools| trial::runtime()?.block_on(log_membership(tools)),
-    ));
+    trials.push(Trial::new("promotion_finds_a_learner_that_was_just_added", |tools| {
+        trial::runtime()?.block_on(promote_at_once(tools))
+    }));
+    trials.push(Trial::new("membership_changes_are_logged_and_audited_once", |tools| {
+        trial::runtime()?.block_on(log_membership(tools))
+    }));
     for (beside, ours) in [("ours", 3), ("etcd", 1)] {
         let name = |name: &str| format!("{name}_beside_{beside}");
         let each = [
@@ -44,10 +42,9 @@ pub fn trials() -> Vec<Trial> {
             Trial::new(name("second_replacement_waits_for_an_operator"), move |tools| {
                 trial::runtime()?.block_on(lose_two_members(tools, binaries(tools, ours)))
             }),
-            Trial::new(
-                name("learner_that_is_wiped_again_becomes_a_voter"),
-                move |tools| trial::runtime()?.block_on(wipe_learner(tools, binaries(tools, ours))),
-            ),
+            Trial::new(name("learner_that_is_wiped_again_becomes_a_voter"), move |tools| {
+                trial::runtime()?.block_on(wipe_learner(tools, binaries(tools, ours)))
+            }),
             Trial::new(name("member_replace_checks_before_it_removes"), move |tools| {
                 trial::runtime()?.block_on(replace_in_vain(tools, binaries(tools, ours)))
             }),
@@ -119,10 +116,7 @@ async fn lose_two_members(tools: &Tools, mut binaries: [&Path; 3]) -> Result<(),
     members.0[LAST].launch().await?;
     let metrics = http::request(members.0[LAST].address(), "GET", "/metrics", "").await;
     let metrics = metrics.map_err(|error| error.to_string())?.body;
-    contains(
-        &String::from_utf8_lossy(&metrics),
-        &["\nkeelson_replaced_time_seconds "],
-    )?;
+    contains(&String::from_utf8_lossy(&metrics), &["\nkeelson_replaced_time_seconds "])?;
 
     let lost_id = members.id_of(tools, 1).await?;
     wipe(&mut members.0[1])?;
@@ -132,19 +126,11 @@ async fn lose_two_members(tools: &Tools, mut binaries: [&Path; 3]) -> Result<(),
         members.0[1].spawn()?;
         wait_for_health(&members.0[1], &[NEEDS_OPERATOR]).await?;
     }
-    eventually(
-        "doctor finds the replacement and the member that waits",
-        async || {
-            contains(
-                &doctor(tools, &[&members.0[0]])?,
-                &["member-replaced", "/health on its metrics port"],
-            )
-        },
-    )
+    eventually("doctor finds the replacement and the member that waits", async || {
+        contains(&doctor(tools, &[&members.0[0]])?, &["member-replaced", "/health on its metrics port"])
+    })
     .await?;
-    members
-        .etcdctl(&ours, 0, &["member", "replace", &lost_id])
-        .await?;
+    members.etcdctl(&ours, 0, &["member", "replace", &lost_id]).await?;
     members.0[1].ready().await?;
     contains(&members.etcdctl(tools, 1, &["get", "before"]).await?, &["kept"])?;
 
@@ -175,10 +161,7 @@ async fn wipe_learner(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String>
     // It serves clients only as a voter, and a learner refuses this request.
     let list = members.etcdctl(tools, LAST, &["member", "list"]).await?;
     match list.matches(", false").count() {
-        3 => contains(
-            &members.0[LAST].log_lines().concat(),
-            &["the member that lost its data is replaced"],
-        ),
+        3 => contains(&members.0[LAST].log_lines().concat(), &["the member that lost its data is replaced"]),
         _ => Err(list),
     }
 }
@@ -191,19 +174,14 @@ async fn replace_in_vain(tools: &Tools, binaries: [&Path; 3]) -> Result<(), Stri
     let id = members.id_of(tools, LAST).await?;
     let unused = Ports::free();
     members.0[LAST].stop().await?;
-    members.0[LAST].add_flag(format!(
-        "--advertise-client-urls=http://{}",
-        unused.at(unused.client)
-    ));
+    members.0[LAST].add_flag(format!("--advertise-client-urls=http://{}", unused.at(unused.client)));
     members.0[LAST].launch().await?;
     let (Ok(text) | Err(text)) = members.etcdctl(&ours, 0, &["member", "replace", &id]).await;
     contains(&text, &["other members are connected to it"])?;
 
     let urls = format!("--peer-urls={}", unused.peer_url());
     eventually("a learner is added", async || {
-        members
-            .etcdctl(tools, 0, &["member", "add", "left", "--learner", &urls])
-            .await
+        members.etcdctl(tools, 0, &["member", "add", "left", "--learner", &urls]).await
     })
     .await?;
     members.0[LAST].stop().await?;
@@ -257,17 +235,13 @@ async fn log_membership(tools: &Tools) -> Result<(), String> {
         let text = text.map_err(|error| error.to_string())?;
         let counts =
             ["MemberRemove", "MemberAdd", "MemberPromote"].map(|method| text.matches(method).count());
-        (counts == [1, 1, 1] && text.contains(&lost))
-            .then_some(())
-            .ok_or(text)
+        (counts == [1, 1, 1] && text.contains(&lost)).then_some(()).ok_or(text)
     })
     .await?;
     let new = members.id_of(tools, LAST).await?;
     let urls = format!("--peer-urls={},http://127.0.0.1:1", members.0[LAST].peer_url());
     eventually("the member is updated", async || {
-        members
-            .etcdctl(tools, 0, &["member", "update", &new, &urls])
-            .await
+        members.etcdctl(tools, 0, &["member", "update", &new, &urls]).await
     })
     .await?;
     members.0[0].stop().await?;
@@ -286,9 +260,7 @@ async fn log_membership(tools: &Tools) -> Result<(), String> {
             .iter()
             .filter(|line| line.contains(&message) && line.contains(&id) && line.contains("cluster-id"));
         if lines.count() != 1 {
-            return Err(format!(
-                "not exactly one line has {message}, {id} and cluster-id: {log:#?}"
-            ));
+            return Err(format!("not exactly one line has {message}, {id} and cluster-id: {log:#?}"));
         }
     }
     Ok(())
@@ -297,10 +269,7 @@ async fn log_membership(tools: &Tools) -> Result<(), String> {
 async fn examine_two_clusters(tools: &Tools) -> Result<(), String> {
     let one = Server::start(&tools.ours, &[]).await?;
     let other = Server::start(&tools.ours, &[]).await?;
-    contains(
-        &doctor(tools, &[&one, &other])?,
-        &["two-leaders", "member-lists-differ"],
-    )
+    contains(&doctor(tools, &[&one, &other])?, &["two-leaders", "member-lists-differ"])
 }
 
 /// Waits until doctor advises a command of this tool for a member that does not respond. Returns its arguments.
@@ -325,27 +294,17 @@ async fn follow_advice(tools: &Tools) -> Result<(), String> {
     let advice = advised(tools, &members.0[0], "etcdctl").await?;
     let words: Vec<_> = advice.split(' ').collect();
     // The lost member may have been the leader.
-    eventually("a write", async || {
-        members.etcdctl(&ours, 0, &["put", "elected", "1"]).await
-    })
-    .await?;
+    eventually("a write", async || members.etcdctl(&ours, 0, &["put", "elected", "1"]).await).await?;
     // The command waits for the start of the new member.
     let address = members.0[0].address();
     let start = async {
-        let is_added = async || {
-            contains(
-                &members.etcdctl(&ours, 0, &["member", "list"]).await?,
-                &["unstarted"],
-            )
-        };
+        let is_added =
+            async || contains(&members.etcdctl(&ours, 0, &["member", "list"]).await?, &["unstarted"]);
         eventually("the member is added again", is_added).await?;
         members.0[LAST].launch().await
     };
     tokio::try_join!(etcdctl(&ours, address, &words), start)?;
-    contains(
-        &members.etcdctl(&ours, LAST, &["get", "before"]).await?,
-        &["kept"],
-    )?;
+    contains(&members.etcdctl(&ours, LAST, &["get", "before"]).await?, &["kept"])?;
 
     wipe(&mut members.0[1])?;
     wipe(&mut members.0[LAST])?;

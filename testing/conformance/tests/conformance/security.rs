@@ -39,9 +39,7 @@ pub fn trials() -> Vec<Trial> {
 /// The peer port listens on all addresses, so the member runs in a network namespace.
 fn open_peer_port(tools: &Tools) -> Result<(), TrialError> {
     Namespaces::check_support().map_err(TrialError::Unsupported)?;
-    Ok(Namespaces::run(|_| {
-        trial::runtime()?.block_on(enable_auth_beside_open_peer_port(tools))
-    })?)
+    Ok(Namespaces::run(|_| trial::runtime()?.block_on(enable_auth_beside_open_peer_port(tools)))?)
 }
 
 async fn enable_auth_beside_open_peer_port(tools: &Tools) -> Result<(), String> {
@@ -58,22 +56,14 @@ async fn enable_auth_beside_open_peer_port(tools: &Tools) -> Result<(), String> 
     server.stop().await?;
     server.launch().await?;
     testkit::eventually("the member warns", async || {
-        server
-            .has_logged(WARNING)
-            .then_some(())
-            .ok_or_else(|| server.log_end())
+        server.has_logged(WARNING).then_some(()).ok_or_else(|| server.log_end())
     })
     .await
 }
 
 /// Correct, wrong and former passwords.
-const PASSWORDS: [&str; 5] = [
-    "Canary-root-1",
-    "Canary-user-2",
-    "Canary-user-3",
-    "Canary-wrong-4",
-    "Canary-nobody-5",
-];
+const PASSWORDS: [&str; 5] =
+    ["Canary-root-1", "Canary-user-2", "Canary-user-3", "Canary-wrong-4", "Canary-nobody-5"];
 
 /// Uses passwords and tokens with the log level `debug`. Then searches all files of the server for them.
 fn secrets(tools: &Tools) -> Result<(), String> {
@@ -99,10 +89,7 @@ fn secrets(tools: &Tools) -> Result<(), String> {
         }
         change_password(tools, &server, &by_root, new)?;
         let mut auth = AuthClient::new(channel(&server).await?);
-        let login = auth.authenticate(AuthenticateRequest {
-            name: "ann".into(),
-            password: new.into(),
-        });
+        let login = auth.authenticate(AuthenticateRequest { name: "ann".into(), password: new.into() });
         let token = login.await.map_err(text)?.into_inner().token;
         // A valid token, an invalid one, and a change of users that invalidates all.
         range_with(&server, &token).await?;
@@ -113,13 +100,9 @@ fn secrets(tools: &Tools) -> Result<(), String> {
         etcdctl(&[&by_root, "user", "delete", "ann"])?;
         let saved = server.directory().join("saved");
         etcdctl(&[&by_root, "snapshot", "save", &saved.display().to_string()])?;
-        let response = http::request(server.address(), "GET", "/metrics", "")
-            .await
-            .map_err(text)?;
+        let response = http::request(server.address(), "GET", "/metrics", "").await.map_err(text)?;
         fs::write(server.directory().join("metrics"), response.body).map_err(text)?;
-        let response = http::request(server.address(), "GET", "/debug/vars", "")
-            .await
-            .map_err(text)?;
+        let response = http::request(server.address(), "GET", "/debug/vars", "").await.map_err(text)?;
         fs::write(server.directory().join("vars"), response.body).map_err(text)?;
         server.stop().await?;
         server.launch().await?;
@@ -128,11 +111,7 @@ fn secrets(tools: &Tools) -> Result<(), String> {
         let mut searched = 0;
         for file in files(server.directory())? {
             let bytes = fs::read(&file).map_err(text)?;
-            let has = |secret: &str| {
-                bytes
-                    .windows(secret.len())
-                    .any(|window| window == secret.as_bytes())
-            };
+            let has = |secret: &str| bytes.windows(secret.len()).any(|window| window == secret.as_bytes());
             if let Some(found) = PASSWORDS.iter().find(|password| has(password)) {
                 return Err(format!("{} has {found}", file.display()));
             }
@@ -144,11 +123,7 @@ fn secrets(tools: &Tools) -> Result<(), String> {
             searched += bytes.len();
         }
         // The log, the store, the raft log, the snapshot and the metrics together are larger than that.
-        if searched > 100_000 {
-            Ok(())
-        } else {
-            Err(format!("only {searched} bytes were found to search"))
-        }
+        if searched > 100_000 { Ok(()) } else { Err(format!("only {searched} bytes were found to search")) }
     })
 }
 
@@ -169,19 +144,13 @@ fn short_passwords(tools: &Tools) -> Result<(), String> {
             ..Default::default()
         };
         // The limit is in characters, not in bytes.
-        auth.user_add(add("long", "\u{5bc6}\u{78bc}345678", false))
-            .await
-            .map_err(text)?;
+        auth.user_add(add("long", "\u{5bc6}\u{78bc}345678", false)).await.map_err(text)?;
         auth.user_add(add("none", "", true)).await.map_err(text)?;
-        auth.user_change_password(change("87654321"))
-            .await
-            .map_err(text)?;
+        auth.user_change_password(change("87654321")).await.map_err(text)?;
         let refusals = [
             auth.user_add(add("short", "1234567", false)).await.err(),
             auth.user_add(add("empty", "", false)).await.err(),
-            auth.user_change_password(change("\u{5bc6}\u{78bc}34567"))
-                .await
-                .err(),
+            auth.user_change_password(change("\u{5bc6}\u{78bc}34567")).await.err(),
             auth.user_change_password(change("")).await.err(),
         ];
         for refusal in refusals {
@@ -208,26 +177,11 @@ fn failed_logins(tools: &Tools) -> Result<(), String> {
         let mut auth = AuthClient::new(channel(&server).await?);
         let mut lines = server.log_lines().len();
         for (name, password, reason) in [
-            (
-                "machine",
-                "Canary-6",
-                "auth: authentication failed, password was given for no password user",
-            ),
-            (
-                "root",
-                "Canary-7",
-                "etcdserver: authentication failed, invalid user ID or password",
-            ),
-            (
-                "stranger",
-                "Canary-8",
-                "etcdserver: authentication failed, invalid user ID or password",
-            ),
+            ("machine", "Canary-6", "auth: authentication failed, password was given for no password user"),
+            ("root", "Canary-7", "etcdserver: authentication failed, invalid user ID or password"),
+            ("stranger", "Canary-8", "etcdserver: authentication failed, invalid user ID or password"),
         ] {
-            let request = AuthenticateRequest {
-                name: name.into(),
-                password: password.into(),
-            };
+            let request = AuthenticateRequest { name: name.into(), password: password.into() };
             if auth.authenticate(request).await.is_ok() {
                 return Err(format!("{name} was let in"));
             }
@@ -235,9 +189,7 @@ fn failed_logins(tools: &Tools) -> Result<(), String> {
             let new = &log[lines..];
             lines = log.len();
             let is_expected = |line: &&String| {
-                [name, reason, "invalid authentication was requested"]
-                    .iter()
-                    .all(|word| line.contains(word))
+                [name, reason, "invalid authentication was requested"].iter().all(|word| line.contains(word))
             };
             if new.iter().filter(is_expected).count() != 1 || new.iter().any(|line| line.contains(password)) {
                 return Err(format!("{name}: {new:?}"));
@@ -260,10 +212,7 @@ async fn with_root(tools: &Tools) -> Result<(Server, AuthClient<Channel>), Strin
 async fn login_errors(auth: &AuthClient<Channel>, passwords: impl Iterator<Item = String>) -> Vec<String> {
     let logins = passwords.map(async |password| {
         let name = "root".into();
-        let response = auth
-            .clone()
-            .authenticate(AuthenticateRequest { name, password })
-            .await;
+        let response = auth.clone().authenticate(AuthenticateRequest { name, password }).await;
         response.err().map(|status| status.message().to_owned())
     });
     join_all(logins).await.into_iter().flatten().collect()
@@ -283,10 +232,7 @@ fn login_limit(tools: &Tools) -> Result<(), String> {
         if errors.iter().any(|error| error.contains(limit)) && server.has_logged(limit) {
             Ok(())
         } else {
-            Err(format!(
-                "guesses get {errors:?}; the log ends with\n{}",
-                server.log_end()
-            ))
+            Err(format!("guesses get {errors:?}; the log ends with\n{}", server.log_end()))
         }
     })
 }
@@ -315,11 +261,7 @@ fn change_password(tools: &Tools, server: &Server, by_root: &str, password: &str
     let mut stdin = child.stdin.take().ok_or("no standard input")?;
     writeln!(stdin, "{password}").map_err(text)?;
     drop(stdin);
-    if child.wait().map_err(text)?.success() {
-        Ok(())
-    } else {
-        Err("the password was not changed".into())
-    }
+    if child.wait().map_err(text)?.success() { Ok(()) } else { Err("the password was not changed".into()) }
 }
 
 /// All files below a directory.
@@ -327,11 +269,7 @@ fn files(directory: &Path) -> Result<Vec<PathBuf>, String> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).map_err(text)? {
         let path = entry.map_err(text)?.path();
-        if path.is_dir() {
-            found.extend(files(&path)?)
-        } else {
-            found.push(path)
-        }
+        if path.is_dir() { found.extend(files(&path)?) } else { found.push(path) }
     }
     Ok(found)
 }
@@ -341,11 +279,8 @@ fn large_bodies(tools: &Tools) -> Result<(), String> {
         let server = Server::start(&tools.ours, &[]).await?;
         let peer = server.ports.at(server.ports.peer);
         let large = "x".repeat((64 << 10) + 1);
-        for (method, path) in [
-            ("POST", "/leases"),
-            ("POST", "/leases/internal"),
-            ("GET", "/members/hashkv"),
-        ] {
+        for (method, path) in [("POST", "/leases"), ("POST", "/leases/internal"), ("GET", "/members/hashkv")]
+        {
             let response = http::request(peer, method, path, &large).await.map_err(text)?;
             if !response.status.starts_with("413") {
                 return Err(format!("{path}: {}", response.status));
@@ -365,11 +300,7 @@ fn path_without_slash(tools: &Tools) -> Result<(), String> {
         }
         let mut kv = KvClient::new(channel(&server).await?);
         let found = kv.range(range()).await.map_err(text)?.into_inner();
-        if found.kvs.is_empty() {
-            Ok(())
-        } else {
-            Err("a path without a slash was carried out".into())
-        }
+        if found.kvs.is_empty() { Ok(()) } else { Err("a path without a slash was carried out".into()) }
     })
 }
 
@@ -385,11 +316,7 @@ async fn raw_call(server: &Server, path: &str) -> Result<bool, String> {
     };
     // The method POST and the scheme http, then path, authority and content type as literals.
     let mut block = vec![0x83, 0x86];
-    for (name, value) in [
-        (&[0x04][..], path),
-        (&[0x01], "h"),
-        (&[0x0f, 0x10], "application/grpc"),
-    ] {
+    for (name, value) in [(&[0x04][..], path), (&[0x01], "h"), (&[0x0f, 0x10], "application/grpc")] {
         block.extend(name);
         block.push(value.len() as u8);
         block.extend(value.as_bytes());
@@ -399,9 +326,7 @@ async fn raw_call(server: &Server, path: &str) -> Result<bool, String> {
     bytes.extend(frame(1, 4, 1, &block));
     // A PutRequest with the key `k`.
     bytes.extend(frame(0, 1, 1, b"\0\0\0\0\x03\x0a\x01k"));
-    let mut stream = tokio::net::TcpStream::connect(server.address())
-        .await
-        .map_err(text)?;
+    let mut stream = tokio::net::TcpStream::connect(server.address()).await.map_err(text)?;
     stream.write_all(&bytes).await.map_err(text)?;
     loop {
         let mut head = [0; 9];
@@ -429,13 +354,7 @@ fn invalid_metadata(tools: &Tools) -> Result<(), String> {
         let mut kv = KvClient::new(channel(&server).await?);
         for number in 0..500_u32 {
             let mut call = tonic::Request::new(range());
-            for name in [
-                "client-api-version",
-                "token",
-                "authorization",
-                "hasleader",
-                "grpcgateway-accept",
-            ] {
+            for name in ["client-api-version", "token", "authorization", "hasleader", "grpcgateway-accept"] {
                 let bytes = [&[0xff, 0xfe, 0xc0][..], number.to_string().as_bytes()].concat();
                 // These header values are not UTF-8. The client does not check them.
                 let value = MetadataValue::try_from(&bytes[..]).map_err(text)?;
@@ -443,13 +362,9 @@ fn invalid_metadata(tools: &Tools) -> Result<(), String> {
             }
             kv.range(call).await.map_err(text)?;
         }
-        let response = http::request(server.address(), "GET", "/metrics", "")
-            .await
-            .map_err(text)?;
+        let response = http::request(server.address(), "GET", "/metrics", "").await.map_err(text)?;
         let response = String::from_utf8(response.body).map_err(text)?;
-        let series = response
-            .lines()
-            .filter(|line| line.starts_with("etcd_server_client_requests_total"));
+        let series = response.lines().filter(|line| line.starts_with("etcd_server_client_requests_total"));
         match series.count() {
             ..=102 => Ok(()),
             count => Err(format!("{count} series")),
@@ -458,10 +373,7 @@ fn invalid_metadata(tools: &Tools) -> Result<(), String> {
 }
 
 fn range() -> RangeRequest {
-    RangeRequest {
-        key: "k".into(),
-        ..Default::default()
-    }
+    RangeRequest { key: "k".into(), ..Default::default() }
 }
 
 async fn channel(server: &Server) -> Result<Channel, String> {
@@ -470,12 +382,8 @@ async fn channel(server: &Server) -> Result<Channel, String> {
 }
 
 async fn range_with(server: &Server, token: &str) -> Result<(), String> {
-    let mut call = tonic::Request::new(RangeRequest {
-        key: "a".into(),
-        ..Default::default()
-    });
-    call.metadata_mut()
-        .insert("token", MetadataValue::try_from(token).map_err(text)?);
+    let mut call = tonic::Request::new(RangeRequest { key: "a".into(), ..Default::default() });
+    call.metadata_mut().insert("token", MetadataValue::try_from(token).map_err(text)?);
     let response = KvClient::new(channel(server).await?).range(call).await;
     response.map(drop).map_err(text)
 }

@@ -16,17 +16,13 @@ use tonic::transport::{Channel, Endpoint};
 
 pub fn trials() -> Vec<Trial> {
     vec![
-        Trial::new(
-            "honest_proxy_writes_and_reads_many_of_the_largest_values",
-            |tools| with_channel(tools, largest_values),
-        ),
-        Trial::new("honest_proxy_has_all_watchers_on_one_stream", |tools| {
-            with_channel(tools, watchers)
+        Trial::new("honest_proxy_writes_and_reads_many_of_the_largest_values", |tools| {
+            with_channel(tools, largest_values)
         }),
-        Trial::new(
-            "honest_proxy_requests_more_backups_than_there_are_threads",
-            |tools| with_channel(tools, backups),
-        ),
+        Trial::new("honest_proxy_has_all_watchers_on_one_stream", |tools| with_channel(tools, watchers)),
+        Trial::new("honest_proxy_requests_more_backups_than_there_are_threads", |tools| {
+            with_channel(tools, backups)
+        }),
     ]
 }
 
@@ -35,12 +31,8 @@ fn with_channel(tools: &Tools, work: impl AsyncFn(Channel) -> Result<(), Status>
         let server = Server::start(&tools.ours, &[]).await?;
         let endpoint = Endpoint::from_shared(format!("http://{}", server.address()));
         // With a smaller window, this client's own library would close the connection because of many small frames.
-        let endpoint = endpoint
-            .expect("an address makes a URL")
-            .initial_connection_window_size(1 << 30);
-        work(endpoint.connect_lazy())
-            .await
-            .map_err(|error| error.to_string())
+        let endpoint = endpoint.expect("an address makes a URL").initial_connection_window_size(1 << 30);
+        work(endpoint.connect_lazy()).await.map_err(|error| error.to_string())
     })
 }
 
@@ -48,11 +40,7 @@ fn with_channel(tools: &Tools, work: impl AsyncFn(Channel) -> Result<(), Status>
 const VALUE_BYTES: usize = (1536 << 10) - 100;
 
 async fn put(channel: &Channel, value_bytes: usize) -> Result<(), Status> {
-    let put = PutRequest {
-        key: "k".into(),
-        value: vec![b'v'; value_bytes].into(),
-        ..PutRequest::default()
-    };
+    let put = PutRequest { key: "k".into(), value: vec![b'v'; value_bytes].into(), ..PutRequest::default() };
     KvClient::new(channel.clone()).put(put).await.map(drop)
 }
 
@@ -60,10 +48,7 @@ async fn put(channel: &Channel, value_bytes: usize) -> Result<(), Status> {
 async fn largest_values(channel: Channel) -> Result<(), Status> {
     try_join_all((0..16).map(|_| put(&channel, VALUE_BYTES))).await?;
     let get = async |_| {
-        let range = RangeRequest {
-            key: "k".into(),
-            ..RangeRequest::default()
-        };
+        let range = RangeRequest { key: "k".into(), ..RangeRequest::default() };
         let found = KvClient::new(channel.clone()).range(range).await?;
         Ok::<_, Status>(found.into_inner().kvs[0].value.len())
     };
@@ -81,10 +66,7 @@ async fn watchers(channel: Channel) -> Result<(), Status> {
         })),
     };
     let requests = stream::repeat(create).take(WATCHERS).chain(stream::pending());
-    let mut responses = WatchClient::new(channel.clone())
-        .watch(requests)
-        .await?
-        .into_inner();
+    let mut responses = WatchClient::new(channel.clone()).watch(requests).await?.into_inner();
     for _ in 0..WATCHERS {
         let response = responses.message().await?.unwrap_or_default();
         assert!(response.created && !response.canceled, "{response:?}");
@@ -99,13 +81,8 @@ async fn watchers(channel: Channel) -> Result<(), Status> {
 async fn backups(channel: Channel) -> Result<(), Status> {
     put(&channel, VALUE_BYTES).await?;
     let backup = async |_| {
-        let pieces = MaintenanceClient::new(channel.clone())
-            .snapshot(SnapshotRequest {})
-            .await?;
-        pieces
-            .into_inner()
-            .try_fold(0, async |size, piece| Ok(size + piece.blob.len()))
-            .await
+        let pieces = MaintenanceClient::new(channel.clone()).snapshot(SnapshotRequest {}).await?;
+        pieces.into_inner().try_fold(0, async |size, piece| Ok(size + piece.blob.len())).await
     };
     let sizes = try_join_all((0..40).map(backup)).await?;
     assert!(sizes.iter().all(|size| *size > VALUE_BYTES), "{sizes:?}");

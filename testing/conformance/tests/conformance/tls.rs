@@ -28,24 +28,15 @@ pub fn trials() -> Vec<Trial> {
         ("listeners_respect_the_maximum_tls_version", Variant::MaxVersion),
         ("listeners_respect_the_cipher_suites", Variant::CipherSuite),
     ] {
-        trials.extend(Trial::on_each(name, move |tools, binary| {
-            listeners::check(tools, binary, variant)
-        }));
+        trials.extend(Trial::on_each(name, move |tools, binary| listeners::check(tools, binary, variant)));
     }
-    trials.extend(Trial::on_each(
-        "mutual_tls_works_between_members_and_clients",
-        check_mutual_tls,
-    ));
+    trials.extend(Trial::on_each("mutual_tls_works_between_members_and_clients", check_mutual_tls));
     trials.extend(Trial::on_each("auto_tls_works_between_members", check_auto_tls));
-    trials.extend(Trial::on_each(
-        "clients_connect_through_unix_sockets",
-        check_unix_sockets,
-    ));
+    trials.extend(Trial::on_each("clients_connect_through_unix_sockets", check_unix_sockets));
     trials.extend([
-        Trial::new(
-            "certificate_rotation_accepts_exactly_the_valid_clients",
-            |tools| trial::runtime()?.block_on(rotation::check_server_rotation(tools)),
-        ),
+        Trial::new("certificate_rotation_accepts_exactly_the_valid_clients", |tools| {
+            trial::runtime()?.block_on(rotation::check_server_rotation(tools))
+        }),
         Trial::new("cluster_keeps_working_during_certificate_rotation", |tools| {
             trial::runtime()?.block_on(rotation::check_cluster_rotation(tools, 7))
         }),
@@ -68,10 +59,7 @@ fn check_mutual_tls(tools: &Tools, third: &Path) -> Result<(), String> {
         (4, "clients", "clients", vec![]),
         (5, "root", "root", vec![ClientAuth]),
     ] {
-        let template = Template {
-            purposes,
-            ..Template::new(name, serial)
-        };
+        let template = Template { purposes, ..Template::new(name, serial) };
         authority.sign(&template)?.write(directory.path(), file)?;
     }
     let file = |name: &str| directory.path().join(name);
@@ -90,20 +78,14 @@ fn check_mutual_tls(tools: &Tools, third: &Path) -> Result<(), String> {
         "--peer-cert-allowed-cn=member".into(),
     ];
     let without_certificate = [file_flag("cacert", "ca.pem")];
-    let with_certificate = [
-        file_flag("cacert", "ca.pem"),
-        file_flag("cert", "root.pem"),
-        file_flag("key", "root.key"),
-    ];
+    let with_certificate =
+        [file_flag("cacert", "ca.pem"), file_flag("cert", "root.pem"), file_flag("key", "root.key")];
     trial::runtime()?.block_on(async {
         let members = start([&tools.ours, &tools.ours, third], &flags).await?;
         write_through_each(tools, &members, &with_certificate)?;
         for member in &members {
             if etcdctl(tools, member, &without_certificate, &["get", "k"]).is_ok() {
-                return Err(format!(
-                    "{} has let in a client without a certificate",
-                    member.name()
-                ));
+                return Err(format!("{} has let in a client without a certificate", member.name()));
             }
         }
         Ok(())
@@ -112,10 +94,7 @@ fn check_mutual_tls(tools: &Tools, third: &Path) -> Result<(), String> {
 
 fn check_auto_tls(tools: &Tools, third: &Path) -> Result<(), String> {
     let flags = ["--auto-tls".to_owned(), "--peer-auto-tls".to_owned()];
-    let insecure = [
-        "--insecure-skip-tls-verify".into(),
-        "--insecure-transport=false".into(),
-    ];
+    let insecure = ["--insecure-skip-tls-verify".into(), "--insecure-transport=false".into()];
     trial::runtime()?.block_on(async {
         let members = start([&tools.ours, &tools.ours, third], &flags).await?;
         write_through_each(tools, &members, &insecure)
@@ -127,28 +106,18 @@ fn check_unix_sockets(tools: &Tools, binary: &Path) -> Result<(), String> {
     let directory = tempfile::tempdir().map_err(text)?;
     let authority = Authority::new("ours")?;
     certificates::write(&directory.path().join("ca.pem"), authority.pem())?;
-    authority
-        .sign(&Template::new("both", 2))?
-        .write(directory.path(), "both")?;
+    authority.sign(&Template::new("both", 2))?.write(directory.path(), "both")?;
     let file_flag = |flag: &str, name: &str| format!("--{flag}={}", directory.path().join(name).display());
     let without_certificate = vec![file_flag("cacert", "ca.pem")];
-    let with_certificate = [
-        without_certificate.clone(),
-        vec![file_flag("cert", "both.pem"), file_flag("key", "both.key")],
-    ]
-    .concat();
+    let with_certificate =
+        [without_certificate.clone(), vec![file_flag("cert", "both.pem"), file_flag("key", "both.key")]]
+            .concat();
     let ports = Ports::free();
     // The client expects a certificate for the last part of the path.
     let [plain, with_tls] = [directory.path().join("plain"), directory.path().join("localhost")];
-    let [unix, unixs] = [
-        format!("unix://{}", plain.display()),
-        format!("unixs://{}", with_tls.display()),
-    ];
+    let [unix, unixs] = [format!("unix://{}", plain.display()), format!("unixs://{}", with_tls.display())];
     let flags = [
-        format!(
-            "--listen-client-urls=http://{},{unix},{unixs}",
-            ports.at(ports.client)
-        ),
+        format!("--listen-client-urls=http://{},{unix},{unixs}", ports.at(ports.client)),
         file_flag("cert-file", "both.pem"),
         file_flag("key-file", "both.key"),
         file_flag("trusted-ca-file", "ca.pem"),
@@ -158,18 +127,8 @@ fn check_unix_sockets(tools: &Tools, binary: &Path) -> Result<(), String> {
     let stopped = trial::runtime()?.block_on(async {
         server.launch().await?;
         etcdctl_at(tools, &unix, &[], &["put", "k", "v"])?;
-        let read = etcdctl_at(
-            tools,
-            &unixs,
-            &with_certificate,
-            &["get", "k", "--print-value-only"],
-        )?;
-        let refused = etcdctl_at(
-            tools,
-            &unixs,
-            &without_certificate,
-            &["get", "k", "--command-timeout=2s"],
-        );
+        let read = etcdctl_at(tools, &unixs, &with_certificate, &["get", "k", "--print-value-only"])?;
+        let refused = etcdctl_at(tools, &unixs, &without_certificate, &["get", "k", "--command-timeout=2s"]);
         if read.trim() != "v" || refused.is_ok() {
             return Err(format!("{read:?}, and {refused:?} without a certificate"));
         }

@@ -38,10 +38,7 @@ pub fn trials() -> Vec<Trial> {
     vec![
         Trial::new("put_and_range_spans_reach_the_collector", check_spans),
         Trial::new("burst_of_spans_within_the_limit_is_complete", check_burst),
-        Trial::new(
-            "unresponsive_collector_does_not_fail_requests",
-            check_unresponsive_collector,
-        ),
+        Trial::new("unresponsive_collector_does_not_fail_requests", check_unresponsive_collector),
     ]
 }
 
@@ -70,10 +67,7 @@ async fn receive_export(
     request: Request<Incoming>,
     sender: mpsc::Sender<ExportTraceServiceRequest>,
 ) -> Result<Response<impl http_body::Body<Data = Bytes, Error = Infallible>>, hyper::Error> {
-    assert_eq!(
-        request.uri().path(),
-        "/opentelemetry.proto.collector.trace.v1.TraceService/Export"
-    );
+    assert_eq!(request.uri().path(), "/opentelemetry.proto.collector.trace.v1.TraceService/Export");
     let mut body = request.into_body().collect().await?.to_bytes();
     body.advance(5);
     let export = ExportTraceServiceRequest::decode(body).expect("an export is sent");
@@ -81,10 +75,7 @@ async fn receive_export(
     let _ = sender.send(export).await;
     let mut trailers = HeaderMap::new();
     trailers.insert("grpc-status", HeaderValue::from_static("0"));
-    let frames = [
-        Frame::data(Bytes::from_static(&[0; 5])),
-        Frame::trailers(trailers),
-    ];
+    let frames = [Frame::data(Bytes::from_static(&[0; 5])), Frame::trailers(trailers)];
     let body = StreamBody::new(futures_util::stream::iter(frames.map(Ok)));
     let response = Response::builder().header("content-type", "application/grpc");
     Ok(response.body(body).expect("a header is a header"))
@@ -113,11 +104,7 @@ fn traced<T>(message: T, is_sampled: bool) -> tonic::Request<T> {
 }
 
 fn put() -> PutRequest {
-    PutRequest {
-        key: "a key".into(),
-        value: "a secret".into(),
-        ..Default::default()
-    }
+    PutRequest { key: "a key".into(), value: "a secret".into(), ..Default::default() }
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -137,10 +124,7 @@ fn check_spans(tools: &Tools) -> Result<(), String> {
         kv.put(put()).await.map_err(text)?;
         kv.put(traced(put(), false)).await.map_err(text)?;
         kv.put(traced(put(), true)).await.map_err(text)?;
-        let range = RangeRequest {
-            key: "a key".into(),
-            ..Default::default()
-        };
+        let range = RangeRequest { key: "a key".into(), ..Default::default() };
         kv.range(traced(range, true)).await.map_err(text)?;
         // The server sends waiting spans when it stops.
         server.stop().await?;
@@ -151,10 +135,7 @@ fn check_spans(tools: &Tools) -> Result<(), String> {
             assert!(!hex(&export.encode_to_vec()).contains(&hex(b"a secret")));
             for part in export.resource_spans {
                 let attributes = part.resource.unwrap_or_default().attributes;
-                let names: Vec<_> = attributes
-                    .iter()
-                    .map(|attribute| attribute.key.as_str())
-                    .collect();
+                let names: Vec<_> = attributes.iter().map(|attribute| attribute.key.as_str()).collect();
                 assert_eq!(names, ["service.name", "service.instance.id"]);
                 spans.extend(part.scope_spans.into_iter().flat_map(|scope| scope.spans));
             }
@@ -171,12 +152,7 @@ fn check_spans(tools: &Tools) -> Result<(), String> {
             let attributes: Vec<_> = call
                 .attributes
                 .iter()
-                .map(|attribute| {
-                    (
-                        attribute.key.as_str(),
-                        attribute.value.clone().unwrap_or_default().value,
-                    )
-                })
+                .map(|attribute| (attribute.key.as_str(), attribute.value.clone().unwrap_or_default().value))
                 .collect();
             let text = |text: &str| Some(Value::StringValue(text.to_owned()));
             let port = i64::from(server.ports.client);
@@ -196,10 +172,7 @@ fn check_spans(tools: &Tools) -> Result<(), String> {
             assert!(inner.end_time_unix_nano <= call.end_time_unix_nano);
         }
         let put = spans.iter().find(|span| span.name == "put").ok_or("no put")?;
-        assert_eq!(
-            attribute(put, "key"),
-            Some(&Value::StringValue("a key".to_owned()))
-        );
+        assert_eq!(attribute(put, "key"), Some(&Value::StringValue("a key".to_owned())));
         let events: Vec<_> = put.events.iter().map(|event| event.name.as_str()).collect();
         assert_eq!(events, ["Send raft proposal", "Receive raft result"]);
         Ok(())
@@ -224,16 +197,11 @@ fn check_burst(tools: &Tools) -> Result<(), String> {
         while spans.len() < 2 * PUTS {
             let export = tokio::time::timeout(TIMEOUT, exports.recv()).await;
             let export = export.map_err(text)?.ok_or("the collector is gone")?;
-            let scopes = export
-                .resource_spans
-                .into_iter()
-                .flat_map(|part| part.scope_spans);
+            let scopes = export.resource_spans.into_iter().flat_map(|part| part.scope_spans);
             spans.extend(scopes.flat_map(|scope| scope.spans));
         }
         let whole_key = Value::StringValue(key);
-        let with_key = spans
-            .iter()
-            .filter(|span| attribute(span, "key") == Some(&whole_key));
+        let with_key = spans.iter().filter(|span| attribute(span, "key") == Some(&whole_key));
         assert_eq!(with_key.count(), PUTS);
         Ok(())
     })

@@ -27,27 +27,22 @@ pub fn trials() -> Vec<Trial> {
         })
     };
     vec![
-        Trial::new(
-            "data_of_release_1201a22_is_complete_after_migration_and_back",
-            |tools| trial::runtime()?.block_on(check_data(&tools.with_our_tools(), &release_dir("1201a22"))),
-        ),
+        Trial::new("data_of_release_1201a22_is_complete_after_migration_and_back", |tools| {
+            trial::runtime()?.block_on(check_data(&tools.with_our_tools(), &release_dir("1201a22")))
+        }),
         data_is_complete("5a6b4db"),
         data_is_complete("e0dc78a6"),
-        Trial::new(
-            "archive_of_release_e0dc78a6_restores_its_end_and_an_earlier_time",
-            |tools| trial::runtime()?.block_on(format_2::restore_archive(&tools.with_our_tools())),
-        ),
-        Trial::new(
-            "archive_of_release_e0dc78a6_is_continued_without_a_gap",
-            |tools| trial::runtime()?.block_on(format_2::continue_archive(&tools.with_our_tools())),
-        ),
+        Trial::new("archive_of_release_e0dc78a6_restores_its_end_and_an_earlier_time", |tools| {
+            trial::runtime()?.block_on(format_2::restore_archive(&tools.with_our_tools()))
+        }),
+        Trial::new("archive_of_release_e0dc78a6_is_continued_without_a_gap", |tools| {
+            trial::runtime()?.block_on(format_2::continue_archive(&tools.with_our_tools()))
+        }),
     ]
 }
 
 fn release_dir(commit: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("released")
-        .join(commit)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(commit)
 }
 
 async fn check_data(tools: &Tools, release: &Path) -> Result<(), String> {
@@ -89,10 +84,7 @@ async fn compare(tools: &Tools, server: &Server, release: &Path) -> Result<(), S
     let mut all = String::new();
     let packed = fs::File::open(release.join("want.json.gz")).map_err(text)?;
     GzDecoder::new(packed).read_to_string(&mut all).map_err(text)?;
-    compare_keys(
-        &etcdctl_as_root(&["get", "", "--prefix", "-w", "json"]).await?,
-        &all,
-    )?;
+    compare_keys(&etcdctl_as_root(&["get", "", "--prefix", "-w", "json"]).await?, &all)?;
 
     let expected = |name: &str| fs::read_to_string(release.join(name)).map_err(text);
     let before = etcdctl_as_root(&["get", "app/001/", "--prefix", OLD_REVISION, "-w", "json"]).await?;
@@ -115,15 +107,7 @@ async fn as_root(tools: &Tools, server: &Server, words: &[&str]) -> Result<Strin
         tools,
         server.address(),
         // The stored password has the default cost, so a login is slow on a loaded machine.
-        &[
-            &[
-                "--user=root:rootpw",
-                "--dial-timeout=60s",
-                "--command-timeout=60s",
-            ],
-            words,
-        ]
-        .concat(),
+        &[&["--user=root:rootpw", "--dial-timeout=60s", "--command-timeout=60s"], words].concat(),
     )
     .await
 }

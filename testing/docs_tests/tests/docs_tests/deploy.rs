@@ -24,10 +24,7 @@ type Started = (&'static str, &'static [&'static str], fn(&Programs) -> Told);
 const FILES: [Read; 7] = [
     ("the_image_is_laid_out_as_etcds_is", the_image),
     ("compose_has_three_members_and_who_watches_them", compose),
-    (
-        "alerts_and_dashboard_ask_for_series_of_etcd",
-        alerts_and_dashboard,
-    ),
+    ("alerts_and_dashboard_ask_for_series_of_etcd", alerts_and_dashboard),
     ("kubernetes_probes_the_port_for_metrics", kubernetes),
     ("the_unit_is_one_of_type_notify", unit),
     ("variables_of_packages_are_flags_of_the_server", variables),
@@ -37,17 +34,9 @@ const FILES: [Read; 7] = [
 const PLATFORMS: [Asked; 5] = [
     ("systemd_verifies_the_unit", "systemd-analyze", systemd),
     ("kustomize_takes_the_folder", "kubectl", kustomize),
-    (
-        "the_manifests_fit_the_schemas_of_kubernetes",
-        "kubernetes-validate",
-        schemas,
-    ),
+    ("the_manifests_fit_the_schemas_of_kubernetes", "kubernetes-validate", schemas),
     ("compose_reads_its_file", "compose-spec", compose_reads),
-    (
-        "every_alert_is_raised_when_it_should",
-        "promtool",
-        alerts_are_raised,
-    ),
+    ("every_alert_is_raised_when_it_should", "promtool", alerts_are_raised),
 ];
 
 const PROCESSES: [Started; 9] = [
@@ -55,27 +44,11 @@ const PROCESSES: [Started; 9] = [
     ("the_pods_of_kubernetes_make_a_cluster", &[], pods_run),
     ("a_fourth_pod_joins_as_the_manifest_says", &[], a_fourth_pod_joins),
     ("the_static_pod_serves_with_certificates", &[], static_pod_runs),
-    (
-        "the_members_of_compose_fill_an_archive",
-        &[],
-        archive::compose_archives,
-    ),
-    (
-        "the_pods_of_kubernetes_fill_an_archive",
-        &[],
-        archive::pods_archive,
-    ),
+    ("the_members_of_compose_fill_an_archive", &[], archive::compose_archives),
+    ("the_pods_of_kubernetes_fill_an_archive", &[], archive::pods_archive),
     ("the_procfile_makes_a_cluster", &[], procfile_runs),
-    (
-        "the_packages_settings_make_a_server_that_tells_systemd",
-        &[],
-        settings_run,
-    ),
-    (
-        "prometheus_scrapes_every_member_and_answers_every_panel",
-        &["prometheus", "promtool"],
-        prometheus_runs,
-    ),
+    ("the_packages_settings_make_a_server_that_tells_systemd", &[], settings_run),
+    ("prometheus_scrapes_every_member_and_answers_every_panel", &["prometheus", "promtool"], prometheus_runs),
 ];
 
 /// `lacks` says why the servers can't run on this machine, if so.
@@ -85,9 +58,7 @@ pub fn trials(programs: &'static Result<Programs, String>, lacks: &Option<String
         PLATFORMS.map(|(name, program, check)| needs::trial(name, needs::program(program), check));
     let processes = PROCESSES.map(|(name, others, check)| {
         let lacks = lacks.clone().or_else(|| needs::programs(others));
-        needs::trial(name, lacks, move || {
-            check(programs.as_ref().map_err(Failed::from)?)
-        })
+        needs::trial(name, lacks, move || check(programs.as_ref().map_err(Failed::from)?))
     });
     files.into_iter().chain(platforms).chain(processes).collect()
 }
@@ -105,12 +76,7 @@ fn ends_well(command: &mut Command) -> Result<String, Failed> {
 
 /// The blocks of a trial that has no page.
 fn commands(commands: &str) -> Vec<Block> {
-    vec![Block {
-        line: 0,
-        kind: Kind::Run,
-        commands: commands.to_owned(),
-        output: None,
-    }]
+    vec![Block { line: 0, kind: Kind::Run, commands: commands.to_owned(), output: None }]
 }
 
 fn has(text: &str, parts: &[&str]) -> Told {
@@ -124,16 +90,11 @@ fn has(text: &str, parts: &[&str]) -> Told {
 
 /// The instructions of a Dockerfile, lines that go on joined.
 fn instructions(dockerfile: &str) -> Vec<(String, String)> {
-    let lines = dockerfile
-        .lines()
-        .filter(|line| !line.trim_start().starts_with('#'));
+    let lines = dockerfile.lines().filter(|line| !line.trim_start().starts_with('#'));
     let joined = lines.collect::<Vec<_>>().join("\n").replace("\\\n", " ");
     let instruction = |line: &str| {
         let (word, rest) = line.trim().split_once(' ')?;
-        Some((
-            word.to_owned(),
-            rest.split_whitespace().collect::<Vec<_>>().join(" "),
-        ))
+        Some((word.to_owned(), rest.split_whitespace().collect::<Vec<_>>().join(" ")))
     };
     joined.lines().filter_map(instruction).collect()
 }
@@ -149,14 +110,8 @@ fn the_image() -> Told {
     assert_eq!(all("EXPOSE"), ["2379 2380 2381"]);
     assert_eq!(all("CMD"), [r#"["/usr/local/bin/etcd"]"#]);
     assert_eq!(all("WORKDIR"), ["/src", "/var/lib/etcd/"]);
-    assert!(
-        all("ENTRYPOINT").is_empty() && all("USER").is_empty(),
-        "upstream has neither"
-    );
-    has(
-        all("HEALTHCHECK")[0],
-        &[r#"CMD ["/usr/local/bin/etcd", "healthcheck"]"#],
-    )?;
+    assert!(all("ENTRYPOINT").is_empty() && all("USER").is_empty(), "upstream has neither");
+    has(all("HEALTHCHECK")[0], &[r#"CMD ["/usr/local/bin/etcd", "healthcheck"]"#])?;
     let version = concat!("image.version=\"", env!("CARGO_PKG_VERSION"), "\"");
     has(all("LABEL")[0], &[version, "image.revision=\"$KEELSON_GIT_SHA\""])?;
     // The two files differ only in where the image's files come from.
@@ -169,10 +124,7 @@ fn the_image() -> Told {
 fn compose() -> Told {
     let file = yaml(&read("deploy/compose/docker-compose.yml")?)?;
     let members = Member::of_compose(&file);
-    assert_eq!(
-        members.iter().map(|member| &*member.host).collect::<Vec<_>>(),
-        ["etcd1", "etcd2", "etcd3"]
-    );
+    assert_eq!(members.iter().map(|member| &*member.host).collect::<Vec<_>>(), ["etcd1", "etcd2", "etcd3"]);
     for (number, member) in (1..).zip(&members) {
         let service = &file["services"][&member.host];
         assert_eq!(member.env["ETCD_NAME"], member.host);
@@ -187,10 +139,7 @@ fn compose() -> Told {
     let scraped = yaml(&read("deploy/compose/prometheus.yml")?)?;
     let job = &scraped["scrape_configs"][0];
     assert_eq!(text(&job["job_name"]), "etcd");
-    assert_eq!(
-        words(&job["static_configs"][0]["targets"]),
-        ["etcd1:2381", "etcd2:2381", "etcd3:2381"]
-    );
+    assert_eq!(words(&job["static_configs"][0]["targets"]), ["etcd1:2381", "etcd2:2381", "etcd3:2381"]);
     for service in ["prometheus", "grafana"] {
         for volume in words(&file["services"][service]["volumes"]) {
             let (from, _) = volume.split_once(':').ok_or("a volume without a place")?;
@@ -212,17 +161,13 @@ fn series(expression: &str) -> BTreeSet<String> {
     let name = Regex::new(r"\b(?:etcd|grpc|process)_[a-z_]+[a-z]\b").expect("a pattern");
     let labels = Regex::new(r"\b(?:grpc_method|grpc_code|grpc_type|grpc_service)\b").expect("a pattern");
     let names = name.find_iter(expression).map(|found| found.as_str());
-    names
-        .filter(|name| !labels.is_match(name))
-        .map(str::to_owned)
-        .collect()
+    names.filter(|name| !labels.is_match(name)).map(str::to_owned).collect()
 }
 
 /// The files that declare the metrics of the server and of its process.
 fn declared() -> Result<String, String> {
-    let mut folders = ["crates/member/metrics/src", "crates/support/diagnostics/src"]
-        .map(repository)
-        .to_vec();
+    let mut folders =
+        ["crates/member/metrics/src", "crates/support/diagnostics/src"].map(repository).to_vec();
     let mut text = String::new();
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(&folder).map_err(|error| error.to_string())? {
@@ -263,10 +208,7 @@ fn alerts_and_dashboard() -> Told {
     let declared = declared()?;
     for name in asked {
         let base = name.strip_suffix("_bucket").unwrap_or(&name);
-        assert!(
-            declared.contains(&format!("\"{base}\"")),
-            "no such series: {name}"
-        );
+        assert!(declared.contains(&format!("\"{base}\"")), "no such series: {name}");
     }
     Ok(())
 }
@@ -278,9 +220,8 @@ fn probes(container: &Value) -> Vec<(String, String)> {
             let get = &container[probe]["httpGet"];
             let named = text(&get["port"]);
             let ports = container["ports"].as_array().into_iter().flatten();
-            let number = ports
-                .filter(|port| text(&port["name"]) == named)
-                .map(|port| text(&port["containerPort"]));
+            let number =
+                ports.filter(|port| text(&port["name"]) == named).map(|port| text(&port["containerPort"]));
             (text(&get["path"]), number.collect())
         })
         .into()
@@ -289,10 +230,7 @@ fn probes(container: &Value) -> Vec<(String, String)> {
 fn kubernetes() -> Told {
     let documents = documents(&read("deploy/kubernetes/statefulset.yaml")?)?;
     let kinds: Vec<_> = documents.iter().map(|document| text(&document["kind"])).collect();
-    assert_eq!(
-        kinds,
-        ["Service", "Service", "PodDisruptionBudget", "StatefulSet"]
-    );
+    assert_eq!(kinds, ["Service", "Service", "PodDisruptionBudget", "StatefulSet"]);
     let set = &documents[3]["spec"];
     assert_eq!(text(&set["podManagementPolicy"]), "Parallel");
     // Its variables for a service of this name would be taken for settings.
@@ -301,15 +239,11 @@ fn kubernetes() -> Told {
     assert_eq!(text(&set["serviceName"]), text(&documents[0]["metadata"]["name"]));
     let pod = yaml(&read("deploy/kubernetes/static-pod.yaml")?)?;
     // The static pod has kubeadm's probes.
-    for (container, startup) in [
-        (&set["template"]["spec"]["containers"][0], "/livez"),
-        (&pod["spec"]["containers"][0], "/readyz"),
-    ] {
+    for (container, startup) in
+        [(&set["template"]["spec"]["containers"][0], "/livez"), (&pod["spec"]["containers"][0], "/readyz")]
+    {
         let asked = [("/livez", "2381"), ("/readyz", "2381"), (startup, "2381")];
-        assert_eq!(
-            probes(container),
-            asked.map(|(path, port)| (path.to_owned(), port.to_owned()))
-        );
+        assert_eq!(probes(container), asked.map(|(path, port)| (path.to_owned(), port.to_owned())));
     }
     assert_eq!(text(&pod["spec"]["hostNetwork"]), "true");
     has(
@@ -347,10 +281,8 @@ fn alerts_are_raised() -> Told {
     let mut command = Command::new("promtool");
     let file = repository("testing/docs_tests/tests/alerts.test.yml");
     ends_well(command.args(["test", "rules"]).arg(&file))?;
-    let (told, tried) = (
-        read("deploy/compose/alerts.yml")?,
-        read("testing/docs_tests/tests/alerts.test.yml")?,
-    );
+    let (told, tried) =
+        (read("deploy/compose/alerts.yml")?, read("testing/docs_tests/tests/alerts.test.yml")?);
     let alert = Regex::new(r"- alert: (\w+)").expect("a pattern");
     for found in alert.captures_iter(&told) {
         has(&tried, &[&format!("alertname=\"{}\"", &found[1])])?;
@@ -386,10 +318,7 @@ fn systemd() -> Told {
     let output = command.args(["verify", "--man=no"]).arg(&path).output();
     let said = output.map_err(|error| error.to_string())?.stderr;
     let said = String::from_utf8_lossy(&said);
-    let ours: Vec<_> = said
-        .lines()
-        .filter(|line| line.contains("etcd.service"))
-        .collect();
+    let ours: Vec<_> = said.lines().filter(|line| line.contains("etcd.service")).collect();
     assert!(ours.is_empty(), "{}", ours.join("\n"));
     Ok(())
 }
@@ -397,10 +326,7 @@ fn systemd() -> Told {
 /// Variables that a file sets or suggests.
 fn variables_of(text: &str) -> BTreeSet<String> {
     let variable = Regex::new(r"(?m)\bETCD_[A-Z_]+\b").expect("a pattern");
-    variable
-        .find_iter(text)
-        .map(|found| found.as_str().to_owned())
-        .collect()
+    variable.find_iter(text).map(|found| found.as_str().to_owned()).collect()
 }
 
 fn variables() -> Told {
@@ -420,13 +346,8 @@ fn variables() -> Told {
     for file in files {
         for variable in variables_of(&read(file)?) {
             let flag = variable["ETCD_".len()..].to_ascii_lowercase();
-            let is_known = Regex::new(&format!(r"\b{flag}\b"))
-                .expect("a pattern")
-                .is_match(&flags);
-            assert!(
-                is_known || variable == "ETCD_ROOT_PASSWORD",
-                "{file}: {variable} is no flag's"
-            );
+            let is_known = Regex::new(&format!(r"\b{flag}\b")).expect("a pattern").is_match(&flags);
+            assert!(is_known || variable == "ETCD_ROOT_PASSWORD", "{file}: {variable} is no flag's");
         }
     }
     Ok(())
@@ -448,11 +369,7 @@ fn packages() -> Told {
     for path in sources {
         assert!(repository(&path).exists(), "{path}");
     }
-    for script in [
-        "deploy/debian/make-package",
-        "deploy/docker/make-context",
-        "deploy/make-shared",
-    ] {
+    for script in ["deploy/debian/make-package", "deploy/docker/make-context", "deploy/make-shared"] {
         ends_well(Command::new("sh").arg("-n").arg(repository(script)))?;
     }
     Ok(())
@@ -542,10 +459,7 @@ fn a_fourth_pod_joins(programs: &Programs) -> Told {
     let scaled = manifest
         .replace("replicas: 3", "replicas: 4")
         .replace("STATE, value: new", "STATE, value: existing")
-        .replace(
-            "-2.etcd-peers:2380\n",
-            "-2.etcd-peers:2380,etcd-3=http://etcd-3.etcd-peers:2380\n",
-        );
+        .replace("-2.etcd-peers:2380\n", "-2.etcd-peers:2380,etcd-3=http://etcd-3.etcd-peers:2380\n");
     let three = Member::of_stateful_set(&documents(&manifest)?[3]);
     let four = Member::of_stateful_set(&documents(&scaled)?[3]);
     assert_eq!((three.len(), four.len()), (3, 4));
@@ -579,9 +493,7 @@ fn static_pod_runs(programs: &Programs) -> Told {
     let pod = yaml(&read("deploy/kubernetes/static-pod.yaml")?)?;
     let flags = words(&pod["spec"]["containers"][0]["command"]).join(" ");
     // The folders of the host, in a place of our own.
-    let flags = flags
-        .replace("/etc/kubernetes/pki/etcd", "pki")
-        .replace("/var/lib/etcd", "data");
+    let flags = flags.replace("/etc/kubernetes/pki/etcd", "pki").replace("/var/lib/etcd", "data");
     let prelude = format!(
         "{CERTIFICATES}\n{{\n{flags} &\nwait\n}} >\"$HERE/members\" 2>&1 &\nready \"$HERE/members\" 1 $!\n"
     );
@@ -634,9 +546,7 @@ fn settings_run(programs: &Programs) -> Told {
         .map(|line| line.replace("%H", "host").replace("/var/lib/etcd", "data"))
         .chain([flags.to_owned()])
         .collect();
-    let start = unit
-        .lines()
-        .find_map(|line| line.strip_prefix("ExecStart=/usr/bin/"));
+    let start = unit.lines().find_map(|line| line.strip_prefix("ExecStart=/usr/bin/"));
     let start = start.ok_or("the unit starts nothing")?;
     let prelude = format!(
         "mkdir data\nexport NOTIFY_SOCKET=\"$HERE/notify\"\npython3 -c '{NOTIFIED}' & waits=$!\n\

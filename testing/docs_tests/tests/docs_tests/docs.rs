@@ -23,18 +23,11 @@ pub fn trials(
     programs: &'static Result<Programs, String>,
     lacks: &Option<String>,
 ) -> Result<Vec<Trial>, String> {
-    let others: &'static Result<Programs, String> = Box::leak(Box::new(
-        programs
-            .as_ref()
-            .map_err(Clone::clone)
-            .and_then(Programs::with_etcds_tools),
-    ));
+    let others: &'static Result<Programs, String> =
+        Box::leak(Box::new(programs.as_ref().map_err(Clone::clone).and_then(Programs::with_etcds_tools)));
     let mut trials = vec![
         Trial::test("every_error_is_explained_in_both_languages", every_error),
-        Trial::test(
-            "warnings_that_require_action_are_explained_in_both_languages",
-            warnings,
-        ),
+        Trial::test("warnings_that_require_action_are_explained_in_both_languages", warnings),
         Trial::test("log_messages_on_the_pages_are_in_the_sources", explained_messages),
         Trial::test("what_is_run_elsewhere_takes_another_machine", elsewhere),
         Trial::test("pages_show_no_scaffolding_of_tests", scaffolding),
@@ -76,14 +69,7 @@ fn texts() -> Result<Vec<PathBuf>, String> {
     for folder in ["docs", "deploy", "crates"] {
         texts.extend(files(folder, "md")?);
     }
-    let top = [
-        "README",
-        "ARCHITECTURE",
-        "STYLE",
-        "CHANGELOG",
-        "CONTRIBUTING",
-        "SECURITY",
-    ];
+    let top = ["README", "ARCHITECTURE", "STYLE", "CHANGELOG", "CONTRIBUTING", "SECURITY"];
     texts.extend(top.map(|name| repository(&format!("{name}.md"))));
     Ok(texts)
 }
@@ -124,9 +110,7 @@ fn run(programs: &Programs, page: &Path) -> Told {
     }
     // The page about ports is about the members of Compose.
     let prelude = if page.ends_with("ports.md") {
-        start(&Member::of_compose(&yaml(&read(
-            "deploy/compose/docker-compose.yml",
-        )?)?))
+        start(&Member::of_compose(&yaml(&read("deploy/compose/docker-compose.yml")?)?))
     } else {
         String::new()
     };
@@ -136,10 +120,7 @@ fn run(programs: &Programs, page: &Path) -> Told {
 /// A block may only be left out for a program that a test can't have.
 fn elsewhere() -> Told {
     for page in pages()? {
-        for block in page_blocks(&page)?
-            .iter()
-            .filter(|block| block.kind == Kind::Elsewhere)
-        {
+        for block in page_blocks(&page)?.iter().filter(|block| block.kind == Kind::Elsewhere) {
             let mut words = block.commands.split_whitespace();
             let needs_another =
                 words.any(|word| ELSEWHERE.contains(&word.rsplit('/').next().unwrap_or_default()));
@@ -177,22 +158,13 @@ fn word_budgets() -> Told {
     let mut counts = Vec::new();
     for page in texts()?.iter().filter(|page| !shown(page).contains("zh-TW")) {
         let text = fs::read_to_string(page)?;
-        let words = comment
-            .replace_all(&text, "")
-            .split_whitespace()
-            .filter(is_word)
-            .count();
+        let words = comment.replace_all(&text, "").split_whitespace().filter(is_word).count();
         counts.push((shown(page), words));
     }
     for (paths, budget) in WORD_BUDGETS {
-        let pages = counts
-            .iter()
-            .filter(|(page, _)| paths.iter().any(|path| page.starts_with(path)));
+        let pages = counts.iter().filter(|(page, _)| paths.iter().any(|path| page.starts_with(path)));
         let words: usize = pages.map(|(_, words)| words).sum();
-        assert!(
-            (1..=budget).contains(&words),
-            "{paths:?}: {words} words, and {budget} are allowed"
-        );
+        assert!((1..=budget).contains(&words), "{paths:?}: {words} words, and {budget} are allowed");
     }
     Ok(())
 }
@@ -207,18 +179,12 @@ const NO_ACTION: &str = include_str!("../no_action.txt");
 fn every_error() -> Told {
     let source = read("crates/core/types/src/error.rs")?;
     let row = Regex::new(r#"\w+: \w+,\s+"([^"]+)";"#).expect("a pattern");
-    let texts: Vec<_> = row
-        .captures_iter(&source)
-        .map(|found| found[1].to_owned())
-        .collect();
+    let texts: Vec<_> = row.captures_iter(&source).map(|found| found[1].to_owned()).collect();
     assert!(texts.len() > 60, "the table was not found");
     for page in TROUBLESHOOTING {
         let page_text = read(page)?;
         for text in &texts {
-            assert!(
-                page_text.contains(&format!("`{text}`")),
-                "{page} does not explain {text:?}"
-            );
+            assert!(page_text.contains(&format!("`{text}`")), "{page} does not explain {text:?}");
         }
     }
     Ok(())
@@ -234,10 +200,7 @@ fn said(source: &str) -> Vec<String> {
         let found = text.captures_iter(body).last()?;
         Some(broken.replace_all(&found[1], "").into_owned())
     };
-    begin
-        .find_iter(source)
-        .filter_map(|found| last(found.end()))
-        .collect()
+    begin.find_iter(source).filter_map(|found| last(found.end())).collect()
 }
 
 /// The arguments of a macro, up to the parenthesis that closes it.
@@ -275,15 +238,8 @@ fn log_messages() -> Result<BTreeSet<String>, Failed> {
 
 fn warnings() -> Told {
     let messages = log_messages()?;
-    let needless: Vec<&str> = NO_ACTION
-        .lines()
-        .filter(|line| !messages.contains(*line))
-        .collect();
-    assert!(
-        needless.is_empty(),
-        "not in the sources:\n{}",
-        needless.join("\n")
-    );
+    let needless: Vec<&str> = NO_ACTION.lines().filter(|line| !messages.contains(*line)).collect();
+    assert!(needless.is_empty(), "not in the sources:\n{}", needless.join("\n"));
     let needs_action = |message: &&String| !NO_ACTION.lines().any(|line| line == *message);
     let mut missing: Vec<String> = Vec::new();
     for page in TROUBLESHOOTING {
@@ -332,18 +288,12 @@ fn summary() -> Told {
     let readme = read("README.md")?;
     for entry in summary.lines().filter_map(|line| line.strip_prefix("- [")) {
         let page = entry.split(['(', ')']).nth(1).unwrap_or_default();
-        assert!(
-            readme.contains(&format!("(docs/{page})")),
-            "not in the README: {page}"
-        );
+        assert!(readme.contains(&format!("(docs/{page})")), "not in the README: {page}");
     }
     let is_missing = |name: &String| !summary.contains(&format!("({name})"));
     let names = files("docs", "md")?.into_iter().map(|page| shown(&page));
     let names = names.filter_map(|name| Some(name.strip_prefix("docs/")?.to_owned()));
-    let missing: Vec<String> = names
-        .filter(|name| name != "SUMMARY.md")
-        .filter(is_missing)
-        .collect();
+    let missing: Vec<String> = names.filter(|name| name != "SUMMARY.md").filter(is_missing).collect();
     assert!(missing.is_empty(), "in no summary: {missing:?}");
     Ok(())
 }
@@ -382,9 +332,7 @@ fn headings(page: &Path) -> Result<BTreeSet<String>, Failed> {
     let headings = page.lines().filter_map(|line| line.strip_prefix('#'));
     let as_linked = |heading: &str| -> String {
         let heading = heading.trim_start_matches('#').trim().to_lowercase();
-        let kept = heading
-            .chars()
-            .filter(|kept| kept.is_alphanumeric() || " -_".contains(*kept));
+        let kept = heading.chars().filter(|kept| kept.is_alphanumeric() || " -_".contains(*kept));
         kept.map(|kept| if kept == ' ' { '-' } else { kept }).collect()
     };
     Ok(headings.map(as_linked).collect())
@@ -407,10 +355,7 @@ fn rust_code() -> Told {
     for page in pages()? {
         for found in block.captures_iter(&fs::read_to_string(&page)?) {
             let (page, code) = (shown(&page), &found[1]);
-            assert!(
-                sources.contains(&bare(code)),
-                "{page}: not in crate client:\n{code}"
-            );
+            assert!(sources.contains(&bare(code)), "{page}: not in crate client:\n{code}");
             count += 1;
         }
     }
@@ -433,11 +378,8 @@ fn names() -> Told {
     let named =
         Regex::new("`(?:([a-z0-9]+(?:_[a-z0-9]+){3,})|((?:crates|deploy|docs|testing)/[A-Za-z0-9_./-]+))`")
             .expect("a pattern");
-    let is_metric = |name: &str| {
-        ["etcd_", "grpc_", "process_"]
-            .iter()
-            .any(|program| name.starts_with(program))
-    };
+    let is_metric =
+        |name: &str| ["etcd_", "grpc_", "process_"].iter().any(|program| name.starts_with(program));
     let mut missing = Vec::new();
     // The style guide names tests that are examples.
     let texts = texts()?.into_iter().filter(|text| !text.ends_with("STYLE.md"));

@@ -65,19 +65,10 @@ pub fn trials(programs: &'static Result<Programs, String>, lacks: &Option<String
     let lacks = lacks.clone().or_else(not_root);
     SCRIPTS.map(|script| {
         let no_static = || {
-            if script.static_programs {
-                no_static_programs()
-            } else {
-                None
-            }
+            if script.static_programs { no_static_programs() } else { None }
         };
-        let lacks = lacks
-            .clone()
-            .or_else(|| needs::programs(script.tools))
-            .or_else(no_static);
-        needs::trial(script.trial, lacks, move || {
-            run(programs.as_ref().map_err(Failed::from)?, script.file)
-        })
+        let lacks = lacks.clone().or_else(|| needs::programs(script.tools)).or_else(no_static);
+        needs::trial(script.trial, lacks, move || run(programs.as_ref().map_err(Failed::from)?, script.file))
     })
 }
 
@@ -98,17 +89,7 @@ fn run(programs: &Programs, file: &str) -> Result<(), Failed> {
     let folder = tempfile::tempdir().map_err(|error| error.to_string())?;
     let mut command = Command::new("timeout");
     command
-        .args([
-            "-k",
-            "5",
-            PATIENCE_SECS,
-            "unshare",
-            "--mount",
-            "bash",
-            "-eEuo",
-            "pipefail",
-            "-x",
-        ])
+        .args(["-k", "5", PATIENCE_SECS, "unshare", "--mount", "bash", "-eEuo", "pipefail", "-x"])
         .arg(repository("testing/docs_tests/tests/packages").join(file))
         .current_dir(repository(""))
         .env("HERE", folder.path())
@@ -118,12 +99,6 @@ fn run(programs: &Programs, file: &str) -> Result<(), Failed> {
     if output.status.success() {
         Ok(())
     } else {
-        Err(format!(
-            "{file}: {}\n{}\n{}",
-            output.status,
-            text(&output.stdout),
-            text(&output.stderr)
-        )
-        .into())
+        Err(format!("{file}: {}\n{}\n{}", output.status, text(&output.stdout), text(&output.stderr)).into())
     }
 }

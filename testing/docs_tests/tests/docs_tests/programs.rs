@@ -32,28 +32,15 @@ fn check_lookups(programs: &Programs) {
         ]);
         command.output().expect("it starts")
     };
-    assert!(
-        run(Path::new("cc"), "-shared -fPIC -o trap.so trap.c")
-            .status
-            .success()
-    );
-    assert_eq!(
-        run(Path::new("getent"), "ahosts localhost").status.code(),
-        TRAPPED
-    );
+    assert!(run(Path::new("cc"), "-shared -fPIC -o trap.so trap.c").status.success());
+    assert_eq!(run(Path::new("getent"), "ahosts localhost").status.code(), TRAPPED);
     for (program, words) in [
-        (
-            "etcd",
-            "check-config --archive-url=s3://bucket --archive-unencrypted",
-        ),
+        ("etcd", "check-config --archive-url=s3://bucket --archive-unencrypted"),
         ("etcdctl", "--endpoints=localhost:1 --dial-timeout=1s get key"),
         ("etcdutl", "archive list s3://bucket"),
     ] {
         let output = run(&programs.path().join(program), words);
         let error = String::from_utf8_lossy(&output.stderr);
-        assert!(
-            output.status.code() != TRAPPED && error.contains("localhost:1"),
-            "{program}: {error}"
-        );
+        assert!(output.status.code() != TRAPPED && error.contains("localhost:1"), "{program}: {error}");
     }
 }

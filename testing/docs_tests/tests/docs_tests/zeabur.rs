@@ -33,10 +33,7 @@ const PASSWORD: &str = "open se$ame's: &1";
 const PORTS_GUIDE: &str = include_str!("zeabur/ports-guide.sh");
 
 const SCENARIOS: [Scenario; 8] = [
-    (
-        "zeabur_members_start_apart_and_restart_at_once",
-        start_and_restart,
-    ),
+    ("zeabur_members_start_apart_and_restart_at_once", start_and_restart),
     ("zeabur_templates_serve_the_ports_guide", templates_serve),
     ("zeabur_service_of_the_ports_pages_forms_a_cluster", ports_pages),
     ("zeabur_member_with_a_lost_volume_rejoins", lost_volume),
@@ -51,9 +48,7 @@ pub fn trials(programs: &'static Result<Programs, String>, lacks: &Option<String
     let tools = ["curl", "lsof", "netstat", "python3"];
     let lacks = lacks.clone().or_else(|| needs::programs(&tools));
     let scenarios = SCENARIOS.map(|(name, run)| {
-        needs::trial(name, lacks.clone(), move || {
-            run(programs.as_ref().map_err(Failed::from)?)
-        })
+        needs::trial(name, lacks.clone(), move || run(programs.as_ref().map_err(Failed::from)?))
     });
     let schema = Trial::test("zeabur_templates_fit_the_published_schema", schema)
         .with_kind("needs KEELSON_ZEABUR_SCHEMA")
@@ -116,12 +111,7 @@ fn play(programs: &Programs, project: &Project, commands: &str) -> Outcome {
 }
 
 fn no_forwarding() -> Outcome {
-    for template in [
-        template("1")?,
-        template("3")?,
-        template("5")?,
-        template_of_pages()?,
-    ] {
+    for template in [template("1")?, template("3")?, template("5")?, template_of_pages()?] {
         let forwarded = Project::new(&[template], PASSWORD).forwarded_ports();
         assert!(forwarded.is_empty(), "reachable from the Internet: {forwarded:?}");
     }
@@ -151,10 +141,7 @@ fn translation() -> Outcome {
     };
     for name in TEMPLATES {
         let template = template(name)?;
-        assert_eq!(
-            facts(&template["spec"]),
-            facts(&template["localization"]["zh-TW"])
-        );
+        assert_eq!(facts(&template["spec"]), facts(&template["localization"]["zh-TW"]));
     }
     Ok(())
 }
@@ -302,14 +289,8 @@ fn command_of_readme(beginning: &str) -> Result<String, Failed> {
 
 fn lost_majority(programs: &Programs) -> Outcome {
     let with = |name, value| Ok::<_, Failed>(project("3")?.with_variable(name, value).settings()?);
-    let (forced, joining) = (
-        with("ETCD_FORCE_NEW_CLUSTER", "true")?,
-        with("ETCD_JOIN_TIMEOUT", "1h")?,
-    );
-    let (usual, add) = (
-        project("3")?.settings()?,
-        command_of_readme("etcdctl --endpoints")?,
-    );
+    let (forced, joining) = (with("ETCD_FORCE_NEW_CLUSTER", "true")?, with("ETCD_JOIN_TIMEOUT", "1h")?);
+    let (usual, add) = (project("3")?.settings()?, command_of_readme("etcdctl --endpoints")?);
     let commands = format!(
         "{THREE_MEMBERS}
         halt KILL etcd1 etcd2 etcd3
@@ -355,10 +336,7 @@ fn empty_password(programs: &Programs) -> Outcome {
 fn outside(programs: &Programs) -> Outcome {
     let mut single = template("1")?;
     single["spec"]["services"][0]["spec"]["portForwarding"]["enabled"] = true.into();
-    assert_eq!(
-        Project::new(&[single], PASSWORD).forwarded_ports(),
-        ["etcd1:2379"]
-    );
+    assert_eq!(Project::new(&[single], PASSWORD).forwarded_ports(), ["etcd1:2379"]);
 
     let project = Project::new(&[template("3")?, template("gateway")?], PASSWORD);
     assert_eq!(project.forwarded_ports(), ["gateway:2379"]);
@@ -383,14 +361,7 @@ fn archive(programs: &Programs) -> Outcome {
     let work = tempfile::tempdir()?;
     let (key_file, bucket) = (work.path().join("key"), work.path().join("bucket"));
     let mut keygen = Command::new(programs.path().join("etcdutl"));
-    assert!(
-        keygen
-            .args(["archive", "keygen"])
-            .arg(&key_file)
-            .output()?
-            .status
-            .success()
-    );
+    assert!(keygen.args(["archive", "keygen"]).arg(&key_file).output()?.status.success());
     fs::create_dir(&bucket)?;
     let keys = fs::read_to_string(&key_file)?;
     let key = keys.lines().find(|line| line.starts_with("AGE-SECRET-KEY-"));

@@ -88,10 +88,7 @@ impl History {
             );
         }
         for request in &self.refused {
-            assert!(
-                !model.requests.contains_key(request),
-                "request {request} was refused, but took effect"
-            );
+            assert!(!model.requests.contains_key(request), "request {request} was refused, but took effect");
         }
     }
 }
@@ -110,11 +107,7 @@ pub fn check_range(
         model.revision
     );
     let expected = model.range(key, range_end, revision);
-    assert_eq!(
-        response.kvs.len(),
-        expected.len(),
-        "number of keys at revision {revision}"
-    );
+    assert_eq!(response.kvs.len(), expected.len(), "number of keys at revision {revision}");
     for (kv, (key, version)) in response.kvs.iter().zip(expected) {
         let kv = KvFields::parse(kv).expect("a response holds key-value pairs");
         check_kv(key, version, &kv);

@@ -36,20 +36,13 @@ pub struct Written {
 impl Written {
     /// The record of a snapshot, after which the log begins anew.
     pub fn of_snapshot(metadata: &SnapshotMetadata) -> Self {
-        Written {
-            snapshot: Some((metadata.index, metadata.term)),
-            entries: Vec::new(),
-            hard_state: None,
-        }
+        Written { snapshot: Some((metadata.index, metadata.term)), entries: Vec::new(), hard_state: None }
     }
 }
 
 impl From<&Append> for Written {
     fn from(append: &Append) -> Self {
-        let metadata = append
-            .snapshot
-            .as_ref()
-            .and_then(|snapshot| snapshot.metadata.as_ref());
+        let metadata = append.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
         let entry = |entry: &Entry| (entry.index, (entry.term, fingerprint(entry)));
         Written {
             snapshot: metadata.map(|metadata| (metadata.index, metadata.term)),
@@ -73,11 +66,7 @@ impl Mirror {
     /// The log that was read from a disk.
     pub fn found(snapshot: (u64, u64), entries: &[Entry], hard_state: HardState) -> Self {
         let of = |entry: &Entry| (entry.index, (entry.term, fingerprint(entry)));
-        Mirror {
-            snapshot,
-            entries: entries.iter().map(of).collect(),
-            hard_state,
-        }
+        Mirror { snapshot, entries: entries.iter().map(of).collect(), hard_state }
     }
 
     /// Applies an append.
@@ -135,12 +124,7 @@ impl Mirror {
             assert!(is_known || is_old, "entry {index} was never written");
         }
         let (now, before) = (self.hard_state, synced.hard_state);
-        assert!(
-            now.term >= before.term,
-            "term {} became {}",
-            before.term,
-            now.term
-        );
+        assert!(now.term >= before.term, "term {} became {}", before.term, now.term);
         assert!(
             now.term > before.term || before.vote == 0 || now.vote == before.vote,
             "the vote of term {} was lost",
@@ -172,10 +156,7 @@ pub struct LogCheck {
 impl LogCheck {
     /// `members` is the number of members at the start.
     pub fn new(members: u64) -> Self {
-        LogCheck {
-            bootstrapped: members,
-            ..LogCheck::default()
-        }
+        LogCheck { bootstrapped: members, ..LogCheck::default() }
     }
 
     /// Number of leaders so far.
@@ -212,11 +193,7 @@ impl LogCheck {
                 self.followed.insert(term);
             }
             let known = self.entries.entry((index, term)).or_insert((fingerprint, before));
-            assert_eq!(
-                *known,
-                (fingerprint, before),
-                "different entries with index {index} and term {term}"
-            );
+            assert_eq!(*known, (fingerprint, before), "different entries with index {index} and term {term}");
         }
     }
 
@@ -225,10 +202,7 @@ impl LogCheck {
     /// terms. So there may be other leaders and entries in the same terms.
     pub fn started(&mut self, id: u64, term: u64) {
         let later = self.leaders.range(term + 1..);
-        let lost: Vec<u64> = later
-            .filter(|(_, leader)| **leader == id)
-            .map(|(term, _)| *term)
-            .collect();
+        let lost: Vec<u64> = later.filter(|(_, leader)| **leader == id).map(|(term, _)| *term).collect();
         for term in lost {
             assert!(
                 !self.followed.contains(&term),
@@ -242,14 +216,8 @@ impl LogCheck {
     /// Checks the status of a member against the previous one of the same process.
     pub fn status(&mut self, id: u64, before: &Status, now: &Status, log: &Mirror) {
         assert!(now.term >= before.term, "the term of {id} decreased");
-        assert!(
-            now.committed >= before.committed,
-            "the commit index of {id} decreased"
-        );
-        assert!(
-            now.applied >= before.applied,
-            "the applied index of {id} decreased"
-        );
+        assert!(now.committed >= before.committed, "the commit index of {id} decreased");
+        assert!(now.applied >= before.applied, "the applied index of {id} decreased");
         if now.role == consensus::Role::Leader {
             let leader = *self.leaders.entry(now.term).or_insert(id);
             assert_eq!(leader, id, "term {} has two leaders", now.term);

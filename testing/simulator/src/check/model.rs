@@ -107,10 +107,7 @@ impl Model {
         } else {
             EntryResult::Done
         };
-        self.expected.push(Expected {
-            result,
-            revision: self.revision,
-        });
+        self.expected.push(Expected { result, revision: self.revision });
         carried_out
     }
 
@@ -122,9 +119,7 @@ impl Model {
     fn execute(&mut self, index: u64, request: InternalRaftRequest) -> EntryResult {
         let mut txn = Vec::new();
         let result = match request {
-            InternalRaftRequest {
-                alarm: Some(alarm), ..
-            } => {
+            InternalRaftRequest { alarm: Some(alarm), .. } => {
                 if alarm.action == AlarmAction::Activate as i32 {
                     self.full.insert(alarm.member_id)
                 } else {
@@ -140,13 +135,10 @@ impl Model {
                     EntryResult::Refused
                 }
             }
-            InternalRaftRequest {
-                delete_range: Some(delete),
-                ..
-            } => EntryResult::Deleted(self.delete(&mut txn, &delete.key, &delete.range_end)),
-            InternalRaftRequest {
-                txn: Some(request), ..
-            } => {
+            InternalRaftRequest { delete_range: Some(delete), .. } => {
+                EntryResult::Deleted(self.delete(&mut txn, &delete.key, &delete.range_end))
+            }
+            InternalRaftRequest { txn: Some(request), .. } => {
                 let holds = request.compare.iter().all(|compare| self.holds(compare));
                 let ops = if holds { request.success } else { request.failure };
                 for op in ops {
@@ -162,10 +154,7 @@ impl Model {
                 }
                 EntryResult::Succeeded(holds)
             }
-            InternalRaftRequest {
-                compaction: Some(compaction),
-                ..
-            } => {
+            InternalRaftRequest { compaction: Some(compaction), .. } => {
                 if compaction.revision > self.compacted && compaction.revision <= self.revision {
                     self.compacted = compaction.revision;
                     self.compactions.insert(compaction.revision);
@@ -174,25 +163,17 @@ impl Model {
                     EntryResult::Refused
                 }
             }
-            InternalRaftRequest {
-                lease_grant: Some(grant),
-                ..
-            } => match self.leases.entry(grant.id) {
+            InternalRaftRequest { lease_grant: Some(grant), .. } => match self.leases.entry(grant.id) {
                 btree_map::Entry::Occupied(_) => EntryResult::Refused,
                 btree_map::Entry::Vacant(lease) => {
                     lease.insert(grant.ttl);
                     EntryResult::Done
                 }
             },
-            InternalRaftRequest {
-                lease_revoke: Some(revoke),
-                ..
-            } => match self.leases.remove(&revoke.id) {
+            InternalRaftRequest { lease_revoke: Some(revoke), .. } => match self.leases.remove(&revoke.id) {
                 Some(_) => {
                     let live = |versions: &Vec<Version>| {
-                        versions
-                            .last()
-                            .is_some_and(|last| !last.is_end() && last.lease == revoke.id)
+                        versions.last().is_some_and(|last| !last.is_end() && last.lease == revoke.id)
                     };
                     self.ended.insert(revoke.id, index);
                     let keys = self.keys.iter().filter(|(_, versions)| live(versions));
@@ -223,26 +204,16 @@ impl Model {
     fn delete(&self, txn: &mut Changes, key: &[u8], range_end: &[u8]) -> i64 {
         let before = txn.len();
         let is_in = |it: &Vec<u8>| {
-            if range_end.is_empty() {
-                it == key
-            } else {
-                it.as_slice() >= key && it.as_slice() < range_end
-            }
+            if range_end.is_empty() { it == key } else { it.as_slice() >= key && it.as_slice() < range_end }
         };
         let live = |versions: &Vec<Version>| versions.last().is_some_and(|last| !last.is_end());
-        let keys = self
-            .keys
-            .iter()
-            .filter(|(key, versions)| is_in(key) && live(versions));
+        let keys = self.keys.iter().filter(|(key, versions)| is_in(key) && live(versions));
         txn.extend(keys.map(|(key, _)| (key.clone(), None)));
         (txn.len() - before) as i64
     }
 
     fn holds(&self, compare: &proto::etcdserverpb::Compare) -> bool {
-        let last = self
-            .keys
-            .get(&compare.key[..])
-            .and_then(|versions| versions.last());
+        let last = self.keys.get(&compare.key[..]).and_then(|versions| versions.last());
         let last = last.filter(|last| !last.is_end());
         match &compare.target_union {
             Some(compare::TargetUnion::ModRevision(revision)) => {
@@ -269,13 +240,9 @@ impl Model {
                     value,
                     lease,
                 },
-                None => Version {
-                    revision: self.revision,
-                    created: 0,
-                    version: 0,
-                    value: Vec::new(),
-                    lease: 0,
-                },
+                None => {
+                    Version { revision: self.revision, created: 0, version: 0, value: Vec::new(), lease: 0 }
+                }
             };
             versions.push(version);
             self.changes.push((self.revision, key));
@@ -292,15 +259,10 @@ impl Model {
     /// The keys from `key` to before `range_end` as of a revision, or only `key` if `range_end` is empty.
     pub fn range(&self, key: &[u8], range_end: &[u8], revision: i64) -> Vec<(&[u8], &Version)> {
         let is_in = |it: &[u8]| {
-            if range_end.is_empty() {
-                it == key
-            } else {
-                it >= key && (range_end == b"\0" || it < range_end)
-            }
+            if range_end.is_empty() { it == key } else { it >= key && (range_end == b"\0" || it < range_end) }
         };
         let keys = self.keys.keys().filter(|key| is_in(key));
-        keys.filter_map(|key| Some((key.as_slice(), self.at(key, revision)?)))
-            .collect()
+        keys.filter_map(|key| Some((key.as_slice(), self.at(key, revision)?))).collect()
     }
 
     /// The changes from this position of the list on.
@@ -333,13 +295,9 @@ impl Model {
 /// Whether alarm NOSPACE forbids this request.
 fn takes_space(request: &InternalRaftRequest) -> bool {
     let puts = |ops: &[RequestOp]| {
-        ops.iter()
-            .any(|op| matches!(op.request, Some(request_op::Request::RequestPut(_))))
+        ops.iter().any(|op| matches!(op.request, Some(request_op::Request::RequestPut(_))))
     };
     request.put.is_some()
         || request.lease_grant.is_some()
-        || request
-            .txn
-            .as_ref()
-            .is_some_and(|txn| puts(&txn.success) || puts(&txn.failure))
+        || request.txn.as_ref().is_some_and(|txn| puts(&txn.success) || puts(&txn.failure))
 }

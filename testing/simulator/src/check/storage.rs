@@ -16,14 +16,8 @@ use crate::process::{Data, ProcessError, failed};
 pub fn check_index(model: &Model, id: u64, data: &Data) {
     let view = data.mvcc.view();
     let keys = model.range(b"\0", b"\0", view.revision());
-    let count = view
-        .count(&KeyRange::All, Wait::Yes)
-        .expect("a view can be counted");
-    assert_eq!(
-        count as usize,
-        keys.len(),
-        "the number of keys in the index of {id}"
-    );
+    let count = view.count(&KeyRange::All, Wait::Yes).expect("a view can be counted");
+    assert_eq!(count as usize, keys.len(), "the number of keys in the index of {id}");
     for (key, expected) in &keys {
         let found = view.get(key).expect("a view can be read");
         assert_eq!(
@@ -57,31 +51,20 @@ pub struct Backup {
 impl Backup {
     pub fn begin(store: &Store) -> Result<Backup, ProcessError> {
         let snapshot = store.snapshot().map_err(failed("beginning a backup"))?;
-        Ok(Backup {
-            left: snapshot.sizes().count(),
-            next: Revision::default(),
-            snapshot,
-        })
+        Ok(Backup { left: snapshot.sizes().count(), next: Revision::default(), snapshot })
     }
 
     /// Compares the next changes with the model. Returns whether they were the last.
     pub fn read(&mut self, model: &Model, count: usize) -> Result<bool, ProcessError> {
         let mut changes = self.snapshot.changes_from(self.next);
         for _ in 0..count.min(self.left) {
-            let change = changes
-                .next()
-                .expect("a backup has the changes that it began with");
+            let change = changes.next().expect("a backup has the changes that it began with");
             let change = change.map_err(failed("reading a backup"))?;
             let kv = KeyValue::decode(change.kv).expect("changes are key-value pairs");
             let expected = model.version(&kv.key, change.rev.main);
             assert_eq!(
                 (change.rev.main, change.tombstone, kv.version, &kv.value[..]),
-                (
-                    expected.revision,
-                    expected.is_end(),
-                    expected.version,
-                    &expected.value[..]
-                ),
+                (expected.revision, expected.is_end(), expected.version, &expected.value[..]),
                 "a change in a backup"
             );
             self.next = Revision::new(change.rev.main, change.rev.sub + 1);

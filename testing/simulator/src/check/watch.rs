@@ -42,9 +42,7 @@ impl Watched {
             self.next.get_or_insert(header.revision + 1);
             return;
         }
-        let next = self
-            .next
-            .expect("a watcher is created before it is told anything");
+        let next = self.next.expect("a watcher is created before it is told anything");
         if response.events.is_empty() && !response.canceled {
             let missing = self.missing(model, next, header.revision);
             assert_eq!(missing, None, "a progress report of {} skips it", header.revision);
@@ -86,19 +84,13 @@ impl Watched {
             && !response.fragment
         {
             let rest = model.changes(expected).iter();
-            let torn = rest
-                .take_while(|(at, _)| at == revision)
-                .any(|(at, key)| self.wants(model, *at, key));
+            let torn = rest.take_while(|(at, _)| at == revision).any(|(at, key)| self.wants(model, *at, key));
             assert!(!torn, "only a part of the events at revision {revision} was sent");
         }
         // Like many clients, it resumes after the revision in the header.
         let next = self.next.unwrap_or(next);
         let missing = self.missing(model, next, header.revision);
-        assert_eq!(
-            missing, None,
-            "a header with revision {} skips it",
-            header.revision
-        );
+        assert_eq!(missing, None, "a header with revision {} skips it", header.revision);
         self.next = Some(next.max(header.revision + 1));
     }
 
@@ -116,18 +108,10 @@ impl Watched {
             assert!(self.prev_kv, "a previous value that was not requested");
             let before = model.at(&kv.key, kv.mod_revision - 1);
             let before = before.expect("there was a value before, if it is sent");
-            check_kv(
-                &kv.key,
-                before,
-                &KvFields::parse(&prev.encode_to_vec()).expect("as above"),
-            );
+            check_kv(&kv.key, before, &KvFields::parse(&prev.encode_to_vec()).expect("as above"));
         } else if self.prev_kv && kv.mod_revision - 1 > model.compacted {
             let before = model.at(&kv.key, kv.mod_revision - 1);
-            assert!(
-                before.is_none(),
-                "the previous value is missing at {}",
-                kv.mod_revision
-            );
+            assert!(before.is_none(), "the previous value is missing at {}", kv.mod_revision);
         }
     }
 

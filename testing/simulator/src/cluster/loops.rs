@@ -48,10 +48,7 @@ impl Cluster {
             _ => None,
         });
         for append in appends {
-            append
-                .send_after
-                .iter()
-                .for_each(|message| self.send(message.clone()));
+            append.send_after.iter().for_each(|message| self.send(message.clone()));
             self.step(process, Input::Persisted(append.number));
         }
     }
@@ -194,11 +191,7 @@ impl Cluster {
             if process.pending.remove(&applied.request_id).is_some() {
                 responses.push((
                     applied.request_id,
-                    Response::Wrote {
-                        index: entry.index,
-                        result,
-                        revision: applied.revision,
-                    },
+                    Response::Wrote { index: entry.index, result, revision: applied.revision },
                 ));
             }
             last = Some((entry.index, entry.term));
@@ -242,11 +235,7 @@ impl Cluster {
 }
 
 fn marker(metadata: &SnapshotMetadata) -> walpb::Snapshot {
-    walpb::Snapshot {
-        index: metadata.index,
-        term: metadata.term,
-        conf_state: metadata.conf_state.clone(),
-    }
+    walpb::Snapshot { index: metadata.index, term: metadata.term, conf_state: metadata.conf_state.clone() }
 }
 
 fn entry_result<E>(outcome: &Result<Outcome, E>) -> EntryResult {
@@ -291,11 +280,7 @@ impl Cluster {
                 process.hub.history_is_unreadable(job);
                 continue;
             };
-            let past = MissedEvents {
-                events: &events(changes),
-                reached,
-                compacted: mvcc.compacted(),
-            };
+            let past = MissedEvents { events: &events(changes), reached, compacted: mvcc.compacted() };
             process.hub.history(job, past, &mut previous);
         }
         for error in errors {

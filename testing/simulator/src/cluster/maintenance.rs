@@ -64,10 +64,7 @@ impl Cluster {
         let findings = process.maintenance.step(store, mvcc, pace, &now);
         assert_eq!(findings.corrected_keys, 0, "the index agrees with the records");
         let damage = findings.damage.map(failed("verifying the store"));
-        for error in damage
-            .into_iter()
-            .chain(findings.failed_write.map(failed("rewriting")))
-        {
+        for error in damage.into_iter().chain(findings.failed_write.map(failed("rewriting"))) {
             self.unless_damaged::<()>(id, Err(error))?;
         }
         Ok(())
@@ -101,10 +98,7 @@ impl Cluster {
         let metadata = transfer::metadata(&snapshot);
         self.note("raft snapshot", id, [metadata.index, metadata.term, 0]);
         self.counts.raft_snapshots += 1;
-        process
-            .snaps
-            .save(&snapshot)
-            .map_err(failed("saving a snapshot"))?;
+        process.snaps.save(&snapshot).map_err(failed("saving a snapshot"))?;
         process.writes.push_back(Write::Snapshot(metadata.clone()));
         self.step(process, Input::SnapshotDone(metadata));
         Ok(())

@@ -42,9 +42,7 @@ impl Cluster {
         // A proposal that arrived twice would be applied twice, in etcd too. The real connections do not
         // duplicate messages.
         let once = message.r#type() == MessageType::MsgProp;
-        let arrivals = self
-            .network
-            .carry(&mut self.rng, &self.plan, self.now, (from, to), once);
+        let arrivals = self.network.carry(&mut self.rng, &self.plan, self.now, (from, to), once);
         if arrivals.is_empty() {
             self.counts.lost += 1;
             return self.lost(from, to);
@@ -52,15 +50,7 @@ impl Cluster {
         let source = way(&message);
         for at in arrivals {
             let task = Task::Message(message.clone());
-            self.after(
-                at - self.now,
-                Event::Task {
-                    host: to,
-                    process_number: 0,
-                    source,
-                    task,
-                },
-            );
+            self.after(at - self.now, Event::Task { host: to, process_number: 0, source, task });
         }
     }
 
@@ -113,15 +103,7 @@ impl Cluster {
             self.snapshot_sent(id, to, false)
         } else {
             let task = Task::Image(message, image);
-            self.after(
-                took,
-                Event::Task {
-                    host: to,
-                    process_number: 0,
-                    source: id,
-                    task,
-                },
-            );
+            self.after(took, Event::Task { host: to, process_number: 0, source: id, task });
         }
         Ok(())
     }

@@ -21,16 +21,10 @@ fn files_of_a_crate_form_no_large_circle() {
         let mut sources = BTreeMap::new();
         read_modules(&manifest.with_file_name("src"), &[], &mut sources);
         assert!(!sources.is_empty(), "{manifest:?} has no sources");
-        let large = circles(&sources)
-            .into_iter()
-            .filter(|circle| circle.len() > CIRCLE_FILES_MAX);
+        let large = circles(&sources).into_iter().filter(|circle| circle.len() > CIRCLE_FILES_MAX);
         found.extend(large.map(|circle| format!("{}: {}", package["name"], circle.join(", "))));
     }
-    assert!(
-        found.is_empty(),
-        "move what these files share to a file of its own:\n{}",
-        found.join("\n")
-    );
+    assert!(found.is_empty(), "move what these files share to a file of its own:\n{}", found.join("\n"));
 }
 
 #[test]
@@ -45,10 +39,7 @@ fn circles_are_found_through_groups_exports_and_paths_in_code() {
     ];
     let module = |name: &str| name.split_terminator("::").map(str::to_owned).collect();
     let sources = sources.map(|(name, code)| (module(name), code.to_owned()));
-    assert_eq!(
-        Vec::from_iter(circles(&sources.into())),
-        [["a", "b", "b::inner", "c"]]
-    );
+    assert_eq!(Vec::from_iter(circles(&sources.into())), [["a", "b", "b::inner", "c"]]);
 }
 
 /// Reads the modules in a directory, except tests and generated code.
@@ -91,11 +82,8 @@ fn circles(sources: &BTreeMap<ItemPath, String>) -> BTreeSet<Vec<String>> {
         }
     }
     let imports = |module: &ItemPath| {
-        let files = used
-            .get(module)
-            .into_iter()
-            .flatten()
-            .map(|path| defining_module(path, sources, &exports));
+        let files =
+            used.get(module).into_iter().flatten().map(|path| defining_module(path, sources, &exports));
         files.filter(|file| !module.starts_with(file)).collect::<Vec<_>>()
     };
     let reachable = |start: &ItemPath| {
@@ -110,36 +98,21 @@ fn circles(sources: &BTreeMap<ItemPath, String>) -> BTreeSet<Vec<String>> {
     };
     let reachable: BTreeMap<_, _> = sources.keys().map(|module| (module, reachable(module))).collect();
     let circle = |module: &ItemPath| {
-        let both_ways = reachable[module]
-            .iter()
-            .filter(|other| reachable[other].contains(module));
+        let both_ways = reachable[module].iter().filter(|other| reachable[other].contains(module));
         both_ways.map(|other| other.join("::")).collect::<Vec<_>>()
     };
-    sources
-        .keys()
-        .map(circle)
-        .filter(|circle| !circle.is_empty())
-        .collect()
+    sources.keys().map(circle).filter(|circle| !circle.is_empty()).collect()
 }
 
 /// The words, `::` and other characters of a file, without comments and without its tests.
 fn tokens(source: &str) -> Vec<&str> {
-    let code = source
-        .split("#[cfg(test)]\nmod tests {")
-        .next()
-        .unwrap_or_default();
+    let code = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let mut tokens = Vec::new();
     for line in code.lines() {
         let mut rest = line.trim_start();
         while let Some(first) = rest.chars().next().filter(|_| !rest.starts_with("//")) {
-            let word = rest
-                .find(|c: char| !c.is_alphanumeric() && c != '_')
-                .unwrap_or(rest.len());
-            let other = if rest.starts_with("::") {
-                2
-            } else {
-                first.len_utf8()
-            };
+            let word = rest.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(rest.len());
+            let other = if rest.starts_with("::") { 2 } else { first.len_utf8() };
             let (token, after) = rest.split_at(if word > 0 { word } else { other });
             tokens.push(token);
             rest = after.trim_start();
@@ -211,9 +184,7 @@ fn defining_module(
     sources: &BTreeMap<ItemPath, String>,
     exports: &BTreeMap<ItemPath, ItemPath>,
 ) -> ItemPath {
-    let length = (1..=path.len())
-        .rfind(|length| sources.contains_key(&path[..*length]))
-        .unwrap_or(0);
+    let length = (1..=path.len()).rfind(|length| sources.contains_key(&path[..*length])).unwrap_or(0);
     match path.get(..=length).and_then(|item| exports.get(item)) {
         Some(origin) if origin.len() > length + 1 => defining_module(origin, sources, exports),
         _ => path[..length].to_vec(),

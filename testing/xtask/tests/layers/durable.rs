@@ -8,14 +8,8 @@ use std::path::Path;
 use crate::circles::read_modules;
 
 /// Calls that create a file. They are right in a module that also calls `disk::publish`.
-const CREATING: [&str; 6] = [
-    "disk.create(",
-    "RealDisk.create(",
-    "create_new(",
-    "create(true)",
-    "File::create",
-    "Disk::create(",
-];
+const CREATING: [&str; 6] =
+    ["disk.create(", "RealDisk.create(", "create_new(", "create(true)", "File::create", "Disk::create("];
 
 /// Calls that give a name without a sync.
 const NAMING: [&str; 10] = [
@@ -34,14 +28,8 @@ const NAMING: [&str; 10] = [
 /// The modules that may do so, each with the reason.
 const EXCEPTIONS: [(&str, &str); 17] = [
     ("archiver::times", "a crash may lose the last times"),
-    (
-        "bucket",
-        "`object_store` syncs objects, and this module their directories",
-    ),
-    (
-        "data_dir::removal",
-        "`NewDir` is temporary, or holds a log that syncs it",
-    ),
+    ("bucket", "`object_store` syncs objects, and this module their directories"),
+    ("data_dir::removal", "`NewDir` is temporary, or holds a log that syncs it"),
     ("data_dir::restore", "the file is only locked"),
     ("data_dir::source", "the copies are temporary"),
     ("demo", "a demonstration's data is temporary"),
@@ -52,14 +40,8 @@ const EXCEPTIONS: [(&str, &str); 17] = [
     ("etcdutl::database", "the copy of standard input is temporary"),
     ("etcdutl", "its root only writes manual pages"),
     ("logging", "the log of messages is not synced"),
-    (
-        "past::plan_file",
-        "the journal is appended to under its name, and syncs its directory",
-    ),
-    (
-        "store::index_writer",
-        "the manifest lists the file when it is synced",
-    ),
+    ("past::plan_file", "the journal is appended to under its name, and syncs its directory"),
+    ("store::index_writer", "the manifest lists the file when it is synced"),
     ("store::recovery", "the file is only locked"),
     ("store::segment", "the manifest lists the file when it is synced"),
 ];
@@ -73,11 +55,7 @@ fn durable_files_are_named_only_by_functions_that_sync() {
     for package in super::packages() {
         let manifest = Path::new(package["manifest_path"].as_str().expect("a path"));
         let name = package["name"].as_str().expect("a name");
-        if !manifest
-            .ancestors()
-            .nth(3)
-            .is_some_and(|it| it.ends_with("crates"))
-        {
+        if !manifest.ancestors().nth(3).is_some_and(|it| it.ends_with("crates")) {
             continue;
         }
         let mut sources = BTreeMap::new();
@@ -89,10 +67,7 @@ fn durable_files_are_named_only_by_functions_that_sync() {
         }
     }
     for (module, reason) in EXCEPTIONS {
-        assert!(
-            found.remove(module).is_some(),
-            "{module} needs no exception ({reason})"
-        );
+        assert!(found.remove(module).is_some(), "{module} needs no exception ({reason})");
     }
     assert!(
         found.is_empty(),
@@ -116,16 +91,11 @@ fn unsynced_calls_are_found_outside_comments_and_tests() {
 }
 
 fn unsynced_call(source: &str) -> Option<&'static str> {
-    let code = source
-        .split("#[cfg(test)]\nmod tests {")
-        .next()
-        .unwrap_or_default();
+    let code = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let lines = code.lines().map(str::trim).filter(|line| !line.starts_with("//"));
     let code: String = lines.collect();
     let code = code.replace("disk::rename(", "").replace("disk::create_dir(", "");
     let creating = CREATING.into_iter().filter(|_| !code.contains("disk::publish("));
     let begins_word = |(at, _): (usize, &str)| !code[..at].ends_with(char::is_alphanumeric);
-    creating
-        .chain(NAMING)
-        .find(|call| code.match_indices(call).any(begins_word))
+    creating.chain(NAMING).find(|call| code.match_indices(call).any(begins_word))
 }

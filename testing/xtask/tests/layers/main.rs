@@ -18,25 +18,13 @@ const INDEPENDENT: &[(&str, &[&str])] = &[
     ("testkit", &["types"]),
     ("conformance", &["proto", "grpc", "tls", "testkit"]),
     ("docs_tests", &["types", "testkit"]),
-    (
-        "benchmark",
-        &["types", "proto", "grpc", "dialer", "tls", "testkit"],
-    ),
+    ("benchmark", &["types", "proto", "grpc", "dialer", "tls", "testkit"]),
 ];
 
 const ARCHITECTURE: &str = include_str!("../../../../ARCHITECTURE.md");
 
 /// Crates that would bring I/O or an async runtime into the core.
-const NOT_IN_CORE: &[&str] = &[
-    "tokio",
-    "hyper",
-    "tonic",
-    "axum",
-    "mio",
-    "socket2",
-    "rustix",
-    "futures-util",
-];
+const NOT_IN_CORE: &[&str] = &["tokio", "hyper", "tonic", "axum", "mio", "socket2", "rustix", "futures-util"];
 
 fn packages() -> Vec<Value> {
     let output = Command::new(env!("CARGO"))
@@ -53,10 +41,7 @@ fn layers() -> BTreeMap<String, usize> {
         let manifest = Path::new(package["manifest_path"].as_str().expect("a path"));
         let folder = manifest.ancestors().nth(2).expect("a folder");
         let layer = LAYERS.iter().position(|layer| folder.ends_with(layer));
-        assert!(
-            layer.is_some() || folder.ends_with("testing"),
-            "{manifest:?} is in no layer"
-        );
+        assert!(layer.is_some() || folder.ends_with("testing"), "{manifest:?} is in no layer");
         Some((package["name"].as_str().expect("a name").to_owned(), layer?))
     };
     packages().iter().filter_map(layer).collect()
@@ -64,9 +49,8 @@ fn layers() -> BTreeMap<String, usize> {
 
 /// The crates that the code map has for a folder, with the text in their parentheses.
 fn code_map(folder: &str) -> BTreeMap<&'static str, &'static str> {
-    let (_, section) = ARCHITECTURE
-        .split_once(&format!("### `crates/{folder}`"))
-        .expect("a section for each folder");
+    let (_, section) =
+        ARCHITECTURE.split_once(&format!("### `crates/{folder}`")).expect("a section for each folder");
     let (section, _) = section.split_once("\n### ").expect("a further section");
     let entry = |entry: &'static str| {
         let (name, rest) = entry.split_once("**").expect("a name in bold");
@@ -88,14 +72,9 @@ fn dependencies_of(is_selected: fn(&Value) -> bool) -> BTreeMap<String, BTreeSet
         .iter()
         .map(|package| {
             let dependencies = package["dependencies"].as_array().expect("dependencies");
-            let selected = dependencies
-                .iter()
-                .filter(|dependency| is_selected(&dependency["kind"]));
+            let selected = dependencies.iter().filter(|dependency| is_selected(&dependency["kind"]));
             let names = selected.map(|dependency| dependency["name"].as_str().expect("a name").to_owned());
-            (
-                package["name"].as_str().expect("a name").to_owned(),
-                names.collect(),
-            )
+            (package["name"].as_str().expect("a name").to_owned(), names.collect())
         })
         .collect()
 }
@@ -104,10 +83,7 @@ fn dependencies_of(is_selected: fn(&Value) -> bool) -> BTreeMap<String, BTreeSet
 fn crates_depend_downwards_only() {
     let (dependencies, layers) = (dependencies(), layers());
     for (name, layer) in &layers {
-        for ours in dependencies[name]
-            .iter()
-            .filter(|name| dependencies.contains_key(*name))
-        {
+        for ours in dependencies[name].iter().filter(|name| dependencies.contains_key(*name)) {
             let is_below = layers.get(ours).is_some_and(|other| other <= layer);
             assert!(is_below, "{name} must not depend on {ours}");
         }
@@ -121,11 +97,7 @@ fn code_map_lists_every_crate_and_its_users() {
         let map = code_map(folder);
         let crates = layers.iter().filter(|(_, other)| **other == layer);
         let crates: Vec<_> = crates.map(|(name, _)| name.as_str()).collect();
-        assert_eq!(
-            Vec::from_iter(map.keys().copied()),
-            crates,
-            "crates/{folder} in ARCHITECTURE.md"
-        );
+        assert_eq!(Vec::from_iter(map.keys().copied()), crates, "crates/{folder} in ARCHITECTURE.md");
         for (name, listed) in map.into_iter().filter(|(_, listed)| *listed != "most") {
             let listed: BTreeSet<_> = listed.split_terminator(',').map(str::trim).collect();
             let users = layers.keys().filter(|user| dependencies[*user].contains(name));
@@ -139,9 +111,7 @@ fn code_map_lists_every_crate_and_its_users() {
 #[test]
 #[allow(clippy::disallowed_methods, reason = "it reads the sources")]
 fn map_names_only_items_that_exist() {
-    let (_, table) = ARCHITECTURE
-        .split_once("## Where is it handled?")
-        .expect("the map");
+    let (_, table) = ARCHITECTURE.split_once("## Where is it handled?").expect("the map");
     let (table, _) = table.split_once("\n## ").expect("a further section");
     let (mut file, mut source, mut checked) = ("", String::new(), 0);
     for quoted in table
@@ -150,23 +120,17 @@ fn map_names_only_items_that_exist() {
         .flat_map(|(_, cell)| cell.split('`').skip(1).step_by(2))
     {
         if quoted.ends_with(".rs") {
-            let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-                .join("../../crates")
-                .join(quoted);
+            let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates").join(quoted);
             file = quoted;
             source = std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{file}: {error}"));
             continue;
         }
         let name = quoted.rsplit("::").next().expect("a name").trim_end_matches('!');
         let words = Vec::from_iter(
-            source
-                .split(|c: char| !c.is_alphanumeric() && c != '_')
-                .filter(|word| !word.is_empty()),
+            source.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|word| !word.is_empty()),
         );
         let keywords = ["fn", "struct", "enum", "const", "macro_rules"];
-        let is_defined = words
-            .windows(2)
-            .any(|pair| keywords.contains(&pair[0]) && pair[1] == name);
+        let is_defined = words.windows(2).any(|pair| keywords.contains(&pair[0]) && pair[1] == name);
         assert!(is_defined, "{file} does not define {quoted}");
         checked += 1;
     }
@@ -177,14 +141,8 @@ fn map_names_only_items_that_exist() {
 fn test_crates_are_independent_of_the_server() {
     let dependencies = dependencies();
     for (name, allowed) in INDEPENDENT {
-        for ours in dependencies[*name]
-            .iter()
-            .filter(|name| dependencies.contains_key(*name))
-        {
-            assert!(
-                allowed.contains(&ours.as_str()),
-                "{name} must not depend on {ours}"
-            );
+        for ours in dependencies[*name].iter().filter(|name| dependencies.contains_key(*name)) {
+            assert!(allowed.contains(&ours.as_str()), "{name} must not depend on {ours}");
         }
     }
 }
@@ -194,10 +152,7 @@ fn core_crates_have_no_io() {
     let dependencies = dependencies();
     for (name, _) in layers().iter().filter(|(_, layer)| LAYERS[**layer] == "core") {
         for banned in NOT_IN_CORE {
-            assert!(
-                !dependencies[name].contains(*banned),
-                "{name} is in the core and must not use {banned}"
-            );
+            assert!(!dependencies[name].contains(*banned), "{name} is in the core and must not use {banned}");
         }
     }
 }

@@ -21,10 +21,7 @@ fn all_keys() -> Vec<Bytes> {
     }
     keys.sort();
     keys.dedup();
-    keys.into_iter()
-        .filter(|key| !key.is_empty())
-        .map(Bytes::from)
-        .collect()
+    keys.into_iter().filter(|key| !key.is_empty()).map(Bytes::from).collect()
 }
 
 fn key() -> impl Strategy<Value = Bytes> {

@@ -78,9 +78,7 @@ impl Store {
 
     fn may(&self, user: &str, access: Access, key: &'static str, end: &'static str) -> bool {
         let range = KeyRange::from_wire(key.into(), end.into());
-        self.auth
-            .permit(&self.auth.identity(user), access, &range)
-            .is_ok()
+        self.auth.permit(&self.auth.identity(user), access, &range).is_ok()
     }
 }
 
@@ -89,11 +87,7 @@ fn text(text: &str) -> Bytes {
 }
 
 fn add(name: &str) -> Request {
-    Request::UserAdd(UserAdd {
-        name: text(name),
-        hashed_password: "aGFzaA==".into(),
-        ..Default::default()
-    })
+    Request::UserAdd(UserAdd { name: text(name), hashed_password: "aGFzaA==".into(), ..Default::default() })
 }
 
 fn delete(name: &str) -> Request {
@@ -105,17 +99,11 @@ fn get(name: &str) -> Request {
 }
 
 fn user_grant(user: &str, role: &str) -> Request {
-    Request::UserGrantRole(UserRole {
-        user: text(user),
-        role: text(role),
-    })
+    Request::UserGrantRole(UserRole { user: text(user), role: text(role) })
 }
 
 fn user_revoke(user: &str, role: &str) -> Request {
-    Request::UserRevokeRole(UserRole {
-        user: text(user),
-        role: text(role),
-    })
+    Request::UserRevokeRole(UserRole { user: text(user), role: text(role) })
 }
 
 fn role_add(name: &str) -> Request {
@@ -131,11 +119,7 @@ fn role_get(role: &str) -> Request {
 }
 
 fn permission(perm_type: Type, key: &str, end: &str) -> Permission {
-    Permission {
-        perm_type: perm_type.into(),
-        key: text(key),
-        range_end: text(end),
-    }
+    Permission { perm_type: perm_type.into(), key: text(key), range_end: text(end) }
 }
 
 fn grant(role: &str, perm_type: Type, key: &str, end: &str) -> Request {
@@ -162,9 +146,7 @@ fn authenticate(name: &str) -> Request {
 }
 
 fn names(names: &[&str]) -> Result<Response, ErrorKind> {
-    Ok(Response::Names(
-        names.iter().map(|name| (*name).to_owned()).collect(),
-    ))
+    Ok(Response::Names(names.iter().map(|name| (*name).to_owned()).collect()))
 }
 
 #[test]
@@ -176,10 +158,7 @@ fn auth_enable_requires_user_root_with_role_root() {
     // A user can hold the role even if it does not exist.
     store.send(user_grant("root", "root")).unwrap();
     assert_eq!(store.send(Request::Enable), Ok(Response::Done));
-    assert_eq!(
-        store.rows,
-        [Row::Setting(Auth::ENABLED, Bytes::from_static(&[1]))]
-    );
+    assert_eq!(store.rows, [Row::Setting(Auth::ENABLED, Bytes::from_static(&[1]))]);
     assert_eq!(store.send_as("root", Request::Enable), Ok(Response::Done));
     assert_eq!(store.rows, []);
 }
@@ -200,13 +179,7 @@ fn auth_revision_grows_with_changes_but_not_with_enabling() {
         (user_grant("alice", "x"), 12),
         (role_delete("x"), 13),
         (user_revoke("alice", "ab"), 14),
-        (
-            Request::UserChangePassword(UserChangePassword {
-                name: "alice".into(),
-                ..Default::default()
-            }),
-            15,
-        ),
+        (Request::UserChangePassword(UserChangePassword { name: "alice".into(), ..Default::default() }), 15),
         (delete("alice"), 16),
         (Request::Disable, 17),
         (Request::Disable, 17),
@@ -214,28 +187,16 @@ fn auth_revision_grows_with_changes_but_not_with_enabling() {
         store.send(request.clone()).unwrap();
         assert_eq!(store.auth.revision(), revision, "{request:?}");
     }
-    assert_eq!(
-        store.send(Request::Status),
-        Ok(Response::Status {
-            enabled: false,
-            revision: 17
-        })
-    );
+    assert_eq!(store.send(Request::Status), Ok(Response::Status { enabled: false, revision: 17 }));
 }
 
 #[test]
 fn auth_errors_are_those_of_etcd() {
     use ErrorKind::*;
     let mut store = Store::enabled();
-    let no_permission = Request::RoleGrantPermission(RoleGrantPermission {
-        role: "none".into(),
-        perm: None,
-    });
-    let bad_hash = Request::UserAdd(UserAdd {
-        name: "u".into(),
-        hashed_password: "&".into(),
-        ..Default::default()
-    });
+    let no_permission = Request::RoleGrantPermission(RoleGrantPermission { role: "none".into(), perm: None });
+    let bad_hash =
+        Request::UserAdd(UserAdd { name: "u".into(), hashed_password: "&".into(), ..Default::default() });
     for (request, error) in [
         (add(""), UserEmpty),
         (add("alice"), UserAlreadyExist),
@@ -290,24 +251,13 @@ fn auth_management_is_reserved_to_root() {
         get("root"),
         role_get("other"),
     ] {
-        assert_eq!(
-            store.send_as("alice", request.clone()),
-            Err(PermissionDenied),
-            "{request:?}"
-        );
-        assert_eq!(
-            store.send_as("bob", request.clone()),
-            Err(UserNotFound),
-            "{request:?}"
-        );
+        assert_eq!(store.send_as("alice", request.clone()), Err(PermissionDenied), "{request:?}");
+        assert_eq!(store.send_as("bob", request.clone()), Err(UserNotFound), "{request:?}");
         assert_eq!(store.send_as("", request.clone()), Err(UserEmpty), "{request:?}");
     }
     assert_eq!(store.send_as("alice", get("alice")), names(&["ab"]));
     let seen = store.send_as("alice", role_get("ab"));
-    assert_eq!(
-        seen,
-        Ok(Response::Permissions(vec![permission(Type::Readwrite, "a", "c")]))
-    );
+    assert_eq!(seen, Ok(Response::Permissions(vec![permission(Type::Readwrite, "a", "c")])));
     assert!(store.send_as("", Request::Status).is_ok());
     assert_eq!(store.send(Request::UserList), names(&["alice", "root"]));
     assert_eq!(store.send(Request::RoleList), names(&["ab", "other"]));
@@ -320,10 +270,7 @@ fn role_root_permits_everything() {
     assert!(!store.may("alice", Access::Read, "z", ""));
     store.send(user_grant("alice", "root")).unwrap();
     assert!(store.may("alice", Access::Write, "\0", "\0"));
-    assert_eq!(
-        store.send_as("alice", Request::UserList),
-        names(&["alice", "root"])
-    );
+    assert_eq!(store.send_as("alice", Request::UserList), names(&["alice", "root"]));
     store.send(role_add("root")).unwrap();
     assert_eq!(
         store.send(role_get("root")),
@@ -386,10 +333,7 @@ fn grant_replaces_the_permission_on_the_same_range() {
     ];
     assert_eq!(store.send(role_get("r")), Ok(Response::Permissions(granted)));
     store.send(revoke("r", "b", "c")).unwrap();
-    let granted = vec![
-        permission(Type::Readwrite, "b", ""),
-        permission(Type::Read, "m", "n"),
-    ];
+    let granted = vec![permission(Type::Readwrite, "b", ""), permission(Type::Read, "m", "n")];
     assert_eq!(store.send(role_get("r")), Ok(Response::Permissions(granted)));
 }
 
@@ -408,8 +352,7 @@ fn role_permissions_are_sorted_like_on_go_members() {
         match store.send(role_get("r")) {
             Ok(Response::Permissions(granted)) => {
                 let at_k = granted.into_iter().filter(|granted| granted.key == "k");
-                at_k.map(|granted| (granted.range_end.clone(), granted.perm_type()))
-                    .collect()
+                at_k.map(|granted| (granted.range_end.clone(), granted.perm_type())).collect()
             }
             other => panic!("{other:?}"),
         }
@@ -449,11 +392,7 @@ fn token_is_numbered_by_entry_and_revoked_with_its_user() {
     let token = format!("abc.{}", store.index);
     assert_eq!(
         store.send_as("", authenticate("alice")),
-        Ok(Response::Authenticated {
-            user: user.clone(),
-            token: token.clone(),
-            revision
-        })
+        Ok(Response::Authenticated { user: user.clone(), token: token.clone(), revision })
     );
     assert_eq!(store.tokens, TokenEffect::Assign { token, user });
     store
@@ -490,11 +429,7 @@ fn user_without_password_cannot_authenticate_by_password() {
 
 #[test]
 fn plain_password_in_an_old_log_is_hashed_deterministically() {
-    let request = UserAdd {
-        name: "old".into(),
-        password: "secret".into(),
-        ..Default::default()
-    };
+    let request = UserAdd { name: "old".into(), password: "secret".into(), ..Default::default() };
     let hash = || {
         let mut store = Store::enabled();
         store.send(Request::UserAdd(request.clone())).unwrap();

@@ -23,10 +23,7 @@ enum Confirmation {
 
 impl Confirmers {
     pub fn add(&mut self, id: MemberId, has_replayed: bool) {
-        let confirmation = self
-            .0
-            .entry(id)
-            .or_insert(Confirmation::Provisional { has_sent: false });
+        let confirmation = self.0.entry(id).or_insert(Confirmation::Provisional { has_sent: false });
         if has_replayed {
             *confirmation = Confirmation::Final;
         }

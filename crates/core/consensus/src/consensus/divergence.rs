@@ -29,10 +29,7 @@ impl Consensus {
             && self.has_lost_entries()
             && message.index < self.acknowledged
         {
-            return Err(StepError::NoVote {
-                index: message.index,
-                acknowledged: self.acknowledged,
-            });
+            return Err(StepError::NoVote { index: message.index, acknowledged: self.acknowledged });
         }
         if kind == MessageType::MsgApp && message.term == self.acknowledged_in && self.has_lost_entries() {
             // A leader with these acknowledgements gets responses only to its heartbeats: etcd 3.6 and later would
@@ -129,10 +126,7 @@ impl Consensus {
         // A leader that sends entries without waiting ignores the rejection of an acknowledged one. That of the next one
         // makes it probe, and then it accepts the other.
         for index in [heartbeat.commit + 1, heartbeat.commit] {
-            let rejection = Message {
-                index,
-                ..rejection.clone()
-            };
+            let rejection = Message { index, ..rejection.clone() };
             self.pending_effects.send.push(rejection);
         }
     }

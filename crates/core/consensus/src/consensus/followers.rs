@@ -18,11 +18,7 @@ impl Consensus {
 
     /// Reports whether a snapshot has arrived at the member it was sent to.
     pub fn report_snapshot(&mut self, id: MemberId, arrived: bool) {
-        let status = if arrived {
-            SnapshotStatus::Finish
-        } else {
-            SnapshotStatus::Failure
-        };
+        let status = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         // The state that has arrived is newer than the snapshot that raft-rs named. If the log no longer reaches back to
         // that one, raft-rs would send the next snapshot without asking the follower.
         let base = self.node.store().first() - 1;
@@ -42,18 +38,12 @@ impl Consensus {
         let mut changed = Vec::new();
         for (&id, progress) in raft.prs().iter() {
             let replicating = progress.state == ProgressState::Replicate && id != raft.id;
-            let bytes = raft
-                .store()
-                .bytes_between(progress.matched, progress.next_idx.saturating_sub(1));
+            let bytes = raft.store().bytes_between(progress.matched, progress.next_idx.saturating_sub(1));
             let throttle = replicating && bytes >= INFLIGHT_BYTES_MAX.min(self.config.cache_bytes_max);
             if throttle != self.throttled.contains(&id) {
                 // raft-rs sends no more when as many messages are in flight as the window allows. Each
                 // heartbeat response still frees one place, so that a lost message is noticed.
-                let window = if throttle {
-                    progress.ins.count().max(1)
-                } else {
-                    self.config.max_inflight
-                };
+                let window = if throttle { progress.ins.count().max(1) } else { self.config.max_inflight };
                 changed.push((id, throttle, window));
             }
         }

@@ -42,11 +42,7 @@ impl Consensus {
         let read_states = ready.take_read_states();
         self.node.advance_append_async(ready);
 
-        if let Some(change) = committed
-            .iter()
-            .rev()
-            .find(|entry| convert::is_conf_change(entry))
-        {
+        if let Some(change) = committed.iter().rev().find(|entry| convert::is_conf_change(entry)) {
             self.conf_pending = change.index;
         }
         effects.committed = committed.into_iter().map(convert::entry_from_eraftpb).collect();
@@ -77,11 +73,7 @@ impl Consensus {
     /// Moves the new entries and the new snapshot into the log in memory, and returns them as an append
     /// without messages.
     fn take_append(&mut self, ready: &mut Ready) -> Append {
-        let mut append = Append {
-            number: ready.number(),
-            must_sync: ready.must_sync(),
-            ..Append::default()
-        };
+        let mut append = Append { number: ready.number(), must_sync: ready.must_sync(), ..Append::default() };
         if !ready.snapshot().is_empty() {
             let snapshot = convert::snapshot_from_eraftpb(ready.snapshot().clone());
             let log = self.node.mut_store();
@@ -152,10 +144,8 @@ impl Consensus {
 
     fn add_fingerprint(&self, mut message: eraftpb::Message) -> eraftpb::Message {
         use eraftpb::MessageType::{MsgAppend, MsgRequestPreVoteResponse, MsgRequestVoteResponse};
-        let is_vote = matches!(
-            message.msg_type,
-            MsgRequestPreVoteResponse | MsgRequestVoteResponse
-        ) && !message.reject;
+        let is_vote =
+            matches!(message.msg_type, MsgRequestPreVoteResponse | MsgRequestVoteResponse) && !message.reject;
         if is_vote {
             // See `refuse_vote_of_other_log`.
             (message.index, message.log_term) = self.node.raft.raft_log.commit_info();
@@ -178,9 +168,7 @@ impl Consensus {
             return;
         }
         let durable = self.durable();
-        let (free, held) = mem::take(&mut self.held)
-            .into_iter()
-            .partition(|held| held.after <= durable);
+        let (free, held) = mem::take(&mut self.held).into_iter().partition(|held| held.after <= durable);
         self.held = held;
         for Held { message, .. } in free {
             match message.r#type() {

@@ -49,10 +49,7 @@ impl Consensus {
     /// leader, and each may still be lost without notice.
     pub fn propose(&mut self, requests: Vec<Bytes>) -> Result<(), ProposeError> {
         self.can_propose()?;
-        let entry = |data: Bytes| eraftpb::Entry {
-            data,
-            ..Default::default()
-        };
+        let entry = |data: Bytes| eraftpb::Entry { data, ..Default::default() };
         if self.is_leader() {
             let mut entries = self.take_forwarded();
             entries.extend(requests.into_iter().map(entry));

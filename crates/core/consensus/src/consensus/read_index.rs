@@ -38,9 +38,7 @@ impl Consensus {
         let id = mem::take(&mut request.mut_entries()[0].data);
         let is_confirmed = reads::term_of(&id) == Some(raft.term)
             && raft.commit_to_current_term()
-            && raft
-                .prs()
-                .has_quorum(&[raft.id, request.from].into_iter().collect());
+            && raft.prs().has_quorum(&[raft.id, request.from].into_iter().collect());
         request.mut_entries()[0].data = self.reads.new_id(Origin::Follower(id), raft.term);
         if !is_confirmed {
             return self.step_read_request(request);

@@ -23,11 +23,7 @@ struct Target {
 impl Target {
     fn new(voters: u64, seed: u64) -> Self {
         let restored = Restored {
-            hard_state: proto::raftpb::HardState {
-                term: 1,
-                vote: 0,
-                commit: voters,
-            },
+            hard_state: proto::raftpb::HardState { term: 1, vote: 0, commit: voters },
             entries: (1..=voters).map(bootstrap_entry).collect(),
             ..Restored::default()
         };
@@ -50,17 +46,11 @@ impl Target {
                 self.conf = metadata.conf_state.expect("and a configuration");
                 self.work.push_back((metadata.index, None));
             }
-            self.work.extend(
-                effects
-                    .committed
-                    .into_iter()
-                    .map(|entry| (entry.index, Some(entry))),
-            );
+            self.work.extend(effects.committed.into_iter().map(|entry| (entry.index, Some(entry))));
             self.appends.extend(effects.append);
             for message in effects.send {
                 self.request_ids.extend(message.context);
-                self.request_ids
-                    .extend(message.entries.into_iter().filter_map(|entry| entry.data));
+                self.request_ids.extend(message.entries.into_iter().filter_map(|entry| entry.data));
             }
         }
     }
@@ -80,16 +70,12 @@ impl Target {
             }
             6 => {
                 let kind = (rng.below(4) as i32).try_into().expect("a kind");
-                let _ = self
-                    .raft
-                    .propose_conf_change(&conf_change(kind, 1 + rng.below(5) as u64, b""));
+                let _ = self.raft.propose_conf_change(&conf_change(kind, 1 + rng.below(5) as u64, b""));
             }
             _ => match rng.below(6) {
                 0 => self.raft.transfer_leader(MemberId(rng.below(6) as u64)),
                 1 => self.raft.report_unreachable(MemberId(rng.below(6) as u64)),
-                2 => self
-                    .raft
-                    .report_snapshot(MemberId(rng.below(6) as u64), rng.one_in(2)),
+                2 => self.raft.report_snapshot(MemberId(rng.below(6) as u64), rng.one_in(2)),
                 3 => self.raft.campaign(),
                 4 => {
                     self.raft.read_index(7);
@@ -139,29 +125,17 @@ fn random_message(target: &Target, rng: &mut Rng) -> Message {
     let (term, last) = (status.leadership.term, status.last);
     let index = if rng.one_in(2) { last } else { status.committed };
     // Mostly the current term, because a higher one ends every leadership.
-    let term = if rng.one_in(12) {
-        number_near(term + 1, rng)
-    } else {
-        term
-    };
+    let term = if rng.one_in(12) { number_near(term + 1, rng) } else { term };
     let index = number_near(index, rng);
     let kinds = [2, 3, 3, 3, 4, 4, 5, 6, 7, 8, 8, 9, 13, 14, 15, 16, 17, 18];
-    let kind = if rng.one_in(30) {
-        number_near(19, rng) as i32
-    } else {
-        kinds[rng.below(kinds.len())]
-    };
+    let kind = if rng.one_in(30) { number_near(19, rng) as i32 } else { kinds[rng.below(kinds.len())] };
     let entry_term = number_near(term, rng).min(term);
     let entries = (0..rng.below(4) as u64).map(|at| Entry {
         term: entry_term,
         index: number_near(index.wrapping_add(1 + at), rng),
         r#type: if rng.one_in(4) { rng.below(4) as i32 } else { 0 },
-        data: [
-            None,
-            Some(Bytes::from_static(b"\x08\x01")),
-            bootstrap_entry(1 + at).data,
-        ][rng.below(3)]
-        .clone(),
+        data: [None, Some(Bytes::from_static(b"\x08\x01")), bootstrap_entry(1 + at).data][rng.below(3)]
+            .clone(),
     });
     let entries: Vec<_> = entries.collect();
     let ids = |rng: &mut Rng| (0..rng.below(4)).map(|_| number_near(2, rng)).collect();
@@ -190,10 +164,7 @@ fn random_message(target: &Target, rng: &mut Rng) -> Message {
         entries,
         commit: number_near(index, rng),
         vote: 0,
-        snapshot: (kind == 7 && !rng.one_in(10)).then_some(Snapshot {
-            data: None,
-            metadata: Some(metadata),
-        }),
+        snapshot: (kind == 7 && !rng.one_in(10)).then_some(Snapshot { data: None, metadata: Some(metadata) }),
         reject: rng.one_in(3),
         reject_hint: number_near(last, rng),
         context,
@@ -224,10 +195,7 @@ fn fuzzed_messages_never_end_the_process() {
     }
     let between_members = (2..=18).filter(|kind| !(10..=12).contains(kind));
     for kind in between_members {
-        assert!(
-            taken.get(&kind).is_some_and(|times| *times > 50),
-            "type {kind} was hardly tried"
-        );
+        assert!(taken.get(&kind).is_some_and(|times| *times > 50), "type {kind} was hardly tried");
     }
     assert!(as_leader > 300, "the target hardly ever led");
 }

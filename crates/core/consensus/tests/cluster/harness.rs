@@ -56,11 +56,7 @@ pub struct Disk {
 
 impl Disk {
     fn write(&mut self, append: &Append) {
-        if let Some(metadata) = append
-            .snapshot
-            .as_ref()
-            .and_then(|snapshot| snapshot.metadata.clone())
-        {
+        if let Some(metadata) = append.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.clone()) {
             self.snapshot = metadata;
             self.entries.clear();
         }
@@ -161,11 +157,7 @@ impl Cluster {
             let mut disk = Disk::default();
             if id <= voters {
                 disk.entries = entries.clone();
-                disk.hard_state = HardState {
-                    term: 1,
-                    vote: 0,
-                    commit: voters,
-                };
+                disk.hard_state = HardState { term: 1, vote: 0, commit: voters };
             }
             let node = Node {
                 id,
@@ -205,9 +197,7 @@ impl Cluster {
     }
 
     pub fn is_up(&self, id: u64) -> bool {
-        self.nodes
-            .get(&id)
-            .is_some_and(|node| node.raft.is_some() && !node.paused)
+        self.nodes.get(&id).is_some_and(|node| node.raft.is_some() && !node.paused)
     }
 
     /// Whether the node has a process, which may be paused. Its effects can be taken.
@@ -225,10 +215,7 @@ impl Cluster {
             let leadership = node.raft.as_ref().map(|raft| raft.status().leadership);
             leadership.filter(|leadership| leadership.role == Role::Leader)
         };
-        let leaders = self
-            .nodes
-            .values()
-            .filter_map(|node| leads(&node).map(|it| (it.term, node.id)));
+        let leaders = self.nodes.values().filter_map(|node| leads(&node).map(|it| (it.term, node.id)));
         leaders.max().map(|(_, id)| id)
     }
 
@@ -301,9 +288,7 @@ impl Cluster {
     pub fn read(&mut self, id: u64) -> u64 {
         self.last_read_id += 1;
         let read_id = self.last_read_id;
-        self.observer
-            .reads
-            .insert((id, read_id), self.observer.committed.len() as u64);
+        self.observer.reads.insert((id, read_id), self.observer.committed.len() as u64);
         self.raft(id).read_index(read_id);
         read_id
     }
@@ -333,8 +318,7 @@ impl Cluster {
     pub fn lose(&mut self, at: usize) {
         let message = self.network.remove(at);
         if message.r#type() == MessageType::MsgSnap && self.runs(message.from) {
-            self.raft(message.from)
-                .report_snapshot(MemberId(message.to), false);
+            self.raft(message.from).report_snapshot(MemberId(message.to), false);
         }
     }
 
@@ -358,10 +342,7 @@ impl Cluster {
             for mut message in effects.send_snapshots {
                 // The data is that of the state machine, which may be newer than the requested snapshot.
                 let metadata = self.observer.metadata_at(&machine);
-                message.snapshot = Some(Snapshot {
-                    data: None,
-                    metadata: Some(metadata),
-                });
+                message.snapshot = Some(Snapshot { data: None, metadata: Some(metadata) });
                 self.network.push(message);
             }
         }
@@ -372,31 +353,20 @@ impl Cluster {
             "{id}: append {:?} send {:?} restore {} committed {:?} reads {:?} {:?}",
             effects.append.as_ref().map(|append| (
                 append.number,
-                append
-                    .entries
-                    .iter()
-                    .map(|entry| (entry.index, entry.term))
-                    .collect::<Vec<_>>(),
+                append.entries.iter().map(|entry| (entry.index, entry.term)).collect::<Vec<_>>(),
                 append.hard_state,
                 append.send_after.iter().map(summary).collect::<Vec<_>>(),
             )),
             effects.send.iter().map(summary).collect::<Vec<_>>(),
             effects.restore.is_some(),
-            effects
-                .committed
-                .iter()
-                .map(|entry| entry.index)
-                .collect::<Vec<_>>(),
+            effects.committed.iter().map(|entry| entry.index).collect::<Vec<_>>(),
             effects.read_states,
             effects.leadership,
         );
         self.log(what);
         if let Some(leadership) = effects.leadership.filter(|it| it.role == Role::Leader) {
             let leader = *self.observer.leaders.entry(leadership.term).or_insert(id);
-            self.require(
-                leader == id,
-                format!("{leader} and {id} lead term {}", leadership.term),
-            );
+            self.require(leader == id, format!("{leader} and {id} lead term {}", leadership.term));
         }
         if let Some(append) = &effects.append {
             self.observe_append(id, append);
@@ -434,16 +404,11 @@ impl Cluster {
                 index if index == disk.snapshot.index => disk.snapshot.term,
                 index => {
                     let before = disk.entries.iter().find(|entry| entry.index == index);
-                    before
-                        .unwrap_or_else(|| panic!("a gap before {}", entry.index))
-                        .term
+                    before.unwrap_or_else(|| panic!("a gap before {}", entry.index)).term
                 }
             };
             let matches = self.observer.note_entry(entry, before);
-            self.require(
-                matches,
-                format!("two entries at {} of term {}", entry.index, entry.term),
-            );
+            self.require(matches, format!("two entries at {} of term {}", entry.index, entry.term));
         }
     }
 
@@ -452,26 +417,17 @@ impl Cluster {
         if entry.index <= known {
             let other = &self.observer.committed[entry.index as usize - 1];
             let same = other == entry;
-            self.require(
-                same,
-                format!("two committed entries at {}: {other:?} {entry:?}", entry.index),
-            );
+            self.require(same, format!("two committed entries at {}: {other:?} {entry:?}", entry.index));
             return;
         }
-        self.require(
-            entry.index == known + 1,
-            format!("{} committed after {known}", entry.index),
-        );
+        self.require(entry.index == known + 1, format!("{} committed after {known}", entry.index));
         // The leader may not have applied the last configuration change yet.
         let confs = self.observer.confs.values().rev().take(2);
         let holds = |id: &&u64| self.nodes[id].disk.holds(entry.index, entry.term);
         let mut majorities =
             confs.map(|conf| conf.voters.iter().filter(holds).count() * 2 > conf.voters.len());
         let enough = majorities.any(|on_disk| on_disk) || entry.index <= self.bootstrap_entries;
-        self.require(
-            enough,
-            format!("{} committed without being on enough disks", entry.index),
-        );
+        self.require(enough, format!("{} committed without being on enough disks", entry.index));
         self.observer.committed.push(entry.clone());
     }
 
@@ -494,10 +450,7 @@ impl Cluster {
                 let metadata = snapshot.metadata.expect("a snapshot has metadata");
                 let machine = self.observer.machine_at(&metadata);
                 let node = self.node(id);
-                assert!(
-                    machine.applied > node.machine.applied,
-                    "a snapshot brings the machine forward"
-                );
+                assert!(machine.applied > node.machine.applied, "a snapshot brings the machine forward");
                 node.machine = machine;
                 self.raft(id).applied(metadata.index);
             }
@@ -507,11 +460,7 @@ impl Cluster {
 
     fn apply_entry(&mut self, id: u64, entry: &Entry) {
         let node = self.nodes.get_mut(&id).expect("the node exists");
-        assert_eq!(
-            entry.index,
-            node.machine.applied + 1,
-            "entries are applied in order"
-        );
+        assert_eq!(entry.index, node.machine.applied + 1, "entries are applied in order");
         node.machine.applied = entry.index;
         let raft = node.raft.as_mut().expect("the node is up");
         if let Some(change) = change_of(entry) {
@@ -521,14 +470,9 @@ impl Cluster {
             let before = node.machine.conf.voters.len();
             let next = next.ok().filter(|next| next.voters.len() >= before.min(2));
             if let Some(next) = next {
-                raft.apply_conf_change(entry.index, &change)
-                    .expect("it was accepted");
+                raft.apply_conf_change(entry.index, &change).expect("it was accepted");
                 node.machine.conf = next.clone();
-                let known = self
-                    .observer
-                    .confs
-                    .entry(entry.index)
-                    .or_insert_with(|| next.clone());
+                let known = self.observer.confs.entry(entry.index).or_insert_with(|| next.clone());
                 assert_eq!(*known, next, "members agree on the configuration");
             }
         }
@@ -607,10 +551,7 @@ impl Cluster {
             to,
             from: leader,
             term: raft.status().leadership.term,
-            snapshot: Some(Snapshot {
-                data: None,
-                metadata: Some(self.observer.metadata_at(&node.machine)),
-            }),
+            snapshot: Some(Snapshot { data: None, metadata: Some(self.observer.metadata_at(&node.machine)) }),
             ..Message::default()
         }
     }
@@ -642,9 +583,7 @@ impl Cluster {
     pub fn elect(&mut self) -> u64 {
         self.run_until("a leader that all know", |cluster| {
             let leader = cluster.leader();
-            let voters = leader
-                .map(|id| cluster.nodes[&id].machine.conf.voters.clone())
-                .unwrap_or_default();
+            let voters = leader.map(|id| cluster.nodes[&id].machine.conf.voters.clone()).unwrap_or_default();
             let knows = |id: &u64| {
                 let raft = cluster.nodes[id].raft.as_ref();
                 raft.is_none_or(|raft| raft.status().leadership.leader.map(|id| id.0) == leader)
@@ -696,11 +635,7 @@ impl Cluster {
 
     /// Delivers a message, mostly the oldest one. Sometimes copies or loses it instead.
     fn deliver_any(&mut self) {
-        let pick = if self.rng.one_in(3) {
-            self.rng.below(self.network.len())
-        } else {
-            0
-        };
+        let pick = if self.rng.one_in(3) { self.rng.below(self.network.len()) } else { 0 };
         match self.rng.below(30) {
             0 => self.lose(pick),
             1 => self.network.push(self.network[pick].clone()),
@@ -765,19 +700,11 @@ impl Observer {
     /// Records an entry. Returns false if another one is known for its index and term.
     fn note_entry(&mut self, entry: &Entry, before: Term) -> bool {
         let this = (entry.data.clone().unwrap_or_default(), before);
-        *self
-            .entries
-            .entry((entry.index, entry.term))
-            .or_insert_with(|| this.clone())
-            == this
+        *self.entries.entry((entry.index, entry.term)).or_insert_with(|| this.clone()) == this
     }
 
     fn conf_at(&self, index: Index) -> ConfState {
-        self.confs
-            .range(..=index)
-            .next_back()
-            .map(|(_, conf)| conf.clone())
-            .unwrap_or_default()
+        self.confs.range(..=index).next_back().map(|(_, conf)| conf.clone()).unwrap_or_default()
     }
 
     fn machine_at(&self, metadata: &SnapshotMetadata) -> Machine {
@@ -787,10 +714,7 @@ impl Observer {
             Some(&conf),
             "a snapshot has the configuration of its place"
         );
-        Machine {
-            applied: metadata.index,
-            conf,
-        }
+        Machine { applied: metadata.index, conf }
     }
 
     fn metadata_at(&self, machine: &Machine) -> SnapshotMetadata {

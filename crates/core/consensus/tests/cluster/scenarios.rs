@@ -22,11 +22,7 @@ use types::MemberId;
 use crate::harness::{Cluster, bootstrap_entry, conf_change};
 
 fn sent(cluster: &Cluster, kind: MessageType) -> usize {
-    cluster
-        .network
-        .iter()
-        .filter(|message| message.r#type() == kind)
-        .count()
+    cluster.network.iter().filter(|message| message.r#type() == kind).count()
 }
 
 /// Delivers all messages of one type that are on the network now.

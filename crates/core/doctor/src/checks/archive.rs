@@ -14,9 +14,7 @@ pub(super) fn uploads(facts: &Facts) -> Vec<Finding> {
         let problem = match archive.problem.clone() {
             Some(problem) if error.is_none() => Problem::ArchiveUnconfirmed { problem },
             _ if error.is_some() || lag_secs > LAG_MAX_SECS => Problem::ArchiveFails { error, lag_secs },
-            _ => Problem::ArchiveGrows {
-                error: archive.removal_error.clone()?,
-            },
+            _ => Problem::ArchiveGrows { error: archive.removal_error.clone()? },
         };
         Some((Gravity::Warning, problem))
     })
@@ -25,24 +23,15 @@ pub(super) fn uploads(facts: &Facts) -> Vec<Finding> {
 /// All members have the same archive, so only the latest view counts.
 pub(super) fn contents(facts: &Facts) -> Vec<Finding> {
     let views = facts.members.iter().filter_map(|member| member.archive.as_ref());
-    let problem = views
-        .max_by_key(|it| (it.checked_secs, it.last_revision))
-        .and_then(|archive| {
-            let gravity = if archive.is_check_failed {
-                Gravity::Warning
-            } else {
-                Gravity::Note
-            };
-            match (archive.damage.clone(), archive.gaps) {
-                (Some(damage), _) => Some((gravity, Problem::ArchiveDamaged { damage })),
-                (None, 0) => None,
-                (None, gaps) => Some((gravity, Problem::ArchiveGaps { gaps })),
-            }
-        });
-    problem
-        .map(|(gravity, problem)| Finding::of_cluster(gravity, problem))
-        .into_iter()
-        .collect()
+    let problem = views.max_by_key(|it| (it.checked_secs, it.last_revision)).and_then(|archive| {
+        let gravity = if archive.is_check_failed { Gravity::Warning } else { Gravity::Note };
+        match (archive.damage.clone(), archive.gaps) {
+            (Some(damage), _) => Some((gravity, Problem::ArchiveDamaged { damage })),
+            (None, 0) => None,
+            (None, gaps) => Some((gravity, Problem::ArchiveGaps { gaps })),
+        }
+    });
+    problem.map(|(gravity, problem)| Finding::of_cluster(gravity, problem)).into_iter().collect()
 }
 
 #[cfg(test)]
@@ -51,66 +40,25 @@ mod tests {
 
     #[test]
     fn doctor_reports_failing_uploads_per_member_and_the_archive_once() {
-        let member = |archive| Member {
-            name: "m".into(),
-            archive: Some(archive),
-            ..Member::default()
-        };
+        let member = |archive| Member { name: "m".into(), archive: Some(archive), ..Member::default() };
         let ids = |archives: [Archive; 2]| {
-            let facts = Facts {
-                members: archives.map(member).into(),
-                ..Facts::default()
-            };
+            let facts = Facts { members: archives.map(member).into(), ..Facts::default() };
             let found = crate::examine(&facts).into_iter().map(|finding| finding.id);
             found.filter(|id| id.starts_with("archive")).collect::<Vec<_>>()
         };
         let fine = Archive::default;
-        assert!(
-            ids([
-                fine(),
-                Archive {
-                    lag_secs: 2,
-                    ..fine()
-                }
-            ])
-            .is_empty()
-        );
-        let failing = [
-            Archive {
-                lag_secs: 31,
-                ..fine()
-            },
-            Archive {
-                error: Some("denied".into()),
-                ..fine()
-            },
-        ];
+        assert!(ids([fine(), Archive { lag_secs: 2, ..fine() }]).is_empty());
+        let failing =
+            [Archive { lag_secs: 31, ..fine() }, Archive { error: Some("denied".into()), ..fine() }];
         assert_eq!(ids(failing), ["archive-fails"; 2]);
         let metrics =
             "keelson_archive_lag_seconds 0\nkeelson_archive_failing 1\nkeelson_archive_check_failed 0\n";
         let of_metrics = Archive::from_metrics(&crate::metrics::Metrics::parse(metrics)).unwrap();
         assert_eq!(ids([of_metrics, fine()]), ["archive-unconfirmed"]);
-        let growing = Archive {
-            removal_error: Some("denied".into()),
-            ..fine()
-        };
+        let growing = Archive { removal_error: Some("denied".into()), ..fine() };
         assert_eq!(ids([growing, fine()]), ["archive-grows"]);
-        let damaged = Archive {
-            damage: Some("missing".into()),
-            is_check_failed: true,
-            ..fine()
-        };
+        let damaged = Archive { damage: Some("missing".into()), is_check_failed: true, ..fine() };
         assert_eq!(ids([damaged.clone(), damaged.clone()]), ["archive-damaged"]);
-        assert_eq!(
-            ids([
-                Archive {
-                    checked_secs: 1,
-                    gaps: 1,
-                    ..fine()
-                },
-                damaged
-            ]),
-            ["archive-gap"]
-        );
+        assert_eq!(ids([Archive { checked_secs: 1, gaps: 1, ..fine() }, damaged]), ["archive-gap"]);
     }
 }

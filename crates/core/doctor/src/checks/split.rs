@@ -14,9 +14,7 @@ fn servers(facts: &Facts) -> impl Iterator<Item = &Member> {
 pub fn histories(facts: &Facts) -> Vec<Finding> {
     let finding = |member: &Member| {
         let notice = Notice::TwoHistories.find(&member.status.as_ref()?.errors)?;
-        let sides = notice
-            .split_once(CHOOSE_HISTORY)
-            .map_or(notice, |(sides, _)| sides.trim_end());
+        let sides = notice.split_once(CHOOSE_HISTORY).map_or(notice, |(sides, _)| sides.trim_end());
         let sides = sides.to_owned();
         Some(super::about(member, Critical, Problem::TwoHistories { sides }))
     };
@@ -33,12 +31,7 @@ pub fn contents(facts: &Facts) -> Vec<Finding> {
 }
 
 pub fn hashes(facts: &Facts) -> Vec<Finding> {
-    let known = || {
-        facts
-            .members
-            .iter()
-            .filter_map(|member| Some((member, member.hash?)))
-    };
+    let known = || facts.members.iter().filter_map(|member| Some((member, member.hash?)));
     let differs = |one: KeyHash| {
         known().any(|(_, it)| it.compact_revision == one.compact_revision && it.hash != one.hash)
     };
@@ -47,14 +40,8 @@ pub fn hashes(facts: &Facts) -> Vec<Finding> {
         .map(|(member, it)| (member.label(), it.hash.to_string()))
         .collect();
     let of_member = |member: &Member| match member.missing_revisions {
-        0 => member
-            .is_hash_overdue
-            .then(|| super::about(member, Note, Problem::HashOverdue)),
-        count => Some(super::about(
-            member,
-            Critical,
-            Problem::RevisionsMissing { count },
-        )),
+        0 => member.is_hash_overdue.then(|| super::about(member, Note, Problem::HashOverdue)),
+        count => Some(super::about(member, Critical, Problem::RevisionsMissing { count })),
     };
     let of_all =
         (!hashes.is_empty()).then(|| Finding::of_cluster(Critical, Problem::HashesDiffer { hashes }));
@@ -85,16 +72,13 @@ pub fn leaders(facts: &Facts) -> Vec<Finding> {
 }
 
 pub fn member_lists(facts: &Facts) -> Vec<Finding> {
-    let known: Vec<(String, &BTreeSet<u64>)> = servers(facts)
-        .filter_map(|member| Some((member.label(), member.listed.as_ref()?)))
-        .collect();
+    let known: Vec<(String, &BTreeSet<u64>)> =
+        servers(facts).filter_map(|member| Some((member.label(), member.listed.as_ref()?))).collect();
     if known.windows(2).all(|pair| pair[0].1 == pair[1].1) {
         return Vec::new();
     }
     let label = |id: &u64| {
-        servers(facts)
-            .find(|member| member.id == *id)
-            .map_or_else(|| format!("{id:x}"), Member::label)
+        servers(facts).find(|member| member.id == *id).map_or_else(|| format!("{id:x}"), Member::label)
     };
     let lists = known.into_iter().map(|(member, ids)| {
         let labels: Vec<String> = ids.iter().map(label).collect();

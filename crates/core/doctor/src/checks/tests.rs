@@ -12,10 +12,7 @@ fn healthy() -> Facts {
         id: number,
         name: format!("etcd{number}"),
         peer_urls: vec![format!("https://10.0.0.{number}:2380")],
-        client_urls: vec![
-            format!("https://10.0.0.{number}:2379"),
-            "http://127.0.0.1:2379".into(),
-        ],
+        client_urls: vec![format!("https://10.0.0.{number}:2379"), "http://127.0.0.1:2379".into()],
         status: Some(Status {
             version: "3.7.1".into(),
             leader: 1,
@@ -48,21 +45,12 @@ fn healthy() -> Facts {
         flags: Some(BTreeMap::from([("pre-vote".into(), "true".into())])),
         ..Default::default()
     };
-    Facts {
-        now_secs: NOW,
-        members: (1..=3).map(member).collect(),
-        ..Default::default()
-    }
+    Facts { now_secs: NOW, members: (1..=3).map(member).collect(), ..Default::default() }
 }
 
 /// A certificate that is valid from and to these seconds from now.
 fn certificate(from: i64, to: i64) -> Certificate {
-    Certificate {
-        port: Port::Client,
-        subject: "CN=etcd".into(),
-        not_before: NOW + from,
-        not_after: NOW + to,
-    }
+    Certificate { port: Port::Client, subject: "CN=etcd".into(), not_before: NOW + from, not_after: NOW + to }
 }
 
 /// The findings after a fault is planted in the second member of a healthy cluster.
@@ -76,12 +64,7 @@ fn found(plant: impl FnOnce(&mut Facts, usize)) -> Vec<(&'static str, Gravity, V
             let texts = [&text.problem, &text.cause, &text.cure];
             assert!(texts.iter().all(|text| !text.is_empty()), "{finding:?}");
             let members = &finding.members;
-            assert!(
-                members
-                    .iter()
-                    .all(|member| text.problem.contains(member.as_str())),
-                "{finding:?}"
-            );
+            assert!(members.iter().all(|member| text.problem.contains(member.as_str())), "{finding:?}");
         }
     }
     let short = |finding: Finding| (finding.id, finding.gravity, finding.members);
@@ -113,9 +96,7 @@ fn healthy_cluster_and_missing_facts_have_no_findings() {
 fn certificate_is_reported_by_share_of_its_lifetime() {
     let with = |from, to| {
         found(move |facts, at| {
-            facts.members[at]
-                .certificates
-                .push(certificate(from * DAY_SECS, to * DAY_SECS))
+            facts.members[at].certificates.push(certificate(from * DAY_SECS, to * DAY_SECS))
         })
     };
     assert_eq!(with(-300, 29), second("certificate-ends", Warning));
@@ -137,10 +118,7 @@ fn clocks_are_compared_with_the_precision_of_a_response() {
     // The time of a response lacks its fraction: this may be the same time.
     assert_eq!(with(1), []);
     let apart = with(60);
-    assert_eq!(
-        (apart.len(), apart[0].0, apart[0].1),
-        (1, "clocks-apart", Warning)
-    );
+    assert_eq!((apart.len(), apart[0].0, apart[0].1), (1, "clocks-apart", Warning));
     assert_eq!(apart[0].2[0], "etcd2");
     assert!(with(-60)[0].2.contains(&"etcd2".to_owned()));
 }
@@ -165,14 +143,8 @@ fn disk_and_open_files_are_judged_by_their_measurements() {
 fn hashes_are_compared_only_at_the_same_compact_revision() {
     let with = |hash, compact_revision| {
         found(move |facts, at| {
-            facts.members[0].hash = Some(crate::KeyHash {
-                hash: 1,
-                compact_revision: 5,
-            });
-            facts.members[at].hash = Some(crate::KeyHash {
-                hash,
-                compact_revision,
-            });
+            facts.members[0].hash = Some(crate::KeyHash { hash: 1, compact_revision: 5 });
+            facts.members[at].hash = Some(crate::KeyHash { hash, compact_revision });
         })
     };
     assert_eq!((with(1, 5), with(2, 6)), (vec![], vec![]));
@@ -226,10 +198,7 @@ fn members_that_do_not_respond_or_never_started_are_reported() {
     assert_eq!(down(1), [("no-response", Warning, vec!["etcd1".to_owned()])]);
     assert_eq!(down(2).iter().filter(|found| found.1 == Critical).count(), 2);
     let never = found(|facts, at| {
-        let member = Member {
-            id: 0xabc,
-            ..Default::default()
-        };
+        let member = Member { id: 0xabc, ..Default::default() };
         facts.members[at] = member;
     });
     assert_eq!(never, [("never-started", Warning, vec!["abc".to_owned()])]);
@@ -247,11 +216,7 @@ fn two_leaders_are_reported_in_one_term_or_of_two_clusters() {
             (status.leader, status.term, status.cluster_id) = (2, term, Some(cluster_id));
         })
     };
-    let both = [(
-        "two-leaders",
-        Critical,
-        vec!["etcd1".to_owned(), "etcd2".to_owned()],
-    )];
+    let both = [("two-leaders", Critical, vec!["etcd1".to_owned(), "etcd2".to_owned()])];
     assert_eq!(leads(2, 7), both);
     assert_eq!(leads(3, 8), both);
     assert_eq!(leads(3, 7), []);
@@ -267,9 +232,7 @@ fn member_lists_must_be_equal() {
 fn damaged_store_is_critical() {
     let plant = |facts: &mut Facts, at: usize| {
         let status = facts.members[at].status.as_mut().unwrap();
-        status
-            .errors
-            .push("DAMAGED STORE: this member has found damaged records".into());
+        status.errors.push("DAMAGED STORE: this member has found damaged records".into());
     };
     assert_eq!(found(plant), second("damaged-store", Critical));
 }
@@ -277,28 +240,16 @@ fn damaged_store_is_critical() {
 #[test]
 fn contents_that_differ_are_critical() {
     let notice = "CONTENTS DIFFER: at entry 9, this member had other keys than 1 and 3. Compare the data";
-    let plant = |facts: &mut Facts, at: usize| {
-        facts.members[at]
-            .status
-            .as_mut()
-            .unwrap()
-            .errors
-            .push(notice.into())
-    };
+    let plant =
+        |facts: &mut Facts, at: usize| facts.members[at].status.as_mut().unwrap().errors.push(notice.into());
     assert_eq!(found(plant), second("contents-differ", Critical));
 }
 
 #[test]
 fn two_histories_are_reported_with_both_sides() {
     let notice = "TWO HISTORIES: this member has A; member 1 has B. Choose one history. Stop the others";
-    let plant = |facts: &mut Facts, at: usize| {
-        facts.members[at]
-            .status
-            .as_mut()
-            .unwrap()
-            .errors
-            .push(notice.into())
-    };
+    let plant =
+        |facts: &mut Facts, at: usize| facts.members[at].status.as_mut().unwrap().errors.push(notice.into());
     assert_eq!(found(plant), second("two-histories", Critical));
     let mut facts = healthy();
     plant(&mut facts, 1);
@@ -323,10 +274,7 @@ fn advice_without_a_quorum_needs_none() {
     let waiting = &mut facts.members[1];
     (waiting.status, waiting.failure, waiting.is_silent) = (None, Some("no response".into()), true);
     let findings = examine(&facts);
-    let cures: Vec<_> = findings
-        .iter()
-        .map(|finding| finding.text(Language::English).cure)
-        .collect();
+    let cures: Vec<_> = findings.iter().map(|finding| finding.text(Language::English).cure).collect();
     assert_eq!(cures.len(), 2, "{cures:?}");
     assert!(cures[0].contains("/health"), "{cures:?}");
     for cure in cures {
@@ -340,11 +288,7 @@ fn advice_promotes_no_learner_without_a_quorum() {
     let mut facts = healthy();
     (facts.members[1].status, facts.members[1].failure) = (None, Some("connection refused".into()));
     facts.members[2].is_learner = true;
-    for status in facts
-        .members
-        .iter_mut()
-        .filter_map(|member| member.status.as_mut())
-    {
+    for status in facts.members.iter_mut().filter_map(|member| member.status.as_mut()) {
         status.leader = 0;
     }
     let ids: Vec<_> = examine(&facts).iter().map(|finding| finding.id).collect();
@@ -353,10 +297,7 @@ fn advice_promotes_no_learner_without_a_quorum() {
 
 #[test]
 fn member_count_must_be_odd_without_learners() {
-    assert_eq!(
-        found(|facts, _| drop(facts.members.pop())),
-        cluster("even-members", Warning)
-    );
+    assert_eq!(found(|facts, _| drop(facts.members.pop())), cluster("even-members", Warning));
     let learner = |lag: u64| {
         found(move |facts, at| {
             let mut learner = facts.members[at].clone();
@@ -396,14 +337,8 @@ fn quota_and_alarms_are_reported() {
     assert_eq!(full(0.81), second("quota-nearly-full", Warning));
     assert_eq!(full(0.96), second("quota-nearly-full", Critical));
     let alarm = |alarm: Alarm| found(move |facts, _| facts.alarms.push(alarm));
-    assert_eq!(
-        alarm(Alarm::NoSpace { member: 2 }),
-        second("alarm-nospace", Critical)
-    );
-    assert_eq!(
-        alarm(Alarm::Corrupt { member: 2 }),
-        second("alarm-corrupt", Critical)
-    );
+    assert_eq!(alarm(Alarm::NoSpace { member: 2 }), second("alarm-nospace", Critical));
+    assert_eq!(alarm(Alarm::Corrupt { member: 2 }), second("alarm-corrupt", Critical));
 }
 
 #[test]
@@ -417,10 +352,7 @@ fn compaction_is_missed_only_when_the_history_is_long() {
         })
     };
     assert_eq!(with(-1, 0, 60), cluster("no-compaction", Warning));
-    assert_eq!(
-        with(900_000, 2 * DAY_SECS, 9 * DAY_SECS),
-        cluster("no-compaction", Warning)
-    );
+    assert_eq!(with(900_000, 2 * DAY_SECS, 9 * DAY_SECS), cluster("no-compaction", Warning));
     // The process has restarted a minute ago.
     assert_eq!(with(900_000, 0, 60), []);
     assert_eq!(with(995_000, 2 * DAY_SECS, 9 * DAY_SECS), []);
@@ -429,12 +361,8 @@ fn compaction_is_missed_only_when_the_history_is_long() {
 #[test]
 fn addresses_of_other_machines_must_not_be_local() {
     let peer = |url: &'static str| found(move |facts, at| facts.members[at].peer_urls = vec![url.into()]);
-    for url in [
-        "http://localhost:2380",
-        "http://127.0.0.1:2380",
-        "https://[::1]:2380",
-        "http://0.0.0.0:2380",
-    ] {
+    for url in ["http://localhost:2380", "http://127.0.0.1:2380", "https://[::1]:2380", "http://0.0.0.0:2380"]
+    {
         assert_eq!(peer(url), second("local-address", Critical), "{url}");
     }
     assert_eq!(peer("https://[fd00::2]:2380"), []);
@@ -470,10 +398,9 @@ fn unreachable_peer_port_is_a_problem_only_on_a_members_machine() {
 #[test]
 fn doctor_notes_data_that_was_set_aside() {
     let findings = found(|facts, at| {
-        facts.members[at].set_aside.push(SetAside {
-            path: "/data/member/kv.set-aside.20260131T235959Z".into(),
-            bytes: 1 << 20,
-        });
+        facts.members[at]
+            .set_aside
+            .push(SetAside { path: "/data/member/kv.set-aside.20260131T235959Z".into(), bytes: 1 << 20 });
     });
     assert_eq!(findings, second("data-set-aside", Note));
 }
@@ -503,20 +430,14 @@ fn from_outside(is_name_unknown: bool, connected: Option<&[u64]>) -> Vec<(&'stat
             member.is_name_unknown = is_name_unknown;
         }
     });
-    findings
-        .into_iter()
-        .map(|(id, gravity, _)| (id, gravity))
-        .collect()
+    findings.into_iter().map(|(id, gravity, _)| (id, gravity)).collect()
 }
 
 #[test]
 fn member_out_of_reach_is_judged_by_the_connections_of_the_others() {
     assert_eq!(from_outside(true, Some(&[2, 3])), [("out-of-reach", Note); 2]);
     assert_eq!(from_outside(false, Some(&[2, 3])), [("out-of-reach", Warning); 2]);
-    assert_eq!(
-        from_outside(true, Some(&[2])),
-        [("no-response", Warning), ("out-of-reach", Note)]
-    );
+    assert_eq!(from_outside(true, Some(&[2])), [("no-response", Warning), ("out-of-reach", Note)]);
     assert_eq!(from_outside(true, Some(&[])), [("no-response", Critical); 2]);
     assert_eq!(from_outside(true, None), [("out-of-reach", Warning); 2]);
     assert_eq!(from_outside(false, None), [("no-response", Critical); 2]);

@@ -109,18 +109,9 @@ pub fn texts(problem: &Problem, members: &[String]) -> Text {
             "它的磁碟遺失，或啟動時 --data-dir 有誤、未掛載磁碟區。預設情況下，一小時內遺失資料的另一個成員會等待管理員處理。",
             "若非預期，請在重新啟動任何成員之前檢查 --data-dir 與掛載。它原本的資料目錄無法再使用。",
         ),
-        Problem::NoResponse {
-            why,
-            is_silent,
-            has_quorum,
-            left,
-            voters,
-        } => Text::new(
+        Problem::NoResponse { why, is_silent, has_quorum, left, voters } => Text::new(
             format!("{member} 沒有回應"),
-            format!(
-                "原因：{why}。{voters} 個投票成員中有 {left} 個回應，至少需要 {} 個。",
-                voters / 2 + 1
-            ),
+            format!("原因：{why}。{voters} 個投票成員中有 {left} 個回應，至少需要 {} 個。", voters / 2 + 1),
             match (is_silent, has_quorum) {
                 (true, true) => MAY_BE_WAITING.to_owned(),
                 (true, false) => format!("{MAY_BE_WAITING}{WITHOUT_QUORUM}"),
@@ -153,11 +144,7 @@ pub fn texts(problem: &Problem, members: &[String]) -> Text {
             "在那之前它收不到任何事件。還原時未使用 --bump-revision，用戶端就會如此。",
             "重新啟動該用戶端。成員的日誌記有它的位址。",
         ),
-        Problem::NeverStarted {
-            id,
-            is_learner,
-            has_quorum,
-        } => Text::new(
+        Problem::NeverStarted { id, is_learner, has_quorum } => Text::new(
             format!("成員 {id:x} 已加入，但從未啟動"),
             match is_learner {
                 true => "它是學習者，不投票，但無法再加入其他學習者。",
@@ -185,35 +172,16 @@ pub fn texts(problem: &Problem, members: &[String]) -> Text {
             "磁碟遺失或改變了資料，或某個成員使用了別人的資料目錄。",
             "以 etcdctl endpoint hashkv --cluster 找出錯誤的成員並替換，然後執行：etcdctl alarm disarm",
         ),
-        Problem::CertificateEnds {
-            port,
-            subject,
-            left_secs,
-        } => Text::new(
+        Problem::CertificateEnds { port, subject, left_secs } => Text::new(
             match left_secs {
                 ..=0 => format!("{member} 的{}憑證已過期", port_name(*port)),
-                left => format!(
-                    "{member} 的{}憑證將在 {}後過期",
-                    port_name(*port),
-                    span(*left, UNITS)
-                ),
+                left => format!("{member} 的{}憑證將在 {}後過期", port_name(*port), span(*left, UNITS)),
             },
             format!("{subject} 尚未更新。過期後連線會失敗。"),
-            format!(
-                "更換 {} 的檔案。伺服器不需重新啟動就會重新讀取。",
-                certificate_flag(*port)
-            ),
+            format!("更換 {} 的檔案。伺服器不需重新啟動就會重新讀取。", certificate_flag(*port)),
         ),
-        Problem::CertificateNotYetValid {
-            port,
-            subject,
-            in_secs,
-        } => Text::new(
-            format!(
-                "{member} 的{}憑證要在 {}後才生效",
-                port_name(*port),
-                span(*in_secs, UNITS)
-            ),
+        Problem::CertificateNotYetValid { port, subject, in_secs } => Text::new(
+            format!("{member} 的{}憑證要在 {}後才生效", port_name(*port), span(*in_secs, UNITS)),
             format!("簽發 {subject} 的機器時鐘過快，或本機時鐘過慢。"),
             "校正時鐘（NTP），或重新簽發憑證。",
         ),
@@ -226,10 +194,7 @@ pub fn texts(problem: &Problem, members: &[String]) -> Text {
             "在每台機器上執行 NTP 用戶端，例如 chrony。",
         ),
         Problem::SlowDisk { sync_p99_secs } => Text::new(
-            format!(
-                "{member} 的磁碟很慢：百分之一的同步需要 {:.0} 毫秒以上",
-                sync_p99_secs * 1000.0
-            ),
+            format!("{member} 的磁碟很慢：百分之一的同步需要 {:.0} 毫秒以上", sync_p99_secs * 1000.0),
             "每次寫入都要等待同步。超過 10 毫秒寫入會變慢，超過 100 毫秒會更換領導者。",
             "使用沒有其他程式寫入的 SSD；--wal-dir 可讓日誌使用獨立的磁碟。",
         ),
@@ -253,20 +218,13 @@ pub fn texts(problem: &Problem, members: &[String]) -> Text {
         ),
         Problem::EvenMembers { voters } => Text::new(
             format!("叢集有 {voters} 個投票成員，為偶數"),
-            format!(
-                "可容忍 {} 個成員故障，並不比 {} 個成員的叢集多。",
-                (voters - 1) / 2,
-                voters - 1
-            ),
+            format!("可容忍 {} 個成員故障，並不比 {} 個成員的叢集多。", (voters - 1) / 2, voters - 1),
             "加入或移除一個成員。",
         ),
         Problem::QuotaNearlyFull { used, in_use, quota } => Text::new(
             format!("{member} 已使用 {}，配額為 {}", size(*used), size(*quota)),
             if is_fragmented(*used, *in_use) {
-                format!(
-                    "實際使用 {}，其餘是資料庫內的可用空間。達到配額後叢集不再接受寫入。",
-                    size(*in_use)
-                )
+                format!("實際使用 {}，其餘是資料庫內的可用空間。達到配額後叢集不再接受寫入。", size(*in_use))
             } else {
                 "達到配額後叢集不再接受寫入。".to_owned()
             },
@@ -308,16 +266,8 @@ pub fn texts(problem: &Problem, members: &[String]) -> Text {
                 }
             },
         ),
-        Problem::UnreachableAddress {
-            url,
-            port,
-            why,
-            observer,
-        } => Text::new(
-            format!(
-                "從 {} 無法連線到 {member} 公布的 {url}",
-                observer.as_deref().unwrap_or("本機")
-            ),
+        Problem::UnreachableAddress { url, port, why, observer } => Text::new(
+            format!("從 {} 無法連線到 {member} 公布的 {url}", observer.as_deref().unwrap_or("本機")),
             format!("原因：{why}。"),
             format!("在防火牆開放它的連接埠，或更正 {}。", url_flag(*port)),
         ),

@@ -25,9 +25,7 @@ pub fn texts(problem: &Problem, members: &[String]) -> Text {
             "Only the members at the given endpoints were examined",
             format!(
                 "The list of members needs a login, and a login needs a leader.{}",
-                sentences(silent, |endpoint, why| format!(
-                    " {endpoint} does not respond: {why}."
-                ))
+                sentences(silent, |endpoint, why| format!(" {endpoint} does not respond: {why}."))
             ),
             "Name all members in --endpoints.",
         ),
@@ -116,22 +114,13 @@ pub fn texts(problem: &Problem, members: &[String]) -> Text {
             "etcdctl archive status shows the times. A gap ends with the retention.",
         ),
         Problem::Replaced { ago_secs } => Text::new(
-            format!(
-                "{member} had no data, and was replaced {} ago",
-                span(*ago_secs, UNITS)
-            ),
+            format!("{member} had no data, and was replaced {} ago", span(*ago_secs, UNITS)),
             "Its disk was lost, or it was started with a wrong --data-dir or without its volume. By default, another \
              member that loses its data within an hour waits for an operator.",
             "If you did not expect it, check --data-dir and the mounts before you restart any member. Its old data \
              directory can't be used again.",
         ),
-        Problem::NoResponse {
-            why,
-            is_silent,
-            has_quorum,
-            left,
-            voters,
-        } => Text::new(
+        Problem::NoResponse { why, is_silent, has_quorum, left, voters } => Text::new(
             format!("{member} does not respond"),
             format!(
                 "Reason: {why}. {left} of {voters} voting members respond, and {} are needed.",
@@ -171,11 +160,7 @@ pub fn texts(problem: &Problem, members: &[String]) -> Text {
             "It gets no event until then. Clients do this after a restore without --bump-revision.",
             "Restart the client. The member's log has its address.",
         ),
-        Problem::NeverStarted {
-            id,
-            is_learner,
-            has_quorum,
-        } => Text::new(
+        Problem::NeverStarted { id, is_learner, has_quorum } => Text::new(
             format!("Member {id:x} was added, but has never started"),
             match is_learner {
                 true => "It is a learner, so it does not vote, but no other learner may be added.",
@@ -206,16 +191,9 @@ pub fn texts(problem: &Problem, members: &[String]) -> Text {
             "Find the wrong member with etcdctl endpoint hashkv --cluster, replace it, then: \
              etcdctl alarm disarm",
         ),
-        Problem::CertificateEnds {
-            port,
-            subject,
-            left_secs,
-        } => Text::new(
+        Problem::CertificateEnds { port, subject, left_secs } => Text::new(
             match left_secs {
-                ..=0 => format!(
-                    "The certificate of {member} on its {} port has ended",
-                    port_name(*port)
-                ),
+                ..=0 => format!("The certificate of {member} on its {} port has ended", port_name(*port)),
                 left => format!(
                     "The certificate of {member} on its {} port ends in {}",
                     port_name(*port),
@@ -228,11 +206,7 @@ pub fn texts(problem: &Problem, members: &[String]) -> Text {
                 certificate_flag(*port)
             ),
         ),
-        Problem::CertificateNotYetValid {
-            port,
-            subject,
-            in_secs,
-        } => Text::new(
+        Problem::CertificateNotYetValid { port, subject, in_secs } => Text::new(
             format!(
                 "The certificate of {member} on its {} port is valid only in {}",
                 port_name(*port),
@@ -273,11 +247,7 @@ pub fn texts(problem: &Problem, members: &[String]) -> Text {
             "Raise the limit: LimitNOFILE=65536 in the systemd unit, or ulimit -n.",
         ),
         Problem::MemoryNearlyFull { used, limit } => Text::new(
-            format!(
-                "{member} uses {} of its memory limit of {}",
-                size(*used),
-                size(*limit)
-            ),
+            format!("{member} uses {} of its memory limit of {}", size(*used), size(*limit)),
             "All keys and their revisions are indexed in memory. At the limit, the kernel kills the member.",
             "Raise the limit and restart the member, or delete keys and compact.",
         ),
@@ -341,10 +311,7 @@ pub fn texts(problem: &Problem, members: &[String]) -> Text {
         ),
         Problem::LocalAddress { url, port } => Text::new(
             format!("{member} announces {url}, which other machines can't reach"),
-            format!(
-                "{} has an address that is valid on its own machine only.",
-                url_flag(*port)
-            ),
+            format!("{} has an address that is valid on its own machine only.", url_flag(*port)),
             match port {
                 Port::Client => format!("Set {} to an address that clients can reach.", url_flag(*port)),
                 Port::Peer => "Set the member's real address: etcdctl member update ID \
@@ -352,12 +319,7 @@ pub fn texts(problem: &Problem, members: &[String]) -> Text {
                     .to_owned(),
             },
         ),
-        Problem::UnreachableAddress {
-            url,
-            port,
-            why,
-            observer,
-        } => Text::new(
+        Problem::UnreachableAddress { url, port, why, observer } => Text::new(
             format!(
                 "{url}, which {member} announces, can't be reached from {}",
                 observer.as_deref().unwrap_or("here")
@@ -368,10 +330,7 @@ pub fn texts(problem: &Problem, members: &[String]) -> Text {
         Problem::UnknownName { url, port } => Text::new(
             format!("The name in {url}, which {member} announces, does not resolve here"),
             "That is usual outside the network of containers.",
-            format!(
-                "If it has to work from here, correct the DNS or {}.",
-                url_flag(*port)
-            ),
+            format!("If it has to work from here, correct the DNS or {}.", url_flag(*port)),
         ),
         Problem::FlagDiffers { flag, values } => Text::new(
             format!("--{flag} differs: {}", pairs(values)),

@@ -76,10 +76,7 @@ impl KeyIndex {
             branch.leaves.push(leaf);
         } else {
             self.top.insert(last, fence);
-            self.branches.push(Branch {
-                leaves: vec![leaf],
-                ..Branch::default()
-            });
+            self.branches.push(Branch { leaves: vec![leaf], ..Branch::default() });
         }
     }
 }

@@ -81,12 +81,7 @@ impl Fences {
         let (left, right) = (self.start(at - 1), self.ends[at - 1]);
         let mut behind = Fences {
             bytes: self.bytes.split_off(right),
-            ends: self
-                .ends
-                .split_off(at)
-                .into_iter()
-                .map(|end| end - right)
-                .collect(),
+            ends: self.ends.split_off(at).into_iter().map(|end| end - right).collect(),
             ..Fences::default()
         };
         self.bytes.truncate(left);
@@ -165,10 +160,7 @@ mod tests {
 
     /// Short keys of few different bytes, including zero, so that padding and prefixes are often ambiguous.
     fn key() -> impl Strategy<Value = Vec<u8>> {
-        proptest::collection::vec(
-            prop_oneof![3 => Just(b'a'), 1 => Just(0u8), 1 => any::<u8>()],
-            0..14,
-        )
+        proptest::collection::vec(prop_oneof![3 => Just(b'a'), 1 => Just(0u8), 1 => any::<u8>()], 0..14)
     }
 
     proptest! {

@@ -180,10 +180,7 @@ impl Leaf {
     fn replace_slot(&mut self, at: usize, slot: Slot) {
         let row = self.prefix_len + usize::from(self.starts[at]);
         let (form, bytes) = slot.pack();
-        let (before, len) = (
-            Slot::packed_len(self.bytes[row] >> FORM_SHIFT),
-            Slot::packed_len(form),
-        );
+        let (before, len) = (Slot::packed_len(self.bytes[row] >> FORM_SHIFT), Slot::packed_len(form));
         let tail = row + 1 + before;
         if len > before {
             let end = self.bytes.len();
@@ -272,11 +269,7 @@ impl Leaf {
 
     /// Where a row starts; for `len`, the end of the last row.
     fn start(&self, at: usize) -> usize {
-        if at < self.len {
-            usize::from(self.starts[at])
-        } else {
-            self.bytes.len() - self.prefix_len
-        }
+        if at < self.len { usize::from(self.starts[at]) } else { self.bytes.len() - self.prefix_len }
     }
 
     #[inline]
@@ -297,10 +290,7 @@ impl Leaf {
         assert_eq!(usize::from(self.aged), count(Slot::is_aged));
         let tails = (0..self.len).map(|at| split(self.row(at)).3.len());
         assert_eq!(usize::from(self.tails), tails.sum::<usize>());
-        assert!(
-            self.slots(0..self.len)
-                .all(|slot| slot.newest.main <= self.newest)
-        );
+        assert!(self.slots(0..self.len).all(|slot| slot.newest.main <= self.newest));
     }
 }
 
@@ -366,9 +356,7 @@ impl Unpacked {
         let reach = self.len() / 8;
         let places = near.saturating_sub(reach).max(1)..(near + reach + 1).min(self.len());
         let shared = |at: &usize| common(self.key(at - 1), self.key(*at));
-        places
-            .min_by_key(|at| (shared(at), at.abs_diff(near)))
-            .unwrap_or(near)
+        places.min_by_key(|at| (shared(at), at.abs_diff(near))).unwrap_or(near)
     }
 
     /// Packs a range of the keys into a leaf, if they fit.
@@ -382,10 +370,7 @@ impl Unpacked {
         }
         // Keys are sorted, so what the first and the last share, all share.
         let prefix = common(self.key(which.start), self.key(which.end - 1));
-        let tails: usize = which
-            .clone()
-            .map(|at| self.key(at).len().saturating_sub(prefix + HEAD))
-            .sum();
+        let tails: usize = which.clone().map(|at| self.key(at).len().saturating_sub(prefix + HEAD)).sum();
         if tails > TAILS_MAX {
             return None;
         }

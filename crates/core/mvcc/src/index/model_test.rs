@@ -33,9 +33,7 @@ impl KeyIndex {
         }
         assert_eq!(len, self.len);
         let leaves = self.branches.iter().flat_map(|branch| &branch.leaves);
-        let with_older = leaves
-            .flat_map(|leaf| leaf.slots(0..leaf.len()))
-            .filter(Slot::has_older);
+        let with_older = leaves.flat_map(|leaf| leaf.slots(0..leaf.len())).filter(Slot::has_older);
         assert_eq!(with_older.count(), self.older_revisions.len());
     }
 }
@@ -49,29 +47,13 @@ impl Model {
     fn put(&mut self, key: &[u8], rev: Revision) -> Option<KeyMeta> {
         let prev = self.get(key, i64::MAX);
         let (create_rev, version) = prev.map_or((rev.main, 1), |prev| (prev.create_rev, prev.version + 1));
-        self.push(
-            key,
-            Restored {
-                rev,
-                create_rev,
-                version,
-                tombstone: false,
-            },
-        );
+        self.push(key, Restored { rev, create_rev, version, tombstone: false });
         prev
     }
 
     fn tombstone(&mut self, key: &[u8], rev: Revision) -> Option<KeyMeta> {
         let prev = self.get(key, i64::MAX)?;
-        self.push(
-            key,
-            Restored {
-                rev,
-                create_rev: 0,
-                version: 0,
-                tombstone: true,
-            },
-        );
+        self.push(key, Restored { rev, create_rev: 0, version: 0, tombstone: true });
         Some(prev)
     }
 
@@ -81,23 +63,13 @@ impl Model {
 
     fn get(&self, key: &[u8], at: i64) -> Option<KeyMeta> {
         let change = self.keys.get(key)?.iter().rfind(|change| change.rev.main <= at)?;
-        let Restored {
-            rev,
-            create_rev,
-            version,
-            tombstone,
-        } = *change;
-        (!tombstone).then_some(KeyMeta {
-            mod_rev: rev,
-            create_rev,
-            version,
-        })
+        let Restored { rev, create_rev, version, tombstone } = *change;
+        (!tombstone).then_some(KeyMeta { mod_rev: rev, create_rev, version })
     }
 
     fn range(&self, range: &KeyRange, at: i64) -> Vec<(Vec<u8>, KeyMeta)> {
         let keys = self.keys.keys().filter(|key| range.contains(key));
-        keys.filter_map(|key| Some((key.clone(), self.get(key, at)?)))
-            .collect()
+        keys.filter_map(|key| Some((key.clone(), self.get(key, at)?))).collect()
     }
 
     fn retains(&self, key: &[u8], rev: Revision, compacted: i64) -> bool {
@@ -114,9 +86,8 @@ impl Model {
     fn compact(&mut self, compacted: i64) -> BTreeSet<Revision> {
         let mut dropped = BTreeSet::new();
         for key in self.keys.keys().cloned().collect::<Vec<_>>() {
-            let (kept, gone): (Vec<_>, Vec<_>) = self.keys[&key]
-                .iter()
-                .partition(|change| self.retains(&key, change.rev, compacted));
+            let (kept, gone): (Vec<_>, Vec<_>) =
+                self.keys[&key].iter().partition(|change| self.retains(&key, change.rev, compacted));
             dropped.extend(gone.iter().map(|change: &Restored| change.rev));
             self.keys.insert(key, kept);
         }
@@ -126,10 +97,7 @@ impl Model {
 
     /// All changes with their keys, in revision order.
     fn history(&self) -> Vec<(Vec<u8>, Restored)> {
-        let changes = self
-            .keys
-            .iter()
-            .flat_map(|(key, changes)| changes.iter().map(|c| (key.clone(), *c)));
+        let changes = self.keys.iter().flat_map(|(key, changes)| changes.iter().map(|c| (key.clone(), *c)));
         let mut history: Vec<_> = changes.collect();
         history.sort_by_key(|(_, change)| change.rev);
         history
@@ -149,13 +117,7 @@ struct Pair {
 impl Default for Pair {
     fn default() -> Self {
         let (index, model) = Default::default();
-        Pair {
-            index,
-            model,
-            current: 1,
-            compacted: -1,
-            keys: BTreeSet::new(),
-        }
+        Pair { index, model, current: 1, compacted: -1, keys: BTreeSet::new() }
     }
 }
 
@@ -194,10 +156,7 @@ impl Pair {
             self.index.check();
         }
         assert_eq!(passed, keys);
-        assert_eq!(
-            dropped.iter().copied().collect::<BTreeSet<_>>(),
-            self.model.compact(rev)
-        );
+        assert_eq!(dropped.iter().copied().collect::<BTreeSet<_>>(), self.model.compact(rev));
     }
 
     /// Rebuilds the index from the records of all changes. Some obsolete ones are missing: any put, but a
@@ -304,14 +263,8 @@ impl Pair {
 /// names with long tails, and very long ones that fill a leaf.
 fn key_of(n: u32) -> Vec<u8> {
     match n % 16 {
-        0 => (0..n / 16 % 7)
-            .map(|bit| [0, 0, b'/', 255][(n >> (5 + bit)) as usize % 4])
-            .collect(),
-        1 => [
-            format!("/registry/{}/", n % 900).as_bytes(),
-            &vec![b'x'; n as usize % 200],
-        ]
-        .concat(),
+        0 => (0..n / 16 % 7).map(|bit| [0, 0, b'/', 255][(n >> (5 + bit)) as usize % 4]).collect(),
+        1 => [format!("/registry/{}/", n % 900).as_bytes(), &vec![b'x'; n as usize % 200]].concat(),
         2 if n.is_multiple_of(11) => {
             [b"/registry/pods/".as_slice(), &vec![b'g'; n as usize % 20_000]].concat()
         }
@@ -383,9 +336,8 @@ proptest! {
 #[test]
 fn index_is_empty_after_deleting_and_compacting_all_keys() {
     let mut pair = Pair::default();
-    let keys: Vec<_> = (0..40_000u32)
-        .map(|n| format!("key-{:08}", n.wrapping_mul(2_654_435_761)).into())
-        .collect();
+    let keys: Vec<_> =
+        (0..40_000u32).map(|n| format!("key-{:08}", n.wrapping_mul(2_654_435_761)).into()).collect();
     pair.write(keys.clone(), false);
     assert!(pair.index.branches.len() > 1, "enough keys for several branches");
     pair.write(keys[..30_000].to_vec(), true);
@@ -394,10 +346,7 @@ fn index_is_empty_after_deleting_and_compacting_all_keys() {
     pair.index.check();
     assert_eq!(pair.index.len(), 10_001);
     let leaves: usize = pair.index.branches.iter().map(|branch| branch.leaves.len()).sum();
-    assert!(
-        leaves < 10_001 / 20,
-        "{leaves} leaves: thinned out ones were not joined"
-    );
+    assert!(leaves < 10_001 / 20, "{leaves} leaves: thinned out ones were not joined");
     pair.write(keys[30_000..].to_vec(), true);
     pair.write(vec![b"last".to_vec()], true);
     pair.write(vec![b"other".to_vec()], false);
@@ -410,10 +359,7 @@ fn index_is_empty_after_deleting_and_compacting_all_keys() {
     pair.write(vec![b"y".to_vec()], false);
     pair.compact(0, 5000);
     assert_eq!(pair.index.len(), 1);
-    assert_eq!(
-        (pair.index.branches.len(), pair.index.older_revisions.len()),
-        (1, 0)
-    );
+    assert_eq!((pair.index.branches.len(), pair.index.older_revisions.len()), (1, 0));
     pair.check();
 }
 
@@ -431,11 +377,7 @@ fn index_stores_numbers_beyond_32_bits_exactly() {
     index.restore(b"old", restored(far, 7, 3), far, &mut dropped);
     index.restore(b"busy", restored(far, far - 5, 1 << 33), far, &mut dropped);
     index.restore(b"odd", restored(far, far + 9, -4), far, &mut dropped);
-    let meta = |main, create_rev, version| KeyMeta {
-        mod_rev: Revision::new(main, 0),
-        create_rev,
-        version,
-    };
+    let meta = |main, create_rev, version| KeyMeta { mod_rev: Revision::new(main, 0), create_rev, version };
     for step in 0..3 {
         let at = far + step;
         assert_eq!(index.get(b"old", at), Some(meta(at, 7, 3 + step)));
@@ -449,16 +391,9 @@ fn index_stores_numbers_beyond_32_bits_exactly() {
         index.compact(compacted, &mut Cursor::default(), usize::MAX, &mut dropped);
         index.check();
         assert_eq!(index.get(b"old", far + 3), Some(meta(far + 3, 7, 6)));
-        assert_eq!(
-            index.get(b"busy", far + 3),
-            Some(meta(far + 3, far - 5, (1 << 33) + 3))
-        );
+        assert_eq!(index.get(b"busy", far + 3), Some(meta(far + 3, far - 5, (1 << 33) + 3)));
     }
-    assert_eq!(
-        index.get(b"odd", far),
-        Some(meta(far, far + 9, 1)),
-        "a senseless version counts as one"
-    );
+    assert_eq!(index.get(b"odd", far), Some(meta(far, far + 9, 1)), "a senseless version counts as one");
     index.tombstone(b"old", Revision::new(far + 4, 0));
     index.put(b"old", Revision::new(far + 5, 0));
     assert_eq!(index.get(b"old", far + 5), Some(meta(far + 5, far + 5, 1)));
@@ -471,28 +406,18 @@ fn index_memory_per_key_and_revision_is_bounded() {
     let keys = 50_000u32;
     // 25 bytes without common prefixes, in no order.
     let key = |n: u32| {
-        format!(
-            "{:025x}",
-            u128::from(n).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835) >> 28
-        )
+        format!("{:025x}", u128::from(n).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835) >> 28)
     };
     for n in 0..keys {
         index.put(key(n).as_bytes(), Revision::new(2 + i64::from(n), 0));
     }
     let bytes = index.allocated_bytes();
-    assert!(
-        bytes / keys as usize <= 42,
-        "{} bytes per key",
-        bytes / keys as usize
-    );
+    assert!(bytes / keys as usize <= 42, "{} bytes per key", bytes / keys as usize);
     for n in 0..100_000 {
         index.put(b"hot", Revision::new(100_000 + n, 0));
     }
     assert!(index.allocated_bytes() - bytes <= 32 * 100_000 + 100_000);
     index.compact(200_000, &mut Cursor::default(), usize::MAX, &mut vec![]);
-    assert!(
-        index.allocated_bytes() <= bytes + 1000,
-        "what a compaction drops is given back"
-    );
+    assert!(index.allocated_bytes() <= bytes + 1000, "what a compaction drops is given back");
     index.check();
 }

@@ -148,26 +148,15 @@ impl Slot {
             }
         }
         let [sub, version, age, older] = values;
-        Slot {
-            newest: Entry { main, sub, version },
-            age,
-            older: OlderRevisionsId(older),
-        }
+        Slot { newest: Entry { main, sub, version }, age, older: OlderRevisionsId(older) }
     }
 
     /// The first known change of a key. For a tombstone everything but the revision is zero.
     pub fn first(rev: Revision, create_rev: i64, version: i64, pool: &mut OlderRevisionsPool) -> Self {
-        let mut slot = Slot {
-            newest: entry(rev, version),
-            age: age(rev, create_rev),
-            older: OlderRevisionsId::NONE,
-        };
+        let mut slot =
+            Slot { newest: entry(rev, version), age: age(rev, create_rev), older: OlderRevisionsId::NONE };
         if slot.is_saturated() {
-            slot.older = pool.add(OlderRevisions {
-                create_rev,
-                version,
-                entries: vec![],
-            });
+            slot.older = pool.add(OlderRevisions { create_rev, version, entries: vec![] });
         }
         slot
     }
@@ -201,9 +190,7 @@ impl Slot {
             return None;
         }
         if self.is_saturated() {
-            return pool
-                .get(self.older)
-                .meta(self, pool.get(self.older).entries.len());
+            return pool.get(self.older).meta(self, pool.get(self.older).entries.len());
         }
         Some(KeyMeta {
             mod_rev: self.newest.rev(),
@@ -215,11 +202,7 @@ impl Slot {
     /// The key's state at main revision `at`.
     #[inline(always)]
     pub fn live_at(&self, at: i64, pool: &OlderRevisionsPool) -> Option<KeyMeta> {
-        if self.newest.main <= at {
-            self.live(pool)
-        } else {
-            self.older_at(at, pool)
-        }
+        if self.newest.main <= at { self.live(pool) } else { self.older_at(at, pool) }
     }
 
     /// The key's state at a main revision before its newest change.
@@ -333,9 +316,8 @@ impl Slot {
         let slot = *self;
         let older = pool.get_mut(self.older);
         if first > 0 {
-            let (create_rev, version) = older
-                .meta(&slot, first)
-                .map_or((0, 0), |m| (m.create_rev, m.version));
+            let (create_rev, version) =
+                older.meta(&slot, first).map_or((0, 0), |m| (m.create_rev, m.version));
             (older.create_rev, older.version) = (create_rev, version);
             older.entries.drain(..first);
             older.entries.shrink_to(2 * older.entries.len());
@@ -347,14 +329,9 @@ impl Slot {
 
     fn push(&mut self, next: Entry, pool: &mut OlderRevisionsPool) {
         if self.older == OlderRevisionsId::NONE {
-            let (create_rev, version) = self
-                .live(pool)
-                .map_or((0, 0), |live| (live.create_rev, live.version));
-            self.older = pool.add(OlderRevisions {
-                create_rev,
-                version,
-                entries: vec![self.newest],
-            });
+            let (create_rev, version) =
+                self.live(pool).map_or((0, 0), |live| (live.create_rev, live.version));
+            self.older = pool.add(OlderRevisions { create_rev, version, entries: vec![self.newest] });
         } else {
             pool.get_mut(self.older).entries.push(self.newest);
         }
@@ -391,20 +368,12 @@ impl OlderRevisions {
         } else {
             (timeline(at + 1 - version).main, version as i64)
         };
-        Some(KeyMeta {
-            mod_rev: entry.rev(),
-            create_rev,
-            version,
-        })
+        Some(KeyMeta { mod_rev: entry.rev(), create_rev, version })
     }
 }
 
 fn entry(rev: Revision, version: i64) -> Entry {
-    Entry {
-        main: rev.main,
-        sub: rev.sub,
-        version: u32::try_from(version).unwrap_or(SATURATED),
-    }
+    Entry { main: rev.main, sub: rev.sub, version: u32::try_from(version).unwrap_or(SATURATED) }
 }
 
 fn age(rev: Revision, create_rev: i64) -> u32 {

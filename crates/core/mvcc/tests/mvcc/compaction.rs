@@ -9,10 +9,7 @@ use crate::hooked::Hooked;
 use crate::store::{Store, text};
 
 fn at(revision: i64) -> RangeOptions {
-    RangeOptions {
-        revision,
-        ..RangeOptions::new(KeyRange::All)
-    }
+    RangeOptions { revision, ..RangeOptions::new(KeyRange::All) }
 }
 
 #[test]
@@ -23,21 +20,14 @@ fn compaction_keeps_later_revisions_readable() {
     }
     store.delete("c");
     store.put("a", "3");
-    let before: Vec<_> = (4..8)
-        .map(|rev| store.mvcc.range(&at(rev), Wait::No).unwrap())
-        .collect();
+    let before: Vec<_> = (4..8).map(|rev| store.mvcc.range(&at(rev), Wait::No).unwrap()).collect();
     store.compact(4);
-    let after: Vec<_> = (4..8)
-        .map(|rev| store.mvcc.range(&at(rev), Wait::No).unwrap())
-        .collect();
+    let after: Vec<_> = (4..8).map(|rev| store.mvcc.range(&at(rev), Wait::No).unwrap()).collect();
     assert_eq!(before, after);
     assert_eq!(store.mvcc.range(&at(3), Wait::No), Err(RangeError::Compacted));
     assert_eq!(store.mvcc.view_at(3).err(), Some(ErrorKind::Compacted));
     assert_eq!(store.mvcc.view_at(8).err(), Some(ErrorKind::FutureRev));
-    assert_eq!(
-        store.mvcc.view_at(4).unwrap().count(&KeyRange::All, Wait::Yes),
-        Ok(2)
-    );
+    assert_eq!(store.mvcc.view_at(4).unwrap().count(&KeyRange::All, Wait::Yes), Ok(2));
 }
 
 /// A store in which the first read of a value replaces the newest revision and compacts everything before it.
@@ -60,10 +50,7 @@ fn overtaken() -> Store {
 #[test]
 fn view_passed_by_a_compaction_returns_an_error() {
     let store = overtaken();
-    assert_eq!(
-        store.mvcc.view().range(&at(0), Wait::Yes),
-        Err(RangeError::Compacted)
-    );
+    assert_eq!(store.mvcc.view().range(&at(0), Wait::Yes), Err(RangeError::Compacted));
     let store = overtaken();
     assert_eq!(store.mvcc.range(&at(2), Wait::Yes), Err(RangeError::Compacted));
     let store = overtaken();
@@ -74,10 +61,7 @@ fn view_passed_by_a_compaction_returns_an_error() {
 fn range_at_current_revision_retries_after_a_compaction() {
     let store = overtaken();
     let answer = store.mvcc.range(&at(0), Wait::Yes).unwrap();
-    assert_eq!(
-        (text(&answer.kvs), answer.revision),
-        (vec![("a".into(), "new".into())], 3)
-    );
+    assert_eq!((text(&answer.kvs), answer.revision), (vec![("a".into(), "new".into())], 3));
 }
 
 #[test]
@@ -92,52 +76,20 @@ fn missing_value_is_not_reported_as_compacted() {
 
 #[test]
 fn non_blocking_read_fails_and_can_be_repeated() {
-    let hooked = Arc::new(Hooked {
-        on_disk: true,
-        ..Hooked::default()
-    });
+    let hooked = Arc::new(Hooked { on_disk: true, ..Hooked::default() });
     let mut store = Store::over(hooked.values.clone(), hooked);
     store.put("a", "1");
     store.put("b", "1");
     let view = store.mvcc.view();
     let would_block = || RangeError::Read(ReadError::WouldBlock);
     assert_eq!(view.range(&at(0), Wait::No), Err(would_block()));
-    assert_eq!(
-        view.range(
-            &RangeOptions {
-                count_only: true,
-                ..at(0)
-            },
-            Wait::No
-        )
-        .unwrap()
-        .count,
-        2
-    );
-    assert_eq!(
-        view.range(
-            &RangeOptions {
-                keys_only: true,
-                ..at(0)
-            },
-            Wait::No
-        )
-        .unwrap()
-        .kvs
-        .len(),
-        2
-    );
+    assert_eq!(view.range(&RangeOptions { count_only: true, ..at(0) }, Wait::No).unwrap().count, 2);
+    assert_eq!(view.range(&RangeOptions { keys_only: true, ..at(0) }, Wait::No).unwrap().kvs.len(), 2);
     let mut cursor = Cursor::default();
     let mut keys = vec![];
     while !cursor.is_done() {
-        assert_eq!(
-            view.chunk(&KeyRange::All, false, &mut cursor, 1, Wait::No)
-                .unwrap_or_default(),
-            [""; 0]
-        );
-        let chunk = view
-            .chunk(&KeyRange::All, false, &mut cursor, 1, Wait::Yes)
-            .unwrap();
+        assert_eq!(view.chunk(&KeyRange::All, false, &mut cursor, 1, Wait::No).unwrap_or_default(), [""; 0]);
+        let chunk = view.chunk(&KeyRange::All, false, &mut cursor, 1, Wait::Yes).unwrap();
         keys.extend(text(&chunk).into_iter().map(|(key, _)| key));
     }
     assert_eq!(keys, ["a", "b"]);
@@ -146,10 +98,7 @@ fn non_blocking_read_fails_and_can_be_repeated() {
 /// Revision, key and kind of each change.
 fn seen(changes: &[Change]) -> Vec<(i64, String, bool)> {
     let key = |change: &Change| text(std::slice::from_ref(&change.kv)).remove(0).0;
-    changes
-        .iter()
-        .map(|change| (change.rev.main, key(change), change.tombstone))
-        .collect()
+    changes.iter().map(|change| (change.rev.main, key(change), change.tombstone)).collect()
 }
 
 #[test]
@@ -186,21 +135,14 @@ fn history_starts_at_the_compact_revision() {
             store.values.remove(&step.dropped);
         }
         assert_eq!(history(&store, 3).err(), Some(RangeError::Compacted));
-        assert_eq!(
-            seen(&history(&store, 4).unwrap().changes),
-            all[2..],
-            "a tombstone at 4 is still seen"
-        );
+        assert_eq!(seen(&history(&store, 4).unwrap().changes), all[2..], "a tombstone at 4 is still seen");
         store.head.compact(5).unwrap();
         store.publish();
         assert_eq!(seen(&history(&store, 5).unwrap().changes), all[4..]);
         store.head.compact(6).unwrap();
         store.publish();
         store.put("c", "1");
-        assert_eq!(
-            seen(&history(&store, 6).unwrap().changes),
-            [all[5].clone(), (7, "c".into(), false)]
-        );
+        assert_eq!(seen(&history(&store, 6).unwrap().changes), [all[5].clone(), (7, "c".into(), false)]);
     }
 }
 

@@ -54,11 +54,7 @@ fn range() -> impl Strategy<Value = KeyRange> {
 }
 
 fn options() -> impl Strategy<Value = RangeOptions> {
-    let order = prop_oneof![
-        Just(SortOrder::None),
-        Just(SortOrder::Ascend),
-        Just(SortOrder::Descend)
-    ];
+    let order = prop_oneof![Just(SortOrder::None), Just(SortOrder::Ascend), Just(SortOrder::Descend)];
     let target = prop_oneof![
         Just(SortTarget::Key),
         Just(SortTarget::Version),
@@ -68,34 +64,24 @@ fn options() -> impl Strategy<Value = RangeOptions> {
     ];
     let bound = || prop_oneof![4 => Just(0i64), 1 => 1..40i64];
     let bounds = (bound(), bound(), bound(), bound());
-    (
-        range(),
-        -1..45i64,
-        -1..12i64,
-        order,
-        target,
-        any::<bool>(),
-        0..5,
-        bounds,
+    (range(), -1..45i64, -1..12i64, order, target, any::<bool>(), 0..5, bounds).prop_map(
+        |(range, revision, limit, order, target, keys_only, count_only, bounds)| {
+            let (min_mod, max_mod, min_create, max_create) = bounds;
+            RangeOptions {
+                revision,
+                limit,
+                order,
+                target,
+                keys_only,
+                count_only: count_only == 0,
+                min_mod,
+                max_mod,
+                min_create,
+                max_create,
+                ..RangeOptions::new(range)
+            }
+        },
     )
-        .prop_map(
-            |(range, revision, limit, order, target, keys_only, count_only, bounds)| {
-                let (min_mod, max_mod, min_create, max_create) = bounds;
-                RangeOptions {
-                    revision,
-                    limit,
-                    order,
-                    target,
-                    keys_only,
-                    count_only: count_only == 0,
-                    min_mod,
-                    max_mod,
-                    min_create,
-                    max_create,
-                    ..RangeOptions::new(range)
-                }
-            },
-        )
 }
 
 /// etcd's algorithm, step by step.
@@ -110,11 +96,7 @@ fn expected(history: &History, o: &RangeOptions, current: i64) -> Result<RangeRe
     };
     let in_range = history.iter().filter(|(key, _)| o.range.contains(key.as_bytes()));
     let mut found: Vec<_> = in_range.filter_map(live).collect();
-    let mut result = RangeResult {
-        count: found.len() as i64,
-        revision: current,
-        ..Default::default()
-    };
+    let mut result = RangeResult { count: found.len() as i64, revision: current, ..Default::default() };
     if o.count_only {
         return Ok(result);
     }
@@ -144,10 +126,7 @@ fn expected(history: &History, o: &RangeOptions, current: i64) -> Result<RangeRe
         found.truncate(o.limit as usize);
         result.more = true;
     }
-    result.kvs = found
-        .into_iter()
-        .map(|(key, version)| kv(&key, version, o))
-        .collect();
+    result.kvs = found.into_iter().map(|(key, version)| kv(&key, version, o)).collect();
     Ok(result)
 }
 
@@ -156,21 +135,9 @@ fn kv(key: &str, mut v: Version, o: &RangeOptions) -> Bytes {
         v.value.clear();
         v.lease *= i64::from(o.target == SortTarget::Value);
     }
-    let Version {
-        create_rev,
-        mod_rev,
-        version,
-        ref value,
-        lease,
-    } = v;
-    let fields = KvFields {
-        key: key.as_bytes(),
-        create_rev,
-        mod_rev,
-        version,
-        value: value.as_bytes(),
-        lease,
-    };
+    let Version { create_rev, mod_rev, version, ref value, lease } = v;
+    let fields =
+        KvFields { key: key.as_bytes(), create_rev, mod_rev, version, value: value.as_bytes(), lease };
     let mut out = BytesMut::new();
     fields.encode(&mut out);
     out.freeze()
@@ -205,18 +172,12 @@ fn apply(write: &Write, txn: &mut mvcc::WriteTxn<'_>, history: &mut History) {
             states.push((main, Some(version.clone())));
             let put = txn.put(key.as_bytes(), value.as_bytes(), LeaseId(lease));
             assert_eq!(put.prev.map(|meta| meta.version), prev.map(|prev| prev.version));
-            assert_eq!(
-                (put.new.create_rev, put.new.version),
-                (version.create_rev, version.version)
-            );
+            assert_eq!((put.new.create_rev, put.new.version), (version.create_rev, version.version));
         }
         Write::Delete(from, to) => {
             let range = KeyRange::Span(name(from).into(), name(to).into());
             let mut gone = vec![];
-            for (key, states) in history
-                .iter_mut()
-                .filter(|(key, _)| range.contains(key.as_bytes()))
-            {
+            for (key, states) in history.iter_mut().filter(|(key, _)| range.contains(key.as_bytes())) {
                 if matches!(states.last(), Some((_, Some(_)))) {
                     states.push((main, None));
                     gone.push(Bytes::from(key.clone()));
@@ -336,20 +297,13 @@ fn chunk_limit_keeps_large_values_within_the_size() {
     let view = store.mvcc.view();
     let (mut cursor, mut lengths) = (Cursor::default(), Vec::new());
     while !cursor.is_done() {
-        let limit = view
-            .chunk_limit(&KeyRange::All, false, &cursor, 100, 250_000)
-            .unwrap();
-        let chunk = view
-            .chunk(&KeyRange::All, false, &mut cursor, limit, Wait::Yes)
-            .unwrap();
+        let limit = view.chunk_limit(&KeyRange::All, false, &cursor, 100, 250_000).unwrap();
+        let chunk = view.chunk(&KeyRange::All, false, &mut cursor, limit, Wait::Yes).unwrap();
         assert!(chunk.concat().len() <= 250_000);
         lengths.push(chunk.len());
     }
     assert_eq!((lengths[0], lengths.iter().sum::<usize>()), (10, 20));
-    assert_eq!(
-        view.chunk_limit(&KeyRange::All, false, &Cursor::default(), 100, 0),
-        Ok(1)
-    );
+    assert_eq!(view.chunk_limit(&KeyRange::All, false, &Cursor::default(), 100, 0), Ok(1));
 }
 
 #[test]
@@ -362,10 +316,7 @@ fn range_over_many_slices_is_complete() {
     txn.finish();
     store.publish();
     let answer = |limit| {
-        let options = RangeOptions {
-            limit,
-            ..RangeOptions::new(KeyRange::All)
-        };
+        let options = RangeOptions { limit, ..RangeOptions::new(KeyRange::All) };
         store.mvcc.range(&options, Wait::Yes).unwrap()
     };
     assert_eq!(answer(0).kvs.len(), 5000);
@@ -373,10 +324,7 @@ fn range_over_many_slices_is_complete() {
         let answer = answer(limit);
         assert_eq!((answer.kvs.len() as i64, answer.count), (limit.min(5000), 5000));
         assert_eq!(answer.more, limit < 5000);
-        assert_eq!(
-            text(&answer.kvs).last().unwrap().0,
-            format!("{:05}", limit.min(5000) - 1)
-        );
+        assert_eq!(text(&answer.kvs).last().unwrap().0, format!("{:05}", limit.min(5000) - 1));
     }
 }
 
@@ -390,19 +338,9 @@ fn range_cost_is_known_before_values_are_read() {
     }
     txn.finish();
     store.publish();
-    let range = |limit, max_bytes| RangeOptions {
-        limit,
-        max_bytes,
-        ..RangeOptions::new(KeyRange::All)
-    };
+    let range = |limit, max_bytes| RangeOptions { limit, max_bytes, ..RangeOptions::new(KeyRange::All) };
     let exact = |options: &RangeOptions| {
-        let refused = store.mvcc.range(
-            &RangeOptions {
-                max_bytes: 1,
-                ..options.clone()
-            },
-            Wait::Yes,
-        );
+        let refused = store.mvcc.range(&RangeOptions { max_bytes: 1, ..options.clone() }, Wait::Yes);
         let Err(RangeError::TooLarge(bytes)) = refused else {
             panic!("{refused:?}");
         };
@@ -475,10 +413,7 @@ fn blocking_range_reads_scattered_values_in_revision_order() {
     for (key, value) in (0..KEYS).map(|n| pair(n * 77 % KEYS)) {
         store.put(&key, &value);
     }
-    let options = RangeOptions {
-        max_bytes: 1 << 20,
-        ..RangeOptions::new(KeyRange::All)
-    };
+    let options = RangeOptions { max_bytes: 1 << 20, ..RangeOptions::new(KeyRange::All) };
     let found = store.mvcc.range(&options, Wait::Yes).unwrap();
     assert!(text(&found.kvs) == (0..KEYS).map(pair).collect::<Vec<_>>());
     let order = hooked.read_order.lock().unwrap();

@@ -20,11 +20,7 @@ impl Store {
     /// A store whose readers use `readers`, which may behave differently from `values`.
     pub fn over(values: Arc<MemoryValues>, readers: Arc<dyn Values>) -> Self {
         let mvcc = Mvcc::new(KeyIndex::new(), readers, Revision::FIRST, -1);
-        Store {
-            values,
-            head: Head::new(mvcc.clone()),
-            mvcc,
-        }
+        Store { values, head: Head::new(mvcc.clone()), mvcc }
     }
 
     pub fn put(&mut self, key: &str, value: &str) -> i64 {
@@ -39,17 +35,14 @@ impl Store {
     }
 
     pub fn delete(&mut self, key: &str) -> i64 {
-        self.head
-            .begin()
-            .delete_range(&KeyRange::One(key.to_owned().into()));
+        self.head.begin().delete_range(&KeyRange::One(key.to_owned().into()));
         self.publish()
     }
 
     pub fn publish(&mut self) -> i64 {
         let batch = self.head.seal(1, 1, None);
         self.values.append(&batch);
-        self.mvcc
-            .publish(batch.commit.revision, batch.commit.compact_revision);
+        self.mvcc.publish(batch.commit.revision, batch.commit.compact_revision);
         batch.commit.revision
     }
 
@@ -59,8 +52,7 @@ impl Store {
         self.publish();
         let mut cursor = Cursor::default();
         while !cursor.is_done() {
-            self.values
-                .remove(&self.mvcc.compact_step(&mut cursor, 7).dropped);
+            self.values.remove(&self.mvcc.compact_step(&mut cursor, 7).dropped);
         }
     }
 }

@@ -9,11 +9,7 @@ use crate::store::{Store, text};
 const NO_LEASE: LeaseId = LeaseId(0);
 
 fn meta(main: i64, sub: u32, create_rev: i64, version: i64) -> KeyMeta {
-    KeyMeta {
-        mod_rev: Revision::new(main, sub),
-        create_rev,
-        version,
-    }
+    KeyMeta { mod_rev: Revision::new(main, sub), create_rev, version }
 }
 
 #[test]
@@ -26,11 +22,7 @@ fn transaction_has_one_main_revision_and_numbered_changes() {
     assert_eq!(txn.put(b"b", b"1", NO_LEASE).new, meta(2, 1, 2, 1));
     assert_eq!(txn.delete_range(&KeyRange::All).len(), 2);
     let again = txn.put(b"a", b"2", NO_LEASE);
-    assert_eq!(
-        (again.new, again.prev),
-        (meta(2, 4, 2, 1), None),
-        "a deleted key begins anew"
-    );
+    assert_eq!((again.new, again.prev), (meta(2, 4, 2, 1), None), "a deleted key begins anew");
     assert_eq!(txn.finish(), 2);
     assert_eq!(store.publish(), 2);
     assert_eq!(store.mvcc.view().get(b"a"), Ok(Some(meta(2, 4, 2, 1))));
@@ -57,22 +49,12 @@ fn unpublished_revision_is_invisible_to_readers() {
     store.head.begin().delete_range(&KeyRange::All);
     let all = RangeOptions::new(KeyRange::All);
     let seen = store.mvcc.range(&all, mvcc::Wait::No).unwrap();
-    assert_eq!(
-        (text(&seen.kvs), seen.revision),
-        (vec![("a".into(), "1".into())], 2)
-    );
+    assert_eq!((text(&seen.kvs), seen.revision), (vec![("a".into(), "1".into())], 2));
     store.publish();
     assert_eq!(store.mvcc.range(&all, mvcc::Wait::No).unwrap().count, 0);
-    assert_eq!(
-        before.range(&all, mvcc::Wait::No).unwrap(),
-        seen,
-        "a view stays where it was"
-    );
+    assert_eq!(before.range(&all, mvcc::Wait::No).unwrap(), seen, "a view stays where it was");
     let old = RangeOptions { revision: 3, ..all };
-    assert_eq!(
-        text(&store.mvcc.range(&old, mvcc::Wait::No).unwrap().kvs)[0].1,
-        "2"
-    );
+    assert_eq!(text(&store.mvcc.range(&old, mvcc::Wait::No).unwrap().kvs)[0].1, "2");
 }
 
 #[test]
@@ -88,19 +70,10 @@ fn transaction_reads_values_from_batch_and_store() {
         assert_eq!(value(&txn.value(meta.mod_rev).unwrap()), expected.as_bytes());
     }
     let all = txn.range(&RangeOptions::new(KeyRange::All)).unwrap();
-    assert_eq!(
-        all.kvs.iter().map(value).collect::<Vec<_>>(),
-        [&b"stored"[..], b"pending", b"own"]
-    );
-    let old = RangeOptions {
-        revision: 2,
-        ..RangeOptions::new(KeyRange::All)
-    };
+    assert_eq!(all.kvs.iter().map(value).collect::<Vec<_>>(), [&b"stored"[..], b"pending", b"own"]);
+    let old = RangeOptions { revision: 2, ..RangeOptions::new(KeyRange::All) };
     assert_eq!(txn.range(&old).unwrap().count, 1);
-    assert_eq!(
-        txn.range(&RangeOptions { revision: 5, ..old }),
-        Err(RangeError::FutureRev)
-    );
+    assert_eq!(txn.range(&RangeOptions { revision: 5, ..old }), Err(RangeError::FutureRev));
 }
 
 #[test]
@@ -120,10 +93,7 @@ fn delete_range_of_many_keys_uses_one_main_revision() {
     assert_eq!(deleted[0], ("1000".into(), meta(2, 1999, 2, 1)));
     let batch = store.head.seal(1, 1, None);
     let revs: Vec<_> = batch.changes.iter().map(|change| change.rev).collect();
-    assert_eq!(
-        revs,
-        (0..2000).map(|sub| Revision::new(3, sub)).collect::<Vec<_>>()
-    );
+    assert_eq!(revs, (0..2000).map(|sub| Revision::new(3, sub)).collect::<Vec<_>>());
     assert!(batch.changes.iter().all(|change| change.tombstone));
 }
 
@@ -141,20 +111,10 @@ fn sealed_batch_has_all_records_and_the_commit() {
     let (first, _) = Content::read(&batch.bytes, 0).unwrap();
     assert_eq!(first, Content::Change(batch.changes[0].clone()));
     let fields = KvFields::parse(&batch.changes[0].kv).unwrap();
-    let expected = KvFields {
-        key: b"a",
-        create_rev: 2,
-        mod_rev: 2,
-        version: 1,
-        value: b"1",
-        lease: -7,
-    };
+    let expected = KvFields { key: b"a", create_rev: 2, mod_rev: 2, version: 1, value: b"1", lease: -7 };
     assert_eq!(fields, expected);
     assert_eq!(batch.tables.len(), 2);
-    assert!(
-        store.head.seal(18, 3, None).changes.is_empty(),
-        "what is sealed is out"
-    );
+    assert!(store.head.seal(18, 3, None).changes.is_empty(), "what is sealed is out");
 }
 
 #[test]
@@ -167,25 +127,12 @@ fn compaction_rejects_older_and_future_revisions() {
     assert_eq!(store.head.compact(4), Err(ErrorKind::FutureRev));
     assert_eq!(store.head.compact(3), Ok(()));
     assert_eq!(store.head.compact(2), Err(ErrorKind::Compacted));
-    let old = RangeOptions {
-        revision: 2,
-        ..RangeOptions::new(KeyRange::All)
-    };
-    assert_eq!(
-        store.head.begin().range(&old),
-        Err(RangeError::Compacted),
-        "though readers do not know yet"
-    );
+    let old = RangeOptions { revision: 2, ..RangeOptions::new(KeyRange::All) };
+    assert_eq!(store.head.begin().range(&old), Err(RangeError::Compacted), "though readers do not know yet");
     assert_eq!(store.mvcc.range(&old, mvcc::Wait::No).unwrap().count, 1);
     let batch = store.head.seal(1, 1, None);
     assert_eq!(batch.commit.compact_revision, 3);
     let record = batch.tables.last().unwrap();
-    assert_eq!(
-        (record.table, &record.key[..]),
-        (Table::Meta, Head::SCHEDULED_COMPACT)
-    );
-    assert_eq!(
-        record.value.as_deref(),
-        Some(&Revision::new(3, 0).to_bolt_key()[..])
-    );
+    assert_eq!((record.table, &record.key[..]), (Table::Meta, Head::SCHEDULED_COMPACT));
+    assert_eq!(record.value.as_deref(), Some(&Revision::new(3, 0).to_bolt_key()[..]));
 }

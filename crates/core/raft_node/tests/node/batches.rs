@@ -59,24 +59,14 @@ fn gathering_delays_proposals_but_no_commits_or_reads() {
     cluster.propose(follower, 3);
     let read = cluster.read(follower);
     cluster.settle();
-    assert_eq!(
-        [1, 2, 3].map(|number| cluster.times_applied(follower, number)),
-        [1, 0, 0]
-    );
+    assert_eq!([1, 2, 3].map(|number| cluster.times_applied(follower, number)), [1, 0, 0]);
     assert!(matches!(cluster.outcome(follower, read), Some(Ok(_))));
 
     cluster.count_sent(MessageType::MsgApp);
     cluster.step(leader, Input::Gather(false));
     cluster.settle();
-    assert_eq!(
-        [2, 3].map(|number| cluster.times_applied(follower, number)),
-        [1, 1]
-    );
-    assert_eq!(
-        cluster.count_sent(MessageType::MsgApp),
-        4,
-        "one append and its commit, to two followers"
-    );
+    assert_eq!([2, 3].map(|number| cluster.times_applied(follower, number)), [1, 1]);
+    assert_eq!(cluster.count_sent(MessageType::MsgApp), 4, "one append and its commit, to two followers");
 }
 
 #[test]
@@ -107,8 +97,5 @@ fn gathered_proposals_survive_a_leadership_transfer() {
     cluster.step(leader, Input::Gather(false));
     cluster.settle();
     assert_eq!(cluster.leader(), Some(follower));
-    assert_eq!(
-        [1, 2].map(|number| cluster.times_applied(follower, number)),
-        [1, 1]
-    );
+    assert_eq!([1, 2].map(|number| cluster.times_applied(follower, number)), [1, 1]);
 }

@@ -50,11 +50,7 @@ pub struct Cluster {
 }
 
 pub fn conf_change(kind: ConfChangeType, node_id: u64) -> ConfChange {
-    ConfChange::V1(raftpb::ConfChange {
-        r#type: kind as i32,
-        node_id,
-        ..Default::default()
-    })
+    ConfChange::V1(raftpb::ConfChange { r#type: kind as i32, node_id, ..Default::default() })
 }
 
 impl Cluster {
@@ -62,26 +58,14 @@ impl Cluster {
     pub fn new(voters: u64, more: u64) -> Self {
         let entries: Vec<_> = (1..=voters)
             .map(|id| {
-                let first = raftpb::ConfChange {
-                    node_id: id,
-                    ..Default::default()
-                };
-                Entry {
-                    term: 1,
-                    index: id,
-                    r#type: 1,
-                    data: Some(first.encode_to_vec().into()),
-                }
+                let first = raftpb::ConfChange { node_id: id, ..Default::default() };
+                Entry { term: 1, index: id, r#type: 1, data: Some(first.encode_to_vec().into()) }
             })
             .collect();
         let host = |id: u64| {
             let restored = if id <= voters {
                 Restored {
-                    hard_state: HardState {
-                        term: 1,
-                        vote: 0,
-                        commit: voters,
-                    },
+                    hard_state: HardState { term: 1, vote: 0, commit: voters },
                     entries: entries.clone(),
                     ..Restored::default()
                 }
@@ -135,11 +119,7 @@ impl Cluster {
     }
 
     pub fn leader(&self) -> Option<u64> {
-        let mut leaders = self
-            .hosts
-            .values()
-            .map(|host| host.node.status())
-            .collect::<Vec<_>>();
+        let mut leaders = self.hosts.values().map(|host| host.node.status()).collect::<Vec<_>>();
         leaders.sort_by_key(|status| status.term);
         leaders.last().and_then(|status| status.leader).map(|id| id.0)
     }
@@ -192,12 +172,7 @@ impl Cluster {
     }
 
     pub fn outcome(&mut self, id: u64, read: ReadId) -> Option<Result<Index, ErrorKind>> {
-        let mut outcomes = self
-            .at(id)
-            .reads
-            .iter()
-            .filter(|(of, _)| *of == read)
-            .map(|(_, it)| *it);
+        let mut outcomes = self.at(id).reads.iter().filter(|(of, _)| *of == read).map(|(_, it)| *it);
         let outcome = outcomes.next();
         assert!(outcomes.next().is_none(), "a read has one outcome");
         outcome
@@ -234,13 +209,7 @@ impl Cluster {
             let metadata = snapshot.metadata.expect("a snapshot has metadata");
             host.conf = metadata.conf_state.expect("and a configuration");
             host.applied.clear();
-            self.step(
-                id,
-                Input::Installed {
-                    index: metadata.index,
-                    removed: Vec::new(),
-                },
-            );
+            self.step(id, Input::Installed { index: metadata.index, removed: Vec::new() });
         }
         let host = self.at(id);
         host.work.extend(effects.committed);
@@ -265,10 +234,7 @@ impl Cluster {
         if !host.machine_stopped && !host.work.is_empty() {
             let work = std::mem::take(&mut host.work);
             let mut conf_changes = Vec::new();
-            for change in work
-                .iter()
-                .filter_map(|entry| Some((entry.index, change_of(entry)?.ok()?)))
-            {
+            for change in work.iter().filter_map(|entry| Some((entry.index, change_of(entry)?.ok()?))) {
                 host.conf = apply_conf_change(&host.conf, &change.1).expect("valid changes are proposed");
                 conf_changes.push(change);
             }
@@ -319,11 +285,7 @@ impl Cluster {
 
     /// The number of messages of a type that were sent since the last call.
     pub fn count_sent(&mut self, kind: MessageType) -> usize {
-        let count = self
-            .sent
-            .iter()
-            .filter(|message| message.r#type() == kind)
-            .count();
+        let count = self.sent.iter().filter(|message| message.r#type() == kind).count();
         self.sent.clear();
         count
     }
@@ -331,20 +293,12 @@ impl Cluster {
     pub fn snapshot_of(&self, id: u64) -> SnapshotMetadata {
         let host = &self.hosts[&id];
         let last = host.applied.last().expect("something is applied");
-        SnapshotMetadata {
-            index: last.index,
-            term: last.term,
-            conf_state: Some(host.conf.clone()),
-        }
+        SnapshotMetadata { index: last.index, term: last.term, conf_state: Some(host.conf.clone()) }
     }
 
     /// How many times a member has applied a request.
     pub fn times_applied(&self, id: u64, number: u64) -> usize {
         let data = Bytes::from(format!("request {number}"));
-        self.hosts[&id]
-            .applied
-            .iter()
-            .filter(|entry| entry.data.as_ref() == Some(&data))
-            .count()
+        self.hosts[&id].applied.iter().filter(|entry| entry.data.as_ref() == Some(&data)).count()
     }
 }

@@ -66,9 +66,6 @@ fn lost_proposals_are_not_reported_while_the_leader_stays() {
     }
     cluster.cut.clear();
     cluster.ticks(3);
-    assert_eq!(
-        cluster.at(follower).node.status().leader.map(|id| id.0),
-        Some(leader)
-    );
+    assert_eq!(cluster.at(follower).node.status().leader.map(|id| id.0), Some(leader));
     assert_eq!(lost(&mut cluster, follower), []);
 }

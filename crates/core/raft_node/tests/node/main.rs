@@ -31,19 +31,11 @@ mod lone_voter {
         cluster.take(1);
         for entry in std::mem::take(&mut cluster.at(1).work) {
             let change = consensus::change_of(&entry).unwrap().unwrap();
-            let applied = Input::Applied {
-                index: entry.index,
-                conf_changes: vec![(entry.index, change)],
-            };
+            let applied = Input::Applied { index: entry.index, conf_changes: vec![(entry.index, change)] };
             cluster.step(1, applied);
             cluster.take(1);
             let status = cluster.at(1).node.status();
-            assert_eq!(
-                (status.role, status.term),
-                (Role::Follower, 1),
-                "at {}",
-                entry.index
-            );
+            assert_eq!((status.role, status.term), (Role::Follower, 1), "at {}", entry.index);
         }
         assert_eq!(cluster.at(1).node.conf_state().voters, [1, 2, 3]);
     }
@@ -112,10 +104,7 @@ mod lone_voter {
     fn lone_leader_status_begins_when_the_other_voter_is_removed() {
         let (mut cluster, leader) = Cluster::with_leader(2, 0);
         cluster.at(leader).machine_stopped = true;
-        cluster.change(
-            leader,
-            conf_change(ConfChangeType::ConfChangeRemoveNode, leader % 2 + 1),
-        );
+        cluster.change(leader, conf_change(ConfChangeType::ConfChangeRemoveNode, leader % 2 + 1));
         cluster.settle();
         assert!(!cluster.at(leader).last_status.lone_leader);
         cluster.at(leader).machine_stopped = false;
@@ -168,9 +157,7 @@ mod reads {
         let read = cluster.read(follower);
         cluster.take(follower);
         let before = cluster.network.len();
-        cluster
-            .network
-            .retain(|message| message.r#type() != MessageType::MsgReadIndex);
+        cluster.network.retain(|message| message.r#type() != MessageType::MsgReadIndex);
         assert_eq!(cluster.network.len(), before - 1);
         cluster.settle();
         assert!(cluster.outcome(follower, read).is_some_and(|it| it.is_ok()));
@@ -214,11 +201,7 @@ mod reads {
         cluster.tick();
         assert!(cluster.outcome(follower, read).is_some_and(|it| it.is_ok()));
         let is_read_request = |message: &&Message| message.r#type() == MessageType::MsgReadIndex;
-        let again = cluster
-            .sent
-            .iter()
-            .find(is_read_request)
-            .expect("a second request");
+        let again = cluster.sent.iter().find(is_read_request).expect("a second request");
         assert_ne!(again.entries[0].data, lost.entries[0].data);
     }
 
@@ -250,20 +233,13 @@ mod reads {
         assert_eq!(cluster.outcome(leader, first), None);
         let refused = cluster.read(leader);
         cluster.settle();
-        assert_eq!(
-            cluster.outcome(leader, refused),
-            Some(Err(ErrorKind::TooManyRequests))
-        );
+        assert_eq!(cluster.outcome(leader, refused), Some(Err(ErrorKind::TooManyRequests)));
         cluster.ticks(70);
         assert_eq!(cluster.outcome(leader, first), Some(Err(ErrorKind::Timeout)));
         let admitted = cluster.read(leader);
         cluster.at(leader).machine_stopped = false;
         cluster.settle();
-        assert!(
-            cluster
-                .outcome(leader, admitted)
-                .is_some_and(|outcome| outcome.is_ok())
-        );
+        assert!(cluster.outcome(leader, admitted).is_some_and(|outcome| outcome.is_ok()));
     }
 
     #[test]
@@ -276,10 +252,7 @@ mod reads {
         }
         cluster.ticks(2);
         for (id, read) in reads {
-            assert!(
-                cluster.outcome(id, read).is_some_and(|it| it.is_ok()),
-                "member {id}"
-            );
+            assert!(cluster.outcome(id, read).is_some_and(|it| it.is_ok()), "member {id}");
         }
     }
 
@@ -295,10 +268,7 @@ mod reads {
             cluster.tick();
         }
         cluster.ticks(3);
-        assert_eq!(
-            cluster.outcome(follower, asked),
-            Some(Err(ErrorKind::LeaderChanged))
-        );
+        assert_eq!(cluster.outcome(follower, asked), Some(Err(ErrorKind::LeaderChanged)));
         assert!(cluster.outcome(follower, later).is_some_and(|it| it.is_ok()));
     }
 
@@ -311,13 +281,7 @@ mod reads {
         let asked = cluster.read(old);
         cluster.take(old);
         let other = old % 3 + 1;
-        while cluster
-            .at(other)
-            .node
-            .status()
-            .leader
-            .is_none_or(|id| id.0 == old)
-        {
+        while cluster.at(other).node.status().leader.is_none_or(|id| id.0 == old) {
             cluster.tick();
         }
         let leader = cluster.at(other).node.status().leader.expect("there is one").0;
@@ -368,10 +332,7 @@ mod proposals {
     fn proposals_for_one_term_are_refused_by_any_other_leader() {
         let (mut cluster, leader) = Cluster::with_leader(3, 0);
         let term = cluster.at(leader).node.status().term;
-        let revoke = |id| Proposal {
-            only_in: Some(term),
-            ..request(id, 1, true)
-        };
+        let revoke = |id| Proposal { only_in: Some(term), ..request(id, 1, true) };
         let follower = (1..=3).find(|id| *id != leader).expect("there are three");
         cluster.step(leader, Input::Propose(vec![revoke(1)]));
         cluster.step(follower, Input::Propose(vec![revoke(2)]));
@@ -460,9 +421,7 @@ mod proposals {
             while cluster.at(follower).node.status().leader.is_some() {
                 cluster.tick();
             }
-            let large = (0..40)
-                .map(|id| request(round * 100 + id, 1 << 20, false))
-                .collect();
+            let large = (0..40).map(|id| request(round * 100 + id, 1 << 20, false)).collect();
             cluster.step(follower, Input::Propose(large));
             cluster.cut.clear();
             cluster.ticks(30);
@@ -479,9 +438,7 @@ mod proposals {
         cluster.propose(leader, 2);
         cluster.settle();
         cluster.work(leader);
-        let types = cluster.at(leader).applied[before..]
-            .iter()
-            .map(|entry| entry.r#type);
+        let types = cluster.at(leader).applied[before..].iter().map(|entry| entry.r#type);
         assert_eq!(types.collect::<Vec<_>>(), [0, 1, 0]);
     }
 
@@ -517,19 +474,12 @@ mod proposals {
         cluster.settle();
         cluster.step(leader, Input::Propose(vec![request(40_000, 1, true)]));
         cluster.settle();
-        assert_eq!(
-            cluster.at(leader).refused[1..],
-            [(40_000, ErrorKind::TooManyRequests)]
-        );
+        assert_eq!(cluster.at(leader).refused[1..], [(40_000, ErrorKind::TooManyRequests)]);
         cluster.at(leader).machine_stopped = false;
         cluster.work(leader);
         cluster.step(leader, Input::Propose(batch(50_000, 1)));
         cluster.settle();
-        assert_eq!(
-            cluster.at(leader).refused.len(),
-            2,
-            "proposals are accepted again"
-        );
+        assert_eq!(cluster.at(leader).refused.len(), 2, "proposals are accepted again");
     }
 
     #[test]
@@ -540,16 +490,10 @@ mod proposals {
             ..Status::default()
         };
         let timeout = |status: Status, started, connected| status.timeout(started, 1000, connected);
-        assert_eq!(
-            timeout(status(1, 10_000), 9_000, true),
-            ErrorKind::TimeoutDueToLeaderFail
-        );
+        assert_eq!(timeout(status(1, 10_000), 9_000, true), ErrorKind::TimeoutDueToLeaderFail);
         assert_eq!(timeout(status(1, 10_000), 8_000, true), ErrorKind::Timeout);
         assert_eq!(timeout(status(1, 10_000), 10_000, true), ErrorKind::Timeout);
-        assert_eq!(
-            timeout(status(1, 10_000), 11_000, false),
-            ErrorKind::TimeoutDueToConnectionLost
-        );
+        assert_eq!(timeout(status(1, 10_000), 11_000, false), ErrorKind::TimeoutDueToConnectionLost);
         assert_eq!(timeout(Status::default(), 11_000, false), ErrorKind::Timeout);
     }
 }
@@ -567,11 +511,7 @@ mod leadership {
         cluster.ticks(3);
         assert_eq!(cluster.leader(), Some(successor));
         assert_eq!(cluster.at(old).lessor, [Lessor::Promote, Lessor::Demote]);
-        assert_eq!(
-            cluster.at(successor).lessor,
-            [],
-            "it has not applied what was committed before it"
-        );
+        assert_eq!(cluster.at(successor).lessor, [], "it has not applied what was committed before it");
         cluster.at(successor).machine_stopped = false;
         cluster.work(successor);
         cluster.settle();
@@ -579,10 +519,7 @@ mod leadership {
         cluster.transfer(successor, old);
         cluster.ticks(3);
         assert_eq!(cluster.at(successor).lessor, [Lessor::Promote, Lessor::Demote]);
-        assert_eq!(
-            cluster.at(old).lessor,
-            [Lessor::Promote, Lessor::Demote, Lessor::Promote]
-        );
+        assert_eq!(cluster.at(old).lessor, [Lessor::Promote, Lessor::Demote, Lessor::Promote]);
     }
 
     #[test]
@@ -597,28 +534,16 @@ mod leadership {
             let outcome = cluster.at(at).transfers.iter().find(|(of, _)| *of == transfer);
             outcome.map(|(_, outcome)| *outcome)
         };
-        assert_eq!(
-            outcome(&mut cluster, follower, leader),
-            Some(Err(ErrorKind::NotLeader))
-        );
-        assert_eq!(
-            outcome(&mut cluster, leader, 9),
-            Some(Err(ErrorKind::BadLeaderTransferee))
-        );
-        assert_eq!(
-            outcome(&mut cluster, leader, 4),
-            Some(Err(ErrorKind::BadLeaderTransferee))
-        );
+        assert_eq!(outcome(&mut cluster, follower, leader), Some(Err(ErrorKind::NotLeader)));
+        assert_eq!(outcome(&mut cluster, leader, 9), Some(Err(ErrorKind::BadLeaderTransferee)));
+        assert_eq!(outcome(&mut cluster, leader, 4), Some(Err(ErrorKind::BadLeaderTransferee)));
         assert_eq!(outcome(&mut cluster, leader, leader), Some(Ok(())));
         cluster.cut.insert(follower);
         assert_eq!(outcome(&mut cluster, leader, follower), None);
         cluster.ticks(69);
         assert_eq!(cluster.at(leader).transfers.len(), 3);
         cluster.ticks(1);
-        assert_eq!(
-            cluster.at(leader).transfers[3].1,
-            Err(ErrorKind::LeaderTransferTimeout)
-        );
+        assert_eq!(cluster.at(leader).transfers[3].1, Err(ErrorKind::LeaderTransferTimeout));
         cluster.propose(leader, 1);
         cluster.settle();
         assert_eq!(cluster.times_applied(leader, 1), 1, "it goes on leading");
@@ -627,26 +552,13 @@ mod leadership {
     #[test]
     fn leader_since_ms_is_when_the_leader_became_known() {
         let (mut cluster, leader) = Cluster::with_leader(3, 0);
-        let since = cluster
-            .at(leader)
-            .node
-            .status()
-            .leader_since_ms
-            .expect("a leader");
+        let since = cluster.at(leader).node.status().leader_since_ms.expect("a leader");
         cluster.ticks(50);
         assert_eq!(cluster.at(leader).node.status().leader_since_ms, Some(since));
         let successor = leader % 3 + 1;
         cluster.transfer(leader, successor);
         cluster.ticks(2);
-        assert!(
-            cluster
-                .at(leader)
-                .node
-                .status()
-                .leader_since_ms
-                .expect("a leader")
-                > since
-        );
+        assert!(cluster.at(leader).node.status().leader_since_ms.expect("a leader") > since);
     }
 }
 
@@ -669,10 +581,7 @@ mod membership {
         let campaigns =
             |message: &Message| message.r#type() == MessageType::MsgPreVote && message.from == gone;
         assert!(cluster.sent.iter().any(campaigns));
-        assert!(
-            cluster.sent.iter().all(|message| message.to != gone),
-            "no member responds"
-        );
+        assert!(cluster.sent.iter().all(|message| message.to != gone), "no member responds");
     }
 
     #[test]
@@ -680,13 +589,7 @@ mod membership {
         let (mut cluster, leader) = Cluster::with_leader(3, 0);
         let follower = leader % 3 + 1;
         let other = follower % 3 + 1;
-        cluster.step(
-            follower,
-            Input::Installed {
-                index: 0,
-                removed: vec![MemberId(other)],
-            },
-        );
+        cluster.step(follower, Input::Installed { index: 0, removed: vec![MemberId(other)] });
         let term = cluster.at(follower).node.status().term;
         for kind in [MessageType::MsgPreVote, MessageType::MsgVote] {
             let vote = Message {
@@ -701,10 +604,7 @@ mod membership {
             };
             cluster.step(follower, Input::Message(vote));
             cluster.take(follower);
-            assert!(
-                cluster.network.is_empty(),
-                "no response, neither at once nor after the disk write"
-            );
+            assert!(cluster.network.is_empty(), "no response, neither at once nor after the disk write");
         }
     }
 
@@ -728,12 +628,7 @@ mod membership {
         cluster.ticks(30);
         let applied = cluster.at(leader).node.status().applied;
         assert_eq!(cluster.at(away).node.status().applied, applied);
-        assert!(
-            cluster
-                .sent
-                .iter()
-                .any(|message| message.r#type() == MessageType::MsgSnap)
-        );
+        assert!(cluster.sent.iter().any(|message| message.r#type() == MessageType::MsgSnap));
     }
 
     #[test]
@@ -770,22 +665,14 @@ fn stop_fails_pending_and_later_requests() {
     cluster.take(1);
     assert_eq!(cluster.outcome(1, before), Some(Err(ErrorKind::Stopped)));
     assert_eq!(cluster.outcome(1, after), Some(Err(ErrorKind::Stopped)));
-    assert_eq!(
-        cluster.at(1).refused,
-        [(1, ErrorKind::Stopped), (2, ErrorKind::Stopped)]
-    );
+    assert_eq!(cluster.at(1).refused, [(1, ErrorKind::Stopped), (2, ErrorKind::Stopped)]);
     assert_eq!(cluster.at(1).transfers, [(transfer, Err(ErrorKind::Stopped))]);
 }
 
 #[test]
 fn invalid_messages_are_reported_and_ignored() {
     let (mut cluster, leader) = Cluster::with_leader(3, 0);
-    let strange = Message {
-        r#type: 99,
-        to: leader,
-        from: 2,
-        ..Message::default()
-    };
+    let strange = Message { r#type: 99, to: leader, from: 2, ..Message::default() };
     cluster.step(leader, Input::Message(strange));
     let effects = cluster.at(leader).node.take_effects();
     assert_eq!(effects.ignored.len(), 1);
@@ -876,16 +763,9 @@ fn stall_is_reported_while_the_own_disk_hangs() {
     assert_eq!(cluster.at(leader).last_status.stall, None, "nothing is written");
     cluster.propose(leader, 1);
     cluster.ticks(60);
-    assert_eq!(
-        cluster.at(leader).last_status.stall,
-        None,
-        "no write has timed out"
-    );
+    assert_eq!(cluster.at(leader).last_status.stall, None, "no write has timed out");
     cluster.ticks(15);
-    assert_eq!(
-        cluster.at(leader).last_status.stall,
-        Some(raft_node::Stall::OwnLog)
-    );
+    assert_eq!(cluster.at(leader).last_status.stall, Some(raft_node::Stall::OwnLog));
     cluster.at(leader).disk_stopped = false;
     cluster.ticks(2);
     assert_eq!(cluster.at(leader).last_status.stall, None);
@@ -900,18 +780,11 @@ fn stall_is_reported_by_a_leader_while_the_disks_of_a_majority_hang() {
         cluster.propose(leader, number);
         cluster.tick();
     }
-    assert_eq!(
-        cluster.at(leader).last_status.stall,
-        None,
-        "a quorum still writes"
-    );
+    assert_eq!(cluster.at(leader).last_status.stall, None, "a quorum still writes");
     cluster.at(followers[1]).disk_stopped = true;
     cluster.propose(leader, 100);
     cluster.ticks(75);
-    assert_eq!(
-        cluster.at(leader).last_status.stall,
-        Some(raft_node::Stall::Quorum)
-    );
+    assert_eq!(cluster.at(leader).last_status.stall, Some(raft_node::Stall::Quorum));
     cluster.at(followers[1]).disk_stopped = false;
     cluster.ticks(2);
     assert_eq!(cluster.at(leader).last_status.stall, None);

@@ -16,41 +16,22 @@ use types::{ErrorKind, LeaseId};
 use crate::common::*;
 
 fn alarm(action: AlarmAction, member_id: u64, alarm: AlarmType) -> InternalRaftRequest {
-    let alarm = Some(AlarmRequest {
-        action: action as i32,
-        member_id,
-        alarm: alarm as i32,
-    });
-    InternalRaftRequest {
-        alarm,
-        ..Default::default()
-    }
+    let alarm = Some(AlarmRequest { action: action as i32, member_id, alarm: alarm as i32 });
+    InternalRaftRequest { alarm, ..Default::default() }
 }
 
 fn row(member_id: u64, alarm: AlarmType) -> AlarmMember {
-    AlarmMember {
-        member_id,
-        alarm: alarm as i32,
-    }
+    AlarmMember { member_id, alarm: alarm as i32 }
 }
 
 fn cluster_version(ver: &str) -> InternalRaftRequest {
     let cluster_version_set = Some(ClusterVersionSetRequest { ver: ver.into() });
-    InternalRaftRequest {
-        cluster_version_set,
-        ..Default::default()
-    }
+    InternalRaftRequest { cluster_version_set, ..Default::default() }
 }
 
 fn downgrade(enabled: bool, ver: &str) -> InternalRaftRequest {
-    let downgrade_info_set = Some(DowngradeInfoSetRequest {
-        enabled,
-        ver: ver.into(),
-    });
-    InternalRaftRequest {
-        downgrade_info_set,
-        ..Default::default()
-    }
+    let downgrade_info_set = Some(DowngradeInfoSetRequest { enabled, ver: ver.into() });
+    InternalRaftRequest { downgrade_info_set, ..Default::default() }
 }
 
 #[test]
@@ -58,15 +39,7 @@ fn lease_grant_stores_a_row_under_the_lease_id() {
     let mut replica = Replica::new();
     assert_eq!(replica.grant(-1, 60), Ok(60));
     assert_eq!(replica.grant(1, 1), Ok(2), "raised to the minimum");
-    let row = |id, ttl| {
-        leasepb::Lease {
-            id,
-            ttl,
-            remaining_ttl: 0,
-        }
-        .encode_to_vec()
-        .into()
-    };
+    let row = |id, ttl| leasepb::Lease { id, ttl, remaining_ttl: 0 }.encode_to_vec().into();
     let rows = [
         (Bytes::from_static(&[0, 0, 0, 0, 0, 0, 0, 1]), row(1, 2)),
         (Bytes::from_static(&[0xff; 8]), row(-1, 60)),
@@ -89,15 +62,10 @@ fn lease_revoke_deletes_keys_in_order_and_in_one_revision() {
     let keys = ["a", "b", "c"].map(|key| key.as_bytes().into());
     assert_eq!(replica.revoke(7), Ok(Outcome::LeaseRevoke(keys.into())));
     let deleted = replica.history().into_iter().filter(|change| change.tombstone);
-    let deleted: Vec<_> = deleted
-        .map(|change| (change.rev.main, change.rev.sub, change.kv))
-        .collect();
+    let deleted: Vec<_> = deleted.map(|change| (change.rev.main, change.rev.sub, change.kv)).collect();
     let tombstone = |sub, key| (6, sub, Bytes::from(format!("\n\u{1}{key}")));
     assert_eq!(deleted, [tombstone(0, "a"), tombstone(1, "b"), tombstone(2, "c")]);
-    assert_eq!(
-        (replica.dump().as_str(), replica.table(Table::Lease)),
-        ("d=", vec![])
-    );
+    assert_eq!((replica.dump().as_str(), replica.table(Table::Lease)), ("d=", vec![]));
     assert_eq!(replica.revoke(7), Err(ErrorKind::LeaseNotFound));
 }
 
@@ -116,12 +84,7 @@ fn lease_checkpoint_is_stored_if_the_lease_exists() {
     let checkpoint = |id, remaining_ttl| LeaseCheckpoint { id, remaining_ttl };
     let checkpoints = vec![checkpoint(8, 100), checkpoint(7, 200)];
     let lease_checkpoint = Some(LeaseCheckpointRequest { checkpoints });
-    replica
-        .request(InternalRaftRequest {
-            lease_checkpoint,
-            ..Default::default()
-        })
-        .unwrap();
+    replica.request(InternalRaftRequest { lease_checkpoint, ..Default::default() }).unwrap();
     let (_, lessor) = replica.restored();
     assert_eq!(lessor.get(LeaseId(7)).unwrap().remaining_secs, 200);
     assert_eq!(lessor.len(), 1);
@@ -137,10 +100,7 @@ fn lease_grant_time_changes_only_deadlines() {
         replica.put(put_with_lease("a", 7)).unwrap();
     }
     assert_eq!(early.tables, late.tables);
-    assert_eq!(
-        Replica::lease_facts(&early.lessor),
-        Replica::lease_facts(&late.lessor)
-    );
+    assert_eq!(Replica::lease_facts(&early.lessor), Replica::lease_facts(&late.lessor));
     assert_eq!(late.lessor.next_due_ms(), Some(1_060_000));
 }
 
@@ -152,37 +112,20 @@ fn alarms_are_pairs_of_member_and_type() {
     let answer = |rows: &[AlarmMember]| Ok(Outcome::Alarm(rows.to_vec()));
 
     let set = send(AlarmAction::Activate, 5, Nospace);
-    assert_eq!(
-        (set.outcome, set.effect),
-        (answer(&[row(5, Nospace)]), Effect::Alarms)
-    );
+    assert_eq!((set.outcome, set.effect), (answer(&[row(5, Nospace)]), Effect::Alarms));
     let again = send(AlarmAction::Activate, 5, Nospace);
-    assert_eq!(
-        (again.outcome, again.effect),
-        (answer(&[row(5, Nospace)]), Effect::None)
-    );
+    assert_eq!((again.outcome, again.effect), (answer(&[row(5, Nospace)]), Effect::None));
     send(AlarmAction::Activate, 0, Corrupt);
     assert_eq!(send(AlarmAction::Activate, 5, None).outcome, answer(&[]));
 
     let both = [row(5, Nospace), row(0, Corrupt)];
-    assert_eq!(
-        send(AlarmAction::Get, 77, None).outcome,
-        answer(&both),
-        "the member does not matter"
-    );
+    assert_eq!(send(AlarmAction::Get, 77, None).outcome, answer(&both), "the member does not matter");
     assert_eq!(send(AlarmAction::Get, 0, Corrupt).outcome, answer(&both[1..]));
 
-    assert_eq!(
-        send(AlarmAction::Deactivate, 0, Nospace).outcome,
-        answer(&[]),
-        "0 does not mean all"
-    );
+    assert_eq!(send(AlarmAction::Deactivate, 0, Nospace).outcome, answer(&[]), "0 does not mean all");
     assert_eq!(send(AlarmAction::Deactivate, 5, None).outcome, answer(&[]));
     let cleared = send(AlarmAction::Deactivate, 5, Nospace);
-    assert_eq!(
-        (cleared.outcome, cleared.effect),
-        (answer(&both[..1]), Effect::Alarms)
-    );
+    assert_eq!((cleared.outcome, cleared.effect), (answer(&both[..1]), Effect::Alarms));
     let rows = [(Bytes::from_static(&[0x10, 2]), Bytes::new())];
     assert_eq!(replica.table(Table::Alarm), rows);
 }
@@ -190,15 +133,8 @@ fn alarms_are_pairs_of_member_and_type() {
 #[test]
 fn alarm_request_with_an_unknown_action_returns_no_alarms() {
     let mut replica = Replica::new();
-    let request = AlarmRequest {
-        action: 9,
-        member_id: 5,
-        alarm: 1,
-    };
-    let request = InternalRaftRequest {
-        alarm: Some(request),
-        ..Default::default()
-    };
+    let request = AlarmRequest { action: 9, member_id: 5, alarm: 1 };
+    let request = InternalRaftRequest { alarm: Some(request), ..Default::default() };
     assert_eq!(replica.request(request), Ok(Outcome::Alarm(vec![])));
 }
 
@@ -208,17 +144,11 @@ fn nospace_alarm_refuses_only_requests_that_need_space() {
     replica.grant(7, 60).unwrap();
     replica.put(put_with_lease("a", 7)).unwrap();
     replica.put(put("b", "")).unwrap();
-    replica
-        .request(alarm(AlarmAction::Activate, 5, AlarmType::Nospace))
-        .unwrap();
+    replica.request(alarm(AlarmAction::Activate, 5, AlarmType::Nospace)).unwrap();
 
     assert_eq!(replica.put(put("c", "")), Err(ErrorKind::NoSpace));
     assert_eq!(replica.grant(8, 60), Err(ErrorKind::NoSpace));
-    assert_eq!(
-        replica.grant(8, i64::MAX),
-        Err(ErrorKind::NoSpace),
-        "asked before the TTL"
-    );
+    assert_eq!(replica.grant(8, i64::MAX), Err(ErrorKind::NoSpace), "asked before the TTL");
     assert_eq!(replica.txn(all([op(put("c", ""))])), Err(ErrorKind::NoSpace));
     let nested = all([op(all([op(all([op(put("c", ""))]))]))]);
     assert_eq!(replica.txn(nested), Err(ErrorKind::NoSpace));
@@ -232,9 +162,7 @@ fn nospace_alarm_refuses_only_requests_that_need_space() {
     replica.revoke(7).unwrap();
     assert_eq!(replica.dump(), "");
 
-    replica
-        .request(alarm(AlarmAction::Deactivate, 5, AlarmType::Nospace))
-        .unwrap();
+    replica.request(alarm(AlarmAction::Deactivate, 5, AlarmType::Nospace)).unwrap();
     assert!(replica.put(put("c", "")).is_ok());
 }
 
@@ -242,33 +170,21 @@ fn nospace_alarm_refuses_only_requests_that_need_space() {
 fn corrupt_alarm_refuses_data_requests_before_nospace() {
     let mut replica = Replica::new();
     replica.grant(7, 60).unwrap();
-    replica
-        .request(alarm(AlarmAction::Activate, 5, AlarmType::Nospace))
-        .unwrap();
-    replica
-        .request(alarm(AlarmAction::Activate, 6, AlarmType::Corrupt))
-        .unwrap();
+    replica.request(alarm(AlarmAction::Activate, 5, AlarmType::Nospace)).unwrap();
+    replica.request(alarm(AlarmAction::Activate, 6, AlarmType::Corrupt)).unwrap();
     assert_eq!(replica.put(put("c", "")), Err(ErrorKind::Corrupt));
     assert_eq!(replica.delete(del("c", "")), Err(ErrorKind::Corrupt));
     assert_eq!(replica.txn(all([op(get("c", ""))])), Err(ErrorKind::Corrupt));
     assert_eq!(replica.compact(1), Err(ErrorKind::Corrupt));
     assert_eq!(replica.grant(8, 60), Err(ErrorKind::Corrupt));
     assert_eq!(replica.revoke(7), Err(ErrorKind::Corrupt));
-    let checkpoints = vec![LeaseCheckpoint {
-        id: 7,
-        remaining_ttl: 30,
-    }];
+    let checkpoints = vec![LeaseCheckpoint { id: 7, remaining_ttl: 30 }];
     let lease_checkpoint = Some(LeaseCheckpointRequest { checkpoints });
-    let request = InternalRaftRequest {
-        lease_checkpoint,
-        ..Default::default()
-    };
+    let request = InternalRaftRequest { lease_checkpoint, ..Default::default() };
     assert_eq!(replica.request(request), Ok(Outcome::Done));
 
     // Clearing one alarm leaves the other one active.
-    replica
-        .request(alarm(AlarmAction::Deactivate, 6, AlarmType::Corrupt))
-        .unwrap();
+    replica.request(alarm(AlarmAction::Deactivate, 6, AlarmType::Corrupt)).unwrap();
     assert_eq!(replica.put(put("c", "")), Err(ErrorKind::NoSpace));
 }
 
@@ -276,19 +192,13 @@ fn corrupt_alarm_refuses_data_requests_before_nospace() {
 fn storage_version_follows_the_cluster_version_from_3_6_on() {
     let mut replica = Replica::new();
     let meta = |replica: &Replica| replica.table(Table::Meta);
-    assert_eq!(
-        replica.propose(cluster_version("3.5.0")).effect,
-        Effect::ClusterVersion
-    );
+    assert_eq!(replica.propose(cluster_version("3.5.0")).effect, Effect::ClusterVersion);
     assert_eq!(meta(&replica), []);
     let stored = |version: &'static str| [(bytes("storageVersion"), bytes(version))];
     for version in ["3.6.0", "3.7.0"] {
         replica.request(cluster_version(version)).unwrap();
         assert_eq!(meta(&replica), stored(version));
-        assert_eq!(
-            replica.table(Table::Cluster),
-            [(bytes("clusterVersion"), bytes(version))]
-        );
+        assert_eq!(replica.table(Table::Cluster), [(bytes("clusterVersion"), bytes(version))]);
     }
     replica.request(downgrade(true, "3.6.0")).unwrap();
     replica.request(cluster_version("3.6.0")).unwrap();
@@ -302,10 +212,7 @@ fn storage_version_follows_the_cluster_version_from_3_6_on() {
 #[test]
 fn downgrade_is_stored_until_it_is_cancelled() {
     let mut replica = Replica::new();
-    assert_eq!(
-        replica.propose(downgrade(true, "3.6.0")).effect,
-        Effect::Downgrade
-    );
+    assert_eq!(replica.propose(downgrade(true, "3.6.0")).effect, Effect::Downgrade);
     assert_eq!(replica.restored().0.cluster().downgrade().target_version, "3.6.0");
     assert!(replica.machine.cluster().downgrade().enabled);
     replica.request(downgrade(false, "3.6.0")).unwrap();
@@ -317,14 +224,7 @@ fn downgrade_is_stored_until_it_is_cancelled() {
 fn empty_entry_marks_the_start_of_a_term() {
     let mut replica = Replica::new();
     for data in [None, Some(Bytes::new())] {
-        let applied = replica
-            .apply_entry(&raftpb::Entry {
-                term: 2,
-                index: 1,
-                r#type: 0,
-                data,
-            })
-            .unwrap();
+        let applied = replica.apply_entry(&raftpb::Entry { term: 2, index: 1, r#type: 0, data }).unwrap();
         assert_eq!((applied.request_id, applied.effect), (0, Effect::FirstOfTerm));
         assert!(replica.head.pending_len() == 0);
     }
@@ -333,41 +233,18 @@ fn empty_entry_marks_the_start_of_a_term() {
 #[test]
 fn applied_entry_returns_the_request_id() {
     let mut replica = Replica::new();
-    let header = Some(RequestHeader {
-        id: 8,
-        ..Default::default()
-    });
-    let request = InternalRaftRequest {
-        id: 9,
-        put: Some(put("a", "")),
-        ..Default::default()
-    };
+    let header = Some(RequestHeader { id: 8, ..Default::default() });
+    let request = InternalRaftRequest { id: 9, put: Some(put("a", "")), ..Default::default() };
     assert_eq!(replica.propose(request.clone()).request_id, 9);
-    assert_eq!(
-        replica
-            .propose(InternalRaftRequest {
-                id: 0,
-                header,
-                ..request
-            })
-            .request_id,
-        8
-    );
+    assert_eq!(replica.propose(InternalRaftRequest { id: 0, header, ..request }).request_id, 8);
 }
 
 #[test]
 fn refused_request_returns_its_id_and_changes_nothing() {
     let mut replica = Replica::new();
-    let request = InternalRaftRequest {
-        id: 9,
-        put: Some(put_with_lease("a", 7)),
-        ..Default::default()
-    };
+    let request = InternalRaftRequest { id: 9, put: Some(put_with_lease("a", 7)), ..Default::default() };
     let applied = replica.apply_entry(&entry(1, &request)).unwrap();
-    assert_eq!(
-        (applied.request_id, applied.outcome),
-        (9, Err(ErrorKind::LeaseNotFound))
-    );
+    assert_eq!((applied.request_id, applied.outcome), (9, Err(ErrorKind::LeaseNotFound)));
     assert!(replica.head.pending_len() == 0);
 }
 
@@ -375,15 +252,9 @@ fn refused_request_returns_its_id_and_changes_nothing() {
 fn reads_and_version_tests_in_the_log_change_nothing() {
     let mut replica = Replica::new();
     let test = Some(DowngradeVersionTestRequest::default());
-    let request = InternalRaftRequest {
-        downgrade_version_test: test,
-        ..Default::default()
-    };
+    let request = InternalRaftRequest { downgrade_version_test: test, ..Default::default() };
     assert_eq!(replica.request(request), Ok(Outcome::Done));
-    let request = InternalRaftRequest {
-        range: Some(get("a", "")),
-        ..Default::default()
-    };
+    let request = InternalRaftRequest { range: Some(get("a", "")), ..Default::default() };
     assert_eq!(replica.request(request), Ok(Outcome::Done));
 }
 
@@ -392,10 +263,7 @@ fn unknown_entry_is_fatal_and_named_in_the_error() {
     let mut replica = Replica::new();
     let bad_version = cluster_version("seven");
     let garbage = normal(1, Bytes::from_static(b"\xff\xff"));
-    let bad_type = raftpb::Entry {
-        r#type: 7,
-        ..garbage.clone()
-    };
+    let bad_type = raftpb::Entry { r#type: 7, ..garbage.clone() };
     for entry in [entry(1, &bad_version), garbage, bad_type] {
         let error = replica.apply_entry(&entry).unwrap_err();
         assert!(matches!(error, Fatal::NotUnderstood { index: 1, .. }));

@@ -17,10 +17,7 @@ use state_machine::{Applied, Config, Effect, Fatal, Machine, Outcome};
 use types::{ErrorKind, KeyRange, LeaseId, Revision};
 
 pub const CONFIG: Config = Config { learners_max: 1 };
-pub const LESSOR: lease::Config = lease::Config {
-    min_ttl_secs: 2,
-    revoke_retry_ms: 7000,
-};
+pub const LESSOR: lease::Config = lease::Config { min_ttl_secs: 2, revoke_retry_ms: 7000 };
 
 pub type RequestResult = Result<Outcome, ErrorKind>;
 
@@ -73,8 +70,7 @@ impl Replica {
             }
         }
         self.values.append(&sealed);
-        self.mvcc
-            .publish(sealed.commit.revision, sealed.commit.compact_revision);
+        self.mvcc.publish(sealed.commit.revision, sealed.commit.compact_revision);
         self.lessor.check().unwrap();
     }
 
@@ -89,10 +85,7 @@ impl Replica {
     }
 
     pub fn put(&mut self, request: PutRequest) -> Result<proto::etcdserverpb::PutResponse, ErrorKind> {
-        match self.request(InternalRaftRequest {
-            put: Some(request),
-            ..Default::default()
-        })? {
+        match self.request(InternalRaftRequest { put: Some(request), ..Default::default() })? {
             Outcome::Put(answer) => Ok(decoded(&answer)),
             other => panic!("{other:?}"),
         }
@@ -102,43 +95,28 @@ impl Replica {
         &mut self,
         request: DeleteRangeRequest,
     ) -> Result<proto::etcdserverpb::DeleteRangeResponse, ErrorKind> {
-        match self.request(InternalRaftRequest {
-            delete_range: Some(request),
-            ..Default::default()
-        })? {
+        match self.request(InternalRaftRequest { delete_range: Some(request), ..Default::default() })? {
             Outcome::DeleteRange(answer) => Ok(decoded(&answer)),
             other => panic!("{other:?}"),
         }
     }
 
     pub fn txn(&mut self, request: TxnRequest) -> Result<proto::etcdserverpb::TxnResponse, ErrorKind> {
-        match self.request(InternalRaftRequest {
-            txn: Some(request),
-            ..Default::default()
-        })? {
+        match self.request(InternalRaftRequest { txn: Some(request), ..Default::default() })? {
             Outcome::Txn(answer) => Ok(decoded(&answer)),
             other => panic!("{other:?}"),
         }
     }
 
     pub fn compact(&mut self, revision: i64) -> Result<Effect, ErrorKind> {
-        let compaction = Some(CompactionRequest {
-            revision,
-            physical: false,
-        });
-        let applied = self.propose(InternalRaftRequest {
-            compaction,
-            ..Default::default()
-        });
+        let compaction = Some(CompactionRequest { revision, physical: false });
+        let applied = self.propose(InternalRaftRequest { compaction, ..Default::default() });
         applied.outcome.map(|_| applied.effect)
     }
 
     pub fn grant(&mut self, id: i64, ttl: i64) -> Result<i64, ErrorKind> {
         let lease_grant = Some(LeaseGrantRequest { id, ttl });
-        match self.request(InternalRaftRequest {
-            lease_grant,
-            ..Default::default()
-        })? {
+        match self.request(InternalRaftRequest { lease_grant, ..Default::default() })? {
             Outcome::LeaseGrant(lease) => Ok(lease.ttl_secs),
             other => panic!("{other:?}"),
         }
@@ -146,10 +124,7 @@ impl Replica {
 
     pub fn revoke(&mut self, id: i64) -> RequestResult {
         let lease_revoke = Some(LeaseRevokeRequest { id });
-        self.request(InternalRaftRequest {
-            lease_revoke,
-            ..Default::default()
-        })
+        self.request(InternalRaftRequest { lease_revoke, ..Default::default() })
     }
 
     /// The current `key=value` pairs.
@@ -166,9 +141,7 @@ impl Replica {
     /// All changes that the store still holds.
     pub fn history(&self) -> Vec<Change> {
         let mut changes = vec![];
-        self.values
-            .scan(Revision::new(0, 0), i64::MAX, usize::MAX, &mut changes)
-            .unwrap();
+        self.values.scan(Revision::new(0, 0), i64::MAX, usize::MAX, &mut changes).unwrap();
         changes
     }
 
@@ -178,32 +151,21 @@ impl Replica {
     }
 
     pub fn lease_keys(&self, id: i64) -> String {
-        let keys = self
-            .lessor
-            .keys(LeaseId(id))
-            .map(|key| key.escape_ascii().to_string());
+        let keys = self.lessor.keys(LeaseId(id)).map(|key| key.escape_ascii().to_string());
         keys.collect::<Vec<_>>().join(" ")
     }
 
     pub fn table(&self, table: Table) -> Vec<(Bytes, Bytes)> {
         let rows = self.tables.iter().filter(|((of, _), _)| *of == table);
-        rows.map(|((_, key), value)| (key.clone(), value.clone()))
-            .collect()
+        rows.map(|((_, key), value)| (key.clone(), value.clone())).collect()
     }
 
     /// The machine and the lessor of a member that restores what this one has stored.
     pub fn restored(&self) -> (Machine, Lessor) {
         let mut lessor = Lessor::new(LESSOR);
-        let rows = self
-            .tables
-            .iter()
-            .map(|((table, key), value)| (*table, key.clone(), value.clone()));
+        let rows = self.tables.iter().map(|((table, key), value)| (*table, key.clone(), value.clone()));
         let machine = Machine::restore(CONFIG, &mut lessor, rows).unwrap();
-        let all = self
-            .mvcc
-            .view()
-            .range(&RangeOptions::new(KeyRange::All), Wait::Yes)
-            .unwrap();
+        let all = self.mvcc.view().range(&RangeOptions::new(KeyRange::All), Wait::Yes).unwrap();
         for kv in &all.kvs {
             let kv = KvRef::parse(kv).unwrap();
             state_machine::attach(&mut lessor, kv.key(), LeaseId(kv.fields.lease));
@@ -213,10 +175,7 @@ impl Replica {
 
     /// The leases and their keys.
     pub fn lease_facts(lessor: &Lessor) -> Vec<(lease::Lease, Vec<lease::AttachedKey>)> {
-        lessor
-            .iter()
-            .map(|lease| (lease, lessor.keys(lease.id).cloned().collect()))
-            .collect()
+        lessor.iter().map(|lease| (lease, lessor.keys(lease.id).cloned().collect())).collect()
     }
 }
 
@@ -230,12 +189,7 @@ pub fn entry(index: u64, request: &InternalRaftRequest) -> raftpb::Entry {
 }
 
 pub fn normal(index: u64, data: Bytes) -> raftpb::Entry {
-    raftpb::Entry {
-        term: 1,
-        index,
-        r#type: 0,
-        data: Some(data),
-    }
+    raftpb::Entry { term: 1, index, r#type: 0, data: Some(data) }
 }
 
 pub fn bytes(text: &str) -> Bytes {
@@ -243,40 +197,23 @@ pub fn bytes(text: &str) -> Bytes {
 }
 
 pub fn put(key: &str, value: &str) -> PutRequest {
-    PutRequest {
-        key: bytes(key),
-        value: bytes(value),
-        ..Default::default()
-    }
+    PutRequest { key: bytes(key), value: bytes(value), ..Default::default() }
 }
 
 pub fn put_with_lease(key: &str, lease: i64) -> PutRequest {
-    PutRequest {
-        lease,
-        ..put(key, "")
-    }
+    PutRequest { lease, ..put(key, "") }
 }
 
 pub fn del(key: &str, range_end: &str) -> DeleteRangeRequest {
-    DeleteRangeRequest {
-        key: bytes(key),
-        range_end: bytes(range_end),
-        ..Default::default()
-    }
+    DeleteRangeRequest { key: bytes(key), range_end: bytes(range_end), ..Default::default() }
 }
 
 pub fn get(key: &str, range_end: &str) -> RangeRequest {
-    RangeRequest {
-        key: bytes(key),
-        range_end: bytes(range_end),
-        ..Default::default()
-    }
+    RangeRequest { key: bytes(key), range_end: bytes(range_end), ..Default::default() }
 }
 
 pub fn op(op: impl Into<Op>) -> RequestOp {
-    RequestOp {
-        request: Some(op.into().0),
-    }
+    RequestOp { request: Some(op.into().0) }
 }
 
 /// Lets every kind of operation be written as `op(...)`.
@@ -299,17 +236,10 @@ op_from!(
 
 /// A transaction without compares, so that all operations run.
 pub fn all(success: impl Into<Vec<RequestOp>>) -> TxnRequest {
-    TxnRequest {
-        success: success.into(),
-        ..Default::default()
-    }
+    TxnRequest { success: success.into(), ..Default::default() }
 }
 
 /// A transaction that runs one of two branches.
 pub fn when(compare: Compare, success: Vec<RequestOp>, failure: Vec<RequestOp>) -> TxnRequest {
-    TxnRequest {
-        compare: vec![compare],
-        success,
-        failure,
-    }
+    TxnRequest { compare: vec![compare], success, failure }
 }

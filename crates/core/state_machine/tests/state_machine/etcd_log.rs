@@ -19,16 +19,13 @@ const FIXTURE: &str = include_str!("../fixtures/etcd-3.5.30.txt");
 
 fn entries() -> Vec<Entry> {
     let lines = FIXTURE.lines().filter_map(|line| line.strip_prefix("entry "));
-    lines
-        .map(|hex| Entry::decode(&from_hex(hex)[..]).unwrap())
-        .collect()
+    lines.map(|hex| Entry::decode(&from_hex(hex)[..]).unwrap()).collect()
 }
 
 /// The rows of a bucket, as key and value.
 fn rows(bucket: &str) -> Vec<(Bytes, Bytes)> {
-    let lines = FIXTURE
-        .lines()
-        .filter_map(|line| line.strip_prefix("row ")?.strip_prefix(bucket)?.strip_prefix(' '));
+    let lines =
+        FIXTURE.lines().filter_map(|line| line.strip_prefix("row ")?.strip_prefix(bucket)?.strip_prefix(' '));
     lines
         .map(|line| {
             let (key, value) = line.split_once(' ').unwrap();
@@ -38,10 +35,7 @@ fn rows(bucket: &str) -> Vec<(Bytes, Bytes)> {
 }
 
 fn from_hex(hex: &str) -> Vec<u8> {
-    (0..hex.len())
-        .step_by(2)
-        .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap())
-        .collect()
+    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
 }
 
 fn replayed(publish_every: usize) -> Replica {
@@ -64,19 +58,8 @@ fn replayed(publish_every: usize) -> Replica {
 fn etcd_log_yields_the_tables_that_etcd_wrote() {
     for publish_every in [1, 5, 1000] {
         let replica = replayed(publish_every);
-        for table in [
-            Table::Lease,
-            Table::Alarm,
-            Table::Members,
-            Table::MembersRemoved,
-            Table::Cluster,
-        ] {
-            assert_eq!(
-                replica.table(table),
-                rows(table.name()),
-                "bucket {}",
-                table.name()
-            );
+        for table in [Table::Lease, Table::Alarm, Table::Members, Table::MembersRemoved, Table::Cluster] {
+            assert_eq!(replica.table(table), rows(table.name()), "bucket {}", table.name());
         }
     }
 }
@@ -99,10 +82,7 @@ fn etcd_log_state_is_restored_from_the_tables() {
     let replica = replayed(1000);
     let (machine, lessor) = replica.restored();
     assert_eq!(machine, replica.machine);
-    assert_eq!(
-        Replica::lease_facts(&lessor),
-        Replica::lease_facts(&replica.lessor)
-    );
+    assert_eq!(Replica::lease_facts(&lessor), Replica::lease_facts(&replica.lessor));
     assert_eq!(machine.cluster().version(), Version::parse("3.5.0"));
     assert_eq!(machine.cluster().storage(), Version::parse("3.5.0"));
 }
@@ -113,18 +93,10 @@ fn new_cluster_has_the_ids_and_first_entry_of_etcd() {
     let id = member_id(&urls, "etcd-cluster", None);
     assert_eq!(id, MemberId(0x26bad3b79f1c0b18));
     assert_eq!(cluster_id([id]), ClusterId(0x5d5a6230e346f398));
-    let member = Member {
-        id,
-        peer_urls: urls,
-        name: "m<1>".into(),
-        ..Member::default()
-    };
+    let member = Member { id, peer_urls: urls, name: "m<1>".into(), ..Member::default() };
     let ours = bootstrap_entries(&[member]);
     assert_eq!(ours, entries()[..1]);
-    let hex = FIXTURE
-        .lines()
-        .find_map(|line| line.strip_prefix("entry "))
-        .unwrap();
+    let hex = FIXTURE.lines().find_map(|line| line.strip_prefix("entry ")).unwrap();
     assert_eq!(ours[0].encode_to_vec(), from_hex(hex));
 }
 

@@ -43,10 +43,7 @@ fn with_users() -> Replica {
     let mut replica = Replica::new();
     for name in ["a", "b", "root"] {
         replica.propose(InternalRaftRequest {
-            auth_user_add: Some(AuthUserAddRequest {
-                name: name.into(),
-                ..Default::default()
-            }),
+            auth_user_add: Some(AuthUserAddRequest { name: name.into(), ..Default::default() }),
             ..Default::default()
         });
         replica.propose(InternalRaftRequest {
@@ -54,16 +51,10 @@ fn with_users() -> Replica {
             ..Default::default()
         });
         replica.propose(InternalRaftRequest {
-            auth_user_grant_role: Some(AuthUserGrantRoleRequest {
-                user: name.into(),
-                role: name.into(),
-            }),
+            auth_user_grant_role: Some(AuthUserGrantRoleRequest { user: name.into(), role: name.into() }),
             ..Default::default()
         });
-        let perm = proto::authpb::Permission {
-            key: name.into(),
-            ..Default::default()
-        };
+        let perm = proto::authpb::Permission { key: name.into(), ..Default::default() };
         replica.propose(InternalRaftRequest {
             auth_role_grant_permission: Some(AuthRoleGrantPermissionRequest {
                 name: name.into(),
@@ -81,19 +72,13 @@ type Held = (Result<Applied, String>, String, Vec<String>);
 fn held(replica: &Replica, applied: Result<Applied, state_machine::Fatal>) -> Held {
     let leases = format!("{:?}", Replica::lease_facts(&replica.lessor));
     let tables = replica.tables.iter().map(|row| format!("{row:?}"));
-    (
-        applied.map_err(|fatal| fatal.to_string()),
-        replica.dump() + &leases,
-        tables.collect(),
-    )
+    (applied.map_err(|fatal| fatal.to_string()), replica.dump() + &leases, tables.collect())
 }
 
 #[test]
 fn unknown_and_mistyped_fields_are_ignored_in_client_requests() {
     let pool = DescriptorPool::decode(proto::DESCRIPTORS).unwrap();
-    let requests = pool
-        .get_message_by_name("etcdserverpb.InternalRaftRequest")
-        .unwrap();
+    let requests = pool.get_message_by_name("etcdserverpb.InternalRaftRequest").unwrap();
     let mut carried_out = std::collections::BTreeMap::new();
     let mut refused_by_prost = 0;
     for seed in 0..400 {
@@ -102,9 +87,7 @@ fn unknown_and_mistyped_fields_are_ignored_in_client_requests() {
         for index in 20..50 {
             let name = OF_CLIENTS.choose(&mut rng).unwrap();
             let request = requests.get_field_by_name(name).unwrap();
-            let Kind::Message(inner) = request.kind() else {
-                panic!("{name} is no message")
-            };
+            let Kind::Message(inner) = request.kind() else { panic!("{name} is no message") };
             let header = field(100, SIZED, b"\x08\x07");
             let entries = message(&inner, 4, &mut rng)
                 .map(|value| Bytes::from([&header[..], &field(request.number(), SIZED, &value)].concat()));
@@ -114,11 +97,7 @@ fn unknown_and_mistyped_fields_are_ignored_in_client_requests() {
                 replicas[nth].publish();
                 held(&replicas[nth], applied)
             });
-            assert_eq!(
-                clean, other,
-                "seed {seed}, entry {index}: {name} {:?}",
-                entries[1]
-            );
+            assert_eq!(clean, other, "seed {seed}, entry {index}: {name} {:?}", entries[1]);
             let outcome = clean.0.unwrap().outcome;
             *carried_out.entry(*name).or_insert(0) += usize::from(outcome.is_ok());
         }

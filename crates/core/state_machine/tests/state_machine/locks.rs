@@ -46,13 +46,7 @@ impl World {
         for lease in 1..=LEASES {
             replica.grant(lease, 60).unwrap();
         }
-        World {
-            rng: StdRng::seed_from_u64(seed),
-            replica,
-            calls: Vec::new(),
-            holders: Vec::new(),
-            grants: 0,
-        }
+        World { rng: StdRng::seed_from_u64(seed), replica, calls: Vec::new(), holders: Vec::new(), grants: 0 }
     }
 
     /// Makes one random event happen.
@@ -111,10 +105,7 @@ impl World {
         if let Some(other) = self.holders.iter().find(|holder| holder.lease != lease) {
             panic!("{} has the lock, and {lease} gets it", other.lease);
         }
-        self.holders.push(Holder {
-            lease,
-            created: grant.created,
-        });
+        self.holders.push(Holder { lease, created: grant.created });
         self.grants += 1;
     }
 
@@ -144,22 +135,14 @@ impl World {
     fn created(&self, key: Bytes) -> Option<i64> {
         let get = RangeOptions::new(KeyRange::One(key));
         let found = self.replica.mvcc.view().range(&get, Wait::Yes).unwrap();
-        found
-            .kvs
-            .first()
-            .map(|kv| KvRef::parse(kv).unwrap().fields.create_rev)
+        found.kvs.first().map(|kv| KvRef::parse(kv).unwrap().fields.create_rev)
     }
 
     /// Checks that all callers that were granted the lock still hold it.
     fn check(&self) {
         for holder in &self.holders {
             let created = self.created(queue().key(holder.lease));
-            assert_eq!(
-                created,
-                Some(holder.created),
-                "{} has lost its lock",
-                holder.lease
-            );
+            assert_eq!(created, Some(holder.created), "{} has lost its lock", holder.lease);
         }
     }
 }

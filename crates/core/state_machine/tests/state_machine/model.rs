@@ -42,11 +42,7 @@ impl Model {
     /// Runs one request as one revision, or not at all.
     fn run<T>(&mut self, run: impl FnOnce(&mut Attempt<'_>) -> Result<T, ErrorKind>) -> Result<T, ErrorKind> {
         let before = self.clone();
-        let mut attempt = Attempt {
-            before: &before,
-            now: before.now.clone(),
-            changed: false,
-        };
+        let mut attempt = Attempt { before: &before, now: before.now.clone(), changed: false };
         let answer = run(&mut attempt)?;
         let Attempt { now, changed, .. } = attempt;
         if changed {
@@ -90,11 +86,8 @@ impl Model {
     }
 
     fn keys_of(&self, lease: i64) -> String {
-        let keys = self
-            .now
-            .values()
-            .filter(|kv| kv.lease == lease)
-            .map(|kv| kv.key.escape_ascii().to_string());
+        let keys =
+            self.now.values().filter(|kv| kv.lease == lease).map(|kv| kv.key.escape_ascii().to_string());
         keys.collect::<Vec<_>>().join(" ")
     }
 }
@@ -112,10 +105,7 @@ impl Attempt<'_> {
     }
 
     fn header(&self) -> Option<ResponseHeader> {
-        Some(ResponseHeader {
-            revision: self.revision(),
-            ..Default::default()
-        })
+        Some(ResponseHeader { revision: self.revision(), ..Default::default() })
     }
 
     fn put(&mut self, request: &PutRequest) -> Result<PutResponse, ErrorKind> {
@@ -130,39 +120,19 @@ impl Attempt<'_> {
         let kept = old.clone().unwrap_or_default();
         let kv = KeyValue {
             key: request.key.clone(),
-            create_revision: if old.is_some() {
-                kept.create_revision
-            } else {
-                self.revision()
-            },
+            create_revision: if old.is_some() { kept.create_revision } else { self.revision() },
             mod_revision: self.revision(),
             version: kept.version + 1,
-            value: if request.ignore_value {
-                kept.value
-            } else {
-                request.value.clone()
-            },
-            lease: if request.ignore_lease {
-                kept.lease
-            } else {
-                request.lease
-            },
+            value: if request.ignore_value { kept.value } else { request.value.clone() },
+            lease: if request.ignore_lease { kept.lease } else { request.lease },
         };
         self.now.insert(request.key.to_vec(), kv);
-        Ok(PutResponse {
-            header: self.header(),
-            prev_kv: old.filter(|_| request.prev_kv),
-        })
+        Ok(PutResponse { header: self.header(), prev_kv: old.filter(|_| request.prev_kv) })
     }
 
     fn delete(&mut self, request: &DeleteRangeRequest) -> DeleteRangeResponse {
         let range = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
-        let gone: Vec<KeyValue> = self
-            .now
-            .values()
-            .filter(|kv| range.contains(&kv.key))
-            .cloned()
-            .collect();
+        let gone: Vec<KeyValue> = self.now.values().filter(|kv| range.contains(&kv.key)).cloned().collect();
         self.now.retain(|key, _| !range.contains(key));
         self.changed |= !gone.is_empty();
         DeleteRangeResponse {
@@ -182,11 +152,7 @@ impl Attempt<'_> {
             revision if revision > 0 => &self.before.past[&revision],
             _ => &self.now,
         };
-        let mut kvs: Vec<KeyValue> = map
-            .values()
-            .filter(|kv| range.contains(&kv.key))
-            .cloned()
-            .collect();
+        let mut kvs: Vec<KeyValue> = map.values().filter(|kv| range.contains(&kv.key)).cloned().collect();
         let count = kvs.len() as i64;
         let more = request.limit > 0 && count > request.limit && !request.count_only;
         if more {
@@ -198,22 +164,12 @@ impl Attempt<'_> {
         if request.count_only {
             kvs.clear();
         }
-        Ok(RangeResponse {
-            header: self.header(),
-            kvs,
-            more,
-            count,
-        })
+        Ok(RangeResponse { header: self.header(), kvs, more, count })
     }
 
     fn holds(&self, compare: &Compare) -> bool {
         let range = KeyRange::from_wire(compare.key.clone(), compare.range_end.clone());
-        let found: Vec<&KeyValue> = self
-            .before
-            .now
-            .values()
-            .filter(|kv| range.contains(&kv.key))
-            .collect();
+        let found: Vec<&KeyValue> = self.before.now.values().filter(|kv| range.contains(&kv.key)).collect();
         let missing = KeyValue::default();
         if found.is_empty() {
             return compare.target != 3 && one_holds(compare, &missing);
@@ -242,16 +198,8 @@ impl Attempt<'_> {
             });
             responses.push(ResponseOp { response });
         }
-        let header = if outermost {
-            self.header()
-        } else {
-            Some(ResponseHeader::default())
-        };
-        Ok(TxnResponse {
-            header,
-            succeeded,
-            responses,
-        })
+        let header = if outermost { self.header() } else { Some(ResponseHeader::default()) };
+        Ok(TxnResponse { header, succeeded, responses })
     }
 }
 
@@ -296,54 +244,30 @@ fn lease() -> impl Strategy<Value = i64> {
 }
 
 fn put_request() -> impl Strategy<Value = PutRequest> {
-    let flags = (
-        any::<bool>(),
-        prop::bool::weighted(0.2),
-        prop::bool::weighted(0.2),
-    );
+    let flags = (any::<bool>(), prop::bool::weighted(0.2), prop::bool::weighted(0.2));
     (key(), 0..3u8, lease(), flags).prop_map(|(key, value, lease, (prev_kv, ignore_value, ignore_lease))| {
-        let value = if ignore_value {
-            String::new()
-        } else {
-            value.to_string()
-        };
+        let value = if ignore_value { String::new() } else { value.to_string() };
         let lease = if ignore_lease { 0 } else { lease };
-        PutRequest {
-            lease,
-            prev_kv,
-            ignore_value,
-            ignore_lease,
-            ..put(&key, &value)
-        }
+        PutRequest { lease, prev_kv, ignore_value, ignore_lease, ..put(&key, &value) }
     })
 }
 
 fn delete_request() -> impl Strategy<Value = DeleteRangeRequest> {
-    (key(), range_end(), any::<bool>()).prop_map(|(key, end, prev_kv)| DeleteRangeRequest {
-        prev_kv,
-        ..del(&key, &end)
-    })
+    (key(), range_end(), any::<bool>())
+        .prop_map(|(key, end, prev_kv)| DeleteRangeRequest { prev_kv, ..del(&key, &end) })
 }
 
 fn range_request() -> impl Strategy<Value = RangeRequest> {
     let revision = prop_oneof![4 => Just(0), 1 => -2..12i64];
-    (
-        key(),
-        range_end(),
-        revision,
-        0..3i64,
-        any::<bool>(),
-        any::<bool>(),
+    (key(), range_end(), revision, 0..3i64, any::<bool>(), any::<bool>()).prop_map(
+        |(key, end, revision, limit, keys_only, count_only)| RangeRequest {
+            revision,
+            limit,
+            keys_only,
+            count_only,
+            ..get(&key, &end)
+        },
     )
-        .prop_map(
-            |(key, end, revision, limit, keys_only, count_only)| RangeRequest {
-                revision,
-                limit,
-                keys_only,
-                count_only,
-                ..get(&key, &end)
-            },
-        )
 }
 
 fn compare() -> impl Strategy<Value = Compare> {
@@ -371,21 +295,13 @@ fn compare() -> impl Strategy<Value = Compare> {
 
 fn txn_of(op: impl Strategy<Value = RequestOp> + Clone) -> impl Strategy<Value = TxnRequest> {
     let branch = move || prop::collection::vec(op.clone(), 0..4);
-    (prop::collection::vec(compare(), 0..2), branch(), branch()).prop_map(|(compare, success, failure)| {
-        TxnRequest {
-            compare,
-            success,
-            failure,
-        }
-    })
+    (prop::collection::vec(compare(), 0..2), branch(), branch())
+        .prop_map(|(compare, success, failure)| TxnRequest { compare, success, failure })
 }
 
 fn txn_request() -> impl Strategy<Value = TxnRequest> {
-    let leaf = prop_oneof![
-        put_request().prop_map(op),
-        range_request().prop_map(op),
-        delete_request().prop_map(op)
-    ];
+    let leaf =
+        prop_oneof![put_request().prop_map(op), range_request().prop_map(op), delete_request().prop_map(op)];
     let nested = leaf.clone().prop_recursive(2, 12, 4, |inner| {
         let inner = inner.boxed();
         prop_oneof![2 => inner.clone(), 1 => txn_of(inner).prop_map(op)]
@@ -486,27 +402,20 @@ fn random_requests_cover_all_outcomes() {
     let mut seen = BTreeMap::new();
     for _ in 0..50 {
         let mut replica = Replica::new();
-        let requests = prop::collection::vec(client_request(), 40)
-            .new_tree(&mut runner)
-            .unwrap()
-            .current();
+        let requests = prop::collection::vec(client_request(), 40).new_tree(&mut runner).unwrap().current();
         for request in requests {
             let answer = match request {
-                ClientRequest::Put(put) => replica.request(InternalRaftRequest {
-                    put: Some(put),
-                    ..Default::default()
-                }),
+                ClientRequest::Put(put) => {
+                    replica.request(InternalRaftRequest { put: Some(put), ..Default::default() })
+                }
                 ClientRequest::Txn(txn) | ClientRequest::WrappedTxn(txn) => {
-                    replica.request(InternalRaftRequest {
-                        txn: Some(txn),
-                        ..Default::default()
-                    })
+                    replica.request(InternalRaftRequest { txn: Some(txn), ..Default::default() })
                 }
                 ClientRequest::Grant { id, ttl } => replica.grant(id, ttl).map(|_| Outcome::Done),
                 ClientRequest::Delete(request) => replica.delete(request).map(|_| Outcome::Done),
-                ClientRequest::Compact { back } => replica
-                    .compact(replica.head.revision() - back)
-                    .map(|_| Outcome::Done),
+                ClientRequest::Compact { back } => {
+                    replica.compact(replica.head.revision() - back).map(|_| Outcome::Done)
+                }
                 ClientRequest::Revoke { id } => replica.revoke(id),
             };
             let name = match &answer {
@@ -528,9 +437,6 @@ fn random_requests_cover_all_outcomes() {
         "txn true",
     ];
     for name in expected {
-        assert!(
-            seen.get(name).is_some_and(|count| *count >= 10),
-            "{name} in {seen:?}"
-        );
+        assert!(seen.get(name).is_some_and(|count| *count >= 10), "{name} in {seen:?}");
     }
 }

@@ -22,10 +22,7 @@ fn entry() -> impl Strategy<Value = Entry> {
     let key = || prop::sample::select(vec!["a", "b", "c", "d"]);
     let normal = |request: InternalRaftRequest| (0, request.encode_to_vec());
     let request = move |fill: &dyn Fn(&mut InternalRaftRequest)| {
-        let mut request = InternalRaftRequest {
-            id: 1,
-            ..Default::default()
-        };
+        let mut request = InternalRaftRequest { id: 1, ..Default::default() };
         fill(&mut request);
         normal(request)
     };
@@ -79,19 +76,12 @@ fn entry() -> impl Strategy<Value = Entry> {
             conf_change(MemberChange::Update { id: MemberId(id), peer_urls: url(n) })
         }),
     ]
-    .prop_map(|(kind, data)| Entry {
-        term: 1,
-        index: 0,
-        r#type: kind,
-        data: Some(Bytes::from(data)),
-    })
+    .prop_map(|(kind, data)| Entry { term: 1, index: 0, r#type: kind, data: Some(Bytes::from(data)) })
 }
 
 fn entries() -> impl Strategy<Value = Vec<Entry>> {
     prop::collection::vec(entry(), 1..60).prop_map(|mut entries| {
-        (1..)
-            .zip(&mut entries)
-            .for_each(|(index, entry)| entry.index = index);
+        (1..).zip(&mut entries).for_each(|(index, entry)| entry.index = index);
         entries
     })
 }
@@ -103,12 +93,7 @@ impl Replica {
     fn state(&self) -> State {
         let mut history = self.history();
         history.iter_mut().for_each(|change| change.offset = 0);
-        (
-            history,
-            self.tables.clone(),
-            self.head.revision(),
-            self.head.compacted(),
-        )
+        (history, self.tables.clone(), self.head.revision(), self.head.compacted())
     }
 }
 

@@ -17,10 +17,7 @@ fn txn(request: &TxnRequest) -> Result<(), ErrorKind> {
 }
 
 fn compare(key: &str) -> Compare {
-    Compare {
-        key: bytes(key),
-        ..Default::default()
-    }
+    Compare { key: bytes(key), ..Default::default() }
 }
 
 fn nothing() -> RequestOp {
@@ -33,68 +30,29 @@ fn check_requires_a_key() {
     assert_eq!(check::put(&put("", "")), Err(ErrorKind::EmptyKey));
     assert_eq!(check::delete_range(&del("", "\0")), Err(ErrorKind::EmptyKey));
     assert_eq!(txn(&when(compare(""), vec![], vec![])), Err(ErrorKind::EmptyKey));
-    for bad in [
-        op(get("", "")),
-        op(put("", "")),
-        op(del("", "")),
-        op(all([op(put("", ""))])),
-    ] {
+    for bad in [op(get("", "")), op(put("", "")), op(del("", "")), op(all([op(put("", ""))]))] {
         assert_eq!(txn(&all([bad.clone()])), Err(ErrorKind::EmptyKey));
-        assert_eq!(
-            txn(&when(compare("a"), vec![], vec![bad])),
-            Err(ErrorKind::EmptyKey)
-        );
+        assert_eq!(txn(&when(compare("a"), vec![], vec![bad])), Err(ErrorKind::EmptyKey));
     }
 }
 
 #[test]
 fn check_put_refuses_to_keep_and_replace_a_field() {
-    let value = PutRequest {
-        ignore_value: true,
-        ..put("a", "1")
-    };
-    let lease = PutRequest {
-        ignore_lease: true,
-        ..put_with_lease("a", 1)
-    };
+    let value = PutRequest { ignore_value: true, ..put("a", "1") };
+    let lease = PutRequest { ignore_lease: true, ..put_with_lease("a", 1) };
     assert_eq!(check::put(&value), Err(ErrorKind::ValueProvided));
     assert_eq!(check::put(&lease), Err(ErrorKind::LeaseProvided));
-    assert_eq!(
-        check::put(&PutRequest {
-            ignore_lease: true,
-            ..value
-        }),
-        Err(ErrorKind::ValueProvided)
-    );
-    assert_eq!(
-        check::put(&PutRequest {
-            ignore_value: true,
-            ignore_lease: true,
-            ..put("a", "")
-        }),
-        Ok(())
-    );
+    assert_eq!(check::put(&PutRequest { ignore_lease: true, ..value }), Err(ErrorKind::ValueProvided));
+    assert_eq!(check::put(&PutRequest { ignore_value: true, ignore_lease: true, ..put("a", "") }), Ok(()));
 }
 
 #[test]
 fn check_range_refuses_unknown_sort_options() {
-    let bad_order = RangeRequest {
-        sort_order: 3,
-        ..get("a", "")
-    };
-    let bad_target = RangeRequest {
-        sort_target: -1,
-        ..get("a", "")
-    };
+    let bad_order = RangeRequest { sort_order: 3, ..get("a", "") };
+    let bad_target = RangeRequest { sort_target: -1, ..get("a", "") };
     assert_eq!(check::range(&bad_order), Err(ErrorKind::InvalidSortOption));
     assert_eq!(check::range(&bad_target), Err(ErrorKind::InvalidSortOption));
-    assert_eq!(
-        check::range(&RangeRequest {
-            key: bytes(""),
-            ..bad_order
-        }),
-        Err(ErrorKind::EmptyKey)
-    );
+    assert_eq!(check::range(&RangeRequest { key: bytes(""), ..bad_order }), Err(ErrorKind::EmptyKey));
 }
 
 #[test]
@@ -108,32 +66,13 @@ fn check_range_stream_refuses_sorting_and_filters() {
     };
     assert_eq!(sorted(SortOrder::None, SortTarget::Key), Ok(()));
     assert_eq!(sorted(SortOrder::Ascend, SortTarget::Key), Ok(()));
+    assert_eq!(sorted(SortOrder::None, SortTarget::Mod), Ok(()), "without an order the target is not used");
+    assert_eq!(sorted(SortOrder::Descend, SortTarget::Key), Err(ErrorKind::StreamSortUnsupported));
+    assert_eq!(sorted(SortOrder::Ascend, SortTarget::Mod), Err(ErrorKind::StreamSortUnsupported));
+    let filtered = RangeRequest { max_create_revision: 5, ..get("a", "z") };
+    assert_eq!(check::range_stream(&filtered), Err(ErrorKind::StreamFilterUnsupported));
     assert_eq!(
-        sorted(SortOrder::None, SortTarget::Mod),
-        Ok(()),
-        "without an order the target is not used"
-    );
-    assert_eq!(
-        sorted(SortOrder::Descend, SortTarget::Key),
-        Err(ErrorKind::StreamSortUnsupported)
-    );
-    assert_eq!(
-        sorted(SortOrder::Ascend, SortTarget::Mod),
-        Err(ErrorKind::StreamSortUnsupported)
-    );
-    let filtered = RangeRequest {
-        max_create_revision: 5,
-        ..get("a", "z")
-    };
-    assert_eq!(
-        check::range_stream(&filtered),
-        Err(ErrorKind::StreamFilterUnsupported)
-    );
-    assert_eq!(
-        check::range_stream(&RangeRequest {
-            sort_order: 9,
-            ..filtered
-        }),
+        check::range_stream(&RangeRequest { sort_order: 9, ..filtered }),
         Err(ErrorKind::InvalidSortOption)
     );
 }
@@ -148,38 +87,12 @@ fn check_txn_limits_each_list_of_operations() {
     let ops = |n| vec![op(get("a", "")); n];
     let compares = |n| vec![compare("a"); n];
     for n in [128, 129] {
-        let expected = if n > 128 {
-            Err(ErrorKind::TooManyOps)
-        } else {
-            Ok(())
-        };
-        assert_eq!(
-            txn(&TxnRequest {
-                compare: compares(n),
-                ..Default::default()
-            }),
-            expected
-        );
-        assert_eq!(
-            txn(&TxnRequest {
-                success: ops(n),
-                ..Default::default()
-            }),
-            expected
-        );
-        assert_eq!(
-            txn(&TxnRequest {
-                failure: ops(n),
-                ..Default::default()
-            }),
-            expected
-        );
+        let expected = if n > 128 { Err(ErrorKind::TooManyOps) } else { Ok(()) };
+        assert_eq!(txn(&TxnRequest { compare: compares(n), ..Default::default() }), expected);
+        assert_eq!(txn(&TxnRequest { success: ops(n), ..Default::default() }), expected);
+        assert_eq!(txn(&TxnRequest { failure: ops(n), ..Default::default() }), expected);
     }
-    let full = TxnRequest {
-        compare: compares(128),
-        success: ops(128),
-        failure: ops(128),
-    };
+    let full = TxnRequest { compare: compares(128), success: ops(128), failure: ops(128) };
     assert_eq!(txn(&full), Ok(()));
 }
 
@@ -194,10 +107,7 @@ fn check_txn_shares_the_limit_with_nested_transactions() {
     assert_eq!(txn(&parent(0, child(128))), Err(ErrorKind::TooManyOps));
     assert_eq!(txn(&parent(100, child(28))), Ok(()));
     assert_eq!(txn(&parent(100, child(29))), Err(ErrorKind::TooManyOps));
-    assert_eq!(
-        txn(&parent(100, parent(20, child(9)))),
-        Err(ErrorKind::TooManyOps)
-    );
+    assert_eq!(txn(&parent(100, parent(20, child(9)))), Err(ErrorKind::TooManyOps));
     // Siblings do not share a budget.
     let twins = all([op(child(126)), op(child(126))]);
     assert_eq!(txn(&twins), Ok(()));
@@ -214,10 +124,7 @@ fn check_txn_limits_the_nesting_depth() {
 fn check_txn_reports_counts_then_keys_then_duplicates() {
     let keyless = vec![op(put("", "")); 129];
     assert_eq!(txn(&all(keyless)), Err(ErrorKind::TooManyOps));
-    assert_eq!(
-        txn(&all([op(put("a", "")), op(put("a", "")), op(get("", ""))])),
-        Err(ErrorKind::EmptyKey)
-    );
+    assert_eq!(txn(&all([op(put("a", "")), op(put("a", "")), op(get("", ""))])), Err(ErrorKind::EmptyKey));
 }
 
 #[test]
@@ -228,27 +135,10 @@ fn check_txn_refuses_conflicting_writes_in_a_branch() {
     assert_eq!(txn(&all([op(del("a", "c")), op(put("b", ""))])), duplicate);
     assert_eq!(txn(&all([op(put("b", "")), op(del("a", "c"))])), duplicate);
     assert_eq!(txn(&all([op(del("a", "c")), op(put("c", ""))])), Ok(()));
-    assert_eq!(
-        txn(&all([op(del("a", "c")), op(del("b", "d")), op(del("a", ""))])),
-        Ok(())
-    );
+    assert_eq!(txn(&all([op(del("a", "c")), op(del("b", "d")), op(del("a", ""))])), Ok(()));
     assert_eq!(txn(&all([op(get("a", "c")), op(put("b", ""))])), Ok(()));
-    assert_eq!(
-        txn(&when(
-            compare("a"),
-            vec![op(put("a", ""))],
-            vec![op(put("a", ""))]
-        )),
-        Ok(())
-    );
-    assert_eq!(
-        txn(&when(
-            compare("a"),
-            vec![],
-            vec![op(put("a", "")), op(put("a", ""))]
-        )),
-        duplicate
-    );
+    assert_eq!(txn(&when(compare("a"), vec![op(put("a", ""))], vec![op(put("a", ""))])), Ok(()));
+    assert_eq!(txn(&when(compare("a"), vec![], vec![op(put("a", "")), op(put("a", ""))])), duplicate);
 }
 
 #[test]
@@ -274,11 +164,7 @@ fn check_txn_refuses_conflicting_writes_of_nested_transactions() {
 fn check_txn_refuses_a_put_inside_an_open_ended_deletion() {
     let puts = |key, end, put_key| txn(&all([op(put(put_key, "")), op(del(key, end))]));
     for (key, put_key) in [("a", "a"), ("a", "b"), ("\0", "b"), ("b", "\u{10ffff}")] {
-        assert_eq!(
-            puts(key, "\0", put_key),
-            Err(ErrorKind::DuplicateKey),
-            "{key} {put_key}"
-        );
+        assert_eq!(puts(key, "\0", put_key), Err(ErrorKind::DuplicateKey), "{key} {put_key}");
     }
     assert_eq!(puts("b", "\0", "a"), Ok(()));
     let nested = |inner| op(all([inner]));
@@ -301,11 +187,7 @@ fn check_refuses_names_and_alarms_that_crash_go_members() {
     assert_eq!(check::name(&longest), Ok(()));
     assert_eq!(check::name(&(longest + "n")), Err(ErrorKind::NameTooLong));
     let alarm = |action: AlarmAction, alarm| {
-        check::alarm(&AlarmRequest {
-            action: action.into(),
-            member_id: 1,
-            alarm,
-        })
+        check::alarm(&AlarmRequest { action: action.into(), member_id: 1, alarm })
     };
     assert_eq!(alarm(AlarmAction::Activate, 2), Ok(()));
     assert_eq!(alarm(AlarmAction::Activate, 3), Err(ErrorKind::UnknownAlarm));
@@ -314,36 +196,18 @@ fn check_refuses_names_and_alarms_that_crash_go_members() {
 
 #[test]
 fn txn_is_read_only_if_both_branches_hold_only_ranges() {
-    let range = |serializable| {
-        op(RangeRequest {
-            serializable,
-            ..get("a", "")
-        })
-    };
+    let range = |serializable| op(RangeRequest { serializable, ..get("a", "") });
     let classes = |request: &TxnRequest| (check::is_read_only(request), check::is_serializable(request));
-    assert_eq!(
-        classes(&when(compare("a"), vec![range(true)], vec![range(true)])),
-        (true, true)
-    );
-    assert_eq!(
-        classes(&when(compare("a"), vec![range(true)], vec![range(false)])),
-        (true, false)
-    );
+    assert_eq!(classes(&when(compare("a"), vec![range(true)], vec![range(true)])), (true, true));
+    assert_eq!(classes(&when(compare("a"), vec![range(true)], vec![range(false)])), (true, false));
     assert_eq!(
         classes(&when(compare("a"), vec![], vec![])),
         (true, false),
         "somebody may decide by the comparison"
     );
     assert_eq!(classes(&all([range(true), op(put("a", ""))])), (false, false));
-    assert_eq!(
-        classes(&all([op(all([range(true)]))])),
-        (false, false),
-        "a nested one is a write"
-    );
-    assert_eq!(
-        classes(&when(compare("a"), vec![range(true)], vec![op(del("a", ""))])),
-        (false, false)
-    );
+    assert_eq!(classes(&all([op(all([range(true)]))])), (false, false), "a nested one is a write");
+    assert_eq!(classes(&when(compare("a"), vec![range(true)], vec![op(del("a", ""))])), (false, false));
 }
 
 #[test]
@@ -392,11 +256,7 @@ fn deepest_accepted_txn_can_be_decoded_from_the_log() {
     let nest = |depth| (1..depth).fold(all([op(put("a", ""))]), |child, _| all([op(child)]));
     let deepest = nest(check::TXN_DEPTH_MAX);
     assert_eq!(txn(&deepest), Ok(()));
-    let in_log = InternalRaftRequest {
-        txn: Some(deepest),
-        ..Default::default()
-    }
-    .encode_to_vec();
+    let in_log = InternalRaftRequest { txn: Some(deepest), ..Default::default() }.encode_to_vec();
     assert!(InternalRaftRequest::decode(&in_log[..]).is_ok());
     assert_eq!(txn(&nest(check::TXN_DEPTH_MAX + 1)), Err(ErrorKind::TooManyOps));
 }

@@ -27,10 +27,7 @@ fn with_users() -> Replica {
         grant(Type::Write, "a", "c"),
         grant(Type::Read, "b", "d"),
         grant_role("alice", "r"),
-        InternalRaftRequest {
-            auth_enable: Some(AuthEnableRequest {}),
-            ..Default::default()
-        },
+        InternalRaftRequest { auth_enable: Some(AuthEnableRequest {}), ..Default::default() },
     ] {
         assert_eq!(replica.request(request), Ok(Outcome::Auth(AuthResponse::Done)));
     }
@@ -50,20 +47,14 @@ fn user_add(name: &str) -> InternalRaftRequest {
 
 fn grant_role(user: &str, role: &str) -> InternalRaftRequest {
     InternalRaftRequest {
-        auth_user_grant_role: Some(AuthUserGrantRoleRequest {
-            user: user.into(),
-            role: role.into(),
-        }),
+        auth_user_grant_role: Some(AuthUserGrantRoleRequest { user: user.into(), role: role.into() }),
         ..Default::default()
     }
 }
 
 fn grant(perm_type: Type, key: &'static str, end: &'static str) -> InternalRaftRequest {
-    let perm = proto::authpb::Permission {
-        perm_type: perm_type.into(),
-        key: key.into(),
-        range_end: end.into(),
-    };
+    let perm =
+        proto::authpb::Permission { perm_type: perm_type.into(), key: key.into(), range_end: end.into() };
     InternalRaftRequest {
         auth_role_grant_permission: Some(AuthRoleGrantPermissionRequest {
             name: "r".into(),
@@ -87,26 +78,17 @@ fn by(replica: &Replica, user: &str, request: InternalRaftRequest) -> InternalRa
 
 fn put(key: &'static str) -> InternalRaftRequest {
     InternalRaftRequest {
-        put: Some(PutRequest {
-            key: key.into(),
-            value: "v".into(),
-            ..Default::default()
-        }),
+        put: Some(PutRequest { key: key.into(), value: "v".into(), ..Default::default() }),
         ..Default::default()
     }
 }
 
 fn txn(request: TxnRequest) -> InternalRaftRequest {
-    InternalRaftRequest {
-        txn: Some(request),
-        ..Default::default()
-    }
+    InternalRaftRequest { txn: Some(request), ..Default::default() }
 }
 
 fn op(request: request_op::Request) -> RequestOp {
-    RequestOp {
-        request: Some(request),
-    }
+    RequestOp { request: Some(request) }
 }
 
 fn range(key: &'static str, end: &'static str) -> RequestOp {
@@ -119,11 +101,7 @@ fn range(key: &'static str, end: &'static str) -> RequestOp {
 
 fn delete(key: &'static str, end: &'static str, prev_kv: bool) -> InternalRaftRequest {
     InternalRaftRequest {
-        delete_range: Some(DeleteRangeRequest {
-            key: key.into(),
-            range_end: end.into(),
-            prev_kv,
-        }),
+        delete_range: Some(DeleteRangeRequest { key: key.into(), range_end: end.into(), prev_kv }),
         ..Default::default()
     }
 }
@@ -173,18 +151,10 @@ fn permissions_are_required_for_both_branches_of_a_txn() {
     let mut replica = with_users();
     let good = || op(request_op::Request::RequestPut(put("b").put.unwrap()));
     let bad = || op(request_op::Request::RequestPut(put("c").put.unwrap()));
-    let branches = |success, failure| TxnRequest {
-        success,
-        failure,
-        ..Default::default()
-    };
+    let branches = |success, failure| TxnRequest { success, failure, ..Default::default() };
     let inside = |request| branches(vec![op(request_op::Request::RequestTxn(request))], vec![]);
     let compare = |key: &'static str, end: &'static str| TxnRequest {
-        compare: vec![Compare {
-            key: key.into(),
-            range_end: end.into(),
-            ..Default::default()
-        }],
+        compare: vec![Compare { key: key.into(), range_end: end.into(), ..Default::default() }],
         success: vec![good()],
         ..Default::default()
     };
@@ -238,10 +208,8 @@ fn lease_can_be_used_only_with_write_permission_on_all_its_keys() {
         request.put.as_mut().unwrap().lease = lease;
         request
     };
-    let revoke = |id| InternalRaftRequest {
-        lease_revoke: Some(LeaseRevokeRequest { id }),
-        ..Default::default()
-    };
+    let revoke =
+        |id| InternalRaftRequest { lease_revoke: Some(LeaseRevokeRequest { id }), ..Default::default() };
     assert_eq!(alice(&mut replica, lease_grant(1)), Ok(()));
     assert_eq!(alice(&mut replica, lease_grant(2)), Ok(()));
     assert_eq!(alice(&mut replica, on("a", 1)), Ok(()));
@@ -271,28 +239,17 @@ fn auth_refuses_an_old_revision_and_a_missing_user() {
     assert_eq!(replica.request(early), Err(ErrorKind::AuthOldRevision));
     assert_eq!(replica.request(put("a")), Err(ErrorKind::UserEmpty));
     assert_eq!(alice(&mut replica, put("a")), Ok(()));
-    assert_eq!(
-        alice(&mut replica, user_add("mallory")),
-        Err(ErrorKind::PermissionDenied)
-    );
+    assert_eq!(alice(&mut replica, user_add("mallory")), Err(ErrorKind::PermissionDenied));
 }
 
 #[test]
 fn alarms_are_checked_before_permissions() {
     let mut replica = with_users();
-    for (alarm, refusal) in [
-        (AlarmType::Nospace, ErrorKind::NoSpace),
-        (AlarmType::Corrupt, ErrorKind::Corrupt),
-    ] {
-        let alarm = AlarmRequest {
-            action: AlarmAction::Activate.into(),
-            member_id: 1,
-            alarm: alarm.into(),
-        };
-        let raise = InternalRaftRequest {
-            alarm: Some(alarm),
-            ..Default::default()
-        };
+    for (alarm, refusal) in
+        [(AlarmType::Nospace, ErrorKind::NoSpace), (AlarmType::Corrupt, ErrorKind::Corrupt)]
+    {
+        let alarm = AlarmRequest { action: AlarmAction::Activate.into(), member_id: 1, alarm: alarm.into() };
+        let raise = InternalRaftRequest { alarm: Some(alarm), ..Default::default() };
         assert!(replica.request(raise).is_ok());
         assert_eq!(alice(&mut replica, put("z")), Err(refusal));
     }
@@ -312,10 +269,7 @@ fn users_are_restored_from_the_tables() {
         assert_eq!(machine.auth(), replica.machine.auth());
         applied.effect
     };
-    assert!(matches!(
-        check(&mut replica, user_add("bob")),
-        Effect::Auth(auth::TokenEffect::None)
-    ));
+    assert!(matches!(check(&mut replica, user_add("bob")), Effect::Auth(auth::TokenEffect::None)));
     check(&mut replica, grant_role("bob", "r"));
     let delete = InternalRaftRequest {
         auth_role_delete: Some(AuthRoleDeleteRequest { role: "r".into() }),
@@ -329,10 +283,7 @@ fn users_are_restored_from_the_tables() {
     check(&mut replica, delete);
     assert_eq!(replica.table(Table::AuthUsers).len(), 2);
     assert_eq!(replica.table(Table::AuthRoles).len(), 0);
-    let disable = InternalRaftRequest {
-        auth_disable: Some(AuthDisableRequest {}),
-        ..Default::default()
-    };
+    let disable = InternalRaftRequest { auth_disable: Some(AuthDisableRequest {}), ..Default::default() };
     check(&mut replica, disable);
     assert_eq!(replica.request(put("z")).map(drop), Ok(()));
 }
@@ -340,10 +291,7 @@ fn users_are_restored_from_the_tables() {
 #[test]
 fn user_list_has_no_effect() {
     let mut replica = with_users();
-    let list = InternalRaftRequest {
-        auth_user_list: Some(AuthUserListRequest {}),
-        ..Default::default()
-    };
+    let list = InternalRaftRequest { auth_user_list: Some(AuthUserListRequest {}), ..Default::default() };
     let list = by(&replica, "root", list);
     let applied = replica.propose(list);
     let names = vec!["alice".to_owned(), "root".to_owned()];

@@ -11,18 +11,12 @@ fn nobody() -> Principal {
 }
 
 fn alice() -> Principal {
-    Principal {
-        user: "alice".into(),
-        revision: 5,
-    }
+    Principal { user: "alice".into(), revision: 5 }
 }
 
 #[test]
 fn txn_is_wrapped_if_one_of_its_ranges_may_be_refused() {
-    let at_revision = op(RangeRequest {
-        revision: 3,
-        ..get("a", "")
-    });
+    let at_revision = op(RangeRequest { revision: 3, ..get("a", "") });
     let writes = |range| all([op(put("b", "")), range]);
     assert!(!wrapped::is_needed(&writes(op(get("a", ""))), &nobody()));
     assert!(wrapped::is_needed(&writes(op(get("a", ""))), &alice()));
@@ -50,8 +44,7 @@ fn txn_is_wrapped_if_all_puts_are_nested() {
 fn wrapped_txn_shows_its_puts_at_the_top_level() {
     let puts = |request: &TxnRequest| {
         let ops = request.success.iter().chain(&request.failure);
-        ops.filter(|op| matches!(op.request, Some(Request::RequestPut(_))))
-            .count()
+        ops.filter(|op| matches!(op.request, Some(Request::RequestPut(_)))).count()
     };
     let wrapped = wrapped::wrap(all([op(all([op(put("b", "1"))]))]));
     assert_eq!(puts(&wrapped), 1);

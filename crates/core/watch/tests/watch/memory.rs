@@ -22,21 +22,14 @@ fn world() -> World {
 }
 
 fn with_previous(fragment: bool) -> Create {
-    Create {
-        prev_kv: true,
-        fragment,
-        ..span("a", "z")
-    }
+    Create { prev_kv: true, fragment, ..span("a", "z") }
 }
 
 fn received(w: &mut World, client: usize) -> Vec<String> {
     w.settle();
     let short = |response: &WatchResponse| describe(response).replace(&"x".repeat(1000), "x");
     // Responses count against the memory until they are dropped.
-    std::mem::take(&mut w.clients[client].received)
-        .iter()
-        .map(short)
-        .collect()
+    std::mem::take(&mut w.clients[client].received).iter().map(short).collect()
 }
 
 #[test]
@@ -50,11 +43,7 @@ fn fragments_are_read_as_the_client_takes_them_and_follow_each_other() {
     w.create(0, one("z"));
     w.commit(&[put("z", "1")]);
     let mut expected = vec!["#0@2: created".to_owned()];
-    expected.extend(
-        KEYS[..7]
-            .iter()
-            .map(|key| format!("#0@2: DELETE {key}@3 (was x) ...")),
-    );
+    expected.extend(KEYS[..7].iter().map(|key| format!("#0@2: DELETE {key}@3 (was x) ...")));
     expected.extend(["#0@3: DELETE h@3 (was x)", "#1@3: created", "#1@4: PUT z=1@4"].map(String::from));
     assert_eq!(received(&mut w, 0), expected);
 }
@@ -75,13 +64,7 @@ fn watcher_without_fragments_is_cancelled_at_the_revision_that_does_not_fit() {
         w.commit(&[delete("h")]);
         let all = received(&mut w, 0);
         assert_eq!(all.len(), 4, "{all:?}");
-        assert_eq!(
-            all[1..3],
-            [
-                "#0@3: DELETE a@3 (was x)",
-                "#0@4: DELETE b@4 (was x) DELETE c@4 (was x)"
-            ]
-        );
+        assert_eq!(all[1..3], ["#0@3: DELETE a@3 (was x)", "#0@4: DELETE b@4 (was x) DELETE c@4 (was x)"]);
         assert!(all[3].starts_with("#0@4: canceled") && all[3].contains("revision 5 with fragments"));
         assert_eq!(w.hub.metrics().watchers, 0);
     }
@@ -118,10 +101,7 @@ fn large_responses_wait_for_each_other() {
     w.catch_up();
     assert_eq!(w.hub.metrics().pending_events, 2);
     for client in [0, 1] {
-        assert_eq!(
-            received(&mut w, client)[1..],
-            ["#0@3: DELETE a@3 (was x) DELETE b@3 (was x)"]
-        );
+        assert_eq!(received(&mut w, client)[1..], ["#0@3: DELETE a@3 (was x) DELETE b@3 (was x)"]);
     }
 }
 

@@ -105,19 +105,17 @@ fn limits() -> impl Strategy<Value = Limits> {
         1..4usize,
         prop_oneof![2 => Just(usize::MAX), 1 => 40..100usize, 1 => 100..600usize],
     )
-        .prop_map(
-            |(frames, bytes, response, fragment, revisions, watchers, memory)| Limits {
-                outbox_frames: frames,
-                outbox_bytes: bytes,
-                response_bytes: response,
-                fragment_bytes: fragment,
-                catch_up_revisions: revisions,
-                catch_up_watchers: watchers,
-                memory_bytes: memory,
-                revision_bytes: memory,
-                ..Limits::default()
-            },
-        )
+        .prop_map(|(frames, bytes, response, fragment, revisions, watchers, memory)| Limits {
+            outbox_frames: frames,
+            outbox_bytes: bytes,
+            response_bytes: response,
+            fragment_bytes: fragment,
+            catch_up_revisions: revisions,
+            catch_up_watchers: watchers,
+            memory_bytes: memory,
+            revision_bytes: memory,
+            ..Limits::default()
+        })
 }
 
 /// The world under test, and the requests of each client that was ever connected.
@@ -131,12 +129,8 @@ struct Run {
 
 impl Run {
     fn new(limits: Limits) -> Self {
-        let mut run = Run {
-            world: World::new(limits),
-            requested: Vec::new(),
-            online: Vec::new(),
-            batches: Vec::new(),
-        };
+        let mut run =
+            Run { world: World::new(limits), requested: Vec::new(), online: Vec::new(), batches: Vec::new() };
         run.online = (0..3).map(|_| run.connect()).collect();
         run
     }
@@ -155,21 +149,11 @@ impl Run {
             Step::Create(client, create, start) => {
                 let client = self.online[client];
                 let start_revision = start.map_or(0, |relative| w.store.revision + relative);
-                let create = Create {
-                    start_revision,
-                    ..create
-                };
+                let create = Create { start_revision, ..create };
                 w.create(client, create.clone());
                 // The model needs the revision at which the watcher has to begin.
-                let begin = if start_revision == 0 {
-                    w.store.revision + 1
-                } else {
-                    start_revision
-                };
-                self.requested[client].push(Create {
-                    start_revision: begin,
-                    ..create
-                });
+                let begin = if start_revision == 0 { w.store.revision + 1 } else { start_revision };
+                self.requested[client].push(Create { start_revision: begin, ..create });
             }
             Step::Cancel(client, id) => w.cancel(self.online[client], id),
             Step::Progress(client) => w.progress(self.online[client]),
@@ -230,17 +214,8 @@ impl<'a> Expected<'a> {
             let is_put = event.r#type() == EventType::Put;
             create.range.contains(&kv(event).key) && !(create.no_put && is_put || create.no_delete && !is_put)
         };
-        let events = store
-            .history(create.start_revision, i64::MAX)
-            .filter(wanted)
-            .collect();
-        Expected {
-            create,
-            store,
-            events,
-            received: 0,
-            in_fragments: false,
-        }
+        let events = store.history(create.start_revision, i64::MAX).filter(wanted).collect();
+        Expected { create, store, events, received: 0, in_fragments: false }
     }
 
     fn next(&self) -> Option<i64> {
@@ -249,33 +224,21 @@ impl<'a> Expected<'a> {
 
     /// The smallest revision that the watcher may still need.
     fn from(&self) -> i64 {
-        let last = self
-            .received
-            .checked_sub(1)
-            .map_or(0, |last| revision(self.events[last]) + 1);
+        let last = self.received.checked_sub(1).map_or(0, |last| revision(self.events[last]) + 1);
         self.create.start_revision.max(last)
     }
 
     fn check_response(&mut self, response: &WatchResponse) {
-        assert!(
-            self.create.fragment || !response.fragment,
-            "a fragment that was not requested"
-        );
+        assert!(self.create.fragment || !response.fragment, "a fragment that was not requested");
         for event in &response.events {
-            let expected = self
-                .events
-                .get(self.received)
-                .expect("no event that did not happen");
+            let expected = self.events.get(self.received).expect("no event that did not happen");
             assert_eq!((event.r#type(), &event.kv), (expected.r#type(), &expected.kv));
             self.check_prev(event);
             assert!(response.fragment || revision(event) <= response.header.unwrap().revision);
             self.received += 1;
         }
         let last = response.events.last().map(revision);
-        assert!(
-            response.fragment || self.next() > last || self.next().is_none(),
-            "a revision cut in two"
-        );
+        assert!(response.fragment || self.next() > last || self.next().is_none(), "a revision cut in two");
         self.in_fragments = response.fragment;
     }
 
@@ -283,22 +246,13 @@ impl<'a> Expected<'a> {
         let before = revision(event) - 1;
         let old = self.store.value_at(&kv(event).key, before);
         let may_be_gone = !self.create.prev_kv || before < self.store.compacted;
-        assert!(
-            event.prev_kv == old || event.prev_kv.is_none() && may_be_gone,
-            "wrong previous value"
-        );
+        assert!(event.prev_kv == old || event.prev_kv.is_none() && may_be_gone, "wrong previous value");
         assert!(self.create.prev_kv || event.prev_kv.is_none());
     }
 
     fn check_bookmark(&self, revision: i64) {
-        assert!(
-            self.create.start_revision <= revision + 1,
-            "progress before the start"
-        );
-        assert!(
-            self.next().is_none_or(|next| next > revision),
-            "a header is ahead of an event"
-        );
+        assert!(self.create.start_revision <= revision + 1, "progress before the start");
+        assert!(self.next().is_none_or(|next| next > revision), "a header is ahead of an event");
     }
 }
 
@@ -309,14 +263,8 @@ fn replay<'a>(client: &Client, requested: &'a [Create], store: &'a Store) -> BTr
     for response in &client.received {
         let id = response.watch_id;
         let header = response.header.unwrap().revision;
-        let fragmented = alive
-            .iter()
-            .find(|(_, watcher)| watcher.in_fragments)
-            .map(|(&id, _)| id);
-        assert!(
-            fragmented.is_none_or(|first| first == id),
-            "fragments of two watchers mixed"
-        );
+        let fragmented = alive.iter().find(|(_, watcher)| watcher.in_fragments).map(|(&id, _)| id);
+        assert!(fragmented.is_none_or(|first| first == id), "fragments of two watchers mixed");
         if response.created {
             let create = requested.next().expect("a response for each request");
             if response.canceled {
@@ -326,10 +274,7 @@ fn replay<'a>(client: &Client, requested: &'a [Create], store: &'a Store) -> BTr
                 assert!(refused && id == -1, "refused without reason");
             } else {
                 assert!(create.watch_id == 0 || create.watch_id == id);
-                assert!(
-                    alive.insert(id, Expected::new(create, store)).is_none(),
-                    "an id given twice"
-                );
+                assert!(alive.insert(id, Expected::new(create, store)).is_none(), "an id given twice");
             }
         } else if response.canceled {
             // If a watcher was cancelled because of a compaction, the client cancels its id once more.
@@ -347,9 +292,7 @@ fn replay<'a>(client: &Client, requested: &'a [Create], store: &'a Store) -> BTr
             assert!(!alive.is_empty());
             alive.values().for_each(|watcher| watcher.check_bookmark(header));
         } else {
-            let watcher = alive
-                .get_mut(&id)
-                .expect("events only between creation and cancellation");
+            let watcher = alive.get_mut(&id).expect("events only between creation and cancellation");
             if response.events.is_empty() {
                 assert!(watcher.create.progress_notify);
             }
@@ -393,45 +336,17 @@ impl Seen {
     }
 
     fn least(&self) -> usize {
-        let Seen {
-            events,
-            previous_values,
-            merged,
-            fragments,
-            refused,
-            lost,
-            caught_up,
-            ..
-        } = *self;
-        let Seen {
-            progress_of_streams,
-            progress_of_watchers,
-            too_large,
-            ..
-        } = *self;
-        let all = [
-            events,
-            previous_values,
-            merged,
-            fragments,
-            refused,
-            lost,
-            caught_up,
-        ];
-        all.into_iter()
-            .chain([progress_of_streams, progress_of_watchers, too_large])
-            .min()
-            .unwrap()
+        let Seen { events, previous_values, merged, fragments, refused, lost, caught_up, .. } = *self;
+        let Seen { progress_of_streams, progress_of_watchers, too_large, .. } = *self;
+        let all = [events, previous_values, merged, fragments, refused, lost, caught_up];
+        all.into_iter().chain([progress_of_streams, progress_of_watchers, too_large]).min().unwrap()
     }
 }
 
 #[test]
 fn watchers_receive_the_filtered_history() {
     // The environment can choose other schedules and more of them.
-    let mut config = ProptestConfig {
-        failure_persistence: None,
-        ..ProptestConfig::default()
-    };
+    let mut config = ProptestConfig { failure_persistence: None, ..ProptestConfig::default() };
     if std::env::var_os("PROPTEST_RNG_SEED").is_none() {
         config.rng_seed = RngSeed::Fixed(15);
     }
@@ -449,20 +364,12 @@ fn watchers_receive_the_filtered_history() {
             count.caught_up += slow.saturating_sub(run.world.hub.metrics().slow_watchers);
         }
         run.finish();
-        let Run {
-            world,
-            requested,
-            online,
-            ..
-        } = &run;
+        let Run { world, requested, online, .. } = &run;
         for (number, client) in world.clients.iter().enumerate() {
             count.count(&client.received);
             let alive = replay(client, &requested[number], &world.store);
             if online.contains(&number) {
-                assert!(
-                    alive.values().all(|watcher| watcher.next().is_none()),
-                    "an event is missing"
-                );
+                assert!(alive.values().all(|watcher| watcher.next().is_none()), "an event is missing");
             }
         }
         seen.set(count);

@@ -37,29 +37,17 @@ fn watch_create_gets_its_response_before_events() {
 #[test]
 fn watch_ids_start_at_zero_and_skip_those_in_use() {
     let mut w = world();
-    w.create(
-        0,
-        Create {
-            watch_id: 1,
-            ..one("k")
-        },
-    );
+    w.create(0, Create { watch_id: 1, ..one("k") });
     for _ in 0..3 {
         w.create(0, one("k"));
     }
-    assert_eq!(
-        w.read(),
-        ["#1@1: created", "#0@1: created", "#2@1: created", "#3@1: created"]
-    );
+    assert_eq!(w.read(), ["#1@1: created", "#0@1: created", "#2@1: created", "#3@1: created"]);
 }
 
 #[test]
 fn watch_id_can_be_reused_only_after_cancellation() {
     let mut w = world();
-    let seven = Create {
-        watch_id: 7,
-        ..one("k")
-    };
+    let seven = Create { watch_id: 7, ..one("k") };
     w.create(0, seven.clone());
     w.create(0, seven.clone());
     w.cancel(0, 7);
@@ -79,10 +67,7 @@ fn watch_id_can_be_reused_only_after_cancellation() {
 
 #[test]
 fn watchers_per_stream_are_limited() {
-    let mut w = with_limits(Limits {
-        stream_watchers: 2,
-        ..Limits::default()
-    });
+    let mut w = with_limits(Limits { stream_watchers: 2, ..Limits::default() });
     for _ in 0..3 {
         w.create(0, one("k"));
     }
@@ -208,15 +193,7 @@ fn watch_from_a_past_revision_replays_history() {
     w.catch_up();
     let mut received = w.read();
     received.sort();
-    assert_eq!(
-        received,
-        [
-            "#0@4: PUT k=1@2 PUT k=2@4",
-            "#0@4: created",
-            "#1@4: PUT k=2@4",
-            "#1@4: created"
-        ]
-    );
+    assert_eq!(received, ["#0@4: PUT k=1@2 PUT k=2@4", "#0@4: created", "#1@4: PUT k=2@4", "#1@4: created"]);
 }
 
 /// [#20221] The same holds when the start is reached by a lost feed or a snapshot instead of single events.
@@ -315,13 +292,7 @@ fn slow_watcher_is_cancelled_when_its_revision_is_compacted() {
     w.create(0, one("k"));
     (0..9).for_each(|_| w.commit(&[put("k", "v")]));
     w.compact(9);
-    let before: Vec<_> = [
-        "#0@1: created",
-        "#0@2: PUT k=v@2",
-        "#0@3: PUT k=v@3",
-        "#0@4: PUT k=v@4",
-    ]
-    .into();
+    let before: Vec<_> = ["#0@1: created", "#0@2: PUT k=v@2", "#0@3: PUT k=v@3", "#0@4: PUT k=v@4"].into();
     assert_eq!(w.read(), before);
     w.catch_up();
     w.commit(&[put("k", "v")]);
@@ -333,10 +304,7 @@ fn watch_id_stays_in_use_after_a_compaction_ended_its_watcher() {
     let mut w = world();
     (0..5).for_each(|_| w.commit(&[put("k", "v")]));
     w.compact(4);
-    let seven = Create {
-        watch_id: 7,
-        ..one("k")
-    };
+    let seven = Create { watch_id: 7, ..one("k") };
     w.create(0, from(seven.clone(), 2));
     w.create(0, seven.clone());
     w.cancel(0, 7);
@@ -362,10 +330,7 @@ fn progress_response_covers_all_watchers_of_a_stream() {
     w.create(0, one("b"));
     w.commit(&[put("a", "1")]);
     w.progress(0);
-    assert_eq!(
-        w.read(),
-        ["#0@1: created", "#1@1: created", "#0@2: PUT a=1@2", "#-1@2:"]
-    );
+    assert_eq!(w.read(), ["#0@1: created", "#1@1: created", "#0@2: PUT a=1@2", "#-1@2:"]);
 }
 
 #[test]
@@ -388,15 +353,7 @@ fn progress_response_ignores_watchers_ended_by_a_compaction() {
     w.create(0, one("k"));
     w.create(0, from(one("k"), 2));
     w.progress(0);
-    assert_eq!(
-        w.read(),
-        [
-            "#0@6: created",
-            "#1@6: created",
-            "#1@0: canceled compact=4",
-            "#-1@6:"
-        ]
-    );
+    assert_eq!(w.read(), ["#0@6: created", "#1@6: created", "#1@0: canceled compact=4", "#-1@6:"]);
 }
 
 #[test]
@@ -447,13 +404,7 @@ fn progress_response_requires_started_watchers() {
 #[test]
 fn progress_notification_is_sent_to_idle_watchers() {
     let mut w = world();
-    w.create(
-        0,
-        Create {
-            progress_notify: true,
-            ..one("k")
-        },
-    );
+    w.create(0, Create { progress_notify: true, ..one("k") });
     w.create(0, one("k"));
     w.tick();
     w.commit(&[put("other", "v")]);
@@ -464,13 +415,7 @@ fn progress_notification_is_sent_to_idle_watchers() {
 #[test]
 fn progress_notification_is_skipped_after_events() {
     let mut w = world();
-    w.create(
-        0,
-        Create {
-            progress_notify: true,
-            ..one("k")
-        },
-    );
+    w.create(0, Create { progress_notify: true, ..one("k") });
     w.commit(&[put("k", "v")]);
     w.tick();
     assert_eq!(w.read(), ["#0@1: created", "#0@2: PUT k=v@2"]);
@@ -483,10 +428,7 @@ fn progress_notification_is_skipped_after_events() {
 fn progress_notification_requires_a_synced_and_started_watcher() {
     let mut w = world();
     w.commit(&[put("k", "v")]);
-    let notified = Create {
-        progress_notify: true,
-        ..one("k")
-    };
+    let notified = Create { progress_notify: true, ..one("k") };
     w.create(0, from(notified.clone(), 2));
     w.create(0, from(notified, 3));
     w.tick();
@@ -502,28 +444,16 @@ fn progress_interval_starts_when_the_stream_opens() {
     w.hub.tick(1399);
     assert_eq!(w.hub.next_tick_ms(), Some(1400));
     w.hub.tick(9000);
-    assert_eq!(
-        w.hub.next_tick_ms(),
-        Some(1399 + PROGRESS_INTERVAL_MS + (9000 - 1399))
-    );
+    assert_eq!(w.hub.next_tick_ms(), Some(1399 + PROGRESS_INTERVAL_MS + (9000 - 1399)));
 }
 
 #[test]
 fn progress_interval_has_a_jitter_of_up_to_a_tenth() {
-    let interval = |chance| {
-        Options::default()
-            .with_progress_interval(600_000, chance)
-            .progress_interval_ms
-    };
+    let interval = |chance| Options::default().with_progress_interval(600_000, chance).progress_interval_ms;
     assert_eq!(interval(0), 600_000);
     assert_eq!(interval(59_999), 659_999);
     assert!((600_000..660_000).contains(&interval(u64::MAX)));
-    assert_eq!(
-        Options::default()
-            .with_progress_interval(3, 1)
-            .progress_interval_ms,
-        3
-    );
+    assert_eq!(Options::default().with_progress_interval(3, 1).progress_interval_ms, 3);
 }
 
 // What a response holds.
@@ -538,20 +468,13 @@ fn watch_response_contains_complete_revisions() {
     w.publish();
     assert_eq!(
         w.read(),
-        [
-            "#0@1: created",
-            "#0@2: PUT a=1@2 PUT b=1@2",
-            "#0@4: PUT c=1@3 DELETE a@4 DELETE b@4"
-        ]
+        ["#0@1: created", "#0@2: PUT a=1@2 PUT b=1@2", "#0@4: PUT c=1@3 DELETE a@4 DELETE b@4"]
     );
 }
 
 #[test]
 fn watch_response_is_split_between_revisions() {
-    let mut w = with_limits(Limits {
-        response_bytes: 40,
-        ..Limits::default()
-    });
+    let mut w = with_limits(Limits { response_bytes: 40, ..Limits::default() });
     w.create(0, span("a", "z"));
     w.apply(&[put("a", "1"), put("b", "1"), put("c", "1"), put("d", "1")]);
     w.apply(&[put("a", "2")]);
@@ -572,13 +495,7 @@ fn watch_response_is_split_between_revisions() {
 fn previous_values_are_sent_if_requested_and_not_compacted() {
     let mut w = world();
     w.commit(&[put("k", "1")]);
-    w.create(
-        0,
-        Create {
-            prev_kv: true,
-            ..one("k")
-        },
-    );
+    w.create(0, Create { prev_kv: true, ..one("k") });
     w.create(0, one("k"));
     w.commit(&[put("k", "2")]);
     w.commit(&[delete("k")]);
@@ -595,13 +512,7 @@ fn previous_values_are_sent_if_requested_and_not_compacted() {
         ]
     );
     w.compact(3);
-    w.create(
-        0,
-        Create {
-            prev_kv: true,
-            ..from(one("k"), 3)
-        },
-    );
+    w.create(0, Create { prev_kv: true, ..from(one("k"), 3) });
     w.catch_up();
     // The value before revision 3 is compacted, the one before revision 4 is not.
     assert_eq!(w.read()[1..], ["#2@5: PUT k=2@3 DELETE k@4 (was 2) PUT k=3@5"]);
@@ -610,28 +521,9 @@ fn previous_values_are_sent_if_requested_and_not_compacted() {
 #[test]
 fn filters_drop_events_and_empty_responses() {
     let mut w = world();
-    w.create(
-        0,
-        Create {
-            no_put: true,
-            ..one("k")
-        },
-    );
-    w.create(
-        0,
-        Create {
-            no_delete: true,
-            ..one("k")
-        },
-    );
-    w.create(
-        0,
-        Create {
-            no_put: true,
-            no_delete: true,
-            ..one("k")
-        },
-    );
+    w.create(0, Create { no_put: true, ..one("k") });
+    w.create(0, Create { no_delete: true, ..one("k") });
+    w.create(0, Create { no_put: true, no_delete: true, ..one("k") });
     w.commit(&[put("k", "v")]);
     w.commit(&[delete("k")]);
     assert_eq!(w.read()[3..], ["#1@2: PUT k=v@2", "#0@3: DELETE k@3"]);
@@ -639,26 +531,11 @@ fn filters_drop_events_and_empty_responses() {
 
 #[test]
 fn large_response_is_fragmented_if_requested() {
-    let mut w = with_limits(Limits {
-        fragment_bytes: 100,
-        ..Limits::default()
-    });
-    w.create(
-        0,
-        Create {
-            fragment: true,
-            ..span("a", "z")
-        },
-    );
+    let mut w = with_limits(Limits { fragment_bytes: 100, ..Limits::default() });
+    w.create(0, Create { fragment: true, ..span("a", "z") });
     w.create(0, span("a", "z"));
     let long = "x".repeat(50);
-    w.commit(&[
-        put("a", "1"),
-        put("b", "2"),
-        put("c", &long),
-        put("d", "4"),
-        put("e", &"y".repeat(200)),
-    ]);
+    w.commit(&[put("a", "1"), put("b", "2"), put("c", &long), put("d", "4"), put("e", &"y".repeat(200))]);
     let pieces = w.read();
     assert_eq!(
         pieces[2..],
@@ -666,27 +543,15 @@ fn large_response_is_fragmented_if_requested() {
             "#0@1: PUT a=1@2 PUT b=2@2 ...".to_owned(),
             format!("#0@1: PUT c={long}@2 PUT d=4@2 ..."),
             format!("#0@2: PUT e={}@2", "y".repeat(200)),
-            format!(
-                "#1@2: PUT a=1@2 PUT b=2@2 PUT c={long}@2 PUT d=4@2 PUT e={}@2",
-                "y".repeat(200)
-            ),
+            format!("#1@2: PUT a=1@2 PUT b=2@2 PUT c={long}@2 PUT d=4@2 PUT e={}@2", "y".repeat(200)),
         ]
     );
 }
 
 #[test]
 fn single_event_is_never_fragmented() {
-    let mut w = with_limits(Limits {
-        fragment_bytes: 10,
-        ..Limits::default()
-    });
-    w.create(
-        0,
-        Create {
-            fragment: true,
-            ..one("k")
-        },
-    );
+    let mut w = with_limits(Limits { fragment_bytes: 10, ..Limits::default() });
+    w.create(0, Create { fragment: true, ..one("k") });
     w.commit(&[put("k", "longer than the limit")]);
     assert_eq!(w.read()[1..], ["#0@2: PUT k=longer than the limit@2"]);
 }
@@ -694,10 +559,7 @@ fn single_event_is_never_fragmented() {
 #[test]
 fn fragment_limit_follows_the_request_limit() {
     assert_eq!(Limits::default().fragment_bytes, 2 << 20);
-    assert_eq!(
-        Limits::default().with_max_request_bytes(1000).fragment_bytes,
-        1000 + (512 << 10)
-    );
+    assert_eq!(Limits::default().with_max_request_bytes(1000).fragment_bytes, 1000 + (512 << 10));
 }
 
 #[test]
@@ -706,15 +568,7 @@ fn response_headers_have_the_current_term() {
     w.hub.set_term(34);
     w.create(0, one("k"));
     let header = w.clients[0].read_all()[0].header.unwrap();
-    assert_eq!(
-        (
-            header.cluster_id,
-            header.member_id,
-            header.raft_term,
-            header.revision
-        ),
-        (11, 22, 34, 1)
-    );
+    assert_eq!((header.cluster_id, header.member_id, header.raft_term, header.revision), (11, 22, 34, 1));
 }
 
 /// [#17247] An event that a watcher got from history is not delivered again by the feed, nor twice by it.
@@ -733,15 +587,7 @@ fn events_are_never_delivered_twice() {
     w.apply(&[put("k", "3")]);
     w.republish(4);
     assert_eq!(w.hub.revision(), 4);
-    assert_eq!(
-        w.read(),
-        [
-            "#0@2: created",
-            "#0@2: PUT k=1@2",
-            "#0@3: PUT k=2@3",
-            "#0@4: PUT k=3@4"
-        ]
-    );
+    assert_eq!(w.read(), ["#0@2: created", "#0@2: PUT k=1@2", "#0@3: PUT k=2@3", "#0@4: PUT k=3@4"]);
 }
 
 #[test]
@@ -754,11 +600,7 @@ fn history_beyond_the_hubs_revision_is_ignored() {
     // The store is ahead of the hub; revision 3 will come with the feed.
     let kv = w.store.value_at(b"k", 3).unwrap();
     let ahead = watch::Event::parse(3, false, prost::Message::encode_to_vec(&kv).into()).unwrap();
-    let history = watch::MissedEvents {
-        events: &[ahead],
-        reached: 3,
-        compacted: 0,
-    };
+    let history = watch::MissedEvents { events: &[ahead], reached: 3, compacted: 0 };
     w.hub.history(job, history, &mut |_, _| Ok(None));
     w.publish();
     assert_eq!(w.read(), ["#0@2: created", "#0@3: PUT k=2@3"]);
@@ -770,20 +612,8 @@ fn history_beyond_the_hubs_revision_is_ignored() {
 fn watchers_of_a_key_share_encoded_events() {
     let mut w = world();
     for client in 0..200 {
-        w.create(
-            client,
-            Create {
-                prev_kv: client % 2 == 0,
-                ..one("k")
-            },
-        );
-        w.create(
-            client,
-            Create {
-                prev_kv: client % 2 == 0,
-                ..span("a", "z")
-            },
-        );
+        w.create(client, Create { prev_kv: client % 2 == 0, ..one("k") });
+        w.create(client, Create { prev_kv: client % 2 == 0, ..span("a", "z") });
         w.connect();
     }
     w.commit(&[put("k", "1")]);
@@ -801,24 +631,14 @@ fn watchers_of_a_key_share_encoded_events() {
             encodings.insert(frame.unwrap().events().as_ptr());
         }
     }
-    assert_eq!(
-        encodings.len(),
-        2,
-        "one encoding with previous values, one without"
-    );
+    assert_eq!(encodings.len(), 2, "one encoding with previous values, one without");
 }
 
 #[test]
 fn previous_values_are_looked_up_only_when_needed() {
     let mut w = world();
     w.create(0, one("k"));
-    w.create(
-        0,
-        Create {
-            prev_kv: true,
-            ..one("new")
-        },
-    );
+    w.create(0, Create { prev_kv: true, ..one("new") });
     w.commit(&[put("k", "1"), put("new", "1")]);
     w.commit(&[put("k", "2")]);
     assert_eq!(w.lookups, 0);
@@ -835,11 +655,7 @@ fn slow_client_gets_all_events_and_delays_no_other() {
     for revision in 2..=30 {
         w.commit(&[put("k", "v")]);
         let expected = format!("#0@{revision}: PUT k=v@{revision}");
-        assert_eq!(
-            w.read_of(1).last(),
-            Some(&expected),
-            "the other client is served at once"
-        );
+        assert_eq!(w.read_of(1).last(), Some(&expected), "the other client is served at once");
     }
     assert_eq!(w.hub.metrics().slow_watchers, 1);
     w.settle();
@@ -855,10 +671,7 @@ fn slow_client_gets_all_events_and_delays_no_other() {
 
 #[test]
 fn outbox_stays_within_its_limits_when_full() {
-    let limits = Limits {
-        outbox_bytes: 2000,
-        ..Limits::default()
-    };
+    let limits = Limits { outbox_bytes: 2000, ..Limits::default() };
     let mut w = with_limits(limits);
     for _ in 0..50 {
         w.create(0, one("k"));
@@ -871,10 +684,7 @@ fn outbox_stays_within_its_limits_when_full() {
     }
     let pending = w.hub.metrics().pending_events as usize;
     // At most one response exceeds the limit.
-    assert!(
-        pending > 0 && (pending - 1) * event.len() < limits.outbox_bytes,
-        "{pending} events queued"
-    );
+    assert!(pending > 0 && (pending - 1) * event.len() < limits.outbox_bytes, "{pending} events queued");
     assert_eq!(w.hub.metrics().slow_watchers, 50);
 }
 
@@ -900,11 +710,7 @@ fn history_is_not_read_for_a_full_stream() {
 
 #[test]
 fn history_is_read_in_batches() {
-    let mut w = with_limits(Limits {
-        catch_up_revisions: 10,
-        catch_up_bytes: 77,
-        ..Limits::default()
-    });
+    let mut w = with_limits(Limits { catch_up_revisions: 10, catch_up_bytes: 77, ..Limits::default() });
     (0..25).for_each(|_| w.commit(&[put("k", "v")]));
     w.create(0, from(one("k"), 2));
     let mut pieces = Vec::new();
@@ -931,10 +737,7 @@ fn hub_is_woken_once_when_an_outbox_drains_below_half() {
 
 #[test]
 fn catch_up_serves_nearly_synced_watchers_early() {
-    let mut w = with_limits(Limits {
-        catch_up_revisions: 10,
-        ..Limits::default()
-    });
+    let mut w = with_limits(Limits { catch_up_revisions: 10, ..Limits::default() });
     w.connect();
     (0..5000).for_each(|_| w.apply(&[put("k", "v")]));
     w.publish();
@@ -947,18 +750,12 @@ fn catch_up_serves_nearly_synced_watchers_early() {
         reads += 1;
     }
     assert!(reads <= 2, "served after {reads} reads");
-    assert_eq!(
-        w.read_of(1),
-        ["#0@5001: created", "#0@5001: PUT k=v@5000 PUT k=v@5001"]
-    );
+    assert_eq!(w.read_of(1), ["#0@5001: created", "#0@5001: PUT k=v@5000 PUT k=v@5001"]);
 }
 
 #[test]
 fn catch_up_reaches_watchers_in_the_middle_of_history() {
-    let mut w = with_limits(Limits {
-        catch_up_revisions: 10,
-        ..Limits::default()
-    });
+    let mut w = with_limits(Limits { catch_up_revisions: 10, ..Limits::default() });
     (0..200).for_each(|_| w.commit(&[put("k", "v")]));
     w.create(0, from(one("k"), 100));
     w.read();
@@ -977,10 +774,7 @@ fn catch_up_reaches_watchers_in_the_middle_of_history() {
 
 #[test]
 fn catch_up_serves_many_watchers_in_batches() {
-    let mut w = with_limits(Limits {
-        catch_up_watchers: 3,
-        ..Limits::default()
-    });
+    let mut w = with_limits(Limits { catch_up_watchers: 3, ..Limits::default() });
     w.commit(&[put("k", "v")]);
     for _ in 0..10 {
         w.create(0, from(one("k"), 2));
@@ -1004,10 +798,7 @@ fn lost_events_are_read_from_the_store() {
     w.overflow();
     w.commit(&[put("k", "5")]);
     w.catch_up();
-    assert_eq!(
-        w.read()[1..],
-        ["#0@2: PUT k=2@2", "#0@5: PUT k=3@3 PUT k=4@4 PUT k=5@5"]
-    );
+    assert_eq!(w.read()[1..], ["#0@2: PUT k=2@2", "#0@5: PUT k=3@3 PUT k=4@4 PUT k=5@5"]);
 }
 
 /// [#15271]
@@ -1024,24 +815,14 @@ fn snapshot_does_not_repeat_delivered_events() {
     w.compact(4);
     w.settle();
     let received: Vec<_> = w.clients[0].received.iter().map(describe).collect();
-    assert_eq!(
-        received[1..],
-        [
-            "#0@2: PUT k=2@2",
-            "#0@3: PUT k=3@3",
-            "#0@6: PUT k=v@4 PUT k=v@5 PUT k=v@6"
-        ]
-    );
+    assert_eq!(received[1..], ["#0@2: PUT k=2@2", "#0@3: PUT k=3@3", "#0@6: PUT k=v@4 PUT k=v@5 PUT k=v@6"]);
     // If the snapshot does not reach back far enough, the watcher is cancelled.
     (0..3).for_each(|_| w.apply(&[put("k", "v")]));
     w.compact_quietly(9);
     w.overflow();
     w.compact(9);
     w.settle();
-    assert_eq!(
-        describe(w.clients[0].received.last().unwrap()),
-        "#0@0: canceled compact=9"
-    );
+    assert_eq!(describe(w.clients[0].received.last().unwrap()), "#0@0: canceled compact=9");
 }
 
 // The end of a stream.
@@ -1086,10 +867,7 @@ fn damaged_previous_value_ends_only_the_streams_that_need_it() {
     let mut w = world();
     w.connect();
     w.commit(&[put("a", "1")]);
-    let with_previous = Create {
-        prev_kv: true,
-        ..one("a")
-    };
+    let with_previous = Create { prev_kv: true, ..one("a") };
     w.create(0, with_previous);
     w.create(1, one("a"));
     w.apply(&[put("a", "2")]);
@@ -1180,33 +958,16 @@ fn outbox_wakes_readers_through_the_waker_of_their_runtime() {
     let waker = Waker::from(wakes);
     let mut cx = Context::from_waker(&waker);
     let mut waker_task = pin!(runtime_waker.run());
-    assert!(
-        waker_task
-            .as_mut()
-            .poll(&mut Context::from_waker(Waker::noop()))
-            .is_pending()
-    );
+    assert!(waker_task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
     for client in 1..=3 {
         w.connect();
         w.create(client, one("k"));
         w.read_of(client);
-        assert!(
-            w.clients[client]
-                .frames
-                .as_mut()
-                .unwrap()
-                .poll_next(&mut cx)
-                .is_pending()
-        );
+        assert!(w.clients[client].frames.as_mut().unwrap().poll_next(&mut cx).is_pending());
     }
     w.commit(&[put("k", "v")]);
     assert_eq!(w.wakes(), 0, "not from the hub's thread");
-    assert!(
-        waker_task
-            .as_mut()
-            .poll(&mut Context::from_waker(Waker::noop()))
-            .is_pending()
-    );
+    assert!(waker_task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
     assert_eq!(w.wakes(), 3);
 }
 
@@ -1216,32 +977,17 @@ fn metrics_count_pending_and_sent_events() {
     w.create(0, span("a", "z"));
     w.commit(&[put("a", "1"), put("b", "1")]);
     w.commit(&[put("a", "2")]);
-    let expected = Metrics {
-        streams: 1,
-        watchers: 1,
-        pending_events: 3,
-        ..Metrics::default()
-    };
+    let expected = Metrics { streams: 1, watchers: 1, pending_events: 3, ..Metrics::default() };
     assert_eq!(w.hub.metrics(), expected);
     w.read();
-    assert_eq!(
-        w.hub.metrics(),
-        Metrics {
-            pending_events: 0,
-            sent_events: 3,
-            ..expected
-        }
-    );
+    assert_eq!(w.hub.metrics(), Metrics { pending_events: 0, sent_events: 3, ..expected });
 }
 
 // Clients that resume after the revision in a header.
 
 #[test]
 fn watch_header_ends_with_the_history_that_was_read() {
-    let mut w = with_limits(Limits {
-        catch_up_revisions: 2,
-        ..Limits::default()
-    });
+    let mut w = with_limits(Limits { catch_up_revisions: 2, ..Limits::default() });
     for key in ["k", "other", "k", "other"] {
         w.commit(&[put(key, "v")]);
     }
@@ -1254,13 +1000,7 @@ fn watch_header_ends_with_the_history_that_was_read() {
 fn compaction_notifies_watchers_that_could_not_resume() {
     let mut w = world();
     for (key, progress_notify) in [("quiet", true), ("quiet", false), ("k", true)] {
-        w.create(
-            0,
-            Create {
-                progress_notify,
-                ..one(key)
-            },
-        );
+        w.create(0, Create { progress_notify, ..one(key) });
     }
     for _ in 0..3 {
         w.commit(&[put("k", "v")]);
@@ -1308,17 +1048,11 @@ fn half_closed_stream_ends_after_the_response_to_its_last_cancellation() {
     w.hub.open(outbox, 0);
     w.hub.create(stream, one("k"), 1);
     w.hub.cancel(stream, 0);
-    assert_eq!(
-        drain(&mut frames),
-        (vec!["#0@1: created".into(), "#0@1: canceled".into()], false)
-    );
+    assert_eq!(drain(&mut frames), (vec!["#0@1: created".into(), "#0@1: canceled".into()], false));
     w.hub.create(stream, one("k"), 1);
     w.hub.cancel(stream, 1);
     w.hub.half_close(stream);
-    assert_eq!(
-        drain(&mut frames),
-        (vec!["#1@1: created".into(), "#1@1: canceled".into()], true)
-    );
+    assert_eq!(drain(&mut frames), (vec!["#1@1: created".into(), "#1@1: canceled".into()], true));
     drop(frames);
     w.collect();
     assert_eq!(w.hub.metrics().streams, 0);
@@ -1333,16 +1067,10 @@ fn half_closed_stream_lasts_as_long_as_its_watcher() {
     w.hub.create(stream, one("k"), 1);
     w.hub.half_close(stream);
     w.commit(&[put("k", "v")]);
-    assert_eq!(
-        drain(&mut frames),
-        (vec!["#0@1: created".into(), "#0@2: PUT k=v@2".into()], false)
-    );
+    assert_eq!(drain(&mut frames), (vec!["#0@1: created".into(), "#0@2: PUT k=v@2".into()], false));
     w.apply(&[put("k", "v")]);
     w.apply(&[put("k", "v")]);
     w.overflow();
     w.compact(4);
-    assert_eq!(
-        drain(&mut frames),
-        (vec!["#0@0: canceled compact=4".into()], true)
-    );
+    assert_eq!(drain(&mut frames), (vec!["#0@0: canceled compact=4".into()], true));
 }

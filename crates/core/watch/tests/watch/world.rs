@@ -14,11 +14,7 @@ use watch::{
     StreamId,
 };
 
-pub const HEADER: HeaderFields = HeaderFields {
-    cluster_id: 11,
-    member_id: 22,
-    raft_term: 33,
-};
+pub const HEADER: HeaderFields = HeaderFields { cluster_id: 11, member_id: 22, raft_term: 33 };
 
 /// One change of a transaction.
 #[derive(Clone, Debug)]
@@ -53,10 +49,7 @@ impl Store {
                 Op::Put(key, value) => (*key, Some(value)),
                 Op::Delete(key) => (*key, None),
             };
-            if self.changes[before..]
-                .iter()
-                .any(|(_, event)| event.kv.as_ref().unwrap().key == key)
-            {
+            if self.changes[before..].iter().any(|(_, event)| event.kv.as_ref().unwrap().key == key) {
                 continue;
             }
             let old = self.value_at(key.as_bytes(), self.revision);
@@ -75,11 +68,7 @@ impl Store {
                 },
                 (None, Some(_)) => mvccpb::Event {
                     r#type: EventType::Delete.into(),
-                    kv: Some(KeyValue {
-                        key: key.into(),
-                        mod_revision: revision,
-                        ..Default::default()
-                    }),
+                    kv: Some(KeyValue { key: key.into(), mod_revision: revision, ..Default::default() }),
                     prev_kv: None,
                 },
                 (None, None) => continue,
@@ -100,10 +89,7 @@ impl Store {
 
     /// The events that clients have to see for `from..=upto`.
     pub fn history(&self, from: i64, upto: i64) -> impl Iterator<Item = &mvccpb::Event> {
-        self.changes
-            .iter()
-            .filter(move |(at, _)| (from..=upto).contains(at))
-            .map(|(_, event)| event)
+        self.changes.iter().filter(move |(at, _)| (from..=upto).contains(at)).map(|(_, event)| event)
     }
 
     /// The changes in the form that the hub takes.
@@ -111,14 +97,7 @@ impl Store {
         let stored = |event: &mvccpb::Event| {
             let kv = event.kv.clone().unwrap();
             let tombstone = event.r#type() == EventType::Delete;
-            let kept = if tombstone {
-                KeyValue {
-                    mod_revision: 0,
-                    ..kv.clone()
-                }
-            } else {
-                kv.clone()
-            };
+            let kept = if tombstone { KeyValue { mod_revision: 0, ..kv.clone() } } else { kv.clone() };
             Event::parse(kv.mod_revision, tombstone, kept.encode_to_vec().into()).unwrap()
         };
         self.history(from, upto).map(stored).collect()
@@ -127,12 +106,7 @@ impl Store {
     /// The value of a key at a revision, unless that is compacted.
     fn lookup(&self, key: &Bytes, revision: i64) -> Option<Bytes> {
         let known = revision >= self.compacted;
-        Some(
-            self.value_at(key, revision)
-                .filter(|_| known)?
-                .encode_to_vec()
-                .into(),
-        )
+        Some(self.value_at(key, revision).filter(|_| known)?.encode_to_vec().into())
     }
 }
 
@@ -201,10 +175,7 @@ pub struct World {
 
 /// Limits that a test can reach with a few events.
 pub fn small_limits() -> Limits {
-    Limits {
-        outbox_frames: 4,
-        ..Limits::default()
-    }
+    Limits { outbox_frames: 4, ..Limits::default() }
 }
 
 pub const PROGRESS_INTERVAL_MS: u64 = 1000;
@@ -213,25 +184,11 @@ impl World {
     /// A store at revision 1, like an empty etcd.
     pub fn new(limits: Limits) -> Self {
         let wakes = Arc::new(WakeCount::default());
-        let options = Options {
-            limits,
-            progress_interval_ms: PROGRESS_INTERVAL_MS,
-        };
+        let options = Options { limits, progress_interval_ms: PROGRESS_INTERVAL_MS };
         let hub = Hub::new(HEADER, 1, 0, options, Waker::from(wakes.clone()));
-        let store = Store {
-            revision: 1,
-            ..Store::default()
-        };
+        let store = Store { revision: 1, ..Store::default() };
         let opener = hub.opener();
-        World {
-            store,
-            hub,
-            opener,
-            clients: Vec::new(),
-            wakes,
-            lookups: 0,
-            now_ms: 0,
-        }
+        World { store, hub, opener, clients: Vec::new(), wakes, lookups: 0, now_ms: 0 }
     }
 
     /// Opens a stream, and returns its number.
@@ -239,19 +196,12 @@ impl World {
         let (outbox, frames) = self.opener.open();
         self.hub.open(outbox.clone(), self.now_ms);
         let id = outbox.id();
-        self.clients.push(Client {
-            id,
-            outbox,
-            frames: Some(frames),
-            received: Vec::new(),
-            error: None,
-        });
+        self.clients.push(Client { id, outbox, frames: Some(frames), received: Vec::new(), error: None });
         self.clients.len() - 1
     }
 
     pub fn create(&mut self, client: usize, create: Create) {
-        self.hub
-            .create(self.clients[client].id, create, self.store.revision);
+        self.hub.create(self.clients[client].id, create, self.store.revision);
         self.hub.check().unwrap();
     }
 
@@ -275,9 +225,7 @@ impl World {
     }
 
     pub fn publish_upto(&mut self, revision: i64) {
-        let World {
-            store, hub, lookups, ..
-        } = self;
+        let World { store, hub, lookups, .. } = self;
         let events = store.events(hub.revision() + 1, revision);
         hub.publish(revision, &events, &mut |key, at| {
             *lookups += 1;
@@ -331,23 +279,13 @@ impl World {
         let reached = job.upto.min(job.from + revisions - 1);
         let compacted = self.store.compacted;
         let events = self.store.events(job.from.max(compacted), reached);
-        Some(HistoryBatch {
-            job,
-            events,
-            reached,
-            compacted,
-        })
+        Some(HistoryBatch { job, events, reached, compacted })
     }
 
     pub fn deliver(&mut self, batch: &HistoryBatch) {
-        let World {
-            store, hub, lookups, ..
-        } = self;
-        let history = MissedEvents {
-            events: &batch.events,
-            reached: batch.reached,
-            compacted: batch.compacted,
-        };
+        let World { store, hub, lookups, .. } = self;
+        let history =
+            MissedEvents { events: &batch.events, reached: batch.reached, compacted: batch.compacted };
         hub.history(batch.job, history, &mut |key, at| {
             *lookups += 1;
             Ok(store.lookup(key, at))
@@ -375,11 +313,7 @@ impl World {
     pub fn settle(&mut self) {
         loop {
             self.catch_up();
-            let read: usize = self
-                .clients
-                .iter_mut()
-                .map(|client| client.read_all().len())
-                .sum();
+            let read: usize = self.clients.iter_mut().map(|client| client.read_all().len()).sum();
             if read == 0 {
                 return;
             }
@@ -409,28 +343,17 @@ pub fn span(from: &'static str, to: &'static str) -> Create {
 }
 
 pub fn from(create: Create, start_revision: i64) -> Create {
-    Create {
-        start_revision,
-        ..create
-    }
+    Create { start_revision, ..create }
 }
 
 /// `#id@header: created canceled compact=5 "reason" PUT k=v@2 (was u) DELETE k@3 ...`; the dots mean
 /// that a fragment follows.
 pub fn describe(response: &WatchResponse) -> String {
     let header = response.header.unwrap();
-    assert_eq!(
-        (header.cluster_id, header.member_id, header.raft_term),
-        (11, 22, 33)
-    );
+    assert_eq!((header.cluster_id, header.member_id, header.raft_term), (11, 22, 33));
     let mut words = vec![format!("#{}@{}:", response.watch_id, header.revision)];
     let flags = [(response.created, "created"), (response.canceled, "canceled")];
-    words.extend(
-        flags
-            .into_iter()
-            .filter(|(set, _)| *set)
-            .map(|(_, word)| word.to_owned()),
-    );
+    words.extend(flags.into_iter().filter(|(set, _)| *set).map(|(_, word)| word.to_owned()));
     if response.compact_revision != 0 {
         words.push(format!("compact={}", response.compact_revision));
     }

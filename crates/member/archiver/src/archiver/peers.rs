@@ -40,9 +40,7 @@ impl Archiver {
             retention_secs: Some(record.retention_secs),
             ..Response::default()
         };
-        serde_json::to_vec(&response)
-            .ok()
-            .filter(|_| self.state.lock().is_uploading)
+        serde_json::to_vec(&response).ok().filter(|_| self.state.lock().is_uploading)
     }
 
     /// Requests the peers' records, and returns the histories that they and this member have recorded.
@@ -54,22 +52,17 @@ impl Archiver {
         peers.retain(|it| it.id != self.replica.id && !self.state.lock().is_stopping);
         let ask = async |urls: &[String]| match client.get(urls, RUNS_PATH, Bytes::new()).await.ok()? {
             (StatusCode::OK, body) => serde_json::from_slice(&body).ok(),
-            (StatusCode::NO_CONTENT | StatusCode::NOT_FOUND, _) => Some(Response {
-                retention_secs: Some(0),
-                ..Response::default()
-            }),
+            (StatusCode::NO_CONTENT | StatusCode::NOT_FOUND, _) => {
+                Some(Response { retention_secs: Some(0), ..Response::default() })
+            }
             _ => None,
         };
-        let responses = self
-            .runtime
-            .block_on(tasks::join_all(peers.iter().map(|it| ask(&it.peer_urls))));
+        let responses = self.runtime.block_on(tasks::join_all(peers.iter().map(|it| ask(&it.peer_urls))));
         let (url, mut histories) = (&self.config.url, Vec::new());
         self.record.change(|record| {
             for (peer, response) in peers.iter().zip(responses) {
                 let Some(response) = response else { continue };
-                record
-                    .retentions
-                    .insert(peer.id.to_string(), response.retention_secs);
+                record.retentions.insert(peer.id.to_string(), response.retention_secs);
                 histories.extend(response.entry.seen_from(url));
                 if record.entry == Entry::default() {
                     record.entry = response.entry;

@@ -51,10 +51,7 @@ pub struct Entry {
 impl Entry {
     pub fn new(history: HistoryName, url: &str) -> Entry {
         let add = |hash: u64, byte: u8| types::random::nth(hash ^ u64::from(byte), 0);
-        Entry {
-            history: history.to_string(),
-            url_hash: url.trim_end_matches('/').bytes().fold(0, add),
-        }
+        Entry { history: history.to_string(), url_hash: url.trim_end_matches('/').bytes().fold(0, add) }
     }
 
     pub fn seen_from(&self, url: &str) -> Option<Recorded> {
@@ -82,11 +79,7 @@ impl Record {
     pub fn at_start(dir: &Path, config: &ArchiveConfig) -> Record {
         let (record, secs) = (Record::read(dir), config.retention.as_secs());
         record.change(|it| {
-            if let Some(Recorded {
-                history,
-                is_here: true,
-            }) = it.entry.seen_from(&config.url)
-            {
+            if let Some(Recorded { history, is_here: true }) = it.entry.seen_from(&config.url) {
                 // A record of release 0.4.0 has no URL. It gets this one, so that a later change of the URL
                 // is noticed.
                 it.entry = Entry::new(history, &config.url);
@@ -150,10 +143,7 @@ mod tests {
             record.lower_retention(secs);
             (at_start, record.get().retention_secs)
         };
-        assert_eq!(
-            [90, 30].map(|secs| start(original.path(), "s3://b/p", secs)),
-            [(90, 90), (90, 30)]
-        );
+        assert_eq!([90, 30].map(|secs| start(original.path(), "s3://b/p", secs)), [(90, 90), (90, 30)]);
         let copy_record = || std::fs::copy(original.path().join(FILE_NAME), copy.path().join(FILE_NAME));
         copy_record().unwrap();
         assert_eq!(
@@ -175,17 +165,11 @@ mod tests {
         let of_0_4 =
             format!(r#"{{"runs":[[1,null]],"history":"{history}","running_in":null,"is_compared":true}}"#);
         std::fs::write(dir.path().join(FILE_NAME), of_0_4).unwrap();
-        assert_eq!(
-            ["s3://b/p", "file:///p"].map(seen_from),
-            [false, true].map(recorded)
-        );
+        assert_eq!(["s3://b/p", "file:///p"].map(seen_from), [false, true].map(recorded));
 
         Record::read(dir.path()).change(|it| it.entry = Entry::new(history, "s3://b/p"));
         let saved = std::fs::read_to_string(dir.path().join(FILE_NAME)).unwrap();
         assert!(saved.contains(r#""runs":[[1,null]]"#), "{saved}");
-        assert_eq!(
-            ["s3://b/p/", "s3://b/q"].map(seen_from),
-            [true, false].map(recorded)
-        );
+        assert_eq!(["s3://b/p/", "s3://b/q"].map(seen_from), [true, false].map(recorded));
     }
 }

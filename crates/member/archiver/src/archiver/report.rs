@@ -26,17 +26,10 @@ impl Archiver {
         let end = state.archived.as_ref().filter(|_| status.problem.is_none());
         let later = end.map(|it| it.position).unwrap_or_default();
         // If the last status had a problem and a lag, that lag is assumed to have grown since.
-        let stuck_since = state
-            .computed_at
-            .filter(|_| status.problem.is_some() && status.lag_secs > 0);
-        let stuck_secs = stuck_since.map_or(0, |at| {
-            status.lag_secs.saturating_add_unsigned(at.elapsed().as_secs())
-        });
-        let problem = if has_leader {
-            status.problem.as_ref()
-        } else {
-            Some(&Error::Lagging)
-        };
+        let stuck_since = state.computed_at.filter(|_| status.problem.is_some() && status.lag_secs > 0);
+        let stuck_secs =
+            stuck_since.map_or(0, |at| status.lag_secs.saturating_add_unsigned(at.elapsed().as_secs()));
+        let problem = if has_leader { status.problem.as_ref() } else { Some(&Error::Lagging) };
         let check = summary.last_check.as_ref();
         let failure = check.map(|it| it.failure.clone()).filter(|it| !it.is_empty());
         doctor::Archive {
@@ -80,36 +73,21 @@ impl Archiver {
         let others = [
             repeated,
             in_data_dir.then(|| IN_DATA_DIR.into()),
-            status
-                .removal_error
-                .map(|error| format!("old objects are not removed: {error}")),
+            status.removal_error.map(|error| format!("old objects are not removed: {error}")),
             status.is_shortened.then(|| SHORTENED.into()),
             Some(self.describe_retention()),
         ];
-        let mut notes = Vec::from_iter(
-            summary
-                .problems
-                .iter()
-                .map(Error::to_string)
-                .chain(others.into_iter().flatten()),
-        );
+        let mut notes =
+            Vec::from_iter(summary.problems.iter().map(Error::to_string).chain(others.into_iter().flatten()));
         notes.retain(|note| !problems.contains(note));
-        let mark = |it: moment::timeline::Mark| {
-            Some(Mark {
-                secs: it.secs,
-                revision: it.revision,
-            })
-        };
+        let mark = |it: moment::timeline::Mark| Some(Mark { secs: it.secs, revision: it.revision });
         Ok(ArchiveStatusResponse {
             url: self.config.url.clone(),
             history: history.unwrap_or_default(),
             spans: summary
                 .spans
                 .iter()
-                .map(|span| ArchiveSpan {
-                    first: mark(span.first),
-                    last: mark(span.last),
-                })
+                .map(|span| ArchiveSpan { first: mark(span.first), last: mark(span.last) })
                 .collect(),
             bytes: summary.bytes,
             objects: summary.objects,
@@ -127,10 +105,9 @@ impl Archiver {
         match self.retention() {
             Duration::MAX => "nothing expires until each member has reported its retention".to_owned(),
             _ if self.record.get().retention_secs > self.config.retention.as_secs() => NOT_LOWERED.to_owned(),
-            longest => format!(
-                "the retention is {}, the longest of any member",
-                types::go::duration(longest)
-            ),
+            longest => {
+                format!("the retention is {}, the longest of any member", types::go::duration(longest))
+            }
         }
     }
 
@@ -152,9 +129,7 @@ impl Archiver {
             })
             .await
         };
-        let computed = tokio::time::timeout(limit, compute)
-            .await
-            .unwrap_or(Err(Error::NoResponse));
+        let computed = tokio::time::timeout(limit, compute).await.unwrap_or(Err(Error::NoResponse));
         let status = computed.unwrap_or_else(|error| self.state.lock().status_with(error));
         if !matches!(status.problem, Some(Error::Bucket(_) | Error::NoResponse)) {
             return status;
@@ -180,16 +155,8 @@ pub fn write_metrics(archive: &doctor::Archive, out: &mut Text) {
             "Unix time of the latest moment that can be restored.",
             archive.last_secs,
         ),
-        (
-            "keelson_archive_last_revision",
-            "The latest revision that can be restored.",
-            archive.last_revision,
-        ),
-        (
-            "keelson_archive_gaps",
-            "Gaps between these moments.",
-            archive.gaps as i64,
-        ),
+        ("keelson_archive_last_revision", "The latest revision that can be restored.", archive.last_revision),
+        ("keelson_archive_gaps", "Gaps between these moments.", archive.gaps as i64),
         (
             "keelson_archive_lag_seconds",
             "Age of the first change that a restore would lack, if uploads fail or hang.",
@@ -210,11 +177,7 @@ pub fn write_metrics(archive: &doctor::Archive, out: &mut Text) {
             "Unix time of the last check of the archive.",
             archive.checked_secs,
         ),
-        (
-            "keelson_archive_check_failed",
-            "Whether that check has failed.",
-            archive.is_check_failed.into(),
-        ),
+        ("keelson_archive_check_failed", "Whether that check has failed.", archive.is_check_failed.into()),
         (
             "keelson_archive_removal_failing",
             "Whether this member cannot remove old objects from the archive.",

@@ -56,8 +56,7 @@ impl SharedState {
         let now = SystemTime::now().duration_since(UNIX_EPOCH + MARK_DELAY);
         let passed = Duration::from_nanos((now.unwrap_or_default().as_nanos() % interval.as_nanos()) as u64);
         let mut state = self.lock();
-        self.changed
-            .wait_while_for(&mut state, |it| !it.is_stopping, interval - passed);
+        self.changed.wait_while_for(&mut state, |it| !it.is_stopping, interval - passed);
         !state.is_stopping
     }
 
@@ -101,17 +100,14 @@ impl SharedState {
         let mut state = self.lock();
         state.is_stopping = true;
         self.changed.notify_all();
-        self.changed
-            .wait_while_for(&mut state, |it| it.is_uploading, FLUSH_TIMEOUT);
+        self.changed.wait_while_for(&mut state, |it| it.is_uploading, FLUSH_TIMEOUT);
     }
 }
 
 impl State {
     /// Returns the end of this member's history, or the reason why it is not known.
     pub fn archived(&self) -> Result<Archived, Error> {
-        self.archived
-            .clone()
-            .ok_or(self.error().unwrap_or(Error::NotCompared))
+        self.archived.clone().ok_or(self.error().unwrap_or(Error::NotCompared))
     }
 
     /// Returns the reason why this member cannot write the archive, if there is one.
@@ -122,24 +118,18 @@ impl State {
 
     /// Returns the seconds for which uploads have been failing or hanging.
     pub fn lag_secs(&self) -> i64 {
-        self.behind_since
-            .map_or(0, |since| since.elapsed().as_secs() as i64)
+        self.behind_since.map_or(0, |since| since.elapsed().as_secs() as i64)
     }
 
     /// Returns the last status, with `problem` as the reason why no newer one could be computed.
     pub fn status_with(&self, problem: Error) -> Status {
-        Status {
-            problem: Some(problem),
-            ..self.status.clone()
-        }
+        Status { problem: Some(problem), ..self.status.clone() }
     }
 
     /// Returns the error, and logs it if it is the first or `LOG_INTERVAL` has passed. Work that came too
     /// early or was interrupted does not count as a failure.
     pub fn log_failure(&mut self, result: Result<(), Error>) -> Option<Error> {
-        let error = result
-            .err()
-            .filter(|error| !error.is_early() && *error != Error::Interrupted)?;
+        let error = result.err().filter(|error| !error.is_early() && *error != Error::Interrupted)?;
         if self.error().is_none() || self.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             self.logged_at = Some(Instant::now());
             tracing::error!(%error, "cannot write the archive; the cluster is not affected, and this is tried again");

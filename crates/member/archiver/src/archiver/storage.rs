@@ -46,9 +46,8 @@ pub(super) fn open(url: String, config: &Config) -> Opening {
     let data_dir = config.data_dir.clone();
     start(move || {
         let path = directory(&url, store).and_then(|it| it.canonicalize().ok());
-        let is_in_data_dir = path
-            .zip(data_dir.canonicalize().ok())
-            .is_some_and(|(it, data)| it.starts_with(data));
+        let is_in_data_dir =
+            path.zip(data_dir.canonicalize().ok()).is_some_and(|(it, data)| it.starts_with(data));
         Ok((bucket::open(&url)?, is_in_data_dir))
     })
 }
@@ -74,9 +73,7 @@ pub(super) fn wait<T>(pending: &Pending<T>, limit: Duration) -> Result<T, Error>
 /// closed.
 fn start<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Pending<T> {
     let (sender, receiver) = channel();
-    let _ = std::thread::Builder::new()
-        .name("archive-request".to_owned())
-        .spawn(move || sender.send(work()));
+    let _ = std::thread::Builder::new().name("archive-request".to_owned()).spawn(move || sender.send(work()));
     receiver
 }
 
@@ -134,9 +131,6 @@ mod tests {
         let (_release, hang) = channel::<()>();
         let pending = start(move || Ok(hang.recv().is_ok()));
         assert_eq!(wait(&pending, Duration::ZERO), Err(Error::NoResponse));
-        assert_eq!(
-            contained::<()>(|| panic!("in a request")).await,
-            Err(Error::Panicked)
-        );
+        assert_eq!(contained::<()>(|| panic!("in a request")).await, Err(Error::Panicked));
     }
 }

@@ -46,11 +46,7 @@ pub enum JwtError {
     Unreadable { file: PathBuf, error: std::io::Error },
     /// The file has no key for the algorithm.
     #[error("no key for {method} in {}: {cause}", file.display())]
-    Unusable {
-        file: PathBuf,
-        method: String,
-        cause: String,
-    },
+    Unusable { file: PathBuf, method: String, cause: String },
 }
 
 pub struct Jwt {
@@ -70,10 +66,7 @@ enum Method {
 
 enum Key {
     Secret(Box<hmac::Key>),
-    Pair {
-        signer: Option<Signer>,
-        verifier: ParsedPublicKey,
-    },
+    Pair { signer: Option<Signer>, verifier: ParsedPublicKey },
 }
 
 enum Signer {
@@ -108,33 +101,21 @@ impl Method {
             "HS256" => Hmac(hmac::HMAC_SHA256),
             "HS384" => Hmac(hmac::HMAC_SHA384),
             "HS512" => Hmac(hmac::HMAC_SHA512),
-            "RS256" => Rsa(
-                &signature::RSA_PKCS1_SHA256,
-                &signature::RSA_PKCS1_2048_8192_SHA256,
-            ),
-            "RS384" => Rsa(
-                &signature::RSA_PKCS1_SHA384,
-                &signature::RSA_PKCS1_2048_8192_SHA384,
-            ),
-            "RS512" => Rsa(
-                &signature::RSA_PKCS1_SHA512,
-                &signature::RSA_PKCS1_2048_8192_SHA512,
-            ),
+            "RS256" => Rsa(&signature::RSA_PKCS1_SHA256, &signature::RSA_PKCS1_2048_8192_SHA256),
+            "RS384" => Rsa(&signature::RSA_PKCS1_SHA384, &signature::RSA_PKCS1_2048_8192_SHA384),
+            "RS512" => Rsa(&signature::RSA_PKCS1_SHA512, &signature::RSA_PKCS1_2048_8192_SHA512),
             "PS256" => Rsa(&signature::RSA_PSS_SHA256, &signature::RSA_PSS_2048_8192_SHA256),
             "PS384" => Rsa(&signature::RSA_PSS_SHA384, &signature::RSA_PSS_2048_8192_SHA384),
             "PS512" => Rsa(&signature::RSA_PSS_SHA512, &signature::RSA_PSS_2048_8192_SHA512),
-            "ES256" => Ecdsa(
-                &signature::ECDSA_P256_SHA256_FIXED_SIGNING,
-                &signature::ECDSA_P256_SHA256_FIXED,
-            ),
-            "ES384" => Ecdsa(
-                &signature::ECDSA_P384_SHA384_FIXED_SIGNING,
-                &signature::ECDSA_P384_SHA384_FIXED,
-            ),
-            "ES512" => Ecdsa(
-                &signature::ECDSA_P521_SHA512_FIXED_SIGNING,
-                &signature::ECDSA_P521_SHA512_FIXED,
-            ),
+            "ES256" => {
+                Ecdsa(&signature::ECDSA_P256_SHA256_FIXED_SIGNING, &signature::ECDSA_P256_SHA256_FIXED)
+            }
+            "ES384" => {
+                Ecdsa(&signature::ECDSA_P384_SHA384_FIXED_SIGNING, &signature::ECDSA_P384_SHA384_FIXED)
+            }
+            "ES512" => {
+                Ecdsa(&signature::ECDSA_P521_SHA512_FIXED_SIGNING, &signature::ECDSA_P521_SHA512_FIXED)
+            }
             "EdDSA" => Ed25519,
             _ => return None,
         })
@@ -198,10 +179,7 @@ impl Key {
             None => Ok(None),
             Some(file) => match std::fs::read(file) {
                 Ok(bytes) => Ok(Some((file.clone(), bytes))),
-                Err(error) => Err(JwtError::Unreadable {
-                    file: file.clone(),
-                    error,
-                }),
+                Err(error) => Err(JwtError::Unreadable { file: file.clone(), error }),
             },
         };
         let unusable = |wanted: Kind, file: PathBuf, parts: &Parts| JwtError::Unusable {
@@ -223,34 +201,25 @@ impl Key {
         }
         let signer = private.map(|(file, content)| {
             let parts = pem::read(&content);
-            method
-                .signer(&parts)
-                .ok_or_else(|| unusable(Kind::PrivateKey, file, &parts))
+            method.signer(&parts).ok_or_else(|| unusable(Kind::PrivateKey, file, &parts))
         });
         let signer = signer.transpose()?;
         let parse = |key: Vec<u8>| ParsedPublicKey::new(method.verification(), key).ok();
         let public = public.map(|(file, content)| {
             let parts = pem::read(&content);
-            public_key(&parts)
-                .and_then(parse)
-                .ok_or_else(|| unusable(Kind::PublicKey, file, &parts))
+            public_key(&parts).and_then(parse).ok_or_else(|| unusable(Kind::PublicKey, file, &parts))
         });
         let public = public.transpose()?;
         let (signer, derived) = signer.unzip();
         let is_pair = signer.is_some() && public.is_some();
         let verifier = public.or(derived.and_then(parse)).ok_or(JwtError::NoKey)?;
         let key = Key::Pair { signer, verifier };
-        if is_pair && !key.is_matching_pair() {
-            Err(JwtError::Mismatch)
-        } else {
-            Ok(key)
-        }
+        if is_pair && !key.is_matching_pair() { Err(JwtError::Mismatch) } else { Ok(key) }
     }
 
     fn is_matching_pair(&self) -> bool {
         let message = b"a message to try the keys with";
-        self.sign(message)
-            .is_some_and(|signature| self.verify(message, &signature))
+        self.sign(message).is_some_and(|signature| self.verify(message, &signature))
     }
 
     /// Returns `None` if there is only a public key.
@@ -271,18 +240,9 @@ impl Key {
 
 /// The public key in a file, which may also be part of a certificate.
 fn public_key(parts: &Parts) -> Option<Vec<u8>> {
-    let bare = parts
-        .of(Kind::PublicKey)
-        .chain(parts.of(Kind::RsaPublicKey))
-        .next();
-    bare.map(<[u8]>::to_vec).or_else(|| {
-        Some(
-            tls::Certificate::read(parts.of(Kind::Certificate).next()?)
-                .ok()?
-                .key
-                .info,
-        )
-    })
+    let bare = parts.of(Kind::PublicKey).chain(parts.of(Kind::RsaPublicKey)).next();
+    bare.map(<[u8]>::to_vec)
+        .or_else(|| Some(tls::Certificate::read(parts.of(Kind::Certificate).next()?).ok()?.key.info))
 }
 
 impl Jwt {
@@ -299,11 +259,7 @@ impl Jwt {
                 _ => error,
             }
         })?;
-        Ok(Jwt {
-            method: options.method.clone(),
-            key,
-            ttl: options.ttl,
-        })
+        Ok(Jwt { method: options.method.clone(), key, ttl: options.ttl })
     }
 
     /// Creates a token. `now` is the time since 1970.
@@ -311,10 +267,7 @@ impl Jwt {
     /// # Errors
     /// `VerifyOnly` if there is only a public key.
     pub fn sign(&self, identity: &Principal, now: Duration) -> Result<String, ErrorKind> {
-        let header = Header {
-            alg: self.method.clone(),
-            typ: "JWT".into(),
-        };
+        let header = Header { alg: self.method.clone(), typ: "JWT".into() };
         let claims = Claims {
             exp: Some((now + self.ttl).as_secs()),
             nbf: None,
@@ -340,10 +293,7 @@ impl Jwt {
         let claims: Claims<f64> = read_part(claims)?;
         let now = now.as_secs_f64();
         let is_good = claims.exp.is_none_or(|end| now < end) && claims.nbf.is_none_or(|start| start <= now);
-        is_good.then_some(Principal {
-            user: claims.username.into(),
-            revision: claims.revision as u64,
-        })
+        is_good.then_some(Principal { user: claims.username.into(), revision: claims.revision as u64 })
     }
 }
 
@@ -368,10 +318,7 @@ mod tests {
     const NOW: Duration = Duration::from_secs(1_800_000_000);
 
     fn alice() -> Principal {
-        Principal {
-            user: "alice".into(),
-            revision: 7,
-        }
+        Principal { user: "alice".into(), revision: 7 }
     }
 
     /// Options with key files in a temporary directory, which is deleted when its handle is dropped.
@@ -438,11 +385,7 @@ mod tests {
         let rsa = KeyPair::generate_for(&PKCS_RSA_SHA256).unwrap();
         for (method, algorithm) in METHODS {
             let own = KeyPair::generate_for(algorithm).unwrap();
-            let pair = if method.contains('S') && !method.starts_with('E') {
-                &rsa
-            } else {
-                &own
-            };
+            let pair = if method.contains('S') && !method.starts_with('E') { &rsa } else { &own };
             let (public, private) = (pair.public_key_pem(), pair.serialize_pem());
             let alone = jwt(method, None, Some(&private)).unwrap();
             let both = jwt(method, Some(&public), Some(&private)).unwrap();
@@ -478,18 +421,13 @@ mod tests {
 
     #[test]
     fn jwt_reads_keys_with_escaped_newlines_and_keeps_them_out_of_errors() {
-        let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
-            .unwrap()
-            .serialize_pem();
+        let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem();
         let escaped = pair.replace('\n', "\\n");
         let good = jwt("ES256", None, Some(&escaped)).unwrap();
         check_token_lifetime(&good, &good.sign(&alice(), NOW).unwrap());
         let damaged = escaped.replacen("MI", "M", 1);
         let error = jwt("ES256", None, Some(&damaged)).err().unwrap().to_string();
-        assert!(
-            error.contains("damaged") && !error.contains(&pair[40..48]),
-            "{error}"
-        );
+        assert!(error.contains("damaged") && !error.contains(&pair[40..48]), "{error}");
     }
 
     #[test]
@@ -500,11 +438,7 @@ mod tests {
         assert_eq!(jwt.verify(&own, NOW), Some(alice()));
         let key = hmac::Key::new(hmac::HMAC_SHA256, b"secret");
         let sign = |header: &str, claims: &str| {
-            let signed = format!(
-                "{}.{}",
-                URL_SAFE_NO_PAD.encode(header),
-                URL_SAFE_NO_PAD.encode(claims)
-            );
+            let signed = format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(claims));
             let signature = URL_SAFE_NO_PAD.encode(hmac::sign(&key, signed.as_bytes()));
             format!("{signed}.{signature}")
         };
@@ -544,11 +478,7 @@ mod tests {
     fn jwt_rejects_tokens_of_a_megabyte() {
         let jwt = jwt("HS256", None, Some("secret")).unwrap();
         for piece in [".", "a", "a.", "Bearer "] {
-            assert_eq!(
-                jwt.verify(&piece.repeat((1 << 20) / piece.len()), NOW),
-                None,
-                "{piece}"
-            );
+            assert_eq!(jwt.verify(&piece.repeat((1 << 20) / piece.len()), NOW), None, "{piece}");
         }
     }
 
@@ -557,26 +487,15 @@ mod tests {
         let pair = || KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
         let (one, other) = (pair(), pair());
         let (public, private) = (one.public_key_pem(), other.serialize_pem());
-        assert!(matches!(
-            jwt("ES256", Some(&public), Some(&private)),
-            Err(JwtError::Mismatch)
-        ));
+        assert!(matches!(jwt("ES256", Some(&public), Some(&private)), Err(JwtError::Mismatch)));
         assert!(matches!(jwt("ES256", None, None), Err(JwtError::NoKey)));
         assert!(matches!(jwt("HS256", Some(&public), None), Err(JwtError::NoKey)));
         assert!(matches!(jwt("HS256", None, Some("")), Err(JwtError::NoKey)));
         assert!(matches!(jwt("none", None, Some(&private)), Err(JwtError::Method)));
-        assert!(matches!(
-            jwt("RS256", None, Some(&private)),
-            Err(JwtError::Unusable { .. })
-        ));
-        assert!(matches!(
-            jwt("ES384", None, Some(&private)),
-            Err(JwtError::OtherCurve("ES256"))
-        ));
-        let missing = JwtOptions {
-            private_key: Some("/nowhere/key".into()),
-            ..options("ES256", None, None).0
-        };
+        assert!(matches!(jwt("RS256", None, Some(&private)), Err(JwtError::Unusable { .. })));
+        assert!(matches!(jwt("ES384", None, Some(&private)), Err(JwtError::OtherCurve("ES256"))));
+        let missing =
+            JwtOptions { private_key: Some("/nowhere/key".into()), ..options("ES256", None, None).0 };
         assert!(matches!(Jwt::new(&missing), Err(JwtError::Unreadable { .. })));
     }
 }

@@ -71,10 +71,7 @@ impl fmt::Display for OverLimit {
             Bucket::Address(_) => (ADDRESS_BURST, "from this address"),
         };
         let wait_secs = self.wait_ms.div_ceil(1000);
-        write!(
-            f,
-            "the limit of {burst} wrong passwords {scope} is reached; try again in {wait_secs} s"
-        )
+        write!(f, "the limit of {burst} wrong passwords {scope} is reached; try again in {wait_secs} s")
     }
 }
 
@@ -108,10 +105,7 @@ impl LoginAttempt {
         let from = from.map(network);
         let mut hasher = DefaultHasher::new();
         name.hash(&mut hasher);
-        LoginAttempt {
-            user: Bucket::User(hasher.finish(), from),
-            address: Bucket::Address(from),
-        }
+        LoginAttempt { user: Bucket::User(hasher.finish(), from), address: Bucket::Address(from) }
     }
 
     /// The address, or the IPv6 network. `None` for a Unix socket.
@@ -189,11 +183,7 @@ impl LoginLimit {
     }
 
     fn remove_empty(&mut self, now_ms: u64) {
-        while self
-            .by_time
-            .first()
-            .is_some_and(|(empty_at, _)| *empty_at <= now_ms)
-        {
+        while self.by_time.first().is_some_and(|(empty_at, _)| *empty_at <= now_ms) {
             self.remove_first();
         }
     }
@@ -241,10 +231,7 @@ mod tests {
         let alice = LoginAttempt::new("alice", from("192.0.2.1"));
         assert_eq!(allowed(&mut limit, 0..1_000, |_| alice), USER_BURST);
         let minutes = 1_000..600_000;
-        assert_eq!(
-            allowed(&mut limit, minutes, |_| alice),
-            600_000 / USER_INTERVAL_MS - 1
-        );
+        assert_eq!(allowed(&mut limit, minutes, |_| alice), 600_000 / USER_INTERVAL_MS - 1);
     }
 
     #[test]

@@ -40,10 +40,8 @@ const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXY
 /// for others.
 const DUMMY_HASH: &str = "CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";
 
-static HASHING: Limit = Limit::new(
-    "password hashing",
-    "have clients keep their tokens, or lower --bcrypt-cost",
-);
+static HASHING: Limit =
+    Limit::new("password hashing", "have clients keep their tokens, or lower --bcrypt-cost");
 
 /// The cause of a failed login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -104,9 +102,7 @@ impl Passwords {
         let cost = self.cost;
         // Only administrators set passwords, so all these requests queue as `root`.
         let core = self.acquire(Caller::User(auth::ROOT.into())).await?;
-        let hashed = run(core, move || {
-            password::hash(password.as_bytes(), cost, Salt(salt))
-        });
+        let hashed = run(core, move || password::hash(password.as_bytes(), cost, Salt(salt)));
         hashed.await?.0
     }
 
@@ -140,15 +136,11 @@ impl Passwords {
             self.login_limit.lock().record_success(attempt);
             return Ok(true);
         }
-        self.login_limit
-            .lock()
-            .record_failure(attempt, fingerprint, now_ms());
+        self.login_limit.lock().record_failure(attempt, fingerprint, now_ms());
         // This is logged once when the limit is reached, not for each refusal, so that a client can't flood
         // the log.
         if let Err(LoginError::OverLimit(limit)) = self.check_limit(attempt, now_ms()) {
-            let from = attempt
-                .network()
-                .map_or_else(|| "@".to_owned(), |from| from.to_string());
+            let from = attempt.network().map_or_else(|| "@".to_owned(), |from| from.to_string());
             tracing::warn!("remote-addr" = from, %limit, "refusing logins after too many wrong passwords");
         }
         Ok(false)
@@ -189,9 +181,7 @@ async fn run<T: Send + 'static>(
     core: Permit,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<(T, Permit), ErrorKind> {
-    tasks::run_blocking(move || (work(), core))
-        .await
-        .map_err(|_| ErrorKind::Stopped)
+    tasks::run_blocking(move || (work(), core)).await.map_err(|_| ErrorKind::Stopped)
 }
 
 /// The random part of a simple token.
@@ -201,10 +191,7 @@ pub fn token_prefix() -> Result<String, ErrorKind> {
         let mut bytes = [0; 2 * TOKEN_LETTERS];
         getrandom::fill(&mut bytes).map_err(|_| ErrorKind::Stopped)?;
         // Larger bytes are discarded, because they would make the first letters of the alphabet more likely.
-        let fair = bytes
-            .iter()
-            .map(|byte| usize::from(*byte))
-            .filter(|byte| *byte < 4 * LETTERS.len());
+        let fair = bytes.iter().map(|byte| usize::from(*byte)).filter(|byte| *byte < 4 * LETTERS.len());
         let letters = fair.map(|byte| char::from(LETTERS[byte % LETTERS.len()]));
         token.extend(letters.take(TOKEN_LETTERS - token.len()));
     }
@@ -265,10 +252,7 @@ mod tests {
         let _all_cores = passwords.acquire(Caller::Address(None)).await.unwrap();
         let since = tokio::time::Instant::now();
         let waits = join_all((0..=WAITING_MAX).map(async |_| {
-            assert_eq!(
-                passwords.hash("secret".into()).await,
-                Err(ErrorKind::TooManyRequests)
-            );
+            assert_eq!(passwords.hash("secret".into()).await, Err(ErrorKind::TooManyRequests));
             since.elapsed()
         }));
         let waited = waits.await.into_iter().filter(|wait| !wait.is_zero()).count();
@@ -314,10 +298,7 @@ mod tests {
         let alice = LoginAttempt::new("alice", None);
         for guess in 0..USER_BURST {
             passwords.admit(alice, 0).await.unwrap();
-            passwords
-                .login_limit
-                .lock()
-                .record_failure(alice, Fingerprint(guess), 0);
+            passwords.login_limit.lock().record_failure(alice, Fingerprint(guess), 0);
         }
         let since = tokio::time::Instant::now();
         let delays = join_all((0..=DELAYED_REFUSALS_MAX).map(|_| async {
@@ -325,10 +306,7 @@ mod tests {
             since.elapsed()
         }));
         let delays = delays.await;
-        assert_eq!(
-            delays[..DELAYED_REFUSALS_MAX],
-            [REFUSAL_DELAY; DELAYED_REFUSALS_MAX]
-        );
+        assert_eq!(delays[..DELAYED_REFUSALS_MAX], [REFUSAL_DELAY; DELAYED_REFUSALS_MAX]);
         assert_eq!(delays[DELAYED_REFUSALS_MAX], Duration::ZERO);
     }
 

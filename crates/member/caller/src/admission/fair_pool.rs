@@ -66,10 +66,7 @@ pub enum Kind {
 
 impl Kind {
     pub fn is_write(self) -> bool {
-        !matches!(
-            self,
-            Kind::Range | Kind::RangeStream | Kind::ReadTxn | Kind::Password
-        )
+        !matches!(self, Kind::Range | Kind::RangeStream | Kind::ReadTxn | Kind::Password)
     }
 }
 
@@ -115,10 +112,7 @@ impl FairPool {
     /// pools whose units are held for as long as the caller's own network link needs. No request may wait
     /// while it holds units, or it could wait for itself.
     pub fn waiting_for_own_requests(self) -> Self {
-        FairPool {
-            waits_for_own_requests: true,
-            ..self
-        }
+        FairPool { waits_for_own_requests: true, ..self }
     }
 
     /// Waits for units. See `FairQueue::request`.
@@ -134,11 +128,7 @@ impl FairPool {
             notify(granted);
             (id, queue.granted_units(units))
         };
-        let permit = Permit {
-            queue: self.queue.clone(),
-            requester: requester.clone(),
-            units,
-        };
+        let permit = Permit { queue: self.queue.clone(), requester: requester.clone(), units };
         match notified.try_recv() {
             Ok(()) => return Ok(permit),
             Err(oneshot::error::TryRecvError::Closed) => {
@@ -147,11 +137,7 @@ impl FairPool {
             }
             Err(oneshot::error::TryRecvError::Empty) => self.limit.delays(),
         }
-        let mut waiting = Waiting {
-            permit: Some(permit),
-            id,
-            notified,
-        };
+        let mut waiting = Waiting { permit: Some(permit), id, notified };
         loop {
             match tokio::time::timeout(self.timeout, &mut waiting.notified).await {
                 Ok(Ok(())) => return waiting.permit.take().ok_or(ErrorKind::Stopped),
@@ -288,12 +274,7 @@ mod tests {
         assert!(Limit::was_logged("a pool that refuses nothing"));
         assert_eq!(
             order[..4],
-            [
-                ("b", Kind::Range),
-                ("c", Kind::Put),
-                ("a", Kind::DeleteRange),
-                ("a", Kind::Range)
-            ]
+            [("b", Kind::Range), ("c", Kind::Put), ("a", Kind::DeleteRange), ("a", Kind::Range)]
         );
     }
 
@@ -303,10 +284,7 @@ mod tests {
         let pool = FairPool::new(&LIMIT, 2, 10, TIMEOUT);
         let (a, b) = (user("a", Kind::Range), user("b", Kind::Range));
         let held = pool.acquire(&a, 2, 2).await.unwrap();
-        assert_eq!(
-            pool.acquire(&b, 1, 1).await.err(),
-            Some(ErrorKind::TooManyRequests)
-        );
+        assert_eq!(pool.acquire(&b, 1, 1).await.err(), Some(ErrorKind::TooManyRequests));
         assert!(pool.acquire(&b, 1, 1).now_or_never().is_none());
         assert_eq!((pool.free(), pool.waiting()), (0, 0));
         // This one has its unit already when it is dropped.

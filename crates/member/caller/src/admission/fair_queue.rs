@@ -127,14 +127,7 @@ impl<C: Clone + Eq + Hash, K: Clone + Ord, N> FairQueue<C, K, N> {
         }
         let has_place = is_within_share(state.waiting as u64, 1, (self.places - self.waiting) as u64);
         let requests = state.kinds.entry(kind.clone()).or_default();
-        requests.insert(
-            id,
-            Waiting {
-                units,
-                cost,
-                notification,
-            },
-        );
+        requests.insert(id, Waiting { units, cost, notification });
         state.waiting += 1;
         self.waiting += 1;
         self.schedule(caller, id);
@@ -174,12 +167,7 @@ impl<C: Clone + Eq + Hash, K: Clone + Ord, N> FairQueue<C, K, N> {
                 break;
             };
             let Some((kind, id)) = state.next() else { break };
-            let Some(Waiting {
-                units,
-                cost,
-                notification,
-            }) = state.remove(&kind, id)
-            else {
+            let Some(Waiting { units, cost, notification }) = state.remove(&kind, id) else {
                 break;
             };
             self.waiting -= 1;
@@ -267,22 +255,13 @@ enum Fit {
 
 impl<K: Clone + Ord, N> Caller<K, N> {
     fn new() -> Self {
-        Caller {
-            held: 0,
-            cost: 0,
-            waiting: 0,
-            turn: None,
-            last_kind: None,
-            kinds: BTreeMap::new(),
-        }
+        Caller { held: 0, cost: 0, waiting: 0, turn: None, last_kind: None, kinds: BTreeMap::new() }
     }
 
     /// The oldest request of the kind whose turn it is.
     fn next(&self) -> Option<(K, WaitId)> {
-        let later = self
-            .last_kind
-            .as_ref()
-            .and_then(|last| self.kinds.range((Excluded(last), Unbounded)).next());
+        let later =
+            self.last_kind.as_ref().and_then(|last| self.kinds.range((Excluded(last), Unbounded)).next());
         let (kind, requests) = later.or(self.kinds.first_key_value())?;
         Some((kind.clone(), *requests.first_key_value()?.0))
     }

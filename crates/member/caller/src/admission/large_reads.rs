@@ -41,10 +41,8 @@ pub fn threads(cores: usize) -> usize {
 impl LargeReads {
     pub fn start(cores: usize) -> io::Result<Self> {
         let threads = threads(cores);
-        let runtime = Builder::new_current_thread()
-            .max_blocking_threads(threads)
-            .thread_name("large-reads")
-            .build()?;
+        let runtime =
+            Builder::new_current_thread().max_blocking_threads(threads).thread_name("large-reads").build()?;
         Ok(LargeReads {
             runtime: Some(runtime),
             threads: FairPool::new(&THREADS, threads as u64, PLACES, TIMEOUT),

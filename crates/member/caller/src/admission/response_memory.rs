@@ -114,10 +114,7 @@ impl ResponseMemory {
         };
         let units = units(bytes);
         let permit = pool.acquire(requester, units, units).await?;
-        Ok(Some(Reservation {
-            permit: Arc::new(permit),
-            bytes,
-        }))
+        Ok(Some(Reservation { permit: Arc::new(permit), bytes }))
     }
 }
 
@@ -193,10 +190,7 @@ impl AsRef<[u8]> for ReservedBytes {
 pub fn release_when_sent(bytes: Bytes, reservation: Option<Reservation>) -> Bytes {
     match reservation {
         None => bytes,
-        Some(reservation) => Bytes::from_owner(ReservedBytes {
-            bytes,
-            _reservation: reservation,
-        }),
+        Some(reservation) => Bytes::from_owner(ReservedBytes { bytes, _reservation: reservation }),
     }
 }
 
@@ -283,12 +277,7 @@ mod tests {
         for bytes in [MIB, 3 * MIB] {
             assert!(memory.reserve(&lists, bytes).now_or_never().is_none());
         }
-        assert!(
-            memory
-                .reserve(&user("a", Kind::DeleteRange), 100 * MIB)
-                .await
-                .is_ok()
-        );
+        assert!(memory.reserve(&user("a", Kind::DeleteRange), 100 * MIB).await.is_ok());
         assert!(memory.reserve(&user("b", Kind::Range), MIB).await.is_ok());
     }
 
@@ -326,10 +315,7 @@ mod tests {
         drop(all);
         assert_eq!(other.await.unwrap(), None, "the other caller is served first");
         let refused = futures_util::future::join_all(waiting).await;
-        let refused = refused
-            .into_iter()
-            .filter(|error| matches!(error, Ok(Some(_))))
-            .count();
+        let refused = refused.into_iter().filter(|error| matches!(error, Ok(Some(_)))).count();
         assert_eq!(refused, WAITING_MAX / 4);
         assert!(logging::Limit::was_logged("memory of responses"));
     }

@@ -68,9 +68,7 @@ impl WriteLimit {
         let requester = requester();
         // The future is boxed, because it is larger than that of the write, and rarely needed.
         let permit = Box::pin(limit.counted.acquire(&requester, 1, 1)).await?;
-        Ok(Write::Counted {
-            _permit: Box::new(permit),
-        })
+        Ok(Write::Counted { _permit: Box::new(permit) })
     }
 }
 

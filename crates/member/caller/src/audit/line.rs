@@ -79,9 +79,5 @@ impl Line {
 }
 
 fn shortened(bytes: &[u8], max: usize) -> String {
-    if bytes.len() > max {
-        printable(&bytes[..max]) + CUT
-    } else {
-        printable(bytes)
-    }
+    if bytes.len() > max { printable(&bytes[..max]) + CUT } else { printable(bytes) }
 }

@@ -14,29 +14,13 @@ pub enum Kind {
 
 /// Writes and administrative calls. Each service is followed by its methods.
 const AUDITED: &[(&str, Kind, &[&str])] = &[
-    (
-        "etcdserverpb.KV",
-        Kind::Single,
-        &["Put", "DeleteRange", "Txn", "Compact"],
-    ),
+    ("etcdserverpb.KV", Kind::Single, &["Put", "DeleteRange", "Txn", "Compact"]),
     ("etcdserverpb.Lease", Kind::Single, &["LeaseGrant", "LeaseRevoke"]),
-    (
-        "etcdserverpb.Cluster",
-        Kind::Single,
-        &["MemberAdd", "MemberRemove", "MemberUpdate", "MemberPromote"],
-    ),
+    ("etcdserverpb.Cluster", Kind::Single, &["MemberAdd", "MemberRemove", "MemberUpdate", "MemberPromote"]),
     (
         "etcdserverpb.Maintenance",
         Kind::Single,
-        &[
-            "Alarm",
-            "Defragment",
-            "Hash",
-            "HashKV",
-            "Snapshot",
-            "MoveLeader",
-            "Downgrade",
-        ],
+        &["Alarm", "Defragment", "Hash", "HashKV", "Snapshot", "MoveLeader", "Downgrade"],
     ),
     (
         "etcdserverpb.Auth",
@@ -57,11 +41,7 @@ const AUDITED: &[(&str, Kind, &[&str])] = &[
         ],
     ),
     ("v3lockpb.Lock", Kind::Steps, &["Lock", "Unlock"]),
-    (
-        "v3electionpb.Election",
-        Kind::Steps,
-        &["Campaign", "Proclaim", "Resign"],
-    ),
+    ("v3electionpb.Election", Kind::Steps, &["Campaign", "Proclaim", "Resign"]),
     ("keelson.v1.Archive", Kind::Single, &["Check"]),
     ("keelson.v1.Repair", Kind::Single, &["Refetch", "Keep"]),
 ];

@@ -196,11 +196,7 @@ impl Details {
 
 impl Key {
     fn new(op: &'static str, key: &Bytes, range_end: &Bytes) -> Self {
-        Key {
-            op,
-            key: key.clone(),
-            range_end: range_end.clone(),
-        }
+        Key { op, key: key.clone(), range_end: range_end.clone() }
     }
 }
 
@@ -224,14 +220,11 @@ fn add_writes(ops: &[RequestOp], keys: &mut Vec<Key>) {
 }
 
 fn has_writes(txn: &TxnRequest) -> bool {
-    txn.success
-        .iter()
-        .chain(&txn.failure)
-        .any(|op| match &op.request {
-            Some(Operation::RequestPut(_) | Operation::RequestDeleteRange(_)) => true,
-            Some(Operation::RequestTxn(nested)) => has_writes(nested),
-            Some(Operation::RequestRange(_)) | None => false,
-        })
+    txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
+        Some(Operation::RequestPut(_) | Operation::RequestDeleteRange(_)) => true,
+        Some(Operation::RequestTxn(nested)) => has_writes(nested),
+        Some(Operation::RequestRange(_)) | None => false,
+    })
 }
 
 macro_rules! subjects {

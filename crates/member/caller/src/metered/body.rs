@@ -66,10 +66,7 @@ pub struct MeteredFuture {
 
 impl MeteredFuture {
     pub(super) fn new(call: Call, response: GrpcFuture) -> Self {
-        MeteredFuture {
-            response,
-            call: Some(call),
-        }
+        MeteredFuture { response, call: Some(call) }
     }
 }
 

@@ -25,14 +25,8 @@ pub struct Call {
 }
 
 /// Status codes that traces show as errors, because the server is the cause.
-const SERVER_ERROR_CODES: [&str; 6] = [
-    "UNKNOWN",
-    "DEADLINE_EXCEEDED",
-    "UNIMPLEMENTED",
-    "INTERNAL",
-    "UNAVAILABLE",
-    "DATA_LOSS",
-];
+const SERVER_ERROR_CODES: [&str; 6] =
+    ["UNKNOWN", "DEADLINE_EXCEEDED", "UNIMPLEMENTED", "INTERNAL", "UNAVAILABLE", "DATA_LOSS"];
 
 /// Names of the status codes in traces.
 const TRACED_CODES: [&str; CODE_NAMES.len()] = [
@@ -60,13 +54,7 @@ impl Call {
         method.counts.local().started.fetch_add(1, Relaxed);
         let is_timed = method.is_unary() || method.seconds.is_some();
         let started = is_timed.then(Instant::now);
-        Call {
-            method,
-            started,
-            span: None,
-            record: None,
-            ended: false,
-        }
+        Call { method, started, span: None, record: None, ended: false }
     }
 
     /// Starts a span for the call if it is sampled, and passes the context to the handler. The attributes
@@ -88,10 +76,7 @@ impl Call {
         span.attribute("rpc.method", text(path));
         span.attribute("rpc.system.name", text("grpc"));
         if let Some(local_address) = local_address {
-            span.attribute(
-                "server.address",
-                text(&local_address.ip().to_canonical().to_string()),
-            );
+            span.attribute("server.address", text(&local_address.ip().to_canonical().to_string()));
             span.attribute("server.port", Value::IntValue(local_address.port().into()));
         }
         request.extensions_mut().insert(span.context());
@@ -180,8 +165,5 @@ impl Drop for Call {
 
 fn status(headers: &HeaderMap) -> Option<usize> {
     let code = headers.get("grpc-status")?.to_str().ok()?.parse::<usize>().ok();
-    Some(
-        code.filter(|code| *code < CODE_NAMES.len())
-            .unwrap_or(Code::Unknown as usize),
-    )
+    Some(code.filter(|code| *code < CODE_NAMES.len()).unwrap_or(Code::Unknown as usize))
 }

@@ -22,10 +22,7 @@ impl Parent {
         let header = headers.get("traceparent")?.to_str().ok()?;
         let state = headers.get("tracestate").and_then(|state| state.to_str().ok());
         let state = state.filter(|state| state.len() <= STATE_BYTES_MAX);
-        Some(Parent {
-            state: state.unwrap_or_default().to_owned(),
-            ..Parent::parse(header)?
-        })
+        Some(Parent { state: state.unwrap_or_default().to_owned(), ..Parent::parse(header)? })
     }
 
     /// Parses `00-<trace id>-<span id>-<flags>`, all in lower-case hexadecimal. Later versions may append
@@ -34,9 +31,7 @@ impl Parent {
         let mut parts = header.split('-');
         let mut hex = |digits: usize| {
             let part = parts.next().filter(|part| part.len() == digits)?;
-            let is_lower = part
-                .bytes()
-                .all(|digit| digit.is_ascii_digit() || (b'a'..=b'f').contains(&digit));
+            let is_lower = part.bytes().all(|digit| digit.is_ascii_digit() || (b'a'..=b'f').contains(&digit));
             is_lower.then(|| u128::from_str_radix(part, 16).ok()).flatten()
         };
         let (version, trace_id, span_id, flags) = (hex(2)?, hex(32)?, hex(16)?, hex(2)?);

@@ -65,10 +65,8 @@ impl Exporter {
         dropped: Arc<AtomicU64>,
     ) -> Self {
         let mut others = variables.resource_attributes;
-        let flags = [
-            ("service.name", &settings.service_name),
-            ("service.instance.id", &settings.instance_id),
-        ];
+        let flags =
+            [("service.name", &settings.service_name), ("service.instance.id", &settings.instance_id)];
         let flags = flags.into_iter().filter(|(_, value)| !value.is_empty());
         // The flags take precedence over the variables.
         others.retain(|name, _| flags.clone().all(|(of_flag, _)| of_flag != name));
@@ -78,9 +76,7 @@ impl Exporter {
         Exporter {
             items,
             dropped,
-            resource: Resource {
-                attributes: attributes.collect(),
-            },
+            resource: Resource { attributes: attributes.collect() },
             origin: settings.collector.clone(),
             headers: variables.headers,
             client: peer::Client::for_grpc(Connector::new(None, EXPORT_TIMEOUT), None, EXPORT_TIMEOUT),
@@ -136,10 +132,9 @@ impl Exporter {
         let count = spans.len() as u64;
         let sent = self.send_with_retries(spans).await;
         let rejected = match &sent {
-            Ok(response) => response
-                .partial_success
-                .as_ref()
-                .map_or(0, |partial| partial.rejected_spans.max(0) as u64),
+            Ok(response) => {
+                response.partial_success.as_ref().map_or(0, |partial| partial.rejected_spans.max(0) as u64)
+            }
             Err(_) => count,
         };
         let dropped = self.dropped.swap(0, Relaxed) + rejected;
@@ -174,18 +169,13 @@ impl Exporter {
             resource_spans: vec![ResourceSpans {
                 resource: Some(self.resource.clone()),
                 scope_spans: vec![ScopeSpans {
-                    scope: Some(InstrumentationScope {
-                        name: SCOPE.into(),
-                        version: VERSION.into(),
-                    }),
+                    scope: Some(InstrumentationScope { name: SCOPE.into(), version: VERSION.into() }),
                     spans,
                 }],
             }],
         };
         let mut grpc = tonic::client::Grpc::with_origin(self.client.clone(), self.origin.clone());
-        grpc.ready()
-            .await
-            .map_err(|error| Status::unavailable(format!("{error}")))?;
+        grpc.ready().await.map_err(|error| Status::unavailable(format!("{error}")))?;
         let codec = tonic_prost::ProstCodec::<ExportTraceServiceRequest, _>::default();
         let path = PathAndQuery::from_static(EXPORT);
         let mut request = tonic::Request::new(request);
@@ -247,10 +237,7 @@ mod tests {
             let http2 = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
             let _ = http2.serve_connection(socket, collector).await;
         });
-        let error = exporter
-            .send_with_retries(vec![Span::default()])
-            .await
-            .unwrap_err();
+        let error = exporter.send_with_retries(vec![Span::default()]).await.unwrap_err();
         assert_eq!((error.code(), error.message()), (Code::InvalidArgument, "a"));
         assert_eq!(attempts.load(Relaxed), 2);
     }

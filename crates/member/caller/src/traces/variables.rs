@@ -45,9 +45,7 @@ where
 {
     let (variable, list) = variable.unwrap_or_default();
     let parse = |entry: &str| {
-        let (name, value) = entry
-            .split_once('=')
-            .filter(|(name, _)| !name.trim().is_empty())?;
+        let (name, value) = entry.split_once('=').filter(|(name, _)| !name.trim().is_empty())?;
         convert(name.trim(), percent_decode_str(value).decode_utf8_lossy().trim())
     };
     let entries = (1_usize..).zip(list.split(','));
@@ -55,11 +53,7 @@ where
     let valid = entries.filter_map(|(position, entry)| {
         let parsed = parse(entry);
         if parsed.is_none() {
-            tracing::warn!(
-                variable,
-                position,
-                "ignored an entry of a variable: it must be name=value"
-            );
+            tracing::warn!(variable, position, "ignored an entry of a variable: it must be name=value");
         }
         parsed
     });
@@ -79,10 +73,7 @@ mod tests {
     fn otel_variables_are_lists_with_escapes() {
         let list = " Api-Key = a%20b== ,no value,=x,,team=\r";
         let found = read(&[(HEADERS[0], " "), (HEADERS[1], list), (RESOURCE_ATTRIBUTES, list)]);
-        assert_eq!(
-            (&found.headers["api-key"], found.headers.len()),
-            (&HeaderValue::from_static("a b=="), 2)
-        );
+        assert_eq!((&found.headers["api-key"], found.headers.len()), (&HeaderValue::from_static("a b=="), 2));
         let expected = [("Api-Key", "a b=="), ("team", "")].map(|(name, value)| (name.into(), value.into()));
         assert_eq!(found.resource_attributes, expected.into());
         let found = read(&[(HEADERS[0], "traces=1,bad=a%0Ab,b ad=1"), (HEADERS[1], "all=1")]);

@@ -46,10 +46,7 @@ fn member() -> SimDisk {
 
 fn metadata() -> SnapshotMetadata {
     SnapshotMetadata {
-        conf_state: Some(ConfState {
-            voters: vec![1, 2, 3],
-            ..ConfState::default()
-        }),
+        conf_state: Some(ConfState { voters: vec![1, 2, 3], ..ConfState::default() }),
         index: INDEX,
         term: 7,
     }
@@ -69,15 +66,9 @@ fn data_dir_error_names_path_without_permission() {
     for path in paths {
         let before = disk.files();
         disk.deny(Some(path));
-        let error = open(shared.clone())
-            .err()
-            .expect("it can not be read")
-            .to_string();
+        let error = open(shared.clone()).err().expect("it can not be read").to_string();
         let named = format!("{}", path.display());
-        assert!(
-            error.contains(&named) && error.contains("permission denied"),
-            "{error}"
-        );
+        assert!(error.contains(&named) && error.contains("permission denied"), "{error}");
         disk.deny(None);
         assert!(disk.files() == before, "{named}");
         drop(open(shared.clone()).unwrap());
@@ -107,37 +98,19 @@ fn receive(disk: &SimDisk, database: &[u8]) -> Result<&'static str, Box<dyn std:
     file.write_at(&[IoSlice::new(database)], 0)?;
     file.sync_data()?;
     disk.sync_dir(snap_dir)?;
-    let snapshot = raftpb::Snapshot {
-        data: Some("{}".into()),
-        metadata: Some(metadata()),
-    };
+    let snapshot = raftpb::Snapshot { data: Some("{}".into()), metadata: Some(metadata()) };
     storage.snaps.save(&snapshot)?;
-    storage.wal.save_snapshot(&walpb::Snapshot {
-        index: INDEX,
-        term: 7,
-        conf_state: metadata().conf_state,
-    });
-    let hard_state = raftpb::HardState {
-        term: 7,
-        vote: 0,
-        commit: INDEX,
-    };
+    storage.wal.save_snapshot(&walpb::Snapshot { index: INDEX, term: 7, conf_state: metadata().conf_state });
+    let hard_state = raftpb::HardState { term: 7, vote: 0, commit: INDEX };
     storage.wal.append(&[], Some(&hard_state));
     storage.wal.sync()?;
     let installer = Installer {
         disk: arc,
         snap_dir: snap_dir.to_owned(),
         received: storage.received.clone(),
-        options: StateOptions {
-            election_timeout_ms: 1000,
-            request_timeout_ms: 7000,
-            learners_max: 1,
-        },
+        options: StateOptions { election_timeout_ms: 1000, request_timeout_ms: 7000, learners_max: 1 },
     };
-    let lessor = lease::Lessor::new(lease::Config {
-        min_ttl_secs: 1,
-        revoke_retry_ms: 1,
-    });
+    let lessor = lease::Lessor::new(lease::Config { min_ttl_secs: 1, revoke_retry_ms: 1 });
     match installer.install(&snapshot, &storage.store, &storage.recovered.mvcc, &lessor.into()) {
         Ok(_) => Ok("installed"),
         Err(_) => Ok("recorded"),
@@ -185,12 +158,8 @@ fn snapshot_install_error_names_missing_database() {
 #[test]
 fn start_keeps_the_data_of_the_last_entries_and_of_those_that_are_not_applied() {
     let data = bytes::Bytes::from(vec![7; 1 << 20]);
-    let entry = |index| raftpb::Entry {
-        term: 1,
-        index,
-        data: Some(data.clone()),
-        ..raftpb::Entry::default()
-    };
+    let entry =
+        |index| raftpb::Entry { term: 1, index, data: Some(data.clone()), ..raftpb::Entry::default() };
     let disk: Arc<dyn Disk> = Arc::new(member());
     let mut storage = open(disk.clone()).unwrap();
     let mut written = storage.restored.entries.clone();
@@ -200,10 +169,7 @@ fn start_keeps_the_data_of_the_last_entries_and_of_those_that_are_not_applied() 
         storage.wal.sync().unwrap();
     }
     for (applied, dropped) in [(3, 3), (21, 5)] {
-        let group = ConfState {
-            voters: vec![storage.id.0],
-            ..ConfState::default()
-        };
+        let group = ConfState { voters: vec![storage.id.0], ..ConfState::default() };
         let commit = Head::new(storage.recovered.mvcc.clone()).seal(applied, 1, Some(group));
         storage.store.append(commit);
         storage.store.close().unwrap();
@@ -283,28 +249,13 @@ fn used(value: &str, logged: u64, applied: u64) -> (SimDisk, Vec<Vec<u8>>) {
     let mut storage = open(Arc::new(disk.clone())).unwrap();
     let other: Arc<dyn Disk> = Arc::new(SimDisk::new());
     let (ahead, recovered) = Store::open(other, "/kv", store::Options::default()).unwrap();
-    let mut heads = [
-        Head::new(recovered.mvcc),
-        Head::new(storage.recovered.mvcc.clone()),
-    ];
+    let mut heads = [Head::new(recovered.mvcc), Head::new(storage.recovered.mvcc.clone())];
     let mut databases = vec![export(&ahead)];
     for number in 1..=logged {
-        let entry = raftpb::Entry {
-            term: 2,
-            index: 1 + number,
-            ..raftpb::Entry::default()
-        };
-        let state = raftpb::HardState {
-            term: 2,
-            vote: 0,
-            commit: entry.index,
-        };
+        let entry = raftpb::Entry { term: 2, index: 1 + number, ..raftpb::Entry::default() };
+        let state = raftpb::HardState { term: 2, vote: 0, commit: entry.index };
         let stores = [&ahead, &storage.store];
-        for (head, store) in heads
-            .iter_mut()
-            .zip(stores)
-            .take(if number <= applied { 2 } else { 1 })
-        {
+        for (head, store) in heads.iter_mut().zip(stores).take(if number <= applied { 2 } else { 1 }) {
             head.begin().put(&[number as u8], value.as_bytes(), LeaseId(0));
             store.append(head.seal(entry.index, entry.term, None));
         }
@@ -389,10 +340,7 @@ fn data_dir_is_unchanged_after_a_refused_start() {
         write(&disk, "/data/member/snap/ff-ff.snap", b"damaged");
         let (opened, changes) = disk.traced(|| open(Arc::new(disk.clone())));
         let error = opened.err().expect(reason);
-        assert!(
-            error.to_string().contains(reason) && !error.is_locked(),
-            "{error}"
-        );
+        assert!(error.to_string().contains(reason) && !error.is_locked(), "{error}");
         assert!(changes.is_empty(), "{reason}: {changes:?}");
     }
 }
@@ -402,10 +350,7 @@ fn copy_of_a_running_sole_voter_starts_after_its_store_despite_power_loss() {
     let (early, _) = used("ours", 2, 2);
     let (disk, _) = used("ours", 6, 5);
     let storage = open(Arc::new(disk.clone())).unwrap();
-    let group = ConfState {
-        voters: vec![storage.id.0],
-        ..ConfState::default()
-    };
+    let group = ConfState { voters: vec![storage.id.0], ..ConfState::default() };
     let batch = Head::new(storage.recovered.mvcc.clone()).seal(7, 3, Some(group));
     storage.store.append(batch);
     storage.store.sync_step().unwrap();
@@ -418,13 +363,8 @@ fn copy_of_a_running_sole_voter_starts_after_its_store_despite_power_loss() {
         || copied.after_crash(Keep::All),
         |disk| drop(open(Arc::new(disk.clone()))),
         |(), disk| {
-            let Restored {
-                hard_state,
-                snapshot,
-                entries,
-                applied,
-                ..
-            } = open(Arc::new(disk)).unwrap().restored;
+            let Restored { hard_state, snapshot, entries, applied, .. } =
+                open(Arc::new(disk)).unwrap().restored;
             assert_eq!((snapshot.index, applied, entries), (7, 7, vec![]));
             assert_eq!((hard_state.term, hard_state.commit), (3, 7));
         },
@@ -446,11 +386,7 @@ fn member_moves_at_most_four_stores_aside() {
     write(&disk, "/data/member/wal.set-aside.0/0.wal", b"log");
     for number in 0..4 {
         removal::check_room_aside(&disk, &dir()).unwrap();
-        write(
-            &disk,
-            format!("/data/member/kv.set-aside.{number}/MANIFEST"),
-            b"store",
-        );
+        write(&disk, format!("/data/member/kv.set-aside.{number}/MANIFEST"), b"store");
     }
     let refusal = removal::check_room_aside(&disk, &dir());
     assert!(matches!(refusal, Err(StorageError::TooManyAside(_, 4))));
@@ -485,11 +421,7 @@ fn data_dir_copied_over_another_keeps_the_segments_that_it_has_not_overwritten()
     let (source, _) = used("older", 3, 3);
     let (target, _) = used("newer", 6, 6);
     let later = contents(&target, ".seg");
-    write(
-        &target,
-        "/data/member/kv/0000000000000008-00000002.seg",
-        &later[0],
-    );
+    write(&target, "/data/member/kv/0000000000000008-00000002.seg", &later[0]);
     copy(&source, "/data", &target);
     crash_everywhere(
         1,
@@ -506,17 +438,8 @@ fn data_dir_copied_over_another_keeps_the_segments_that_it_has_not_overwritten()
 #[test]
 fn data_dir_uses_the_newer_state_and_overwrites_nothing_after_go_etcd_was_started() {
     let (used, databases) = used("value", 6, 4);
-    write(
-        &used,
-        "/data/member/snap/db.imported",
-        b"from before the migration",
-    );
-    for (database, applied) in [
-        (&vec![], 4),
-        (&databases[0], 4),
-        (&databases[2], 4),
-        (&databases[6], 6),
-    ] {
+    write(&used, "/data/member/snap/db.imported", b"from before the migration");
+    for (database, applied) in [(&vec![], 4), (&databases[0], 4), (&databases[2], 4), (&databases[6], 6)] {
         let start = used.after_crash(Keep::All);
         write(&start, DB, database);
         crash_everywhere(
@@ -537,11 +460,7 @@ fn data_dir_uses_the_newer_state_and_overwrites_nothing_after_go_etcd_was_starte
 #[test]
 fn data_dir_of_a_new_member_keeps_the_database_that_an_earlier_one_received() {
     let disk = SimDisk::new();
-    write(
-        &disk,
-        snapshot_db::received(&dir().snapshots(), INDEX),
-        b"all keys",
-    );
+    write(&disk, snapshot_db::received(&dir().snapshots(), INDEX), b"all keys");
     open(Arc::new(disk.clone())).unwrap();
     assert_eq!(contents(&disk, ".snap.db.set-aside."), [b"all keys"]);
 }
@@ -551,11 +470,8 @@ fn data_dir_that_was_exchanged_is_not_changed_by_the_open_store() {
     let (real, _) = used("real", 3, 3);
     let disk = member();
     let storage = open(Arc::new(disk.clone())).unwrap();
-    storage
-        .store
-        .append(Head::new(storage.recovered.mvcc.clone()).seal(1, 1, None));
-    disk.rename(Path::new("/data"), Path::new("/unused"), disk::IfTaken::Replace)
-        .unwrap();
+    storage.store.append(Head::new(storage.recovered.mvcc.clone()).seal(1, 1, None));
+    disk.rename(Path::new("/data"), Path::new("/unused"), disk::IfTaken::Replace).unwrap();
     copy(&real, "/data", &disk);
     let error = storage.store.close().unwrap_err().to_string();
     assert!(error.contains("was exchanged"), "{error}");
@@ -576,8 +492,7 @@ fn start_with_exchange(
         let disk = disk.clone();
         move || {
             disk.create_dir_all(Path::new(part)).unwrap();
-            disk.rename(Path::new(part), hidden, disk::IfTaken::Replace)
-                .unwrap();
+            disk.rename(Path::new(part), hidden, disk::IfTaken::Replace).unwrap();
             copy(&arriving, part, &disk);
         }
     });
@@ -643,10 +558,8 @@ fn store_of_other_members_is_refused_although_its_term_fits() {
     for is_own in [true, false] {
         let (disk, _) = used("ours", 6, 4);
         let storage = open(Arc::new(disk.clone())).unwrap();
-        let conf_state = ConfState {
-            voters: vec![if is_own { storage.id.0 } else { 77 }],
-            ..ConfState::default()
-        };
+        let conf_state =
+            ConfState { voters: vec![if is_own { storage.id.0 } else { 77 }], ..ConfState::default() };
         let batch = Head::new(storage.recovered.mvcc.clone()).seal(6, 2, Some(conf_state));
         storage.store.append(batch);
         storage.store.sync_step().unwrap();
@@ -692,29 +605,15 @@ fn discarding_a_new_member_survives_power_loss_at_every_step() {
 fn discarding_a_new_member_leaves_data_that_has_appeared() {
     let (real, databases) = used("real", 3, 3);
     write(&real, DB, &databases[3]);
-    for part in [
-        "/data/member/wal",
-        "/data/member/kv",
-        "/data/member/snap",
-        "/data",
-    ] {
+    for part in ["/data/member/wal", "/data/member/kv", "/data/member/snap", "/data"] {
         let disk = member();
         copy(&real, part, &disk);
         let before = disk.files();
         let discarded = discard(Arc::new(disk.clone()));
-        assert!(
-            matches!(discarded, Err(StorageError::DataAppeared(_))),
-            "{discarded:?}"
-        );
+        assert!(matches!(discarded, Err(StorageError::DataAppeared(_))), "{discarded:?}");
         assert!(disk.files() == before, "{part}");
     }
-    let created = Storage::open(
-        Arc::new(real),
-        &dir(),
-        Options::default(),
-        Some(&founder()),
-        UNIX_EPOCH,
-    );
+    let created = Storage::open(Arc::new(real), &dir(), Options::default(), Some(&founder()), UNIX_EPOCH);
     assert!(matches!(created, Err(StorageError::DataAppeared(_))));
 }
 
@@ -740,25 +639,15 @@ fn giving_up_an_empty_lineage_survives_power_loss_at_every_step() {
             let is_new = founder_count(&storage.restored).is_some();
             assert!(is_new || !done);
             let lineage = LineageFiles::new(storage.disk, &dir()).of_store();
-            assert_eq!(
-                lineage,
-                own.filter(|_| !is_new),
-                "the identity stays with the log"
-            );
+            assert_eq!(lineage, own.filter(|_| !is_new), "the identity stays with the log");
         },
     );
 }
 
 /// Gives the directory the identity of a lineage.
 fn identify(disk: &SimDisk, id: u64) -> Option<Lineage> {
-    let lineage = Lineage {
-        id,
-        founded_secs: 0,
-        origin: Origin::Nothing,
-    };
-    LineageFiles::new(Arc::new(disk.clone()), &dir())
-        .save(&lineage)
-        .unwrap();
+    let lineage = Lineage { id, founded_secs: 0, origin: Origin::Nothing };
+    LineageFiles::new(Arc::new(disk.clone()), &dir()).save(&lineage).unwrap();
     Some(lineage)
 }
 

@@ -15,32 +15,18 @@ use types::LeaseId;
 use super::*;
 use crate::Storage;
 
-const LINEAGE: Lineage = Lineage {
-    id: 7,
-    founded_secs: 0,
-    origin: Origin::Nothing,
-};
+const LINEAGE: Lineage = Lineage { id: 7, founded_secs: 0, origin: Origin::Nothing };
 
 /// The log has entries of term 3 up to `LAST`, and this vote.
 const LAST: u64 = 40;
-const HARD_STATE: HardState = HardState {
-    term: 3,
-    vote: 9,
-    commit: 20,
-};
+const HARD_STATE: HardState = HardState { term: 3, vote: 9, commit: 20 };
 
 fn dir() -> DataDir {
     DataDir::new(Path::new("/data"), None)
 }
 
 fn open(disk: &SimDisk) -> Result<Storage, StorageError> {
-    Storage::open(
-        Arc::new(disk.clone()),
-        &dir(),
-        Options::default(),
-        None,
-        UNIX_EPOCH,
-    )
+    Storage::open(Arc::new(disk.clone()), &dir(), Options::default(), None, UNIX_EPOCH)
 }
 
 /// A stopped member of a cluster of three. Its log has several segments.
@@ -48,28 +34,12 @@ fn member() -> SimDisk {
     let disk = SimDisk::new();
     disk.create_dir_all(Path::new("/data")).unwrap();
     let cluster = parse_initial_cluster("a=http://a:1,b=http://b:1,c=http://c:1").unwrap();
-    let (shared, bootstrap) = (
-        Arc::new(disk.clone()),
-        Bootstrap::of_new_cluster("a", &cluster, ""),
-    );
-    let opened = Storage::open(
-        shared.clone(),
-        &dir(),
-        Options::default(),
-        Some(&bootstrap),
-        UNIX_EPOCH,
-    );
+    let (shared, bootstrap) = (Arc::new(disk.clone()), Bootstrap::of_new_cluster("a", &cluster, ""));
+    let opened = Storage::open(shared.clone(), &dir(), Options::default(), Some(&bootstrap), UNIX_EPOCH);
     let mut storage = opened.unwrap();
     for index in 4..=LAST {
-        let entry = Entry {
-            index,
-            term: 3,
-            data: Some(vec![1; 1000].into()),
-            ..Entry::default()
-        };
-        storage
-            .wal
-            .append(&[entry], (index == LAST).then_some(&HARD_STATE));
+        let entry = Entry { index, term: 3, data: Some(vec![1; 1000].into()), ..Entry::default() };
+        storage.wal.append(&[entry], (index == LAST).then_some(&HARD_STATE));
         storage.wal.sync().unwrap();
     }
     let mut head = Head::new(storage.recovered.mvcc.clone());
@@ -90,9 +60,7 @@ fn member() -> SimDisk {
 
 fn files_ending(disk: &SimDisk, ending: &str) -> Vec<PathBuf> {
     let paths = disk.files().into_keys();
-    paths
-        .filter(|path| path.to_string_lossy().ends_with(ending))
-        .collect()
+    paths.filter(|path| path.to_string_lossy().ends_with(ending)).collect()
 }
 
 fn damaged_member(ending: &str) -> SimDisk {
@@ -112,23 +80,12 @@ fn respond((index, term): (u64, u64), request: Bytes) -> Bytes {
     }
     let conf_state = Some(ConfState::default());
     store.append(head.seal(index, term, conf_state.clone()));
-    let snapshot = Snapshot {
-        data: Some("{}".into()),
-        metadata: Some(SnapshotMetadata {
-            conf_state,
-            index,
-            term,
-        }),
-    };
-    let message = Message {
-        r#type: MessageType::MsgSnap.into(),
-        snapshot: Some(snapshot),
-        ..Message::default()
-    };
+    let snapshot =
+        Snapshot { data: Some("{}".into()), metadata: Some(SnapshotMetadata { conf_state, index, term }) };
+    let message =
+        Message { r#type: MessageType::MsgSnap.into(), snapshot: Some(snapshot), ..Message::default() };
     let source = Source::new(store.snapshot().unwrap(), true).with_part_bytes(500);
-    source
-        .respond(decode_position(request).unwrap().position, Some(message))
-        .unwrap()
+    source.respond(decode_position(request).unwrap().position, Some(message)).unwrap()
 }
 
 fn refetch(disk: &SimDisk, state: (u64, u64)) -> Result<(), Box<dyn Error>> {
@@ -152,26 +109,16 @@ fn refetch_replaces_a_store_with_any_damaged_file_and_keeps_the_log() {
             refetch(&disk, state).unwrap();
 
             let disk = disk.after_crash(Keep::None);
-            let Storage {
-                restored, recovered, ..
-            } = open(&disk).unwrap();
+            let Storage { restored, recovered, .. } = open(&disk).unwrap();
             assert_eq!((restored.applied, recovered.mvcc.keys()), (state.0, 20));
             assert_eq!(restored.snapshot.index + restored.entries.len() as u64, last);
-            assert_eq!(
-                (restored.hard_state.term, restored.hard_state.vote),
-                (state.1, vote)
-            );
-            assert_eq!(
-                LineageFiles::new(Arc::new(disk.clone()), &dir()).of_store(),
-                Some(LINEAGE)
-            );
+            assert_eq!((restored.hard_state.term, restored.hard_state.vote), (state.1, vote));
+            assert_eq!(LineageFiles::new(Arc::new(disk.clone()), &dir()).of_store(), Some(LINEAGE));
             let [aside] = &removal::list_set_aside(&disk, &dir())[..] else {
                 panic!("one store is moved aside");
             };
             assert!(
-                disk.files()
-                    .iter()
-                    .any(|(path, bytes)| path.starts_with(&aside.path) && *bytes == damaged)
+                disk.files().iter().any(|(path, bytes)| path.starts_with(&aside.path) && *bytes == damaged)
             );
         }
     }
@@ -189,17 +136,13 @@ fn refetch_refuses_a_state_that_contradicts_the_log() {
 #[test]
 fn refetch_needs_an_identity_and_changes_nothing_without_a_donor() {
     let disk = damaged_member("MANIFEST");
-    let (before, of) = (disk.files(), || {
-        Refetch::of(Arc::new(disk.clone()), &dir()).unwrap()
-    });
+    let (before, of) = (disk.files(), || Refetch::of(Arc::new(disk.clone()), &dir()).unwrap());
     let mut urls = of().unwrap().peer_urls();
     urls.sort();
     assert_eq!(urls, ["http://b:1", "http://c:1"]);
     of().unwrap().begin().unwrap().abandon().unwrap();
     assert!(disk.files() == before);
-    files_ending(&disk, "HISTORY")
-        .iter()
-        .for_each(|path| disk.remove(path).unwrap());
+    files_ending(&disk, "HISTORY").iter().for_each(|path| disk.remove(path).unwrap());
     assert!(of().is_none());
 
     // The log may be part of an unfinished copy.
@@ -211,10 +154,7 @@ fn refetch_needs_an_identity_and_changes_nothing_without_a_donor() {
 #[test]
 fn refetch_asks_no_member_that_the_log_has_removed() {
     let disk = member();
-    let forced = Options {
-        force_new_cluster: true,
-        ..Options::default()
-    };
+    let forced = Options { force_new_cluster: true, ..Options::default() };
     drop(Storage::open(Arc::new(disk.clone()), &dir(), forced, None, UNIX_EPOCH).unwrap());
     let refetch = Refetch::of(Arc::new(disk), &dir()).unwrap().unwrap();
     assert_eq!(refetch.peer_urls(), [""; 0]);
@@ -230,10 +170,7 @@ fn refetch_survives_power_loss_at_every_step() {
             refetch(&disk, state).unwrap();
         }
         let storage = open(&disk).unwrap();
-        assert_eq!(
-            (storage.restored.applied, storage.restored.hard_state.vote),
-            (50, 9)
-        );
+        assert_eq!((storage.restored.applied, storage.restored.hard_state.vote), (50, 9));
         assert!(disk.files().values().any(|bytes| *bytes == manifest));
         assert!(!disk.exists(&dir().fetched_store()).unwrap());
     };

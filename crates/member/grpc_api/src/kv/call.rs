@@ -37,11 +37,7 @@ pub struct KvCall<'a> {
 
 impl Kv {
     pub fn call<'a>(&'a self, head: &'a Head, client: Option<&'a ClientLoad>) -> KvCall<'a> {
-        KvCall {
-            kv: self,
-            head,
-            client,
-        }
+        KvCall { kv: self, head, client }
     }
 }
 
@@ -77,20 +73,13 @@ impl KvCall<'_> {
     /// The size above which a response that has to be copied can't fit into the memory limit.
     pub(super) fn copied_response_bytes_max(&self) -> u64 {
         let limit = self.kv.replica.memory_limit();
-        limit.0.map_or(u64::MAX, |_| {
-            limit.copied_response_bytes_max() / counted_bytes(self.head, 1)
-        })
+        limit.0.map_or(u64::MAX, |_| limit.copied_response_bytes_max() / counted_bytes(self.head, 1))
     }
 
     /// Shows operators a request that took long. `key` is the first key of the request.
     pub(super) fn record_if_slow(&self, method: &'static str, key: &[u8], took: Duration) {
         if took >= self.kv.replica.config.warning_unary_request_duration {
-            let in_head = || {
-                self.head
-                    .extensions()
-                    .get::<Arc<ClientLoad>>()
-                    .map(|client| &**client)
-            };
+            let in_head = || self.head.extensions().get::<Arc<ClientLoad>>().map(|client| &**client);
             let mut slow_requests = self.kv.slow_requests.lock();
             slow_requests.add(SystemTime::now(), method, key, took, self.client.or_else(in_head));
         }

@@ -42,10 +42,7 @@ pub struct ChangeLimits {
 
 impl Default for ChangeLimits {
     fn default() -> Self {
-        ChangeLimits {
-            turn: Semaphore::new(1),
-            leased_puts: LeasedPuts::default(),
-        }
+        ChangeLimits { turn: Semaphore::new(1), leased_puts: LeasedPuts::default() }
     }
 }
 
@@ -73,10 +70,7 @@ impl<'a> KvCall<'a> {
         }
         // A request without permission gets its usual error, which reveals nothing about the keys.
         if replica.status.auth_enabled()
-            && access
-                .caller(&replica.status.auth(), identity)
-                .may_run(&request.to_txn())
-                .is_err()
+            && access.caller(&replica.status.auth(), identity).may_run(&request.to_txn()).is_err()
         {
             return Ok(Admitted::default());
         }
@@ -87,10 +81,7 @@ impl<'a> KvCall<'a> {
         } else {
             None
         };
-        Ok(Admitted {
-            _leased_keys: in_flight,
-            _turn: turn,
-        })
+        Ok(Admitted { _leased_keys: in_flight, _turn: turn })
     }
 }
 
@@ -136,10 +127,7 @@ impl Kv {
         if self.needs_compaction(limit) {
             return Err(too_many_changes());
         }
-        if !self
-            .changes_exceed(txn.clone(), bytes_max / SMALL_DIVISOR)
-            .await?
-        {
+        if !self.changes_exceed(txn.clone(), bytes_max / SMALL_DIVISOR).await? {
             return Ok(None);
         }
         let Ok(Ok(turn)) = timeout(TURN_WAIT_MAX, self.change_limits.turn.acquire()).await else {
@@ -237,10 +225,7 @@ mod tests {
     #[test]
     fn deletions_need_a_compaction_only_if_it_frees_much_of_scarce_memory() {
         let needs = |(deleted_keys, used)| needs_compaction(deleted_keys, 8000, || used);
-        assert_eq!(
-            [(11, 6001), (10, 7999), (11, 6000)].map(needs),
-            [true, false, false]
-        );
+        assert_eq!([(11, 6001), (10, 7999), (11, 6000)].map(needs), [true, false, false]);
     }
 
     /// The sizes were measured with keys of 60 bytes.

@@ -54,10 +54,9 @@ impl RangeChunks {
                 let revision = view.revision();
                 (view, revision)
             }
-            revision => (
-                access.replica.mvcc.view_at(revision).map_err(status)?,
-                access.replica.mvcc.current(),
-            ),
+            revision => {
+                (access.replica.mvcc.view_at(revision).map_err(status)?, access.replica.mvcc.current())
+            }
         };
         options.revision = 0;
         let count = match view.count(&options.range, Wait::No) {
@@ -96,10 +95,7 @@ impl RangeChunks {
         self.access.check_auth_revision(&self.identity).map_err(status)?;
         self.adapt_chunk(kvs.iter().map(Bytes::len).sum());
         self.remaining -= kvs.len() as i64;
-        let mut response = raw::RangeResponse {
-            kvs,
-            ..Default::default()
-        };
+        let mut response = raw::RangeResponse { kvs, ..Default::default() };
         let more_to_come = self.remaining > 0 && !response.kvs.is_empty();
         if !more_to_come {
             response.header = Some(self.access.replica.header(self.current_revision));
@@ -107,12 +103,7 @@ impl RangeChunks {
             response.more =
                 !self.options.count_only && self.options.limit > 0 && self.count > self.options.limit;
         }
-        Ok((
-            raw::RangeStreamResponse {
-                range_response: Some(response),
-            },
-            more_to_come.then_some(self),
-        ))
+        Ok((raw::RangeStreamResponse { range_response: Some(response) }, more_to_come.then_some(self)))
     }
 
     async fn read(&mut self, mut keys: usize) -> Result<Vec<Bytes>, Status> {
@@ -127,18 +118,10 @@ impl RangeChunks {
             keys = blocking(measure).await?.map_err(range_failed)?;
             self.chunk = keys;
         }
-        let found = match self
-            .view
-            .chunk(range, keys_only, &mut self.cursor, keys, Wait::No)
-        {
+        let found = match self.view.chunk(range, keys_only, &mut self.cursor, keys, Wait::No) {
             Err(RangeError::Read(ReadError::WouldBlock)) => {
                 let (view, range, mut cursor) = (self.view.clone(), range.clone(), self.cursor.clone());
-                let read = move || {
-                    (
-                        view.chunk(&range, keys_only, &mut cursor, keys, Wait::Yes),
-                        cursor,
-                    )
-                };
+                let read = move || (view.chunk(&range, keys_only, &mut cursor, keys, Wait::Yes), cursor);
                 let (found, cursor) = blocking(read).await?;
                 self.cursor = cursor;
                 found

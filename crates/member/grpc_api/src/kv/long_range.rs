@@ -67,20 +67,12 @@ impl LongRange {
         let summary = source.run(|pieces| pieces.summary()).await?;
         source.pieces = start;
 
-        let header = raw::RangeResponse {
-            header: Some(kv.replica.header(summary.revision)),
-            ..Default::default()
-        };
-        let end = raw::RangeResponse {
-            more: summary.more,
-            count: summary.count,
-            ..Default::default()
-        };
+        let header =
+            raw::RangeResponse { header: Some(kv.replica.header(summary.revision)), ..Default::default() };
+        let end = raw::RangeResponse { more: summary.more, count: summary.count, ..Default::default() };
         let length = header.encoded_len() + kvs_bytes + end.encoded_len();
         if u32::try_from(length).is_err() {
-            return Err(Status::resource_exhausted(format!(
-                "grpc: message too large ({length} bytes)"
-            )));
+            return Err(Status::resource_exhausted(format!("grpc: message too large ({length} bytes)")));
         }
         let mut head = prefix(length).to_vec();
         header.encode_raw(&mut head);
@@ -92,10 +84,7 @@ impl LongRange {
             failure: None,
         });
         let first: Result<_, Status> = Ok((Bytes::from(head), rest));
-        Ok(LongRange {
-            length,
-            state: State::Sending(Box::pin(std::future::ready(first))),
-        })
+        Ok(LongRange { length, state: State::Sending(Box::pin(std::future::ready(first))) })
     }
 }
 
@@ -173,10 +162,7 @@ impl Source {
     ) -> Result<T, Status> {
         let mut pieces = self.pieces.clone();
         let work = move || (read(&mut pieces), pieces);
-        let running = self
-            .admission
-            .large_reads
-            .run(&self.requester, PIECE_BYTES as u64, work);
+        let running = self.admission.large_reads.run(&self.requester, PIECE_BYTES as u64, work);
         let (result, pieces) = running.await?;
         self.pieces = pieces;
         result.map_err(|error| match error.kind() {

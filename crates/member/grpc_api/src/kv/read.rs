@@ -69,12 +69,7 @@ impl KvCall<'_> {
         encoder: Encoder,
         received: Instant,
     ) -> Result<Found, Status> {
-        let Kv {
-            replica,
-            access,
-            admission,
-            ..
-        } = self.kv;
+        let Kv { replica, access, admission, .. } = self.kv;
         if !request.serializable {
             replica.read_barrier().await.map_err(status)?;
         }
@@ -129,10 +124,7 @@ impl KvCall<'_> {
             more: found.more,
             count: found.count,
         };
-        Ok(Found::Whole(Reserved {
-            response,
-            reservation,
-        }))
+        Ok(Found::Whole(Reserved { response, reservation }))
     }
 
     /// Runs a transaction that only reads, without the log.
@@ -151,29 +143,18 @@ impl KvCall<'_> {
         self.record_if_slow("Txn", &key, took);
         let (mut response, reservation) = response?;
         complete_header(&mut response.header, replica);
-        Ok(Reserved {
-            response,
-            reservation,
-        })
+        Ok(Reserved { response, reservation })
     }
 
     async fn read_txn(self, request: TxnRequest) -> Result<(raw::TxnResponse, Option<Reservation>), Status> {
-        let Kv {
-            replica,
-            access,
-            admission,
-            ..
-        } = self.kv;
+        let Kv { replica, access, admission, .. } = self.kv;
         if !check::is_serializable(&request) {
             replica.read_barrier().await.map_err(status)?;
         }
         let identity = self.identify().await?;
         if replica.status.auth_enabled() {
             let auth = replica.status.auth();
-            access
-                .caller(&auth, &identity)
-                .may_run(&request)
-                .map_err(status)?;
+            access.caller(&auth, &identity).may_run(&request).map_err(status)?;
         }
         let requester = || self.requester(&identity, Kind::ReadTxn);
         let bytes = request.response_bytes(access, &identity);
@@ -187,10 +168,8 @@ impl KvCall<'_> {
         let response = match response {
             Err(RangeError::Read(ReadError::WouldBlock)) => {
                 let mvcc = replica.mvcc.clone();
-                read_elsewhere(admission, large, move || {
-                    state_machine::read::txn(&mvcc, &request, Wait::Yes)
-                })
-                .await?
+                read_elsewhere(admission, large, move || state_machine::read::txn(&mvcc, &request, Wait::Yes))
+                    .await?
             }
             response => response,
         };
@@ -240,8 +219,7 @@ async fn read_store(
     let found = if !is_large {
         replica.mvcc.range_reserving(options, Wait::No, &mut |bytes| {
             let more = (bytes <= INLINE_BYTES_MAX).then(|| reserve_more(bytes)).flatten();
-            more.map(|more| (*reservation, max_bytes) = (more, bytes))
-                .is_some()
+            more.map(|more| (*reservation, max_bytes) = (more, bytes)).is_some()
         })
     } else {
         Err(RangeError::Read(ReadError::WouldBlock))
@@ -251,10 +229,7 @@ async fn read_store(
     match found {
         Err(RangeError::Read(ReadError::WouldBlock)) => {
             let (mvcc, options) = (replica.mvcc.clone(), options.clone());
-            read_elsewhere(admission, large, move || {
-                mvcc.range(&options, Wait::Yes).map(with_size)
-            })
-            .await
+            read_elsewhere(admission, large, move || mvcc.range(&options, Wait::Yes).map(with_size)).await
         }
         found => Ok(found.map(with_size)),
     }
@@ -277,9 +252,5 @@ async fn read_elsewhere<T: Send + 'static>(
 
 /// Learners serve only serializable reads.
 fn admit_read(access: &Access, head: &Head, serializable: bool) -> Result<(), Status> {
-    if serializable {
-        access.admit_on_learner(head)
-    } else {
-        access.admit(head)
-    }
+    if serializable { access.admit_on_learner(head) } else { access.admit(head) }
 }

@@ -27,12 +27,7 @@ use crate::responses::{blocking, complete_header, unexpected_outcome};
 
 impl KvCall<'_> {
     pub async fn write<W: Write>(self, request: W) -> Result<Reserved<W::Response>, Status> {
-        let Kv {
-            replica,
-            access,
-            admission,
-            ..
-        } = self.kv;
+        let Kv { replica, access, admission, .. } = self.kv;
         let mut span = self.admit(&request).await?;
         let identity = self.identify().await?;
         if replica.status.auth_enabled() && request.is_disputed(access, &identity) {
@@ -44,11 +39,7 @@ impl KvCall<'_> {
         let _admitted = self.check_changes(&request, &identity).await?;
         let reservation = self.reserve(requester, bytes).await?;
         let frees_space = request.cost() == 0;
-        let _in_progress = admission
-            .writes
-            .begin(frees_space, requester)
-            .await
-            .map_err(status)?;
+        let _in_progress = admission.writes.begin(frees_space, requester).await.map_err(status)?;
         let is_wrapped = request.needs_wrapping(&identity);
         if is_wrapped {
             audit::set_wrapped(self.head);
@@ -62,10 +53,7 @@ impl KvCall<'_> {
         let done = span.record_proposal(proposal).await.map_err(status)?;
         let mut response = W::response(done, is_wrapped)?;
         complete_header(W::header(&mut response), replica);
-        Ok(Reserved {
-            response,
-            reservation,
-        })
+        Ok(Reserved { response, reservation })
     }
 
     /// Refuses a request whose response can't fit into the memory limit. The estimate only decides whether to measure it.
@@ -213,19 +201,12 @@ impl Write for DeleteRangeRequest {
 
     fn begin_span(&self, head: &Head) -> HandlerSpan {
         traces::begin_span(head, "delete_range", || {
-            [
-                ("range_begin", traces::text(&self.key)),
-                ("range_end", traces::text(&self.range_end)),
-            ]
+            [("range_begin", traces::text(&self.key)), ("range_end", traces::text(&self.range_end))]
         })
     }
 
     fn is_disputed(&self, access: &Access, identity: &Principal) -> bool {
-        access
-            .replica
-            .status
-            .auth()
-            .is_disputed(identity, &deleted_range(self))
+        access.replica.status.auth().is_disputed(identity, &deleted_range(self))
     }
 
     /// A user who may not read the keys gets none, and so reserves no memory.
@@ -245,10 +226,7 @@ impl Write for DeleteRangeRequest {
     }
 
     fn into_entry(self, _: bool) -> InternalRaftRequest {
-        InternalRaftRequest {
-            delete_range: Some(self),
-            ..Default::default()
-        }
+        InternalRaftRequest { delete_range: Some(self), ..Default::default() }
     }
 
     fn response(done: Done, _: bool) -> Result<Self::Response, Status> {
@@ -264,12 +242,7 @@ impl Write for DeleteRangeRequest {
 }
 
 fn txn_of(operation: Operation) -> TxnRequest {
-    TxnRequest {
-        success: vec![RequestOp {
-            request: Some(operation),
-        }],
-        ..Default::default()
-    }
+    TxnRequest { success: vec![RequestOp { request: Some(operation) }], ..Default::default() }
 }
 
 fn deleted_range(request: &DeleteRangeRequest) -> KeyRange {
@@ -296,9 +269,7 @@ impl Write for TxnRequest {
     }
 
     fn is_disputed(&self, access: &Access, identity: &Principal) -> bool {
-        access
-            .caller(&access.replica.status.auth(), identity)
-            .is_disputed(self)
+        access.caller(&access.replica.status.auth(), identity).is_disputed(self)
     }
 
     /// A transaction that will be rejected reserves no memory.

@@ -41,10 +41,7 @@ pub async fn respond(
         reader.check_auth_revision(&identity)?;
         Ok(response)
     });
-    response
-        .await
-        .unwrap_or(Err(ErrorKind::Stopped))
-        .unwrap_or_else(refused_with)
+    response.await.unwrap_or(Err(ErrorKind::Stopped)).unwrap_or_else(refused_with)
 }
 
 fn list(access: &Access, identity: &Principal, query: &Query) -> Result<HttpResponse, ErrorKind> {
@@ -58,9 +55,7 @@ fn list(access: &Access, identity: &Principal, query: &Query) -> Result<HttpResp
         .map_err(kind)?;
     let limit = if listing.is_search() { SEARCH_BATCH_KEYS } else { 1 };
     while let Some(range) = listing.wanted() {
-        let found = view
-            .chunk(&range, true, &mut Cursor::default(), limit, Wait::Yes)
-            .map_err(kind)?;
+        let found = view.chunk(&range, true, &mut Cursor::default(), limit, Wait::Yes).map_err(kind)?;
         let keys: Vec<_> = found
             .iter()
             .map(|kv| KvRef::parse(kv).map(|kv| kv.key_bytes()))
@@ -93,10 +88,7 @@ fn permitted_key(access: &Access, identity: &Principal, query: &Query) -> Result
 fn value(access: &Access, identity: &Principal, query: &Query) -> Result<HttpResponse, ErrorKind> {
     let key = permitted_key(access, identity, query)?;
     let view = view(&access.replica.mvcc, query.number("revision"))?;
-    let kv = view
-        .value(&key, Wait::Yes)
-        .map_err(kind)?
-        .ok_or(ErrorKind::KeyNotFound)?;
+    let kv = view.value(&key, Wait::Yes).map_err(kind)?.ok_or(ErrorKind::KeyNotFound)?;
     let pair = KeyValue::decode(kv).map_err(|_| ErrorKind::Corrupt)?;
     Ok(json(&Value::from(pair)))
 }
@@ -109,10 +101,7 @@ fn history(access: &Access, identity: &Principal, query: &Query) -> Result<HttpR
         && let Ok(Some(meta)) = view.get(&key)
     {
         let revision = meta.mod_rev.main;
-        versions.push(Version {
-            revision,
-            version: meta.version,
-        });
+        versions.push(Version { revision, version: meta.version });
         at = revision - 1;
     }
     Ok(json(&versions))
@@ -125,11 +114,7 @@ fn changes(access: &Access, identity: &Principal, query: &Query) -> Result<HttpR
         return Ok(json(&response));
     }
     let from = Revision::new(since + 1, 0);
-    let history = match access
-        .replica
-        .mvcc
-        .history(from, response.revision, HISTORY_BYTES_MAX)
-    {
+    let history = match access.replica.mvcc.history(from, response.revision, HISTORY_BYTES_MAX) {
         Err(RangeError::Compacted) => {
             response.is_partial = true;
             return Ok(json(&response));
@@ -142,11 +127,7 @@ fn changes(access: &Access, identity: &Principal, query: &Query) -> Result<HttpR
         response.revision = (next.main - 1).max(from.main);
     }
     let last = response.revision;
-    for change in history
-        .changes
-        .into_iter()
-        .filter(|change| change.rev.main <= last)
-    {
+    for change in history.changes.into_iter().filter(|change| change.rev.main <= last) {
         let kv = KvRef::parse(&change.kv).map_err(|_| ErrorKind::Corrupt)?;
         let is_visible = || access.may_read(identity, &KeyRange::One(kv.key_bytes())).is_ok();
         if kv.key().starts_with(&prefix) && is_visible() {

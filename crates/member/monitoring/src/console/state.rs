@@ -73,17 +73,9 @@ pub async fn respond(insight: &Insight, request: &Parts, hidden: Option<Denial>)
     let replicated = insight.replica.status.replicated();
     let shows_details = hidden.is_none();
     let events = insight::current_events(insight);
-    let urls = |urls: &[String]| {
-        urls.iter()
-            .filter(|_| shows_details)
-            .map(|url| without_user(url))
-            .collect()
-    };
+    let urls = |urls: &[String]| urls.iter().filter(|_| shows_details).map(|url| without_user(url)).collect();
     let member = |member: &proto::etcdserverpb::Member| {
-        let status = members
-            .iter()
-            .find(|(id, _)| *id == member.id)
-            .map(|(_, status)| status);
+        let status = members.iter().find(|(id, _)| *id == member.id).map(|(_, status)| status);
         Member {
             id: MemberId(member.id).to_string(),
             name: member.name.clone(),

@@ -32,9 +32,7 @@ pub async fn respond(console: &Console, request: &Parts) -> HttpResponse {
         record.end_with(&written);
     }
     match written {
-        Ok(response) => json(&Written {
-            is_written: response.succeeded,
-        }),
+        Ok(response) => json(&Written { is_written: response.succeeded }),
         Err(status) => refused(&status),
     }
 }
@@ -53,13 +51,7 @@ fn requested_write(request: &Parts) -> Option<TxnRequest> {
     let query = Query::of(&request.uri);
     let key = query.bytes("key").ok()?;
     let value = request.extensions.get::<ReceivedValue>();
-    let value = value
-        .map(|ReceivedValue(value)| value.clone())
-        .unwrap_or_default();
+    let value = value.map(|ReceivedValue(value)| value.clone()).unwrap_or_default();
     let is_deletion = request.method == Method::DELETE;
-    Some(guarded_write(
-        key,
-        query.number("revision"),
-        (!is_deletion).then_some(value),
-    ))
+    Some(guarded_write(key, query.number("revision"), (!is_deletion).then_some(value)))
 }

@@ -36,12 +36,8 @@ impl Check {
 }
 
 const LIVEZ: [Check; 1] = [Check::SerializableRead];
-const READYZ: [Check; 4] = [
-    Check::DataCorruption,
-    Check::SerializableRead,
-    Check::LinearizableRead,
-    Check::NonLearner,
-];
+const READYZ: [Check; 4] =
+    [Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
 
 /// The checks that a path selects.
 pub struct Checks {
@@ -62,10 +58,7 @@ impl Query {
     }
 
     fn all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
-        self.0
-            .iter()
-            .filter(move |(name, _)| name == key)
-            .map(|(_, value)| value.as_str())
+        self.0.iter().filter(move |(name, _)| name == key).map(|(_, value)| value.as_str())
     }
 
     fn first<'a>(&'a self, key: &'a str) -> Option<&'a str> {
@@ -99,11 +92,7 @@ impl Inner {
                 self.metrics.server_health_success.inc();
                 tracing::debug!("status-code" = 200, "/health OK");
                 let reason = serde_json::Value::from(reason);
-                typed(
-                    StatusCode::OK,
-                    PLAIN,
-                    format!("{{\"health\":\"true\",\"reason\":{reason}}}"),
-                )
+                typed(StatusCode::OK, PLAIN, format!("{{\"health\":\"true\",\"reason\":{reason}}}"))
             }
             Some(_) => {
                 self.metrics.server_health_failures.inc();
@@ -150,45 +139,25 @@ impl Inner {
             _ => return None,
         };
         match parts.next() {
-            None => Some(Checks {
-                set,
-                checks: checks.into(),
-                is_single: false,
-            }),
+            None => Some(Checks { set, checks: checks.into(), is_single: false }),
             Some(name) => {
                 let check = checks.iter().find(|check| check.name() == name)?;
-                Some(Checks {
-                    set,
-                    checks: vec![*check],
-                    is_single: true,
-                })
+                Some(Checks { set, checks: vec![*check], is_single: true })
             }
         }
     }
 
     pub(super) async fn run_checks(&self, checks: Checks, request: &Parts) -> HttpResponse {
         if request.method != Method::GET {
-            warn!(
-                path = request.uri.path(),
-                "status-code" = 405,
-                "Health request error"
-            );
+            warn!(path = request.uri.path(), "status-code" = 405, "Health request error");
             return method_not_allowed();
         }
         let query = Query::of(request);
-        let Checks {
-            set,
-            mut checks,
-            is_single,
-        } = checks;
+        let Checks { set, mut checks, is_single } = checks;
         if !is_single {
             for name in query.all("exclude") {
                 if !checks.iter().any(|check| check.name() == name) {
-                    warn!(
-                        path = set,
-                        check = name,
-                        "unknown health check cannot be excluded"
-                    );
+                    warn!(path = set, check = name, "unknown health check cannot be excluded");
                 }
             }
             checks.retain(|check| !query.all("exclude").any(|name| name == check.name()));
@@ -228,14 +197,8 @@ impl Inner {
         };
         let status = if result.is_ok() { "success" } else { "error" };
         let labels = [set, check.name()];
-        self.metrics
-            .server_healthcheck
-            .with(&labels)
-            .set(result.is_ok().into());
-        self.metrics
-            .server_healthchecks_total
-            .with(&[set, check.name(), status])
-            .inc();
+        self.metrics.server_healthcheck.with(&labels).set(result.is_ok().into());
+        self.metrics.server_healthchecks_total.with(&[set, check.name(), status]).inc();
         result
     }
 

@@ -32,10 +32,7 @@ const HEALTHY: FakeMember = FakeMember {
 #[tonic::async_trait]
 impl MemberStatus for FakeMember {
     fn alarms(&self) -> Vec<AlarmMember> {
-        let alarm = |alarm: &AlarmType| AlarmMember {
-            member_id: 1,
-            alarm: (*alarm).into(),
-        };
+        let alarm = |alarm: &AlarmType| AlarmMember { member_id: 1, alarm: (*alarm).into() };
         self.alarms.iter().map(alarm).collect()
     }
 
@@ -48,11 +45,7 @@ impl MemberStatus for FakeMember {
     }
 
     async fn probe(&self, linearizable: bool) -> Result<(), ErrorKind> {
-        if linearizable {
-            self.linearizable
-        } else {
-            self.serializable
-        }
+        if linearizable { self.linearizable } else { self.serializable }
     }
 
     fn cluster_version(&self) -> Option<String> {
@@ -68,11 +61,7 @@ impl MemberStatus for FakeMember {
     }
 
     async fn raft_status(&self) -> Option<RaftStatus> {
-        Some(RaftStatus {
-            id: "1".into(),
-            state: "StateLeader",
-            ..Default::default()
-        })
+        Some(RaftStatus { id: "1".into(), state: "StateLeader", ..Default::default() })
     }
 
     async fn identify_caller(&self, _: Port, _: Route, _: &Parts) -> Result<(Login, Principal), LoginError> {
@@ -112,10 +101,7 @@ fn status_and_body(response: HttpResponse) -> (u16, String) {
 }
 
 fn header<'a>(response: &'a HttpResponse, name: &str) -> &'a str {
-    response
-        .headers()
-        .get(name)
-        .map_or("", |value| value.to_str().unwrap())
+    response.headers().get(name).map_or("", |value| value.to_str().unwrap())
 }
 
 fn ok(body: &str) -> (u16, String) {
@@ -133,18 +119,7 @@ async fn version_endpoint_is_on_client_and_peer_ports() {
     assert_eq!(get(Port::Peer, HEALTHY, "/version").await, decided);
     assert_eq!(get(Port::Metrics, HEALTHY, "/version").await.0, 404);
     let early = ok("{\"etcdserver\":\"3.7.1\",\"etcdcluster\":\"not_decided\",\"storage\":\"unknown\"}");
-    assert_eq!(
-        get(
-            Port::Client,
-            FakeMember {
-                leader: false,
-                ..HEALTHY
-            },
-            "/version"
-        )
-        .await,
-        early
-    );
+    assert_eq!(get(Port::Client, FakeMember { leader: false, ..HEALTHY }, "/version").await, early);
     let response = send(&endpoints(Port::Client, HEALTHY), "GET", "/version", &[]).await;
     assert_eq!(header(&response, "content-type"), "application/json");
 }
@@ -156,15 +131,7 @@ async fn http_ports_serve_only_their_endpoints() {
         assert_eq!(get(Port::Metrics, HEALTHY, target).await.0, 200, "{target}");
         assert_eq!(get(Port::Peer, HEALTHY, target).await.0, 404, "{target}");
     }
-    for target in [
-        "/",
-        "/nope",
-        "/v2/keys",
-        "/health/",
-        "/readyz/nope",
-        "/livez/non_learner",
-        "/livez/",
-    ] {
+    for target in ["/", "/nope", "/v2/keys", "/health/", "/readyz/nope", "/livez/non_learner", "/livez/"] {
         assert_eq!(
             get(Port::Client, HEALTHY, target).await,
             (404, "404 page not found\n".into()),
@@ -179,83 +146,40 @@ async fn http_ports_serve_only_their_endpoints() {
 #[tokio::test(flavor = "current_thread")]
 async fn http_endpoints_except_metrics_accept_only_get() {
     let endpoints = endpoints(Port::Client, HEALTHY);
-    for (method, target) in [
-        ("POST", "/version"),
-        ("HEAD", "/health"),
-        ("PUT", "/livez"),
-        ("POST", "/readyz/non_learner"),
-    ] {
+    for (method, target) in
+        [("POST", "/version"), ("HEAD", "/health"), ("PUT", "/livez"), ("POST", "/readyz/non_learner")]
+    {
         let response = send(&endpoints, method, target, &[]).await;
         assert_eq!(header(&response, "allow"), "GET");
-        assert_eq!(
-            status_and_body(response),
-            (405, "Method Not Allowed\n".into()),
-            "{method} {target}"
-        );
+        assert_eq!(status_and_body(response), (405, "Method Not Allowed\n".into()), "{method} {target}");
     }
     assert_eq!(send(&endpoints, "POST", "/metrics", &[]).await.status(), 200);
 }
 
 #[tokio::test(flavor = "current_thread")]
 async fn health_reports_the_first_problem() {
-    assert_eq!(
-        get(Port::Metrics, HEALTHY, "/health").await,
-        ok("{\"health\":\"true\",\"reason\":\"\"}")
-    );
-    let full = FakeMember {
-        alarms: vec![AlarmType::Nospace],
-        ..HEALTHY
-    };
+    assert_eq!(get(Port::Metrics, HEALTHY, "/health").await, ok("{\"health\":\"true\",\"reason\":\"\"}"));
+    let full = FakeMember { alarms: vec![AlarmType::Nospace], ..HEALTHY };
     let no_space = unavailable("{\"health\":\"false\",\"reason\":\"ALARM NOSPACE\"}\n");
     assert_eq!(get(Port::Client, full.clone(), "/health").await, no_space);
+    assert_eq!(get(Port::Client, full.clone(), "/health?exclude=CORRUPT").await, no_space);
     assert_eq!(
-        get(Port::Client, full.clone(), "/health?exclude=CORRUPT").await,
-        no_space
-    );
-    assert_eq!(
-        get(
-            Port::Client,
-            full.clone(),
-            "/health?exclude=x&exclude=NOSPACE&serializable=true"
-        )
-        .await
-        .0,
+        get(Port::Client, full.clone(), "/health?exclude=x&exclude=NOSPACE&serializable=true").await.0,
         200
     );
-    let both = FakeMember {
-        alarms: vec![AlarmType::Nospace, AlarmType::Corrupt],
-        ..HEALTHY
-    };
+    let both = FakeMember { alarms: vec![AlarmType::Nospace, AlarmType::Corrupt], ..HEALTHY };
     let corrupt = unavailable("{\"health\":\"false\",\"reason\":\"ALARM CORRUPT\"}\n");
     assert_eq!(get(Port::Client, both, "/health?exclude=NOSPACE").await, corrupt);
 }
 
 #[tokio::test(flavor = "current_thread")]
 async fn health_without_leader_passes_only_for_serializable_reads() {
-    let without_leader = FakeMember {
-        leader: false,
-        linearizable: Err(ErrorKind::NoLeader),
-        ..HEALTHY
-    };
+    let without_leader = FakeMember { leader: false, linearizable: Err(ErrorKind::NoLeader), ..HEALTHY };
     let no_leader = unavailable("{\"health\":\"false\",\"reason\":\"RAFT NO LEADER\"}\n");
-    assert_eq!(
-        get(Port::Client, without_leader.clone(), "/health").await,
-        no_leader
-    );
-    assert_eq!(
-        get(Port::Client, without_leader.clone(), "/health?serializable=1").await,
-        no_leader
-    );
-    assert_eq!(
-        get(Port::Client, without_leader, "/health?serializable=true")
-            .await
-            .0,
-        200
-    );
-    let slow = FakeMember {
-        linearizable: Err(ErrorKind::Timeout),
-        ..HEALTHY
-    };
+    assert_eq!(get(Port::Client, without_leader.clone(), "/health").await, no_leader);
+    assert_eq!(get(Port::Client, without_leader.clone(), "/health?serializable=1").await, no_leader);
+    assert_eq!(get(Port::Client, without_leader, "/health?serializable=true").await.0, 200);
+    let slow = FakeMember { linearizable: Err(ErrorKind::Timeout), ..HEALTHY };
     let timeout =
         unavailable("{\"health\":\"false\",\"reason\":\"RANGE ERROR:etcdserver: request timed out\"}\n");
     assert_eq!(get(Port::Client, slow, "/health").await, timeout);
@@ -264,24 +188,15 @@ async fn health_without_leader_passes_only_for_serializable_reads() {
 #[tokio::test(flavor = "current_thread")]
 async fn health_checks_list_results_if_verbose() {
     assert_eq!(get(Port::Metrics, HEALTHY, "/livez").await, ok("ok\n"));
-    assert_eq!(
-        get(Port::Metrics, HEALTHY, "/livez?verbose").await,
-        ok("[+]serializable_read ok\nok\n")
-    );
+    assert_eq!(get(Port::Metrics, HEALTHY, "/livez?verbose").await, ok("[+]serializable_read ok\nok\n"));
     assert_eq!(
         get(Port::Metrics, HEALTHY, "/readyz?verbose=").await,
         ok(
             "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\nok\n"
         )
     );
-    assert_eq!(
-        get(Port::Client, HEALTHY, "/readyz/linearizable_read").await,
-        ok("ok\n")
-    );
-    assert_eq!(
-        get(Port::Client, HEALTHY, "/livez?verbose&exclude=serializable_read").await,
-        ok("ok\n")
-    );
+    assert_eq!(get(Port::Client, HEALTHY, "/readyz/linearizable_read").await, ok("ok\n"));
+    assert_eq!(get(Port::Client, HEALTHY, "/livez?verbose&exclude=serializable_read").await, ok("ok\n"));
 }
 
 #[tokio::test(flavor = "current_thread")]
@@ -304,35 +219,17 @@ async fn health_checks_report_failures_with_reasons() {
         "/readyz?exclude=data_corruption&exclude=linearizable_read&exclude=non_learner&exclude=nope";
     assert_eq!(get(Port::Metrics, failing.clone(), excluding).await, ok("ok\n"));
     assert_eq!(
-        get(
-            Port::Metrics,
-            failing.clone(),
-            "/readyz/non_learner?exclude=non_learner"
-        )
-        .await,
+        get(Port::Metrics, failing.clone(), "/readyz/non_learner?exclude=non_learner").await,
         unavailable("[-]non_learner failed: not supported for learner\n\n")
     );
-    assert_eq!(
-        get(Port::Metrics, failing, "/livez").await,
-        ok("ok\n"),
-        "a restart would not help"
-    );
-    let full = FakeMember {
-        alarms: vec![AlarmType::Nospace],
-        ..HEALTHY
-    };
+    assert_eq!(get(Port::Metrics, failing, "/livez").await, ok("ok\n"), "a restart would not help");
+    let full = FakeMember { alarms: vec![AlarmType::Nospace], ..HEALTHY };
     assert_eq!(get(Port::Metrics, full, "/readyz").await, ok("ok\n"));
 }
 
 #[tokio::test(flavor = "current_thread")]
 async fn health_results_are_counted_in_metrics() {
-    let endpoints = endpoints(
-        Port::Metrics,
-        FakeMember {
-            learner: true,
-            ..HEALTHY
-        },
-    );
+    let endpoints = endpoints(Port::Metrics, FakeMember { learner: true, ..HEALTHY });
     for target in ["/health", "/readyz", "/livez"] {
         send(&endpoints, "GET", target, &[]).await;
     }
@@ -353,19 +250,10 @@ async fn cors_allows_all_origins_by_default() {
     for target in ["/version", "/nope"] {
         let response = send(&client, "GET", target, &[]).await;
         assert_eq!(header(&response, "access-control-allow-origin"), "*");
-        assert_eq!(
-            header(&response, "access-control-allow-methods"),
-            "POST, GET, OPTIONS, PUT, DELETE"
-        );
-        assert_eq!(
-            header(&response, "access-control-allow-headers"),
-            "accept, content-type, authorization"
-        );
+        assert_eq!(header(&response, "access-control-allow-methods"), "POST, GET, OPTIONS, PUT, DELETE");
+        assert_eq!(header(&response, "access-control-allow-headers"), "accept, content-type, authorization");
     }
-    assert_eq!(
-        status_and_body(send(&client, "OPTIONS", "/any/path", &[]).await),
-        ok("")
-    );
+    assert_eq!(status_and_body(send(&client, "OPTIONS", "/any/path", &[]).await), ok(""));
     for target in ["/keelson/insight", "/keelson/overview"] {
         let response = send(&client, "GET", target, &[]).await;
         assert_eq!(header(&response, "access-control-allow-origin"), "");
@@ -382,27 +270,12 @@ async fn cors_and_host_whitelist_restrict_http_requests() {
         host_whitelist: NameSet::parse("a,127.0.0.1"),
         ..Config::default()
     };
-    let endpoints = HttpEndpoints::new(
-        Port::Client,
-        Arc::new(HEALTHY),
-        Arc::new(Metrics::new(&config)),
-        &config,
-    );
-    let known = send(
-        &endpoints,
-        "GET",
-        "/version",
-        &[("host", "a:33"), ("origin", "http://x.com:80")],
-    )
-    .await;
+    let endpoints =
+        HttpEndpoints::new(Port::Client, Arc::new(HEALTHY), Arc::new(Metrics::new(&config)), &config);
+    let known = send(&endpoints, "GET", "/version", &[("host", "a:33"), ("origin", "http://x.com:80")]).await;
     assert_eq!(header(&known, "access-control-allow-origin"), "http://x.com:80");
-    let other_origin = send(
-        &endpoints,
-        "GET",
-        "/version",
-        &[("host", "127.0.0.1"), ("origin", "http://y.com")],
-    )
-    .await;
+    let other_origin =
+        send(&endpoints, "GET", "/version", &[("host", "127.0.0.1"), ("origin", "http://y.com")]).await;
     assert_eq!(other_origin.status(), 200);
     assert_eq!(header(&other_origin, "access-control-allow-origin"), "");
     for headers in [&[("host", "evil.com:2379")][..], &[]] {
@@ -420,12 +293,7 @@ fn guarded(member: FakeMember) -> HttpEndpoints {
         ..Config::default()
     };
     config.client_tls.client_cert_auth = true;
-    HttpEndpoints::new(
-        Port::Client,
-        Arc::new(member),
-        Arc::new(Metrics::new(&config)),
-        &config,
-    )
+    HttpEndpoints::new(Port::Client, Arc::new(member), Arc::new(Metrics::new(&config)), &config)
 }
 
 /// The status code with which a request is rejected before it reaches the gateway, or 0 if it reaches the
@@ -444,9 +312,7 @@ fn refusal(
     if let Some(client) = client {
         request.extensions.insert(client);
     }
-    endpoints
-        .refuse_gateway_request(&request)
-        .map_or(0, |response| response.status().as_u16())
+    endpoints.refuse_gateway_request(&request).map_or(0, |response| response.status().as_u16())
 }
 
 const HOST: (&str, &str) = ("host", "good.host:2379");
@@ -464,31 +330,13 @@ fn gateway_rejects_browser_requests_from_other_origins() {
         (&[HOST, ("sec-fetch-site", "same-origin")], 0),
         (&[HOST, ("sec-fetch-site", "none")], 0),
         (&[HOST, ("origin", "http://evil.example")], 403),
-        (
-            &[
-                HOST,
-                ("origin", "http://evil.example"),
-                ("content-type", "application/json"),
-            ],
-            403,
-        ),
-        (
-            &[
-                HOST,
-                ("origin", "http://evil.example"),
-                ("sec-fetch-site", "same-origin"),
-            ],
-            403,
-        ),
+        (&[HOST, ("origin", "http://evil.example"), ("content-type", "application/json")], 403),
+        (&[HOST, ("origin", "http://evil.example"), ("sec-fetch-site", "same-origin")], 403),
         (&[HOST, ("origin", "null")], 403),
         (&[HOST, ("origin", "")], 403),
         (&[HOST, ("sec-fetch-site", "cross-site")], 403),
     ] {
-        assert_eq!(
-            refusal(&endpoints, "POST", headers, None),
-            expected,
-            "{headers:?}"
-        );
+        assert_eq!(refusal(&endpoints, "POST", headers, None), expected, "{headers:?}");
         // A websocket is opened with GET, and browsers allow that to pages of all origins.
         assert_eq!(refusal(&endpoints, "GET", headers, None), expected, "{headers:?}");
     }
@@ -506,50 +354,23 @@ fn gateway_rejects_plain_requests_for_unlisted_hosts() {
     assert_eq!(refusal(&endpoints, "POST", &evil, None), 421);
     assert_eq!(refusal(&endpoints, "POST", &[("host", "127.0.0.1")], None), 0);
     assert_eq!(
-        refusal(
-            &endpoints,
-            "POST",
-            &evil,
-            Some(TlsClient {
-                common_name: None,
-                selected_http2: false
-            })
-        ),
+        refusal(&endpoints, "POST", &evil, Some(TlsClient { common_name: None, selected_http2: false })),
         0
     );
 }
 
 #[test]
 fn gateway_rejects_named_certificates_if_auth_is_enabled() {
-    let client_named = |name: &str| {
-        Some(TlsClient {
-            common_name: Some(name.into()),
-            selected_http2: false,
-        })
-    };
-    let with_users = FakeMember {
-        users: true,
-        ..HEALTHY
-    };
+    let client_named = |name: &str| Some(TlsClient { common_name: Some(name.into()), selected_http2: false });
+    let with_users = FakeMember { users: true, ..HEALTHY };
     let endpoints = guarded(with_users.clone());
     assert_eq!(refusal(&endpoints, "POST", &[HOST], client_named("root")), 400);
     assert_eq!(refusal(&endpoints, "POST", &[HOST], client_named("")), 0);
     assert_eq!(
-        refusal(
-            &endpoints,
-            "POST",
-            &[HOST],
-            Some(TlsClient {
-                common_name: None,
-                selected_http2: false
-            })
-        ),
+        refusal(&endpoints, "POST", &[HOST], Some(TlsClient { common_name: None, selected_http2: false })),
         0
     );
-    assert_eq!(
-        refusal(&guarded(HEALTHY), "POST", &[HOST], client_named("root")),
-        0
-    );
+    assert_eq!(refusal(&guarded(HEALTHY), "POST", &[HOST], client_named("root")), 0);
     let unasked = self::endpoints(Port::Client, with_users);
     assert_eq!(refusal(&unasked, "POST", &[HOST], client_named("root")), 0);
 }
@@ -557,17 +378,11 @@ fn gateway_rejects_named_certificates_if_auth_is_enabled() {
 #[tokio::test(flavor = "current_thread")]
 async fn debug_vars_are_served_only_on_the_client_port() {
     let response = send(&endpoints(Port::Client, HEALTHY), "GET", "/debug/vars", &[]).await;
-    assert_eq!(
-        header(&response, "content-type"),
-        "application/json; charset=utf-8"
-    );
+    assert_eq!(header(&response, "content-type"), "application/json; charset=utf-8");
     let (_, body) = status_and_body(response);
     let vars: serde_json::Map<String, serde_json::Value> = serde_json::from_str(&body).unwrap();
     let names: Vec<_> = vars.keys().collect();
-    assert_eq!(
-        names,
-        ["cmdline", "file_descriptor_limit", "memstats", "raft.status"]
-    );
+    assert_eq!(names, ["cmdline", "file_descriptor_limit", "memstats", "raft.status"]);
     assert_eq!(vars["raft.status"]["raftState"], "StateLeader");
     let post = send(&endpoints(Port::Client, HEALTHY), "POST", "/debug/vars", &[]).await;
     assert_eq!(post.status(), 405);
@@ -579,16 +394,9 @@ async fn debug_vars_are_served_only_on_the_client_port() {
 #[tokio::test(flavor = "current_thread")]
 async fn pprof_is_served_only_if_enabled() {
     assert_eq!(get(Port::Client, HEALTHY, "/debug/pprof/").await.0, 404);
-    let config = Config {
-        enable_pprof: true,
-        ..Config::default()
-    };
-    let endpoints = HttpEndpoints::new(
-        Port::Client,
-        Arc::new(HEALTHY),
-        Arc::new(Metrics::new(&config)),
-        &config,
-    );
+    let config = Config { enable_pprof: true, ..Config::default() };
+    let endpoints =
+        HttpEndpoints::new(Port::Client, Arc::new(HEALTHY), Arc::new(Metrics::new(&config)), &config);
     for (page, status, text) in [
         ("", 200, "href='profile?seconds=30'"),
         ("cmdline", 200, env!("CARGO_CRATE_NAME")),

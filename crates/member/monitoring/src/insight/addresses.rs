@@ -52,10 +52,7 @@ impl Addresses {
             tasks::spawn(async move {
                 let responses = addresses.into_iter().map(async |address| {
                     let response = tokio::time::timeout(TIMEOUT, connect(&config, &address)).await;
-                    (
-                        address,
-                        response.unwrap_or_else(|_| Err("connection timed out".into())),
-                    )
+                    (address, response.unwrap_or_else(|_| Err("connection timed out".into())))
                 });
                 let responses = join_all(responses).await;
                 results.lock().responses = responses.into_iter().collect();
@@ -66,14 +63,8 @@ impl Addresses {
 }
 
 fn announced(member: &etcdserverpb::Member) -> impl Iterator<Item = Address> + use<> {
-    let urls = |port, urls: &[String]| {
-        urls.iter()
-            .map(move |url| (port, url.clone()))
-            .collect::<Vec<_>>()
-    };
-    urls(Port::Client, &member.client_ur_ls)
-        .into_iter()
-        .chain(urls(Port::Peer, &member.peer_ur_ls))
+    let urls = |port, urls: &[String]| urls.iter().map(move |url| (port, url.clone())).collect::<Vec<_>>();
+    urls(Port::Client, &member.client_ur_ls).into_iter().chain(urls(Port::Peer, &member.peer_ur_ls))
 }
 
 async fn connect(config: &Config, (port, url): &Address) -> Response {
@@ -99,17 +90,10 @@ async fn connect(config: &Config, (port, url): &Address) -> Response {
     let server = probe::Server {
         host: url.host().to_owned(),
         port: number,
-        tls: client.flatten().map(|client| probe::Tls {
-            client,
-            server_name: url.host().to_owned(),
-        }),
+        tls: client.flatten().map(|client| probe::Tls { client, server_name: url.host().to_owned() }),
         connect_timeout: TIMEOUT,
     };
-    let certificates = server
-        .certificates()
-        .await
-        .map_err(|error| error.to_string())?
-        .into_iter();
+    let certificates = server.certificates().await.map_err(|error| error.to_string())?.into_iter();
     let certificates = certificates.map(|certificate| Certificate {
         port: *port,
         subject: certificate.name(),

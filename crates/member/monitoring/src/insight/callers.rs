@@ -65,20 +65,14 @@ impl Callers {
             CallerRate {
                 user: printable(&caller.0),
                 certificate: caller.1.as_deref().unwrap_or_default().to_owned(),
-                address: caller
-                    .2
-                    .map_or(String::new(), |address| address.to_canonical().to_string()),
+                address: caller.2.map_or(String::new(), |address| address.to_canonical().to_string()),
                 per_sec: sum(|load| load.requests),
                 bytes_per_sec: sum(|load| load.bytes),
             }
         };
         let mut rates: Vec<_> = self.by_caller.iter().map(rate).collect();
         let order = |rate: &CallerRate| (rate.per_sec, rate.bytes_per_sec);
-        rates.sort_by(|a, b| {
-            order(b)
-                .partial_cmp(&order(a))
-                .unwrap_or(std::cmp::Ordering::Equal)
-        });
+        rates.sort_by(|a, b| order(b).partial_cmp(&order(a)).unwrap_or(std::cmp::Ordering::Equal));
         rates.truncate(REPORTED_MAX);
         rates
     }

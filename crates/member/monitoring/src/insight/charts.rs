@@ -67,11 +67,7 @@ impl Charts {
 
     /// The points after this time, in seconds since 1970.
     pub fn since(&self, unix_secs: u64) -> Vec<Point> {
-        self.points
-            .iter()
-            .filter(|point| point.time > unix_secs)
-            .cloned()
-            .collect()
+        self.points.iter().filter(|point| point.time > unix_secs).cloned().collect()
     }
 }
 
@@ -104,12 +100,8 @@ mod tests {
                 errors: second,
                 ..MethodTotals::default()
             };
-            let sample = Sample {
-                at_ms: second * 1000,
-                methods: vec![range],
-                db_size: second,
-                ..Sample::default()
-            };
+            let sample =
+                Sample { at_ms: second * 1000, methods: vec![range], db_size: second, ..Sample::default() };
             charts.push(1_000_000 + second, &sample);
         }
         let points = charts.since(0);
@@ -117,10 +109,7 @@ mod tests {
         assert!(points.windows(2).all(|pair| pair[0].time + 6 == pair[1].time));
         let last = points.last().unwrap();
         assert_eq!((last.requests_per_sec, last.errors_per_sec), (100.0, 1.0));
-        assert_eq!(
-            (last.time, last.db_size, last.read_p99_secs),
-            (1_007_194, 7194, None)
-        );
+        assert_eq!((last.time, last.db_size, last.read_p99_secs), (1_007_194, 7194, None));
         assert_eq!(charts.since(last.time - 6), std::slice::from_ref(last));
     }
 }

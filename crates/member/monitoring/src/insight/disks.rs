@@ -10,28 +10,15 @@ use settings::Config;
 /// The file system with the data directory, and that with the raft log if it has a directory of its own.
 pub fn directories(config: &Config) -> Vec<Directory> {
     let paths = [Some(config.data_dir.as_path()), config.wal_dir.as_deref()];
-    paths
-        .into_iter()
-        .flatten()
-        .filter_map(|path| directory(path, &config.name))
-        .collect()
+    paths.into_iter().flatten().filter_map(|path| directory(path, &config.name)).collect()
 }
 
 fn directory(path: &Path, member: &str) -> Option<Directory> {
     let stats = statfs(path).ok()?;
     let block_bytes = u64::try_from(stats.f_bsize).ok()?;
     let path = path.to_string_lossy().into_owned();
-    let directory = Directory::new(
-        path,
-        stats.f_type as u64,
-        block_bytes,
-        stats.f_bavail,
-        stats.f_blocks,
-    );
-    Some(Directory {
-        member: member.to_owned(),
-        ..directory
-    })
+    let directory = Directory::new(path, stats.f_type as u64, block_bytes, stats.f_bavail, stats.f_blocks);
+    Some(Directory { member: member.to_owned(), ..directory })
 }
 
 /// Replaces the paths by the flags that set them.
@@ -45,10 +32,7 @@ pub fn set_aside(config: &Config) -> Vec<SetAside> {
     let found = list_set_aside(&disk::RealDisk, &replica::data_dir_of(config));
     found
         .into_iter()
-        .map(|data| SetAside {
-            path: data.path.to_string_lossy().into_owned(),
-            bytes: data.bytes,
-        })
+        .map(|data| SetAside { path: data.path.to_string_lossy().into_owned(), bytes: data.bytes })
         .collect()
 }
 

@@ -105,10 +105,8 @@ pub fn observe(insight: &Insight) {
         };
         (id, observed)
     });
-    let alarms = replicated
-        .alarms
-        .iter()
-        .map(|alarm| (MemberId(alarm.member_id), alarm.alarm().as_str_name()));
+    let alarms =
+        replicated.alarms.iter().map(|alarm| (MemberId(alarm.member_id), alarm.alarm().as_str_name()));
     let observation = Observation {
         own_id: insight.replica.id,
         leader: raft.leader.map(|leader| (leader, raft.term)),
@@ -136,9 +134,7 @@ impl Events {
         };
         for (id, kind) in found {
             let mut known = [Some(&now), before.as_ref()].into_iter().flatten();
-            let member = known
-                .find_map(|known| known.name(id))
-                .map_or_else(|| id.to_string(), str::to_owned);
+            let member = known.find_map(|known| known.name(id)).map_or_else(|| id.to_string(), str::to_owned);
             self.push(Event { time, kind, member });
         }
         // A new member has a name only after its first start.
@@ -179,14 +175,8 @@ impl Events {
                 found.push((id, Kind::Down));
             }
             if member.connected_since.is_some() {
-                let down_secs = self
-                    .down_since
-                    .remove(&id)
-                    .map(|since| time.saturating_sub(since));
-                found.push((
-                    id,
-                    down_secs.map_or(Kind::Connected, |down_secs| Kind::Back { down_secs }),
-                ));
+                let down_secs = self.down_since.remove(&id).map(|since| time.saturating_sub(since));
+                found.push((id, down_secs.map_or(Kind::Connected, |down_secs| Kind::Back { down_secs })));
             }
         }
         found
@@ -195,11 +185,7 @@ impl Events {
     fn push(&mut self, event: Event) {
         let is_compaction = |event: &Event| matches!(event.kind, Kind::Compacted { .. });
         let is_alike = |other: &Event| is_compaction(other) == is_compaction(&event);
-        let limit = if is_compaction(&event) {
-            COMPACTIONS_MAX
-        } else {
-            EVENTS_MAX
-        };
+        let limit = if is_compaction(&event) { COMPACTIONS_MAX } else { EVENTS_MAX };
         if self.events.iter().filter(|other| is_alike(other)).count() == limit
             && let Some(oldest) = self.events.iter().position(is_alike)
         {
@@ -291,9 +277,7 @@ mod tests {
         let since = Instant::now();
         observer.member_at(40, B, |b| b.connected_since = Some(since));
         observer.at(42, |now| now.leader = Some((A, 3)));
-        observer.member_at(50, B, |b| {
-            b.connected_since = Some(since + Duration::from_secs(9))
-        });
+        observer.member_at(50, B, |b| b.connected_since = Some(since + Duration::from_secs(9)));
         assert_eq!(observer.0.down_since(B), None);
         let expected = [
             "0 a Started",
@@ -315,10 +299,7 @@ mod tests {
         assert_eq!(observer.lines()[2], "12 c Replaced");
         observer.member_at(14, C, |c| c.name = "b".into());
         observer.member_at(16, C, |c| c.is_learner = false);
-        assert_eq!(
-            observer.lines()[1..],
-            ["10 b Removed", "12 b Replaced", "16 b Promoted"]
-        );
+        assert_eq!(observer.lines()[1..], ["10 b Removed", "12 b Replaced", "16 b Promoted"]);
     }
 
     #[test]
@@ -328,10 +309,7 @@ mod tests {
         observer.at(2, |now| now.alarms.clear());
         (3..1000).for_each(|time| observer.at(time, |now| now.compact_revision += 1));
         let lines = observer.lines();
-        let alarms = [
-            r#"1 b AlarmRaised { alarm: "NOSPACE" }"#,
-            r#"2 b AlarmCleared { alarm: "NOSPACE" }"#,
-        ];
+        let alarms = [r#"1 b AlarmRaised { alarm: "NOSPACE" }"#, r#"2 b AlarmCleared { alarm: "NOSPACE" }"#];
         assert_eq!(lines[1..3], alarms);
         assert_eq!(lines.last().unwrap(), "999 a Compacted { revision: 997 }");
         assert_eq!(lines.len(), 3 + COMPACTIONS_MAX);

@@ -106,12 +106,9 @@ fn facts(status: &MemberStatus) -> Member {
                 .collect(),
         }),
         measurements: report.map(measurements).unwrap_or_default(),
-        clock: status
-            .exchange
-            .zip(report)
-            .map(|((sent_secs, received_secs), report)| {
-                Clock::from_response(report.time, sent_secs, received_secs)
-            }),
+        clock: status.exchange.zip(report).map(|((sent_secs, received_secs), report)| {
+            Clock::from_response(report.time, sent_secs, received_secs)
+        }),
         ..Member::default()
     };
     if let Some(report) = report {

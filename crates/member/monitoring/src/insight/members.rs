@@ -47,10 +47,7 @@ pub async fn member_reports(insight: &Insight) -> Statuses {
     let members = insight.replica.status.replicated().members.clone();
     let requests = members.iter().map(async |member| {
         let status = if member.id == insight.replica.id.0 {
-            MemberStatus {
-                report: Some(member_report(insight)),
-                ..MemberStatus::default()
-            }
+            MemberStatus { report: Some(member_report(insight)), ..MemberStatus::default() }
         } else {
             request_report(&client, &member.peer_ur_ls).await
         };
@@ -69,14 +66,10 @@ async fn request_report(client: &MemberClient, urls: &[String]) -> MemberStatus 
             exchange: Some((sent_secs, unix_time().as_secs_f64())),
             ..MemberStatus::default()
         },
-        Ok(_) => MemberStatus {
-            etcd_version: request_version(client, urls).await,
-            ..MemberStatus::default()
-        },
-        Err(failure) => MemberStatus {
-            failure: Some(failure),
-            ..MemberStatus::default()
-        },
+        Ok(_) => {
+            MemberStatus { etcd_version: request_version(client, urls).await, ..MemberStatus::default() }
+        }
+        Err(failure) => MemberStatus { failure: Some(failure), ..MemberStatus::default() },
     }
 }
 

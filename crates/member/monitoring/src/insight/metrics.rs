@@ -8,36 +8,22 @@ use prefix_usage::PrefixUsage;
 type Family = (&'static str, &'static str, &'static str, fn(&PrefixUsage) -> f64);
 
 const FAMILIES: [Family; 6] = [
-    (
-        "keelson_prefix_keys",
-        "gauge",
-        "Keys with this prefix.",
-        |usage| usage.size.keys as f64,
-    ),
-    (
-        "keelson_prefix_bytes",
-        "gauge",
-        "Bytes of their current values, before compression.",
-        |usage| usage.size.bytes as f64,
-    ),
-    (
-        "keelson_prefix_watchers",
-        "gauge",
-        "Watchers of keys with this prefix on this member.",
-        |usage| usage.watchers as f64,
-    ),
+    ("keelson_prefix_keys", "gauge", "Keys with this prefix.", |usage| usage.size.keys as f64),
+    ("keelson_prefix_bytes", "gauge", "Bytes of their current values, before compression.", |usage| {
+        usage.size.bytes as f64
+    }),
+    ("keelson_prefix_watchers", "gauge", "Watchers of keys with this prefix on this member.", |usage| {
+        usage.watchers as f64
+    }),
     (
         "keelson_prefix_reads_total",
         "counter",
         "Ranges with this prefix that were read from this member.",
         |usage| usage.total.reads as f64,
     ),
-    (
-        "keelson_prefix_writes_total",
-        "counter",
-        "Puts and deletions of keys with this prefix.",
-        |usage| usage.total.writes as f64,
-    ),
+    ("keelson_prefix_writes_total", "counter", "Puts and deletions of keys with this prefix.", |usage| {
+        usage.total.writes as f64
+    }),
     (
         "keelson_prefix_written_bytes_total",
         "counter",
@@ -51,9 +37,7 @@ pub fn write(usages: &[PrefixUsage], out: &mut Text) {
     for (name, kind, help, value) in FAMILIES {
         out.family(name, kind, help);
         for usage in usages {
-            out.with_label("prefix", &printable(&usage.prefix), |out| {
-                out.sample(value(usage))
-            });
+            out.with_label("prefix", &printable(&usage.prefix), |out| out.sample(value(usage)));
         }
     }
 }

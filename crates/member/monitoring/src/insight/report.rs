@@ -59,11 +59,7 @@ impl Details {
     fn of(insight: &Insight) -> Self {
         let usages = insight.replica.prefix_counts.report(insight.replica.now_ms());
         Details {
-            prefixes: usages
-                .into_iter()
-                .map(PrefixReport::from)
-                .filter(PrefixReport::is_used)
-                .collect(),
+            prefixes: usages.into_iter().map(PrefixReport::from).filter(PrefixReport::is_used).collect(),
             callers: insight.callers.lock().report(),
             slow: insight.slow_requests.lock().report(SystemTime::now()),
         }
@@ -160,10 +156,7 @@ mod tests {
     #[test]
     fn growth_of_a_prefix_is_not_extrapolated() {
         let usage = PrefixUsage {
-            growth: Some(Growth {
-                bytes: 3 << 20,
-                period_ms: 125_000,
-            }),
+            growth: Some(Growth { bytes: 3 << 20, period_ms: 125_000 }),
             ..PrefixUsage::default()
         };
         assert_eq!(PrefixReport::from(usage).growth_bytes_per_hour, Some(3 << 20));

@@ -79,11 +79,7 @@ impl Samples {
         let secs = (now.at_ms - before.at_ms) as f64 / 1e3;
         let none = MethodTotals::default();
         let rate = |now: &MethodTotals| {
-            let before = before
-                .methods
-                .iter()
-                .find(|before| before.name == now.name)
-                .unwrap_or(&none);
+            let before = before.methods.iter().find(|before| before.name == now.name).unwrap_or(&none);
             let latencies = now.latencies.since(&before.latencies);
             RequestRate {
                 method: now.name,
@@ -101,8 +97,7 @@ impl Samples {
 
     /// Syncs of the raft log in the last minute.
     pub fn recent_syncs(&self) -> u64 {
-        self.period(SYNC_INTERVALS)
-            .map_or(0, |(before, now)| now.log_syncs.since(&before.log_syncs).total())
+        self.period(SYNC_INTERVALS).map_or(0, |(before, now)| now.log_syncs.since(&before.log_syncs).total())
     }
 
     /// The time that 99 % of the syncs of the raft log did not exceed. `None` without syncs in the last minute.

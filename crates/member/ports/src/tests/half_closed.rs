@@ -21,25 +21,12 @@ fn half_closed_clients_get_responses_on_every_port() {
             ("GET /nothing-here HTTP/1.0\r\n\r\n", 1),
             ("GET /nothing-here HTTP/1.0\r\nconnection: keep-alive\r\n\r\n", 1),
             ("GET /nothing-here HTTP/1.1\r\nhost: h\r\n\r\n", 1),
-            (
-                "GET /nothing-here HTTP/1.1\r\nhost: h\r\nconnection: close\r\n\r\n",
-                1,
-            ),
-            (
-                "POST /nothing-here HTTP/1.1\r\nhost: h\r\ncontent-length: 2\r\n\r\n{}",
-                1,
-            ),
-            (
-                "GET /nothing-here HTTP/1.1\r\nhost: h\r\n\r\nGET /nothing-here HTTP/1.1\r\nhost: h\r\n\r\n",
-                2,
-            ),
+            ("GET /nothing-here HTTP/1.1\r\nhost: h\r\nconnection: close\r\n\r\n", 1),
+            ("POST /nothing-here HTTP/1.1\r\nhost: h\r\ncontent-length: 2\r\n\r\n{}", 1),
+            ("GET /nothing-here HTTP/1.1\r\nhost: h\r\n\r\nGET /nothing-here HTTP/1.1\r\nhost: h\r\n\r\n", 2),
         ] {
             let all = ask_and_close(address, request);
-            assert_eq!(
-                all.matches("404 page not found\n").count(),
-                answers,
-                "{address}: {all}"
-            );
+            assert_eq!(all.matches("404 page not found\n").count(), answers, "{address}: {all}");
         }
     }
 }
@@ -53,25 +40,14 @@ fn post(target: &str, body: &str) -> String {
 fn half_close_cancels_only_long_gateway_calls() {
     let (_server, address) = serve();
     let response = ask_and_close(&address, &post("/v3/kv/put", "{\"key\":\"YQ==\"}"));
-    assert!(
-        response.ends_with("{\"code\":14,\"message\":\"refused\"}"),
-        "{response}"
-    );
+    assert!(response.ends_with("{\"code\":14,\"message\":\"refused\"}"), "{response}");
 
     let mut server = Server::bind(|_| ()).unwrap();
     let [address, _] = server.serve_clients_with(SilentServices, 10);
-    for target in [
-        "/v3/lock/lock",
-        "/v3/election/campaign",
-        "/v3/watch",
-        "/v3/election/observe",
-    ] {
+    for target in ["/v3/lock/lock", "/v3/election/campaign", "/v3/watch", "/v3/election/observe"] {
         let response = ask_and_close(&address, &post(target, "{}"));
         assert!(response.starts_with("HTTP/1.1 499"), "{target}: {response}");
-        assert!(
-            response.contains("\"message\":\"context canceled\""),
-            "{target}: {response}"
-        );
+        assert!(response.contains("\"message\":\"context canceled\""), "{target}: {response}");
     }
 }
 

@@ -26,11 +26,7 @@ async fn honest_client_reads_many_values_at_once_over_a_slow_link() {
 
 #[tokio::test(start_paused = true)]
 async fn honest_client_writes_many_values_at_once_over_a_slow_link() {
-    for (port, path) in [
-        (PortKind::Grpc, PUT),
-        (PortKind::Grpc, USER_ADD),
-        (PortKind::HttpOnly, JSON_PUT),
-    ] {
+    for (port, path) in [(PortKind::Grpc, PUT), (PortKind::Grpc, USER_ADD), (PortKind::HttpOnly, JSON_PUT)] {
         let client = Http2Client::new(slow(connect(port), MODEM), SMALL_WINDOWS).await;
         let sizes = join_all((0..20).map(|_| client.call(path, MIB / 4))).await;
         assert!(sizes.iter().all(|size| *size > 0), "{path}");
@@ -40,22 +36,12 @@ async fn honest_client_writes_many_values_at_once_over_a_slow_link() {
 #[tokio::test(start_paused = true)]
 async fn honest_http1_client_writes_and_reads_over_a_slow_link() {
     // The last request is refused before its body has arrived.
-    for (path, status, size) in [
-        (JSON_PUT, 200, 0),
-        (JSON_RANGE, 200, MIB),
-        ("/v3/unknown", 404, 0),
-    ] {
+    for (path, status, size) in [(JSON_PUT, 200, 0), (JSON_RANGE, 200, MIB), ("/v3/unknown", 404, 0)] {
         let (mut socket, body) = (slow(connect(PortKind::Grpc), MODEM), request_body(path, MIB));
-        socket
-            .write_all(http1_post(path, body.len()).as_bytes())
-            .await
-            .unwrap();
+        socket.write_all(http1_post(path, body.len()).as_bytes()).await.unwrap();
         socket.write_all(&body).await.expect(path);
         let response = read_until_closed(socket).await;
-        assert!(
-            response.starts_with(&format!("HTTP/1.1 {status}")) && response.len() > size,
-            "{path}"
-        );
+        assert!(response.starts_with(&format!("HTTP/1.1 {status}")) && response.len() > size, "{path}");
     }
 }
 
@@ -112,10 +98,7 @@ async fn honest_client_with_a_certificate_keeps_an_idle_http1_connection() {
         let mut socket = connect_with_certificate(port);
         for _ in 0..3 {
             sleep(Duration::from_secs(290)).await;
-            socket
-                .write_all(b"GET /livez HTTP/1.1\r\nhost: h\r\n\r\n")
-                .await
-                .unwrap();
+            socket.write_all(b"GET /livez HTTP/1.1\r\nhost: h\r\n\r\n").await.unwrap();
             let mut response = Vec::with_capacity(1000);
             socket.read_buf(&mut response).await.unwrap();
             assert!(response.ends_with(b"ok\n"), "{port:?}");
@@ -133,10 +116,7 @@ async fn honest_client_has_a_large_token_and_the_headers_of_several_proxies() {
         assert_eq!(response.await.unwrap().status(), 200, "{port:?}");
     }
     let mut socket = connect(PortKind::Grpc);
-    let fields = format!(
-        "\r\ntoken: {token}{}\r\n\r\n",
-        "\r\nx-forwarded-for: 192.0.2.1".repeat(90)
-    );
+    let fields = format!("\r\ntoken: {token}{}\r\n\r\n", "\r\nx-forwarded-for: 192.0.2.1".repeat(90));
     let request = http1_post(JSON_PUT, 0).replace("\r\n\r\n", &fields);
     socket.write_all(request.as_bytes()).await.unwrap();
     assert!(read_until_closed(socket).await.starts_with("HTTP/1.1 200"));

@@ -149,12 +149,8 @@ fn http2_requests_may_be_unusual() {
 #[test]
 fn http2_client_that_expects_continue_gets_it() {
     let (_server, mut client) = serve_with(RefusingServices);
-    let post = [
-        (":method", "POST"),
-        (":scheme", "http"),
-        (":path", "/v3/kv/put"),
-        ("expect", "100-continue"),
-    ];
+    let post =
+        [(":method", "POST"), (":scheme", "http"), (":path", "/v3/kv/put"), ("expect", "100-continue")];
     client.send(&request_with(1, 0, &post));
     let head = |client: &mut RawClient| std::iter::from_fn(|| client.next()).find(|sent| sent.0 == HEADERS);
     assert!(head(&mut client).unwrap().2.ends_with(b"100"));
@@ -188,11 +184,7 @@ fn http2_without_grpc_accepts_any_authority_and_sends_continue() {
 #[test]
 fn http2_head_response_has_no_body() {
     let (_server, mut client) = serve_with(RefusingServices);
-    let head = [
-        (":method", "HEAD"),
-        (":scheme", "http"),
-        (":path", "/nothing-here"),
-    ];
+    let head = [(":method", "HEAD"), (":scheme", "http"), (":path", "/nothing-here")];
     client.send(&request_with(1, END_STREAM, &head));
     client.send(&request(3, END_STREAM, "/nothing-here"));
     let mut sent = frames(&mut client).take_while(|frame| *frame != (DATA, 3));
@@ -203,15 +195,9 @@ fn http2_head_response_has_no_body() {
 fn http2_connection_ends_when_the_client_leaves() {
     let (mut server, _dir) = self_signed(|config| config.listen_client_urls = urls("https://127.0.0.1:0"));
     let [address, _] = server.serve_clients(10);
-    let settings = tls::Settings {
-        trust: tls::Trust::Anyone,
-        ..Default::default()
-    };
+    let settings = tls::Settings { trust: tls::Trust::Anyone, ..Default::default() };
     let tls = tls::Client::new(&settings, &[b"h2"]).unwrap();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
         let socket = tokio::net::TcpStream::connect(address).await.unwrap();
@@ -345,9 +331,7 @@ fn direct_call_ends_at_its_deadline() {
     let (_server, mut client) = serve_with(DirectServices);
     client.send(&direct_request(1, "/etcdserverpb.KV/Range", "1m"));
     client.send(&frame(DATA, END_STREAM, 1, &framed(b"")));
-    let (_, _, trailers) = std::iter::from_fn(|| client.next())
-        .find(|sent| sent.0 == HEADERS)
-        .unwrap();
+    let (_, _, trailers) = std::iter::from_fn(|| client.next()).find(|sent| sent.0 == HEADERS).unwrap();
     let text = String::from_utf8_lossy(&trailers);
     assert!(text.contains("context deadline exceeded"), "{text}");
 }
@@ -368,19 +352,11 @@ fn direct_streams_count_their_messages() {
 fn direct_streams_share_the_connection() {
     let (_server, mut client) = serve_with(DirectServices);
     for stream in [1, 3, 5] {
-        client.send(&direct_request(
-            stream,
-            "/etcdserverpb.Lease/LeaseKeepAlive",
-            "9H",
-        ));
+        client.send(&direct_request(stream, "/etcdserverpb.Lease/LeaseKeepAlive", "9H"));
     }
     // Each could fill the connection alone.
     for stream in [5, 1, 3, 1, 5] {
-        assert!(
-            frames(&mut client)
-                .take(10_000)
-                .any(|frame| frame == (DATA, stream))
-        );
+        assert!(frames(&mut client).take(10_000).any(|frame| frame == (DATA, stream)));
     }
 }
 

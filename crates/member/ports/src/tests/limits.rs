@@ -8,11 +8,7 @@ use testkit::limits::Port as LimitedPort;
 use super::*;
 
 /// Limit of idle frames. It does not refill with time, so that the tests do not depend on their speed.
-const FRAME_LIMITS: FrameLimits = FrameLimits {
-    burst: 100,
-    per_sec: 0,
-    ping_interval_min: None,
-};
+const FRAME_LIMITS: FrameLimits = FrameLimits { burst: 100, per_sec: 0, ping_interval_min: None };
 
 /// Starts a server with all kinds of ports. Returns it with their addresses.
 pub fn every_port() -> (Server, [String; 4]) {
@@ -64,10 +60,7 @@ impl GrpcService for ReadingServices {
 
 /// A port of [`every_port`].
 fn limited(address: &str) -> LimitedPort<'_> {
-    LimitedPort {
-        address,
-        burst: FRAME_LIMITS.burst,
-    }
+    LimitedPort { address, burst: FRAME_LIMITS.burst }
 }
 
 fn on_every_port(check: impl Fn(LimitedPort<'_>)) {
@@ -79,10 +72,7 @@ fn on_every_port(check: impl Fn(LimitedPort<'_>)) {
 
 /// A port with the default limits.
 fn usual(address: &str) -> LimitedPort<'_> {
-    LimitedPort {
-        address,
-        burst: FrameLimits::usual(None).burst,
-    }
+    LimitedPort { address, burst: FrameLimits::usual(None).burst }
 }
 
 #[test]
@@ -166,11 +156,7 @@ fn honest_clients_behind_one_address_get_most_connections() {
     let metrics = server.listeners.metrics[0].address();
     server.listeners.client_connections_max = 2000;
     let endpoints = server.endpoints(Port::Metrics);
-    server
-        .ports
-        .as_ref()
-        .unwrap()
-        .serve_metrics(&mut server.listeners, &Router::http(endpoints));
+    server.ports.as_ref().unwrap().serve_metrics(&mut server.listeners, &Router::http(endpoints));
     let [client, _] = server.serve_clients(120);
     for address in [client, metrics] {
         let mut idle = [0; 100].map(|_| TcpStream::connect(&address).unwrap());

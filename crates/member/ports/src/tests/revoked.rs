@@ -14,11 +14,7 @@ const REQUEST: &str = "GET /livez HTTP/1.1\r\nhost: h\r\n\r\n";
 
 fn identity(authority: &Authority, dir: &Path, serial: u64) -> Identity {
     let name = serial.to_string();
-    authority
-        .sign(&Template::new(&name, serial))
-        .unwrap()
-        .write(dir, &name)
-        .unwrap();
+    authority.sign(&Template::new(&name, serial)).unwrap().write(dir, &name).unwrap();
     let [cert, key] = ["pem", "key"].map(|kind| dir.join(format!("{name}.{kind}")));
     Identity { cert, key }
 }
@@ -86,10 +82,7 @@ fn revoked_certificate_closes_only_its_connections() {
         tls::Client::new(&settings, &[b"http/1.1"]).unwrap()
     };
     let (good, bad) = (client(2), client(3));
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let mut stays = get(&good, &address, REQUEST, "200").await;
         let goes = get(&bad, &address, REQUEST, "200").await;

@@ -51,22 +51,14 @@ pub fn connect(port: PortKind) -> DuplexStream {
 }
 
 pub fn connect_with_certificate(port: PortKind) -> DuplexStream {
-    let client = Client {
-        may_stay_unused: true,
-        ..Client::default()
-    };
+    let client = Client { may_stay_unused: true, ..Client::default() };
     connect_as(port, client)
 }
 
 fn connect_as(port: PortKind, client: Client) -> DuplexStream {
     let config = Config::default();
     let metrics = Arc::new(Metrics::new(&config));
-    let endpoints = HttpEndpoints::new(
-        Port::Client,
-        Arc::new(HealthyMember),
-        Arc::clone(&metrics),
-        &config,
-    );
+    let endpoints = HttpEndpoints::new(Port::Client, Arc::new(HealthyMember), Arc::clone(&metrics), &config);
     let services = Metered::new(Arc::new(Services), metrics.into());
     let gateway = Gateway::new(services.clone(), &config, StopSignal::default());
     let router = match port {
@@ -100,9 +92,7 @@ pub struct Http2Client(SendRequest<Bytes>);
 impl Http2Client {
     pub async fn new(socket: DuplexStream, (stream, connection): Windows) -> Self {
         let mut builder = h2::client::Builder::new();
-        builder
-            .initial_window_size(stream)
-            .initial_connection_window_size(connection);
+        builder.initial_window_size(stream).initial_connection_window_size(connection);
         let (client, connection) = builder.handshake(socket).await.unwrap();
         tasks::spawn(async move { drop(connection.await) });
         Http2Client(client)
@@ -112,14 +102,7 @@ impl Http2Client {
     pub async fn begin(&self, path: &str, token: &str) -> (ResponseFuture, SendStream<Bytes>) {
         let is_json = is_gateway_path(path);
         let request = Request::post(format!("http://h{path}"))
-            .header(
-                "content-type",
-                if is_json {
-                    "application/json"
-                } else {
-                    "application/grpc"
-                },
-            )
+            .header("content-type", if is_json { "application/json" } else { "application/grpc" })
             .header("token", token);
         let mut client = self.0.clone().ready().await.unwrap();
         client.send_request(request.body(()).unwrap(), false).unwrap()
@@ -130,10 +113,7 @@ impl Http2Client {
         let (response, mut body) = self.begin(path, "").await;
         body.send_data(request_body(path, bytes).into(), true).unwrap();
         let response = response.await.expect(path);
-        assert!(
-            response.status() == 200 && !response.headers().contains_key("grpc-status"),
-            "{response:?}"
-        );
+        assert!(response.status() == 200 && !response.headers().contains_key("grpc-status"), "{response:?}");
         response.into_body()
     }
 
@@ -144,11 +124,7 @@ impl Http2Client {
 }
 
 pub fn request_body(path: &str, bytes: usize) -> Vec<u8> {
-    if is_gateway_path(path) {
-        format!("{{{}}}", " ".repeat(bytes)).into()
-    } else {
-        framed(&vec![0; bytes])
-    }
+    if is_gateway_path(path) { format!("{{{}}}", " ".repeat(bytes)).into() } else { framed(&vec![0; bytes]) }
 }
 
 /// Reads a response to its end, and returns its size.
@@ -179,14 +155,8 @@ pub async fn read_until_closed(mut socket: DuplexStream) -> String {
 struct Services;
 
 fn messages(path: &str) -> Vec<Bytes> {
-    let pair = KeyValue {
-        value: vec![0; MIB].into(),
-        ..KeyValue::default()
-    };
-    let range = RangeResponse {
-        kvs: vec![pair],
-        ..RangeResponse::default()
-    };
+    let pair = KeyValue { value: vec![0; MIB].into(), ..KeyValue::default() };
+    let range = RangeResponse { kvs: vec![pair], ..RangeResponse::default() };
     match path {
         RANGE => vec![framed(&range.encode_to_vec()).into()],
         SNAPSHOT => vec![framed(&[0; 32 << 10]).into(); 64],
@@ -200,9 +170,7 @@ impl DirectService for Services {
     }
 
     fn call(&self, method: DirectMethod, _: Head, _: Bytes, _: Option<&Arc<ClientLoad>>) -> DirectCall {
-        DirectCall::Unary(Box::pin(ready(Ok(Message::Whole(
-            messages(method.path()).concat(),
-        )))))
+        DirectCall::Unary(Box::pin(ready(Ok(Message::Whole(messages(method.path()).concat())))))
     }
 
     fn call_stream(&self, method: DirectMethod, _: Head, body: GrpcRequestBody) -> DirectCall {
@@ -226,10 +194,7 @@ impl GrpcService for Services {
                 return Ok(tonic::Status::from_error(error).into_http());
             }
             let trailers = HeaderMap::from_iter([(tonic::Status::GRPC_STATUS, 0.into())]);
-            let frames = messages
-                .into_iter()
-                .map(Frame::data)
-                .chain([Frame::trailers(trailers)]);
+            let frames = messages.into_iter().map(Frame::data).chain([Frame::trailers(trailers)]);
             let frames = futures_util::stream::iter(frames.map(Ok::<_, Infallible>));
             Ok(Response::new(tonic::body::Body::new(StreamBody::new(frames))))
         })

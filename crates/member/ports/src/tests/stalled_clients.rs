@@ -30,16 +30,10 @@ async fn stalled_response_is_reset_alone() {
         let client = Http2Client::new(connect(port), SHARED_WINDOWS).await;
         let paused = client.request(path, 0).await;
         keep_busy(&client, other).await;
-        assert_eq!(
-            read(paused).await.unwrap_err().reason(),
-            Some(Reason::ENHANCE_YOUR_CALM),
-            "{path}"
-        );
+        assert_eq!(read(paused).await.unwrap_err().reason(), Some(Reason::ENHANCE_YOUR_CALM), "{path}");
         assert!(client.call(path, 0).await > MIB);
     }
-    assert!(logging::Limit::was_logged(
-        "a response over HTTP/2 that its client does not read"
-    ));
+    assert!(logging::Limit::was_logged("a response over HTTP/2 that its client does not read"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -66,10 +60,7 @@ async fn stalled_request_fails_alone() {
         let (response, mut body) = client.begin(path, "").await;
         let mut request = request_body(path, 1000).into_iter();
         let trickle = async {
-            while body
-                .send_data(vec![request.next().unwrap()].into(), false)
-                .is_ok()
-            {
+            while body.send_data(vec![request.next().unwrap()].into(), false).is_ok() {
                 sleep(Duration::from_secs(1)).await;
             }
             std::future::pending().await
@@ -91,10 +82,7 @@ async fn stalled_request_fails_alone() {
 async fn stalled_or_broken_http1_request_is_not_taken_for_an_empty_one() {
     for (is_closed, status) in [(false, "HTTP/1.1 504"), (true, "HTTP/1.1 400")] {
         let mut socket = connect(PortKind::Grpc);
-        socket
-            .write_all(http1_post(JSON_PUT, 100).as_bytes())
-            .await
-            .unwrap();
+        socket.write_all(http1_post(JSON_PUT, 100).as_bytes()).await.unwrap();
         if is_closed {
             socket.shutdown().await.unwrap();
         }
@@ -133,10 +121,7 @@ async fn socket_that_is_not_read_is_closed() {
 #[tokio::test(start_paused = true)]
 async fn headers_above_the_limit_are_refused_and_logged() {
     let mut socket = connect(PortKind::Grpc);
-    let request = format!(
-        "GET /version HTTP/1.1\r\nhost: h\r\n{}\r\n",
-        "a: b\r\n".repeat(101)
-    );
+    let request = format!("GET /version HTTP/1.1\r\nhost: h\r\n{}\r\n", "a: b\r\n".repeat(101));
     socket.write_all(request.as_bytes()).await.unwrap();
     assert!(read_until_closed(socket).await.starts_with("HTTP/1.1 431"));
     assert!(logging::Limit::was_logged("request headers"));

@@ -25,11 +25,7 @@ pub async fn count_prefixes(replica: Arc<Replica>) {
         if counted != Some(revision) || counted_at.elapsed() >= CENSUS_PAUSE_MAX {
             counted_at = Instant::now();
             let (running, pacer) = (replica.clone(), Pacer::new(&replica.status));
-            let census = move || {
-                running
-                    .prefix_counts
-                    .take_census(&running.mvcc, &pacer, running.now_ms())
-            };
+            let census = move || running.prefix_counts.take_census(&running.mvcc, &pacer, running.now_ms());
             match tasks::run_blocking(census).await {
                 Ok(Ok(())) => counted = Some(revision),
                 // The next census tries again. If the files are damaged, the next read of the value reports
@@ -41,11 +37,7 @@ pub async fn count_prefixes(replica: Arc<Replica>) {
         }
         let prefixes = replica.prefix_counts.usage.lock().prefixes().clone();
         if let Some(watchers) = replica.watches.count_by_prefix(prefixes.clone()).await {
-            replica
-                .prefix_counts
-                .usage
-                .lock()
-                .set_watchers(&prefixes, &watchers);
+            replica.prefix_counts.usage.lock().set_watchers(&prefixes, &watchers);
         }
         tokio::time::sleep(pause).await;
     }

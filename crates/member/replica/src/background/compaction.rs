@@ -79,8 +79,7 @@ impl Samples {
         if self.revisions.len() <= self.samples_per_period {
             return None;
         }
-        self.revisions
-            .drain(..self.revisions.len() - self.samples_per_period - 1);
+        self.revisions.drain(..self.revisions.len() - self.samples_per_period - 1);
         if self.compacted && self.since_compaction < SAMPLES_PER_COMPACTION {
             return None;
         }
@@ -95,17 +94,8 @@ async fn compact_to(replica: &Replica, revision: i64) -> bool {
     if !replica.status.raft().leads || revision <= replica.mvcc.compacted() {
         return true;
     }
-    let request = CompactionRequest {
-        revision,
-        physical: false,
-    };
-    match replica
-        .propose(InternalRaftRequest {
-            compaction: Some(request),
-            ..Default::default()
-        })
-        .await
-    {
+    let request = CompactionRequest { revision, physical: false };
+    match replica.propose(InternalRaftRequest { compaction: Some(request), ..Default::default() }).await {
         Ok(_) | Err(ErrorKind::Compacted) => {
             tracing::info!("revision" = revision, "completed auto compaction");
             true
@@ -139,26 +129,17 @@ mod tests {
 
     #[test]
     fn periodic_compaction_begins_after_one_period() {
-        assert_eq!(
-            compactions(10 * MINUTES, 30, |_| true),
-            [(10, 0), (20, 10), (30, 20)]
-        );
+        assert_eq!(compactions(10 * MINUTES, 30, |_| true), [(10, 0), (20, 10), (30, 20)]);
     }
 
     #[test]
     fn periodic_compaction_runs_hourly_for_long_periods() {
         // Three hours are thirty samples with six minutes between them.
-        assert_eq!(
-            compactions(180 * MINUTES, 50, |_| true),
-            [(30, 0), (40, 10), (50, 20)]
-        );
+        assert_eq!(compactions(180 * MINUTES, 50, |_| true), [(30, 0), (40, 10), (50, 20)]);
     }
 
     #[test]
     fn periodic_compaction_is_retried_at_the_next_sample() {
-        assert_eq!(
-            compactions(10 * MINUTES, 21, |sample| sample >= 12),
-            [(10, 0), (11, 1), (12, 2)]
-        );
+        assert_eq!(compactions(10 * MINUTES, 21, |sample| sample >= 12), [(10, 0), (11, 1), (12, 2)]);
     }
 }

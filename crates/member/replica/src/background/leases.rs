@@ -28,10 +28,7 @@ pub async fn expire_leases(replica: Arc<Replica>, report: impl Fn(LeaseId, &Prop
     loop {
         tasks::next_period(EXPIRY_INTERVAL).await;
         let term = replica.status.raft().term;
-        let expired = replica
-            .lessor
-            .lock()
-            .expired(replica.now_ms(), EXPIRED_PER_INTERVAL);
+        let expired = replica.lessor.lock().expired(replica.now_ms(), EXPIRED_PER_INTERVAL);
         for leases in expired.chunks(REVOKES_IN_FLIGHT) {
             let revokes = leases.iter().map(|lease| revoke(&replica, term, *lease, &report));
             if may_revoke_together(&replica, leases) {
@@ -56,10 +53,8 @@ fn may_revoke_together(replica: &Replica, leases: &[LeaseId]) -> bool {
 
 /// Revokes a lease that has expired according to the leader of `term`.
 async fn revoke(replica: &Replica, term: Term, lease: LeaseId, report: &impl Fn(LeaseId, &ProposalResult)) {
-    let request = InternalRaftRequest {
-        lease_revoke: Some(LeaseRevokeRequest { id: lease.0 }),
-        ..Default::default()
-    };
+    let request =
+        InternalRaftRequest { lease_revoke: Some(LeaseRevokeRequest { id: lease.0 }), ..Default::default() };
     let result = replica.propose_as(Proposer::Leader(term), request).await;
     match &result {
         Ok(_) => replica.metrics.debugging_server_lease_expired_total.inc(),
@@ -90,18 +85,13 @@ pub async fn checkpoint_all(replica: &Replica, interval: Duration) -> Result<(),
     let mut after = None;
     loop {
         let page =
-            replica
-                .lessor
-                .lock()
-                .checkpoints(replica.now_ms(), interval_secs, after, CHECKPOINTS_PER_ENTRY);
+            replica.lessor.lock().checkpoints(replica.now_ms(), interval_secs, after, CHECKPOINTS_PER_ENTRY);
         let (left, Some(last)) = page else {
             return Ok(());
         };
         after = Some(last);
         if !left.is_empty() {
-            replica
-                .propose_as(Proposer::Leader(term), lease_checkpoints(left))
-                .await?;
+            replica.propose_as(Proposer::Leader(term), lease_checkpoints(left)).await?;
         }
     }
 }
@@ -109,10 +99,7 @@ pub async fn checkpoint_all(replica: &Replica, interval: Duration) -> Result<(),
 /// Returns a request that records how many seconds each lease has left. The value 0 removes the record of a
 /// lease.
 pub fn lease_checkpoints(left: impl IntoIterator<Item = (LeaseId, i64)>) -> InternalRaftRequest {
-    let checkpoint = |(id, remaining_ttl): (LeaseId, i64)| LeaseCheckpoint {
-        id: id.0,
-        remaining_ttl,
-    };
+    let checkpoint = |(id, remaining_ttl): (LeaseId, i64)| LeaseCheckpoint { id: id.0, remaining_ttl };
     InternalRaftRequest {
         lease_checkpoint: Some(LeaseCheckpointRequest {
             checkpoints: left.into_iter().map(checkpoint).collect(),

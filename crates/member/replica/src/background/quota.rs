@@ -18,9 +18,7 @@ pub async fn warn_before_full(replica: Arc<Replica>) {
         let store = replica.store_size();
         if let Some(percent) = warnings.observe(store) {
             let grown = replica.prefix_counts.grew_most(replica.now_ms());
-            let prefix = grown
-                .as_ref()
-                .map(|usage| usage.prefix.escape_ascii().to_string());
+            let prefix = grown.as_ref().map(|usage| usage.prefix.escape_ascii().to_string());
             let grown_bytes = grown.and_then(|usage| usage.growth).map(|growth| growth.bytes);
             tracing::warn!(
                 "database-size-bytes" = store.bytes,
@@ -32,11 +30,7 @@ pub async fn warn_before_full(replica: Arc<Replica>) {
             );
         }
         let plain_bytes = replica.store.plain_bytes();
-        if fits_etcd
-            && store
-                .quota_bytes
-                .is_some_and(|quota| (store.bytes..plain_bytes).contains(&quota))
-        {
+        if fits_etcd && store.quota_bytes.is_some_and(|quota| (store.bytes..plain_bytes).contains(&quota)) {
             fits_etcd = false;
             tracing::warn!(
                 "uncompressed-bytes" = plain_bytes,

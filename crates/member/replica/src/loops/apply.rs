@@ -57,10 +57,7 @@ impl ApplyLoop {
         });
         applier.publish_replicated();
         applier.publish_auth();
-        ApplyLoop {
-            queue,
-            applier: Mutex::new(Some(applier)),
-        }
+        ApplyLoop { queue, applier: Mutex::new(Some(applier)) }
     }
 
     /// Runs the apply thread until the queue is closed.
@@ -95,9 +92,9 @@ impl ApplyLoop {
         match applier.apply_committed(committed) {
             Ok(()) => return,
             Err(ApplyError::Entry(error)) => applier.failure.report_entry(error),
-            Err(ApplyError::Snapshot(error)) => applier
-                .failure
-                .report("cannot install the snapshot from the leader", error),
+            Err(ApplyError::Snapshot(error)) => {
+                applier.failure.report("cannot install the snapshot from the leader", error)
+            }
         }
         *locked = None;
         self.queue.close();

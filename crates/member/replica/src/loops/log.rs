@@ -66,10 +66,7 @@ impl LogLoop {
         loop {
             let purge_at = purge.as_ref().map(|(at, _)| *at);
             let deadlines = [self.replica.raft.release_gathered(), purge_at];
-            if !self
-                .queue
-                .drain(&mut writes, deadlines.into_iter().flatten().min())
-            {
+            if !self.queue.drain(&mut writes, deadlines.into_iter().flatten().min()) {
                 break;
             }
             if let Some((_, snapshot)) = purge.take_if(|(at, _)| *at <= Instant::now()) {
@@ -203,16 +200,10 @@ pub(super) fn save_snapshot(
 ) -> std::io::Result<()> {
     let began = Instant::now();
     let file = SnapFile::new(snapshot);
-    metrics
-        .debugging_snap_save_marshalling_duration_seconds
-        .observe_duration(began.elapsed());
+    metrics.debugging_snap_save_marshalling_duration_seconds.observe_duration(began.elapsed());
     let encoded = Instant::now();
     snaps.write(&file)?;
-    metrics
-        .snap_fsync_duration_seconds
-        .observe_duration(encoded.elapsed());
-    metrics
-        .debugging_snap_save_total_duration_seconds
-        .observe_duration(began.elapsed());
+    metrics.snap_fsync_duration_seconds.observe_duration(encoded.elapsed());
+    metrics.debugging_snap_save_total_duration_seconds.observe_duration(began.elapsed());
     Ok(())
 }

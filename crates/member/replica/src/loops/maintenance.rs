@@ -119,10 +119,7 @@ impl MaintenanceLoop {
             if !std::mem::replace(&mut lacks_room, self.needs_log_file) && lacks_room {
                 warn!("the disk has no room for the next log file; free some space, or the member will stop");
             }
-            let thread = PacedThread {
-                started,
-                pacer: &self.pacer,
-            };
+            let thread = PacedThread { started, pacer: &self.pacer };
             log_findings(maintenance.step(
                 &self.replica.store,
                 &self.replica.mvcc,
@@ -140,11 +137,9 @@ impl MaintenanceLoop {
             maintenance.wake();
             match task {
                 MaintenanceTask::Compact(revision) => self.compact(revision),
-                MaintenanceTask::RaftSnapshot {
-                    metadata,
-                    replicated,
-                    drops_all_entries,
-                } => self.save_raft_snapshot(metadata, &replicated, drops_all_entries),
+                MaintenanceTask::RaftSnapshot { metadata, replicated, drops_all_entries } => {
+                    self.save_raft_snapshot(metadata, &replicated, drops_all_entries)
+                }
                 MaintenanceTask::PrepareLog => self.needs_log_file = true,
                 MaintenanceTask::FreeLogFiles => {}
             }
@@ -242,16 +237,10 @@ impl MaintenanceLoop {
         failpoint::hit("compactAfterSetFinishedCompact");
         progress.report(keys as u64, keys as u64);
         progress.finish();
-        metrics
-            .debugging_mvcc_db_compaction_keys_total
-            .add(dropped as u64);
-        metrics
-            .debugging_mvcc_db_compaction_total_duration_milliseconds
-            .observe(ms(started.elapsed()));
+        metrics.debugging_mvcc_db_compaction_keys_total.add(dropped as u64);
+        metrics.debugging_mvcc_db_compaction_total_duration_milliseconds.observe(ms(started.elapsed()));
         if let Ok(now) = SystemTime::now().duration_since(UNIX_EPOCH) {
-            metrics
-                .debugging_mvcc_db_compaction_last
-                .set(now.as_secs() as i64);
+            metrics.debugging_mvcc_db_compaction_last.set(now.as_secs() as i64);
         }
         info!(
             "compact-revision" = revision,
@@ -320,10 +309,7 @@ impl MaintenanceLoop {
         let cluster_version = replicated.versions.version().map(|version| version.to_string());
         let removed = replicated.membership.removed().map(|id| id.to_string());
         let data = v2store::encode(&replicated.members, removed, cluster_version.as_deref());
-        let snapshot = raftpb::Snapshot {
-            data: Some(data.into()),
-            metadata: Some(metadata.clone()),
-        };
+        let snapshot = raftpb::Snapshot { data: Some(data.into()), metadata: Some(metadata.clone()) };
         if let Err(error) = save_snapshot(&self.snaps, &snapshot, &self.replica.metrics) {
             warn!(
                 %error,
@@ -332,16 +318,8 @@ impl MaintenanceLoop {
             return;
         }
         self.log.push(LogWrite::Snapshot(metadata.clone()));
-        let saved = if drops_all_entries {
-            Input::SnapshotReplacesLog
-        } else {
-            Input::SnapshotDone
-        };
+        let saved = if drops_all_entries { Input::SnapshotReplacesLog } else { Input::SnapshotDone };
         self.replica.raft.send(saved(metadata.clone()).into());
-        info!(
-            "snapshot-index" = metadata.index,
-            "snapshot-term" = metadata.term,
-            "saved snapshot to disk"
-        );
+        info!("snapshot-index" = metadata.index, "snapshot-term" = metadata.term, "saved snapshot to disk");
     }
 }

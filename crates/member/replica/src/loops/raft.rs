@@ -185,11 +185,7 @@ mod tests {
     #[tokio::test]
     async fn raft_loop_stops_the_node_although_commands_are_queued() {
         let dir = std::env::temp_dir().join(format!("replica-close-{}", std::process::id()));
-        let config = Config {
-            data_dir: dir.clone(),
-            fsync: false,
-            ..Config::default()
-        };
+        let config = Config { data_dir: dir.clone(), fsync: false, ..Config::default() };
         let token = &config.initial_cluster_token;
         let options = StartOptions {
             metrics: Arc::new(Metrics::new(&config)),
@@ -198,21 +194,14 @@ mod tests {
             client: peer::Client::new(None, Duration::from_secs(1)),
             tls: None,
             tokens: None,
-            bootstrap: Some(Bootstrap::of_new_cluster(
-                &config.name,
-                &config.initial_cluster,
-                token,
-            )),
+            bootstrap: Some(Bootstrap::of_new_cluster(&config.name, &config.initial_cluster, token)),
         };
         let running = start(Arc::new(config), options).unwrap();
         let raft = running.replica.raft.clone();
         raft.send_later(Input::Unreachable(MemberId(1)).into());
         raft.close();
         let (reply, mut index) = oneshot::channel();
-        raft.send(Command::ReadIndex {
-            waits_for_apply: true,
-            reply,
-        });
+        raft.send(Command::ReadIndex { waits_for_apply: true, reply });
         // Another thread may be running the round that takes the command.
         while !raft.queue.is_empty() {
             raft.run_rounds();

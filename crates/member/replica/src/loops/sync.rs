@@ -112,11 +112,7 @@ pub fn run(store: Arc<Store>, signals: Arc<SyncSignals>, metrics: Arc<Metrics>, 
     loop {
         let open = signals.wait();
         let started = Instant::now();
-        for place in [
-            "beforeCommit",
-            "commitBeforePreCommitHook",
-            "commitAfterPreCommitHook",
-        ] {
+        for place in ["beforeCommit", "commitBeforePreCommitHook", "commitAfterPreCommitHook"] {
             failpoint::hit(place);
         }
         let synced = if open { store.sync_step() } else { store.close() };
@@ -124,13 +120,9 @@ pub fn run(store: Arc<Store>, signals: Arc<SyncSignals>, metrics: Arc<Metrics>, 
             failpoint::hit(place);
         }
         let took = started.elapsed();
-        metrics
-            .disk_backend_commit_duration_seconds
-            .observe_duration(took);
+        metrics.disk_backend_commit_duration_seconds.observe_duration(took);
         // A commit consists only of this write, so both metrics get the same duration.
-        metrics
-            .debugging_disk_backend_commit_write_duration_seconds
-            .observe_duration(took);
+        metrics.debugging_disk_backend_commit_write_duration_seconds.observe_duration(took);
         match synced {
             Ok(()) => signals.finish_step(),
             // Nothing is lost, because the raft log has the unsynced entries. The apply loop waits once the

@@ -142,15 +142,7 @@ impl WatchHandle {
             .on(self.stream_wakers[runtime_index() % self.stream_wakers.len()].clone())
             .open();
         self.shared.queue.push_unbounded(Request::Open(outbox.clone()));
-        (
-            OpenStream {
-                id: outbox.id(),
-                outbox,
-                shared: self.shared.clone(),
-            },
-            frames,
-            guard,
-        )
+        (OpenStream { id: outbox.id(), outbox, shared: self.shared.clone() }, frames, guard)
     }
 
     /// Wakes the streams of a connection runtime, and never returns. It has to run on this runtime.
@@ -168,9 +160,7 @@ impl WatchHandle {
             self.shared.skipped.fetch_max(revision, SeqCst);
             return;
         }
-        self.shared
-            .queue
-            .push_unbounded(Request::Published(revision, changes));
+        self.shared.queue.push_unbounded(Request::Published(revision, changes));
     }
 
     /// The store was replaced by a snapshot at `revision`. Watchers get the changes up to it from the store.
@@ -264,10 +254,7 @@ impl WatchLoop {
             let deadline = match self.hub.next_job() {
                 // Some watchers are catching up: take the requests, but do not wait for them.
                 Some(_) => Some(Instant::now()),
-                None => self
-                    .hub
-                    .next_tick_ms()
-                    .map(|due| self.started + Duration::from_millis(due)),
+                None => self.hub.next_tick_ms().map(|due| self.started + Duration::from_millis(due)),
             };
             if !self.shared.queue.drain(&mut requests, deadline) {
                 return;
@@ -289,8 +276,7 @@ impl WatchLoop {
                 return self.failure.report("cannot read the history for watchers", error);
             }
             let mvcc = &self.mvcc;
-            self.hub
-                .send_deferred(&mut |key, revision| previous(mvcc, key, revision));
+            self.hub.send_deferred(&mut |key, revision| previous(mvcc, key, revision));
             *self.shared.counts.lock() = self.hub.metrics();
             let pause = std::mem::take(&mut self.pause);
             // There is no pause while watchers are catching up, because they get only one piece of history
@@ -336,9 +322,8 @@ impl WatchLoop {
                 let mvcc = &self.mvcc;
                 let revisions = revision - self.hub.revision();
                 self.stream_wakers.iter().for_each(RuntimeWaker::hold);
-                let responses = self.hub.publish(revision, &events, &mut |key, revision| {
-                    previous(mvcc, key, revision)
-                });
+                let responses =
+                    self.hub.publish(revision, &events, &mut |key, revision| previous(mvcc, key, revision));
                 self.stream_wakers.iter().for_each(RuntimeWaker::release);
                 self.pause = pause_after(revisions, bytes, responses);
             }
@@ -382,14 +367,9 @@ impl WatchLoop {
             read => read?,
         };
         let events = events(changes).map_err(|error| mvcc::ReadError::Damaged(error.to_string()))?;
-        let history = MissedEvents {
-            events: &events,
-            reached,
-            compacted: self.mvcc.compacted(),
-        };
+        let history = MissedEvents { events: &events, reached, compacted: self.mvcc.compacted() };
         let mvcc = &self.mvcc;
-        self.hub
-            .history(job, history, &mut |key, revision| previous(mvcc, key, revision));
+        self.hub.history(job, history, &mut |key, revision| previous(mvcc, key, revision));
         Ok(())
     }
 }
@@ -418,10 +398,7 @@ fn pause_after(revisions: i64, bytes: usize, responses: usize) -> Duration {
 }
 
 fn events(changes: Vec<mvcc::Change>) -> Result<Vec<Event>, prost::DecodeError> {
-    changes
-        .into_iter()
-        .map(|change| Event::parse(change.rev.main, change.tombstone, change.kv))
-        .collect()
+    changes.into_iter().map(|change| Event::parse(change.rev.main, change.tombstone, change.kv)).collect()
 }
 
 /// The value of a key at `revision`, which is the one before a change. As in etcd, a compacted value is left
@@ -442,21 +419,12 @@ mod tests {
     #[test]
     fn watch_batches_are_joined_but_not_across_other_requests() {
         let published = |main| {
-            let change = mvcc::Change {
-                rev: Revision::new(main, 0),
-                tombstone: false,
-                kv: Bytes::new(),
-                offset: 0,
-            };
+            let change =
+                mvcc::Change { rev: Revision::new(main, 0), tombstone: false, kv: Bytes::new(), offset: 0 };
             Request::Published(main, vec![change])
         };
-        let mut requests = vec![
-            published(2),
-            published(3),
-            published(4),
-            Request::Compacted(4),
-            published(5),
-        ];
+        let mut requests =
+            vec![published(2), published(3), published(4), Request::Compacted(4), published(5)];
         join_published(&mut requests);
         let describe = |request: &Request| match request {
             Request::Published(revision, changes) => {

@@ -69,11 +69,7 @@ pub enum Proposer<'a> {
 impl<'a> Proposer<'a> {
     /// A user whose slow requests are only logged.
     pub fn user(identity: Principal, witness: Option<&'a dyn Witness>) -> Self {
-        Proposer::User {
-            identity,
-            witness,
-            on_slow: IGNORE_SLOW,
-        }
+        Proposer::User { identity, witness, on_slow: IGNORE_SLOW }
     }
 }
 
@@ -83,14 +79,7 @@ pub fn alarm_request(
     AlarmMember { member_id, alarm }: AlarmMember,
 ) -> InternalRaftRequest {
     let action = action.into();
-    InternalRaftRequest {
-        alarm: Some(AlarmRequest {
-            action,
-            member_id,
-            alarm,
-        }),
-        ..Default::default()
-    }
+    InternalRaftRequest { alarm: Some(AlarmRequest { action, member_id, alarm }), ..Default::default() }
 }
 
 impl Replica {
@@ -114,26 +103,18 @@ impl Replica {
         let (identity, bytes_max, only_in, witness, on_slow) = match proposer {
             Proposer::Member => (Principal::default(), usize::MAX, None, None, IGNORE_SLOW),
             Proposer::Leader(term) => (self.root(), usize::MAX, Some(term), None, IGNORE_SLOW),
-            Proposer::User {
-                identity,
-                witness,
-                on_slow,
-            } => (identity, self.config.max_request_bytes, None, witness, on_slow),
+            Proposer::User { identity, witness, on_slow } => {
+                (identity, self.config.max_request_bytes, None, witness, on_slow)
+            }
         };
-        self.submit_and_wait(
-            self.encode(identity, request, bytes_max),
-            only_in,
-            on_slow,
-            witness,
-        )
+        self.submit_and_wait(self.encode(identity, request, bytes_max), only_in, on_slow, witness)
     }
 
     /// Proposes a membership change, and waits until this member has applied it.
     pub async fn change_members(&self, change: &MemberChange) -> ProposalResult {
         let id = self.ids.next();
         let change = consensus::ConfChange::V1(change.to_conf_change(id));
-        self.submit_proposal(id, Payload::ConfChange(change), true, None, Instant::now())?
-            .await
+        self.submit_proposal(id, Payload::ConfChange(change), true, None, Instant::now())?.await
     }
 
     /// Refuses a write that would take the store over its quota, and raises the NOSPACE alarm, which stops
@@ -148,9 +129,7 @@ impl Replica {
         }
         // Data that this member has applied as a backlog but not compressed yet does not count. The other
         // members have compressed it already, and it fitted their quota.
-        let backlog = self
-            .store
-            .uncompressed_bytes(self.backlog_end.load(Ordering::Relaxed));
+        let backlog = self.store.uncompressed_bytes(self.backlog_end.load(Ordering::Relaxed));
         if self.store.size() + cost < quota.saturating_add(backlog) {
             return Ok(());
         }
@@ -171,15 +150,11 @@ impl Replica {
     }
 
     fn nospace_alarm(&self) -> AlarmMember {
-        AlarmMember {
-            member_id: self.id.0,
-            alarm: AlarmType::Nospace.into(),
-        }
+        AlarmMember { member_id: self.id.0, alarm: AlarmType::Nospace.into() }
     }
 
     pub async fn raise_nospace_alarm(&self) -> ProposalResult {
-        self.propose(alarm_request(AlarmAction::Activate, self.nospace_alarm()))
-            .await
+        self.propose(alarm_request(AlarmAction::Activate, self.nospace_alarm())).await
     }
 
     /// While an alarm is active, refuses a request that apply would refuse because of the alarm or for lack
@@ -197,11 +172,7 @@ impl Replica {
     /// a field for every kind of request, and each nested future would contain it twice.
     fn encode(&self, identity: Principal, request: impl Proposable, bytes_max: usize) -> Proposal {
         let id = self.ids.next();
-        let header = RequestHeader {
-            id,
-            username: identity.user,
-            auth_revision: identity.revision,
-        };
+        let header = RequestHeader { id, username: identity.user, auth_revision: identity.revision };
         Proposal {
             id,
             kind: request.kind(),
@@ -227,11 +198,8 @@ impl Replica {
             // lost.
             submitted_at = Instant::now();
         }
-        let backlog_max = if !proposal.urgent {
-            raft_node::BACKLOG_MAX
-        } else {
-            raft_node::URGENT_BACKLOG_MAX
-        };
+        let backlog_max =
+            if !proposal.urgent { raft_node::BACKLOG_MAX } else { raft_node::URGENT_BACKLOG_MAX };
         if self.status.raft().committed > self.status.applied() + backlog_max {
             return Err(super::backlog_is_full());
         }
@@ -253,10 +221,7 @@ impl Replica {
         self.metrics.measure_request(kind, took, result.is_ok());
         if !is_leaders_own && took >= self.config.warning_unary_request_duration {
             let returned_at = result.as_ref().ok().map(|done| done.returned_at);
-            let spent = self
-                .status
-                .loop_times
-                .time_spent(&start, returned_at, Instant::now());
+            let spent = self.status.loop_times.time_spent(&start, returned_at, Instant::now());
             log_slow_request(kind, data.len(), &spent, result.as_ref().err());
             on_slow(&keys::first_of_entry(data), took);
         }
@@ -285,13 +250,7 @@ impl Replica {
             is_completed: false,
             witness: None,
         };
-        self.submit(Command::Propose(raft_node::Proposal {
-            id,
-            began_ms,
-            payload,
-            urgent,
-            only_in,
-        }))?;
+        self.submit(Command::Propose(raft_node::Proposal { id, began_ms, payload, urgent, only_in }))?;
         Ok(proposal)
     }
 
@@ -323,11 +282,7 @@ impl Replica {
             ..Default::default()
         };
         let election_timeout_ms = self.config.election_timeout.as_millis() as u64;
-        status.timeout(
-            started_ms,
-            election_timeout_ms,
-            self.was_connected_since(started_ms),
-        )
+        status.timeout(started_ms, election_timeout_ms, self.was_connected_since(started_ms))
     }
 }
 

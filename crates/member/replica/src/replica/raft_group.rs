@@ -35,9 +35,7 @@ impl Replica {
     pub async fn transfer_leader_on_shutdown(&self) {
         let replicated = self.status.replicated();
         let others = replicated.membership.voters().filter(|voter| voter.id != self.id);
-        let oldest = others
-            .filter_map(|voter| Some((self.peers.active_since(voter.id)?, voter.id)))
-            .min();
+        let oldest = others.filter_map(|voter| Some((self.peers.active_since(voter.id)?, voter.id))).min();
         let Some((_, successor)) = oldest.filter(|_| self.status.raft().leads) else {
             return;
         };
@@ -70,11 +68,7 @@ impl Replica {
     /// The number of voters that have been connected since then, including this member.
     pub fn connected_since(&self, since: Instant) -> usize {
         let replicated = self.status.replicated();
-        replicated
-            .membership
-            .voters()
-            .filter(|voter| self.is_connected_since(voter.id, since))
-            .count()
+        replicated.membership.voters().filter(|voter| self.is_connected_since(voter.id, since)).count()
     }
 
     /// Whether a member has been connected since then. Always true for this member.

@@ -58,10 +58,7 @@ impl Replica {
     /// Requests a read index. The raft node repeats the request by itself, so a slow response is only logged.
     async fn read_index(&self, waits_for_apply: bool) -> Result<Index, ErrorKind> {
         let (reply, mut index) = oneshot::channel();
-        self.submit(Command::ReadIndex {
-            waits_for_apply,
-            reply,
-        })?;
+        self.submit(Command::ReadIndex { waits_for_apply, reply })?;
         let index = match tokio::time::timeout(SLOW_READ_INDEX, &mut index).await {
             Ok(index) => index,
             Err(_) => {
@@ -86,11 +83,8 @@ impl Replica {
             self.read_barrier().await?;
             self.status.wait_log_applied().await;
         }
-        let first_key = RangeOptions {
-            limit: 1,
-            keys_only: true,
-            ..RangeOptions::new(KeyRange::One("\0".into()))
-        };
+        let first_key =
+            RangeOptions { limit: 1, keys_only: true, ..RangeOptions::new(KeyRange::One("\0".into())) };
         match self.mvcc.range(&first_key, Wait::No) {
             Ok(_) | Err(RangeError::Read(mvcc::ReadError::WouldBlock)) => Ok(()),
             Err(error) => Err(error.kind().unwrap_or(ErrorKind::Corrupt)),

@@ -57,28 +57,15 @@ pub struct LoopData {
 }
 
 pub fn open(config: &Config, bootstrap: Option<&Bootstrap>) -> Result<(SharedData, LoopData), StartError> {
-    let disk: Arc<dyn Disk> = if config.fsync {
-        Arc::new(RealDisk)
-    } else {
-        Arc::new(Unsynced(RealDisk))
-    };
+    let disk: Arc<dyn Disk> = if config.fsync { Arc::new(RealDisk) } else { Arc::new(Unsynced(RealDisk)) };
     let dir = data_dir_of(config);
     let storage_options = data_dir::Options {
         wal_files_max: config.max_wals,
         force_new_cluster: config.force_new_cluster,
         ..data_dir::Options::default()
     };
-    let Storage {
-        disk,
-        id,
-        cluster_id,
-        wal,
-        snaps,
-        store,
-        received,
-        recovered,
-        restored,
-    } = Storage::open(disk, &dir, storage_options, bootstrap, SystemTime::now())?;
+    let Storage { disk, id, cluster_id, wal, snaps, store, received, recovered, restored } =
+        Storage::open(disk, &dir, storage_options, bootstrap, SystemTime::now())?;
     if config.archive.is_some() {
         // All compacted changes are held, because it is not known yet where the archive ends.
         store.hold(0, 0);
@@ -86,11 +73,8 @@ pub fn open(config: &Config, bootstrap: Option<&Bootstrap>) -> Result<(SharedDat
     let restored_digest = state_transfer::restored_digest(&recovered.tables);
     let mvcc = recovered.mvcc;
     let state_options = state_options_of(config);
-    let LoadedState {
-        machine,
-        lessor,
-        commit,
-    } = load_state(state_options, &store, &mvcc, recovered.tables, recovered.commit)?;
+    let LoadedState { machine, lessor, commit } =
+        load_state(state_options, &store, &mvcc, recovered.tables, recovered.commit)?;
     let keys = count_keys(&mvcc).map_err(LoadStateError::from)?;
     let status = Arc::new(SharedStatus::default());
     status.set_applied(commit.applied_index);

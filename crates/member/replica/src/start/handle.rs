@@ -84,11 +84,7 @@ pub fn create(
     };
     let removed = for_loops.machine.membership().removed().collect();
     let driver = Driver::new(&config, id, restored, removed, random_seed(), started, outputs)?;
-    let raft = Arc::new(RaftLoop::new(
-        driver,
-        channels.committed.clone(),
-        config.heartbeat_interval,
-    ));
+    let raft = Arc::new(RaftLoop::new(driver, channels.committed.clone(), config.heartbeat_interval));
     data.status.set_auth(for_loops.machine.auth().clone());
 
     let joined = options.bootstrap.as_ref().filter(|it| !it.is_new_cluster);
@@ -154,19 +150,10 @@ fn peers(
         write_timeout: config.raft_write_timeout,
         disk: data.disk.clone(),
     };
-    let (runtime, metrics) = (
-        &options.peer_runtime,
-        Arc::new(NetworkMetrics::new(options.metrics.clone(), data.id)),
-    );
+    let (runtime, metrics) =
+        (&options.peer_runtime, Arc::new(NetworkMetrics::new(options.metrics.clone(), data.id)));
     let transport = Transport::new(transport_config, runtime.clone(), receiver.clone(), metrics);
-    let peers = Peers::new(
-        data.id,
-        transport,
-        options.client.clone(),
-        snapshots,
-        receiver,
-        runtime.clone(),
-    );
+    let peers = Peers::new(data.id, transport, options.client.clone(), snapshots, receiver, runtime.clone());
     if let Some(bootstrap) = &options.bootstrap {
         peers.add_members(&bootstrap.members);
     }

@@ -24,16 +24,7 @@ pub fn determine(
     data: &SharedData,
     membership: &Membership,
 ) -> Result<(Arc<Lineages>, Option<UnconfirmedMember>), StartError> {
-    let SharedData {
-        disk,
-        dir,
-        restored,
-        commit,
-        status,
-        mvcc,
-        lessor,
-        ..
-    } = data;
+    let SharedData { disk, dir, restored, commit, status, mvcc, lessor, .. } = data;
     let files = LineageFiles::new(disk.clone(), dir);
     let joined = options.bootstrap.as_ref().map(|it| it.lineage);
     if let Some(lineage) = joined.and_then(LineageIdentity::lineage) {
@@ -129,10 +120,7 @@ impl Facts<'_> {
         if self.restored.snapshot.index == 0 && self.revision <= Revision::FIRST {
             Origin::Nothing
         } else {
-            Origin::Backup {
-                revision: self.revision,
-                keys: self.keys,
-            }
+            Origin::Backup { revision: self.revision, keys: self.keys }
         }
     }
 
@@ -155,10 +143,8 @@ impl Facts<'_> {
         if config.force_new_cluster {
             return None;
         }
-        let first_log = founder_count(self.restored).map(|founders| Founding {
-            origin: self.origin(),
-            founders,
-        });
+        let first_log =
+            founder_count(self.restored).map(|founders| Founding { origin: self.origin(), founders });
         if let Some(Founding { origin, founders }) = first_log.or(self.founding()) {
             return match (founders, origin) {
                 (0, _) => Some(LocalData::Empty),
@@ -181,11 +167,7 @@ impl Facts<'_> {
         if self.joined.is_some() || founder_count(self.restored).is_some() || self.founding().is_none() {
             return Progress::None;
         }
-        let proposed = self
-            .restored
-            .entries
-            .iter()
-            .find_map(|entry| lineage::of_entry(entry.data.clone()?));
+        let proposed = self.restored.entries.iter().find_map(|entry| lineage::of_entry(entry.data.clone()?));
         proposed.map_or(Progress::MayHaveVoted, |lineage| Progress::Proposed(lineage.id))
     }
 }
@@ -201,15 +183,9 @@ mod tests {
     #[test]
     fn copy_of_another_member_is_checked_although_a_crash_has_left_the_store_empty() {
         let url = |id: u64| format!("http://127.0.0.1:{id}");
-        let member = |id| Member {
-            id: MemberId(id),
-            peer_urls: vec![url(id)],
-            ..Member::default()
-        };
-        let mut restored = Restored {
-            entries: bootstrap_entries(&[1, 2, 3].map(member)),
-            ..Restored::default()
-        };
+        let member = |id| Member { id: MemberId(id), peer_urls: vec![url(id)], ..Member::default() };
+        let mut restored =
+            Restored { entries: bootstrap_entries(&[1, 2, 3].map(member)), ..Restored::default() };
         restored.hard_state.term = 2;
         let facts = Facts {
             id: MemberId(1),

@@ -76,11 +76,7 @@ pub fn run(
         snaps: data.snaps.clone(),
         removed_log_files: data.wal.removed(),
         pacer: Pacer::new(&replica.status),
-        disk: DiskMonitor::new(
-            Instant::now(),
-            replica.config.quota_backend_bytes,
-            disk_usage(&replica),
-        ),
+        disk: DiskMonitor::new(Instant::now(), replica.config.quota_backend_bytes, disk_usage(&replica)),
         log: channels.log.clone(),
         needs_log_file: false,
         index_compacted: replica.compactions.finished(),
@@ -98,17 +94,10 @@ pub fn run(
     };
 
     let thread = |name: &str, body: Box<dyn FnOnce() + Send>| spawn(name, body).map_err(StartError::Thread);
-    let (store, metrics, raft) = (
-        replica.store.clone(),
-        replica.metrics.clone(),
-        replica.raft.clone(),
-    );
+    let (store, metrics, raft) = (replica.store.clone(), replica.metrics.clone(), replica.raft.clone());
     let (signals, failure) = (channels.sync.clone(), channels.failure.clone());
     Ok(Running {
-        sync_thread: thread(
-            "store-sync",
-            Box::new(move || sync::run(store, signals, metrics, failure)),
-        )?,
+        sync_thread: thread("store-sync", Box::new(move || sync::run(store, signals, metrics, failure)))?,
         clock_thread: thread("clock", Box::new(move || raft.run_clock()))?,
         watch_thread: thread("watch", Box::new(move || watch.run()))?,
         maintenance_thread: thread("maintenance", Box::new(move || maintenance.run()))?,

@@ -89,9 +89,7 @@ impl Shell {
                 client: process.client.clone(),
                 waiting,
                 audit: Arc::new(move |change| {
-                    audit_log
-                        .iter()
-                        .for_each(|log| audit::add_own_change(log, change))
+                    audit_log.iter().for_each(|log| audit::add_own_change(log, change))
                 }),
             },
             metrics,
@@ -102,11 +100,7 @@ impl Shell {
     }
 
     fn ports(&self, runtimes: &Arc<ConnectionRuntimes>) -> Ports {
-        Ports::new(
-            runtimes.clone(),
-            ports::limits(&self.context.config),
-            ClientLoads::default(),
-        )
+        Ports::new(runtimes.clone(), ports::limits(&self.context.config), ClientLoads::default())
     }
 }
 
@@ -114,10 +108,7 @@ impl Shell {
 pub(super) async fn run(process: &mut Process<'_>, fetch: Option<FetchStore>) -> Result<Next, RunError> {
     let shell = Shell::new(process)?;
     let metrics_ports = shell.ports(&shell.runtimes);
-    metrics_ports.serve_metrics(
-        &mut process.listeners.clone(),
-        &Router::early(shell.early.clone()),
-    );
+    metrics_ports.serve_metrics(&mut process.listeners.clone(), &Router::early(shell.early.clone()));
     let next = run_phases(process, &shell, fetch).await;
     metrics_ports.stop().await;
     next
@@ -170,10 +161,7 @@ async fn prepare(
         };
     }
     let Some(why) = fetch else {
-        return preflight::check(context)
-            .await
-            .map(|()| None)
-            .map_err(RunError::Failed);
+        return preflight::check(context).await.map(|()| None).map_err(RunError::Failed);
     };
     match (refetch::fetch_store(context, why).await, why) {
         (Ok(()), _) => {}
@@ -256,12 +244,7 @@ async fn serve(
     }
     let mut listeners = process.listeners.clone();
     let endpoints = |port| {
-        HttpEndpoints::new(
-            port,
-            parts.member_status.clone(),
-            shell.metrics.clone(),
-            &parts.replica.config,
-        )
+        HttpEndpoints::new(port, parts.member_status.clone(), shell.metrics.clone(), &parts.replica.config)
     };
     let peer_routes = PeerRoutes {
         transport: parts.replica.peers.transport().clone(),
@@ -274,13 +257,8 @@ async fn serve(
     monitoring::console_address::log(&parts.replica.config);
 
     let (status, config) = (&parts.replica.status, &parts.replica.config);
-    let new_ports = || {
-        Ports::new(
-            shell.runtimes.clone(),
-            ports::limits(config),
-            parts.insight.client_loads.clone(),
-        )
-    };
+    let new_ports =
+        || Ports::new(shell.runtimes.clone(), ports::limits(config), parts.insight.client_loads.clone());
     let telemetry = Telemetry {
         metrics: shell.metrics.clone(),
         tracer: shell.tracer.clone(),

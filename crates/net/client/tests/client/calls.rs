@@ -19,10 +19,7 @@ on_each_server! {
 async fn client_makes_calls_of_every_kind(program: &Path) {
     let (server, client) = start(program).await;
     let mut watcher = client.watch(watch("a")).await.unwrap();
-    let lease = client
-        .lease_grant(LeaseGrantRequest { ttl: 60, id: 7 })
-        .await
-        .unwrap();
+    let lease = client.lease_grant(LeaseGrantRequest { ttl: 60, id: 7 }).await.unwrap();
     assert_eq!(lease.id, 7);
     let mut kept = client.keep_alive(7).await.unwrap();
     assert_eq!(kept.next().await.unwrap().unwrap().ttl, 60);
@@ -30,12 +27,7 @@ async fn client_makes_calls_of_every_kind(program: &Path) {
     assert_eq!(client.range(get("a")).await.unwrap().kvs[0].value, "1");
     let event = watcher.next().await.unwrap().unwrap();
     assert_eq!(event.events[0].kv.as_ref().unwrap().value, "1");
-    let status = client
-        .at(&server.endpoint())
-        .unwrap()
-        .status(StatusRequest {})
-        .await
-        .unwrap();
+    let status = client.at(&server.endpoint()).unwrap().status(StatusRequest {}).await.unwrap();
     assert!(status.db_size > 0);
     let (mut snapshot, mut size) = (client.snapshot(), 0);
     while let Some(part) = snapshot.next().await {
@@ -44,10 +36,7 @@ async fn client_makes_calls_of_every_kind(program: &Path) {
     // The database has whole pages, and is followed by its hash.
     assert_eq!(size % 4096, 32);
     client.lease_revoke(LeaseRevokeRequest { id: 7 }).await.unwrap();
-    assert_eq!(
-        client.keep_alive_once(7).await.unwrap_err(),
-        Error::LeaseGone { lease: 7 }
-    );
+    assert_eq!(client.keep_alive_once(7).await.unwrap_err(), Error::LeaseGone { lease: 7 });
 }
 
 async fn server_errors_keep_their_code_and_message(program: &Path) {
@@ -61,26 +50,16 @@ async fn server_errors_keep_their_code_and_message(program: &Path) {
 async fn token_is_renewed_when_the_server_has_forgotten_it(program: &Path) {
     let (mut server, client) = start(program).await;
     client
-        .user_add(AuthUserAddRequest {
-            name: "root".into(),
-            password: "secret".into(),
-            ..Default::default()
-        })
+        .user_add(AuthUserAddRequest { name: "root".into(), password: "secret".into(), ..Default::default() })
         .await
         .unwrap();
     client
-        .user_grant_role(AuthUserGrantRoleRequest {
-            user: "root".into(),
-            role: "root".into(),
-        })
+        .user_grant_role(AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() })
         .await
         .unwrap();
     client.auth_enable(AuthEnableRequest {}).await.unwrap();
     let mut config = Config::new([server.endpoint()]);
-    let user = |password: &str| User::Password {
-        name: "root".into(),
-        password: password.into(),
-    };
+    let user = |password: &str| User::Password { name: "root".into(), password: password.into() };
     config.user = Some(user("wrong"));
     let refusal = Client::connect(config.clone()).await.err().unwrap();
     let message = "etcdserver: authentication failed, invalid user ID or password";

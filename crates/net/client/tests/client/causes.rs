@@ -14,15 +14,9 @@ use tls::{Identity, Settings, Trust};
 
 /// The cause of a failed call, or `None` if the call succeeds.
 async fn cause(endpoint: &str, tls: Option<Settings>) -> Option<Cause> {
-    let config = Config {
-        tls,
-        ..Config::new([endpoint])
-    };
+    let config = Config { tls, ..Config::new([endpoint]) };
     let client = Client::connect(config).await.unwrap();
-    let range = RangeRequest {
-        key: "a".into(),
-        ..RangeRequest::default()
-    };
+    let range = RangeRequest { key: "a".into(), ..RangeRequest::default() };
     // This is longer than the second connection may take that finds out the cause.
     match client.with_timeout(Duration::from_secs(3)).range(range).await {
         Ok(_) => None,
@@ -32,37 +26,21 @@ async fn cause(endpoint: &str, tls: Option<Settings>) -> Option<Cause> {
 }
 
 fn identity(directory: &Path, name: &str) -> Identity {
-    Identity {
-        cert: directory.join(format!("{name}.pem")),
-        key: directory.join(format!("{name}.key")),
-    }
+    Identity { cert: directory.join(format!("{name}.pem")), key: directory.join(format!("{name}.key")) }
 }
 
 /// A server with a plain port and a TLS port. The TLS port requires a certificate of the authority `good`.
 async fn secured(program: &Path, directory: &Path) -> (Server, u16) {
     let (good, other) = (Authority::new("good").unwrap(), Authority::new("other").unwrap());
     write(&directory.join("ca.pem"), good.pem()).unwrap();
-    let only_here = Template {
-        hosts: vec!["127.0.0.1".into()],
-        ..Template::new("server", 2)
-    };
+    let only_here = Template { hosts: vec!["127.0.0.1".into()], ..Template::new("server", 2) };
     good.sign(&only_here).unwrap().write(directory, "server").unwrap();
-    good.sign(&Template::new("client", 3))
-        .unwrap()
-        .write(directory, "client")
-        .unwrap();
-    other
-        .sign(&Template::new("stranger", 4))
-        .unwrap()
-        .write(directory, "stranger")
-        .unwrap();
+    good.sign(&Template::new("client", 3)).unwrap().write(directory, "client").unwrap();
+    other.sign(&Template::new("stranger", 4)).unwrap().write(directory, "stranger").unwrap();
     let (ports, port) = (Ports::free(), Ports::next());
     let file = |flag: &str, name: &str| format!("--{flag}={}", directory.join(name).display());
     let flags = [
-        format!(
-            "--listen-client-urls=http://127.0.0.1:{},https://127.0.0.1:{port}",
-            ports.client
-        ),
+        format!("--listen-client-urls=http://127.0.0.1:{},https://127.0.0.1:{port}", ports.client),
         file("cert-file", "server.pem"),
         file("key-file", "server.key"),
         file("trusted-ca-file", "ca.pem"),
@@ -108,14 +86,8 @@ async fn connection_failures_have_distinct_causes(program: &Path) {
     assert!(matches!(unknown, Some(Cause::UnknownName { .. })), "{unknown:?}");
     assert!(matches!(local, Some(Cause::WrongName(_))), "{local:?}");
     assert_eq!(good, None);
-    assert!(
-        matches!(anonymous, Some(Cause::CertificateRequired(_))),
-        "{anonymous:?}"
-    );
-    assert!(
-        matches!(stranger, Some(Cause::CertificateRefused(_))),
-        "{stranger:?}"
-    );
+    assert!(matches!(anonymous, Some(Cause::CertificateRequired(_))), "{anonymous:?}");
+    assert!(matches!(stranger, Some(Cause::CertificateRefused(_))), "{stranger:?}");
     assert!(matches!(untrusted, Some(Cause::NotTrusted(_))), "{untrusted:?}");
 }
 
@@ -134,33 +106,21 @@ async fn connection_failure_names_an_expired_certificate(program: &Path) {
     let directory = directory.path();
     let authority = Authority::new("good").unwrap();
     write(&directory.join("ca.pem"), authority.pem()).unwrap();
-    let past = Template {
-        years: (2020, 2021),
-        ..Template::new("server", 2)
-    };
+    let past = Template { years: (2020, 2021), ..Template::new("server", 2) };
     let past = authority.sign(&past).unwrap();
     past.write(directory, "server").unwrap();
     let (ports, port) = (Ports::free(), Ports::next());
     let file = |flag: &str, name: &str| format!("--{flag}={}", directory.join(name).display());
     let flags = [
-        format!(
-            "--listen-client-urls=http://127.0.0.1:{},https://127.0.0.1:{port}",
-            ports.client
-        ),
+        format!("--listen-client-urls=http://127.0.0.1:{},https://127.0.0.1:{port}", ports.client),
         file("cert-file", "server.pem"),
         file("key-file", "server.key"),
     ];
     let mut server = Server::new(program, &flags, ports, MemberConfig::alone(ports)).unwrap();
     server.launch().await.unwrap();
-    let tls = Settings {
-        trust: Trust::Authorities(directory.join("ca.pem")),
-        ..Settings::default()
-    };
+    let tls = Settings { trust: Trust::Authorities(directory.join("ca.pem")), ..Settings::default() };
     let found = cause(&format!("127.0.0.1:{port}"), Some(tls)).await;
-    assert!(
-        matches!(&found, Some(Cause::NotValidNow(why)) if why.ends_with("days ago")),
-        "{found:?}"
-    );
+    assert!(matches!(&found, Some(Cause::NotValidNow(why)) if why.ends_with("days ago")), "{found:?}");
 }
 
 #[tokio::test]
@@ -197,23 +157,11 @@ pyt9e87V96C0SgI3hXrOKvbQVoRXCQ==
 #[tokio::test]
 async fn malformed_client_certificate_is_not_blamed_on_its_key() {
     let directory = tempfile::tempdir().unwrap();
-    let mut pair = Authority::new("good")
-        .unwrap()
-        .sign(&Template::new("client", 2))
-        .unwrap();
+    let mut pair = Authority::new("good").unwrap().sign(&Template::new("client", 2)).unwrap();
     pair.cert = MALFORMED.into();
     pair.write(directory.path(), "client").unwrap();
-    let tls = Settings {
-        client_identity: Some(identity(directory.path(), "client")),
-        ..Settings::default()
-    };
-    let config = Config {
-        tls: Some(tls),
-        ..Config::new(["127.0.0.1:1"])
-    };
+    let tls = Settings { client_identity: Some(identity(directory.path(), "client")), ..Settings::default() };
+    let config = Config { tls: Some(tls), ..Config::new(["127.0.0.1:1"]) };
     let error = Client::connect(config).await.unwrap_err().to_string();
-    assert!(
-        error.contains("client.pem") && error.contains("malformed certificate"),
-        "{error}"
-    );
+    assert!(error.contains("client.pem") && error.contains("malformed certificate"), "{error}");
 }

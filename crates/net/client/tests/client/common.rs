@@ -14,23 +14,13 @@ pub async fn start(program: &Path) -> (Server, Client) {
 }
 
 pub fn put(key: &str, value: &str) -> PutRequest {
-    PutRequest {
-        key: key.to_owned().into(),
-        value: value.to_owned().into(),
-        ..PutRequest::default()
-    }
+    PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..PutRequest::default() }
 }
 
 pub fn get(key: &str) -> RangeRequest {
-    RangeRequest {
-        key: key.to_owned().into(),
-        ..RangeRequest::default()
-    }
+    RangeRequest { key: key.to_owned().into(), ..RangeRequest::default() }
 }
 
 pub fn watch(key: &str) -> WatchCreateRequest {
-    WatchCreateRequest {
-        key: key.to_owned().into(),
-        ..WatchCreateRequest::default()
-    }
+    WatchCreateRequest { key: key.to_owned().into(), ..WatchCreateRequest::default() }
 }

@@ -44,27 +44,17 @@ async fn calls_continue_while_members_fail_and_recover(program: &Path) {
     let (server, direct) = start(program).await;
     let relay = Relay::to(&server.endpoint()).await;
     let nobody = format!("127.0.0.1:{}", Ports::next());
-    let client = Client::connect(Config::new([nobody, relay.endpoint.clone()]))
-        .await
-        .unwrap();
+    let client = Client::connect(Config::new([nobody, relay.endpoint.clone()])).await.unwrap();
     client.put(put("a", "1")).await.unwrap();
     for _ in 0..4 {
         let (found, ()) = tokio::join!(client.range(get("a")), async { relay.cut() });
         assert_eq!(found.unwrap().kvs[0].value, "1");
     }
     // An added member takes over when the only other one is gone.
-    client
-        .set_endpoints(&[relay.endpoint.clone(), server.endpoint()])
-        .unwrap();
+    client.set_endpoints(&[relay.endpoint.clone(), server.endpoint()]).unwrap();
     relay.set(Mode::Refuses);
     for _ in 0..5 {
         client.range(get("a")).await.unwrap();
     }
-    assert!(
-        direct
-            .with_timeout(Duration::from_secs(60))
-            .range(get("a"))
-            .await
-            .is_ok()
-    );
+    assert!(direct.with_timeout(Duration::from_secs(60)).range(get("a")).await.is_ok());
 }

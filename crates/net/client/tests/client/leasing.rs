@@ -53,9 +53,7 @@ fn delete(key: &str, end: &str) -> DeleteRangeRequest {
 }
 
 fn op(request: Request) -> RequestOp {
-    RequestOp {
-        request: Some(request),
-    }
+    RequestOp { request: Some(request) }
 }
 
 on_each_server! {
@@ -76,15 +74,9 @@ async fn leasing_caches_a_key_until_another_client_writes_it(program: &Path) {
     // A write that ignores the protocol shows that the read is served from memory.
     direct.put(put("k", "2")).await.unwrap();
     assert_eq!(read(&one, "k").await.unwrap(), "1");
-    let keys_only = RangeRequest {
-        keys_only: true,
-        ..get("k")
-    };
+    let keys_only = RangeRequest { keys_only: true, ..get("k") };
     assert_eq!(one.range(keys_only).await.unwrap().kvs[0].value, "");
-    let count_only = RangeRequest {
-        count_only: true,
-        ..get("k")
-    };
+    let count_only = RangeRequest { count_only: true, ..get("k") };
     let counted = one.range(count_only).await.unwrap();
     assert_eq!((counted.count, counted.kvs.len()), (1, 0));
 
@@ -108,10 +100,7 @@ async fn leasing_owner_writes_without_a_revocation(program: &Path) {
         let done = one.put(put("k", value)).await.unwrap();
         let found = one.range(get("k")).await.unwrap();
         let revision = done.header.unwrap().revision;
-        assert_eq!(
-            (&*found.kvs[0].value, found.kvs[0].mod_revision),
-            (value.as_bytes(), revision)
-        );
+        assert_eq!((&*found.kvs[0].value, found.kvs[0].mod_revision), (value.as_bytes(), revision));
     }
     let found = one.range(get("k")).await.unwrap();
     assert_eq!(found.kvs[0].version, 2, "nothing is written twice");
@@ -125,14 +114,8 @@ async fn leasing_does_not_cache_keys_with_a_lease(program: &Path) {
     let (server, direct) = start(program).await;
     let one = leasing_client(&server).await;
     own(&one, &direct, "k").await;
-    direct
-        .lease_grant(LeaseGrantRequest { ttl: 60, id: 7 })
-        .await
-        .unwrap();
-    let leased = PutRequest {
-        lease: 7,
-        ..put("k", "1")
-    };
+    direct.lease_grant(LeaseGrantRequest { ttl: 60, id: 7 }).await.unwrap();
+    let leased = PutRequest { lease: 7, ..put("k", "1") };
     one.put(leased).await.unwrap();
     assert_eq!(read(&one, "k").await.unwrap(), "1");
     direct.lease_revoke(LeaseRevokeRequest { id: 7 }).await.unwrap();
@@ -143,10 +126,7 @@ async fn leasing_returns_the_errors_of_direct_calls(program: &Path) {
     let (server, direct) = start(program).await;
     let one = leasing_client(&server).await;
     own(&one, &direct, "k").await;
-    let leased = PutRequest {
-        lease: 8,
-        ..put("k", "1")
-    };
+    let leased = PutRequest { lease: 8, ..put("k", "1") };
     for refused in [leased.clone(), put("", "1")] {
         let (ours, theirs) = (one.put(refused.clone()).await, direct.put(refused).await);
         assert_eq!(ours.unwrap_err(), theirs.unwrap_err());
@@ -160,10 +140,7 @@ async fn leasing_cache_ends_with_the_session(program: &Path) {
     let (one, two) = (leasing_client(&server).await, leasing_client(&server).await);
     one.put(put("k", "1")).await.unwrap();
     let lease = own(&one, &direct, "k").await;
-    direct
-        .lease_revoke(LeaseRevokeRequest { id: lease })
-        .await
-        .unwrap();
+    direct.lease_revoke(LeaseRevokeRequest { id: lease }).await.unwrap();
     two.put(put("k", "2")).await.unwrap();
     // The client learns a moment later that its lease has ended.
     while read(&one, "k").await.unwrap() != "2" {}
@@ -182,10 +159,7 @@ async fn session_expires_without_confirmed_renewals() {
     }
     relay.set(Mode::Refuses);
     let end = session.ended().await;
-    assert!(
-        !session.lasts() && matches!(end, Error::LeaseSilent { .. }),
-        "{end}"
-    );
+    assert!(!session.lasts() && matches!(end, Error::LeaseSilent { .. }), "{end}");
 }
 
 /// Two clients make random writes. After each write, both read all keys.
@@ -245,15 +219,10 @@ async fn leasing_clients_read_the_same_after_every_write(program: &Path) {
                 }
             }
         }
-        for (leasing_client, key) in clients
-            .iter()
-            .flat_map(|leasing_client| keys.map(|key| (leasing_client, key)))
+        for (leasing_client, key) in
+            clients.iter().flat_map(|leasing_client| keys.map(|key| (leasing_client, key)))
         {
-            assert_eq!(
-                read(leasing_client, key).await.as_ref(),
-                model.get(key),
-                "step {step}, {key}"
-            );
+            assert_eq!(read(leasing_client, key).await.as_ref(), model.get(key), "step {step}, {key}");
         }
     }
 }
@@ -262,11 +231,8 @@ async fn leasing_clients_read_the_same_after_every_write(program: &Path) {
 async fn leasing_reads_are_linearizable(program: &Path) {
     const WRITES: u64 = 60;
     let (server, direct) = start(program).await;
-    let clients = [
-        leasing_client(&server).await,
-        leasing_client(&server).await,
-        leasing_client(&server).await,
-    ];
+    let clients =
+        [leasing_client(&server).await, leasing_client(&server).await, leasing_client(&server).await];
     for leasing_client in &clients {
         own(leasing_client, &direct, "shared").await;
         leasing_client.put(put("shared", "0")).await.unwrap();
@@ -275,10 +241,7 @@ async fn leasing_reads_are_linearizable(program: &Path) {
     let write = async {
         for number in 1..=WRITES {
             let leasing_client = &clients[(number % 3) as usize];
-            leasing_client
-                .put(put("shared", &number.to_string()))
-                .await
-                .unwrap();
+            leasing_client.put(put("shared", &number.to_string())).await.unwrap();
             acknowledged.store(number, Ordering::SeqCst);
         }
     };

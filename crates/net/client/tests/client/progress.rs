@@ -63,13 +63,9 @@ fn is_told(told: &[ProgressResponse]) -> bool {
 async fn write(client: &Client) -> i64 {
     let mut revision = 0;
     for first in (0..KEYS).step_by(1000) {
-        let put = |key: usize| RequestOp {
-            request: Some(Request::RequestPut(put(&format!("{key:08}"), "value"))),
-        };
-        let txn = TxnRequest {
-            success: (first..first + 1000).map(put).collect(),
-            ..TxnRequest::default()
-        };
+        let put =
+            |key: usize| RequestOp { request: Some(Request::RequestPut(put(&format!("{key:08}"), "value"))) };
+        let txn = TxnRequest { success: (first..first + 1000).map(put).collect(), ..TxnRequest::default() };
         revision = client.txn(txn).await.unwrap().header.unwrap().revision;
     }
     revision
@@ -82,18 +78,13 @@ async fn fill(client: &Client) {
         let put = put(&format!("{key}"), &value);
         revision = client.put(put).await.unwrap().header.unwrap().revision;
     }
-    let compaction = CompactionRequest {
-        revision,
-        physical: true,
-    };
+    let compaction = CompactionRequest { revision, physical: true };
     client.compact(compaction).await.unwrap();
 }
 
 /// Our server, with a high limit for the operations of a transaction, and a client.
 async fn large() -> (Server, Client) {
-    let server = Server::start(ours(), &["--max-txn-ops=1000".to_owned()])
-        .await
-        .unwrap();
+    let server = Server::start(ours(), &["--max-txn-ops=1000".to_owned()]).await.unwrap();
     let client = Client::connect(Config::new([server.endpoint()])).await.unwrap();
     (server, client)
 }
@@ -103,10 +94,7 @@ async fn progress_of_a_compaction_counts_keys() {
     let (_server, client) = large().await;
     write(&client).await;
     for _ in 0..ROUNDS_MAX {
-        let compaction = CompactionRequest {
-            revision: write(&client).await,
-            physical: true,
-        };
+        let compaction = CompactionRequest { revision: write(&client).await, physical: true };
         let told = told(&client, Job::Compaction, client.compact(compaction)).await;
         assert!(told.iter().all(|told| told.total == KEYS as u64), "{told:?}");
         if is_told(&told) {
@@ -153,9 +141,7 @@ async fn defragmentation_continues_when_its_caller_disconnects() {
             told.push(answer.unwrap());
         }
         let scrape = Scrape::of(&server).await.unwrap();
-        let at_work = scrape
-            .of_family("etcd_disk_defrag_inflight")
-            .map(|sample| sample.value);
+        let at_work = scrape.of_family("etcd_disk_defrag_inflight").map(|sample| sample.value);
         assert_eq!(at_work.collect::<Vec<_>>(), [0.0]);
         if is_told(&told) {
             return;
@@ -171,10 +157,7 @@ async fn progress_is_empty_for_idle_jobs_and_fails_for_unknown_ones() {
         assert_eq!(client.progress(job).next().await, None);
     }
     let refused = client.progress(Job::Unspecified).next().await.unwrap();
-    assert_eq!(
-        refused.unwrap_err().server_message(),
-        Some("keelson: no such job")
-    );
+    assert_eq!(refused.unwrap_err().server_message(), Some("keelson: no such job"));
 }
 
 #[tokio::test]

@@ -43,10 +43,7 @@ async fn lock_passes_to_the_next_session_in_the_queue(program: &Path) {
     let next = next.unwrap();
     assert_eq!(next.key(), &format!("a/{:x}", second.lease()));
     for (compare, holds) in [(owner, false), (next.is_owner(), true)] {
-        let txn = TxnRequest {
-            compare: vec![compare],
-            ..TxnRequest::default()
-        };
+        let txn = TxnRequest { compare: vec![compare], ..TxnRequest::default() };
         assert_eq!(client.txn(txn).await.unwrap().succeeded, holds);
     }
 }
@@ -112,11 +109,7 @@ async fn stm_loses_no_concurrent_transfer(program: &Path) {
     let account = |number: u64| Bytes::from(format!("account/{}", number % ACCOUNTS));
     let number = |text: &Bytes| String::from_utf8_lossy(text).parse::<i64>().unwrap();
     let (_server, client) = start(program).await;
-    for isolation in [
-        Isolation::SerializableSnapshot,
-        Isolation::Serializable,
-        Isolation::RepeatableReads,
-    ] {
+    for isolation in [Isolation::SerializableSnapshot, Isolation::Serializable, Isolation::RepeatableReads] {
         for at in 0..ACCOUNTS {
             let key = String::from_utf8(account(at).to_vec()).unwrap();
             client.put(put(&key, "100")).await.unwrap();

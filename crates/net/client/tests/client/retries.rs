@@ -79,9 +79,7 @@ fn respond(behavior: Behavior) -> io::Result<Response<BoxBody<Bytes, Infallible>
     let mut response = match behavior {
         Behavior::Disconnects => return Err(io::ErrorKind::ConnectionReset.into()),
         Behavior::Page(status) => {
-            let page = Response::builder()
-                .status(status)
-                .header("content-type", "text/html");
+            let page = Response::builder().status(status).header("content-type", "text/html");
             return Ok(page.body(Full::from("<html>no server</html>").boxed()).unwrap());
         }
         Behavior::Cuts(bytes) => Response::new(Full::from(bytes).boxed()),
@@ -178,10 +176,7 @@ async fn load_balancer_failure_does_not_end_a_watch() {
 
 #[tokio::test]
 async fn retries_send_a_write_that_a_web_server_refused_elsewhere() {
-    let (web, member) = (
-        Member::with(&[Behavior::Page(404)]).await,
-        Member::with(&[]).await,
-    );
+    let (web, member) = (Member::with(&[Behavior::Page(404)]).await, Member::with(&[]).await);
     client(&[&web, &member]).await.put(put("a", "1")).await.unwrap();
     assert_eq!((web.calls(), member.calls()), (1, 1));
 }
@@ -189,11 +184,7 @@ async fn retries_send_a_write_that_a_web_server_refused_elsewhere() {
 /// Members of etcd return this code also for writes that are committed later.
 #[tokio::test]
 async fn retries_do_not_repeat_a_write_after_deadline_exceeded() {
-    let member = Member::with(&[Behavior::Fails(
-        Code::DeadlineExceeded,
-        "context deadline exceeded",
-    )])
-    .await;
+    let member = Member::with(&[Behavior::Fails(Code::DeadlineExceeded, "context deadline exceeded")]).await;
     client(&[&member]).await.put(put("a", "1")).await.unwrap_err();
     assert_eq!(member.calls(), 1);
 }
@@ -202,10 +193,7 @@ async fn retries_do_not_repeat_a_write_after_deadline_exceeded() {
 async fn retries_repeat_a_lease_grant_only_without_an_id() {
     for (id, calls) in [(0, 2), (7, 1)] {
         let member = Member::with(&[UNAVAILABLE]).await;
-        let granted = client(&[&member])
-            .await
-            .lease_grant(LeaseGrantRequest { ttl: 5, id })
-            .await;
+        let granted = client(&[&member]).await.lease_grant(LeaseGrantRequest { ttl: 5, id }).await;
         assert_eq!((granted.is_ok(), member.calls()), (id == 0, calls));
     }
 }
@@ -226,23 +214,14 @@ async fn retries_end_with_the_last_error_if_the_timeout_permits_no_more() {
 async fn retries_stop_at_permanent_errors() {
     for (code, message) in [
         (Code::InvalidArgument, "etcdserver: key is not provided"),
-        (
-            Code::ResourceExhausted,
-            "etcdserver: mvcc: database space exceeded",
-        ),
-        (
-            Code::OutOfRange,
-            "etcdserver: mvcc: required revision has been compacted",
-        ),
+        (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded"),
+        (Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted"),
         (Code::PermissionDenied, "etcdserver: permission denied"),
     ] {
         let member = Member::with(&[Behavior::Fails(code, message)]).await;
         let client = client(&[&member]).await;
         let message = message.to_owned();
-        assert_eq!(
-            client.range(get("a")).await.unwrap_err(),
-            Error::Server { code, message }
-        );
+        assert_eq!(client.range(get("a")).await.unwrap_err(), Error::Server { code, message });
         assert_eq!(member.calls(), 1);
     }
 }
@@ -250,10 +229,7 @@ async fn retries_stop_at_permanent_errors() {
 #[tokio::test]
 async fn retries_stop_at_the_maximum() {
     let member = Member::with(&[UNAVAILABLE; 9]).await;
-    let client = Client::connect(Config {
-        max_attempts: 3,
-        ..Config::new([&member.endpoint])
-    });
+    let client = Client::connect(Config { max_attempts: 3, ..Config::new([&member.endpoint]) });
     let refusal = client.await.unwrap().range(get("a")).await.unwrap_err();
     assert_eq!(refusal.server_message(), Some("etcdserver: request timed out"));
     assert_eq!(member.calls(), 3);
@@ -272,10 +248,7 @@ async fn calls_alternate_between_members_and_are_retried_elsewhere() {
 
 #[tokio::test]
 async fn retries_send_a_write_that_a_learner_refused_elsewhere() {
-    let learner = Behavior::Fails(
-        Code::FailedPrecondition,
-        "etcdserver: rpc not supported for learner",
-    );
+    let learner = Behavior::Fails(Code::FailedPrecondition, "etcdserver: rpc not supported for learner");
     let (member, learner) = (Member::with(&[]).await, Member::with(&[learner; 100]).await);
     let client = client(&[&member, &learner]).await;
     for _ in 0..3 {
@@ -286,10 +259,7 @@ async fn retries_send_a_write_that_a_learner_refused_elsewhere() {
 
 #[tokio::test]
 async fn retries_wait_for_a_learner_that_was_just_promoted() {
-    let learner = Behavior::Fails(
-        Code::FailedPrecondition,
-        "etcdserver: rpc not supported for learner",
-    );
+    let learner = Behavior::Fails(Code::FailedPrecondition, "etcdserver: rpc not supported for learner");
     let promoted = Member::with(&[learner; 3]).await;
     client(&[&promoted]).await.range(get("a")).await.unwrap();
     let stays = Member::with(&[learner; 100]).await;
@@ -317,9 +287,7 @@ async fn request_above_the_size_limit_is_not_sent() {
     let member = Member::with(&[]).await;
     let client = client(&[&member]).await;
     let large = put("a", &"x".repeat(3 << 20));
-    let Error::TooLarge { size, max } = client.put(large).await.unwrap_err() else {
-        panic!("it is taken")
-    };
+    let Error::TooLarge { size, max } = client.put(large).await.unwrap_err() else { panic!("it is taken") };
     assert!(size > max && member.calls() == 0);
 }
 
@@ -333,9 +301,6 @@ async fn stm_repeats_a_read_that_a_lagging_member_rejects() {
         stm.get("b").await?;
         Err(Error::Closed)
     };
-    let done = client(&[&member])
-        .await
-        .stm(Isolation::Serializable, read_twice)
-        .await;
+    let done = client(&[&member]).await.stm(Isolation::Serializable, read_twice).await;
     assert_eq!((done, member.calls()), (Err(Error::Closed), 3));
 }

@@ -93,25 +93,17 @@ async fn watcher_reports_events_lost_by_a_compaction(program: &Path) {
     for _ in 0..3 {
         client.put(put("a", "2")).await.unwrap();
     }
-    let compaction = CompactionRequest {
-        revision: 5,
-        physical: true,
-    };
+    let compaction = CompactionRequest { revision: 5, physical: true };
     client.compact(compaction).await.unwrap();
     relay.set(Mode::Open);
-    assert_eq!(
-        watcher.next().await.unwrap().unwrap_err(),
-        Error::Compacted { revision: 5 }
-    );
+    assert_eq!(watcher.next().await.unwrap().unwrap_err(), Error::Compacted { revision: 5 });
     assert!(watcher.next().await.is_none());
 }
 
 async fn watcher_that_does_not_read_delays_no_other_one(program: &Path) {
     let (_server, client) = start(program).await;
-    let (mut slow, mut fast) = (
-        client.watch(watch("a")).await.unwrap(),
-        client.watch(watch("a")).await.unwrap(),
-    );
+    let (mut slow, mut fast) =
+        (client.watch(watch("a")).await.unwrap(), client.watch(watch("a")).await.unwrap());
     let writes = async {
         for change in 0..CHANGES {
             client.put(put("a", &change.to_string())).await.unwrap();
@@ -142,27 +134,17 @@ async fn watcher_receives_the_progress_it_requested(program: &Path) {
 async fn watch_refusal_has_a_reason_and_keeps_other_watchers(program: &Path) {
     let (_server, client) = start(program).await;
     let mut watcher = client.watch(watch("a")).await.unwrap();
-    let empty = WatchCreateRequest {
-        range_end: "a".into(),
-        ..watch("b")
-    };
+    let empty = WatchCreateRequest { range_end: "a".into(), ..watch("b") };
     let refusal = client.watch(empty).await.unwrap_err();
     let reason = "mvcc: watcher range is empty".to_owned();
-    assert!(
-        matches!(&refusal, Error::WatchCanceled { reason: told } if *told == reason),
-        "{refusal:?}"
-    );
+    assert!(matches!(&refusal, Error::WatchCanceled { reason: told } if *told == reason), "{refusal:?}");
     client.put(put("a", "1")).await.unwrap();
     assert_eq!(watcher.next().await.unwrap().unwrap().events.len(), 1);
 }
 
 async fn watch_delivers_a_large_revision_in_one_response(program: &Path) {
     let (_server, client) = start(program).await;
-    let create = WatchCreateRequest {
-        range_end: "b".into(),
-        fragment: true,
-        ..watch("a")
-    };
+    let create = WatchCreateRequest { range_end: "b".into(), fragment: true, ..watch("a") };
     let mut watcher = client.watch(create).await.unwrap();
     // When the lease is revoked, one revision contains four megabytes. A request may only have half of that,
     // so the keys are written separately.
@@ -171,19 +153,11 @@ async fn watch_delivers_a_large_revision_in_one_response(program: &Path) {
     client.lease_grant(lease).await.unwrap();
     for number in 0..4 {
         let key = format!("a{number}");
-        let put = PutRequest {
-            lease: 7,
-            ..put(&key, &large)
-        };
+        let put = PutRequest { lease: 7, ..put(&key, &large) };
         client.put(put).await.unwrap();
         watcher.next().await.unwrap().unwrap();
     }
-    let prev_kv = WatchCreateRequest {
-        range_end: "b".into(),
-        fragment: true,
-        prev_kv: true,
-        ..watch("a")
-    };
+    let prev_kv = WatchCreateRequest { range_end: "b".into(), fragment: true, prev_kv: true, ..watch("a") };
     let mut watcher = client.watch(prev_kv).await.unwrap();
     client.lease_revoke(LeaseRevokeRequest { id: 7 }).await.unwrap();
     let whole = watcher.next().await.unwrap().unwrap();
@@ -196,10 +170,7 @@ async fn lease_is_renewed_after_lost_connections(program: &Path) {
     let keeping = through(&relay).await;
     let lease = LeaseGrantRequest { ttl: 3, id: 7 };
     client.lease_grant(lease).await.unwrap();
-    let put = PutRequest {
-        lease: 7,
-        ..put("a", "1")
-    };
+    let put = PutRequest { lease: 7, ..put("a", "1") };
     client.put(put).await.unwrap();
     let mut kept = keeping.keep_alive(7).await.unwrap();
     // Each renewal takes a third of the time to live, so five take longer than the lease lives without them.

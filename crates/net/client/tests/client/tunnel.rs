@@ -50,14 +50,8 @@ async fn proxy_from_the_environment_is_used() {
     client.put(put("a", "1")).await.unwrap();
     assert_eq!(client.range(get("a")).await.unwrap().kvs[0].value, "1");
     let request = asked.recv().await.unwrap().to_lowercase();
-    assert!(
-        request.starts_with("connect members.invalid:2379 http/1.1\r\n"),
-        "{request}"
-    );
-    assert!(
-        request.contains("proxy-authorization: basic dxnlcjpzzwnyzxq="),
-        "{request}"
-    );
+    assert!(request.starts_with("connect members.invalid:2379 http/1.1\r\n"), "{request}");
+    assert!(request.contains("proxy-authorization: basic dxnlcjpzzwnyzxq="), "{request}");
 }
 
 #[tokio::test]

@@ -175,12 +175,7 @@ impl Calls {
         while let Some(event) = self.http2.receive(input, now)? {
             match event {
                 Event::Request { stream, head, is_end } => self.begin(stream, head, is_end),
-                Event::Data {
-                    stream,
-                    tag,
-                    data,
-                    is_end,
-                } => self.receive_data(stream, tag, data, is_end),
+                Event::Data { stream, tag, data, is_end } => self.receive_data(stream, tag, data, is_end),
                 Event::Reset { tag } => self.free(tag),
             }
         }
@@ -217,18 +212,12 @@ impl Calls {
 
     /// Responds with an error, without a call.
     fn refuse(&mut self, stream: StreamId, status: StatusCode) {
-        self.http2
-            .send_head(stream, true, |block| block.status(status.as_u16()));
+        self.http2.send_head(stream, true, |block| block.status(status.as_u16()));
         self.http2.discard_rest(stream);
     }
 
     fn begin_direct(&mut self, stream: StreamId, direct: DirectHead, request: &RequestHead) {
-        let DirectHead {
-            method,
-            metadata,
-            timeout,
-            content_type,
-        } = direct;
+        let DirectHead { method, metadata, timeout, content_type } = direct;
         let mut head = Head::from_parts(metadata, Default::default(), ());
         if let Some(tls) = &self.client.tls {
             head.extensions_mut().insert(tls.clone());
@@ -240,12 +229,7 @@ impl Calls {
         let version = fields.find(|field| field.name == "client-api-version");
         let call = self.allocate(stream);
         let handlers = self.service.direct_calls().expect("`begin` has checked this");
-        let progress = handlers.begin(
-            method,
-            &mut head,
-            version.map(|field| &field.value[..]),
-            &self.client,
-        );
+        let progress = handlers.begin(method, &mut head, version.map(|field| &field.value[..]), &self.client);
         let slot = &mut self.slots[call];
         slot.grpc_type = content_type;
         if method.is_stream() {
@@ -291,9 +275,7 @@ impl Calls {
         let slot = &mut self.slots[call];
         slot.is_head_request = request.method() == Method::HEAD;
         let content_type = request.headers().get(CONTENT_TYPE);
-        slot.grpc_type = content_type
-            .and_then(|value| grpc_type(value.as_bytes()))
-            .unwrap_or(GRPC);
+        slot.grpc_type = content_type.and_then(|value| grpc_type(value.as_bytes())).unwrap_or(GRPC);
         let (mut sender, body) = BodySender::new(slot.waker.clone());
         if is_end {
             sender.send(&[], true);
@@ -354,8 +336,7 @@ impl Calls {
             if framed_size(body) > UNCOUNTED_BYTES_MAX
                 && let Some(memory) = self.service.request_memory()
             {
-                slot.memory
-                    .get_or_insert_with(|| Box::new(Share::new(memory, Decoder::Direct)));
+                slot.memory.get_or_insert_with(|| Box::new(Share::new(memory, Decoder::Direct)));
                 slot.uncredited += data.len();
                 self.poll_call(call);
             }
@@ -383,8 +364,8 @@ impl Calls {
                 }
                 let client = self.client.load.as_ref();
                 let size = message.len();
-                slot.state = State::Direct(
-                    match (handlers.call(method, head, message, client), slot.memory.take()) {
+                slot.state =
+                    State::Direct(match (handlers.call(method, head, message, client), slot.memory.take()) {
                         (DirectCall::Unary(handler), Some(share)) => {
                             DirectCall::Unary(Box::pin(async move {
                                 share.reserve_whole(size).await?;
@@ -392,8 +373,7 @@ impl Calls {
                             }))
                         }
                         (handler, _) => handler,
-                    },
-                );
+                    });
                 self.poll_call(call);
             }
             Err(status) => self.end_with_error(call, &status),
@@ -423,8 +403,7 @@ impl Calls {
                 // The buffer gets its full size at once, because the allocator would keep each smaller one
                 // for a while.
                 received.reserve_exact(size.saturating_sub(received.len()));
-                self.http2
-                    .widen(slot.stream, 2 * std::mem::take(&mut slot.uncredited));
+                self.http2.widen(slot.stream, 2 * std::mem::take(&mut slot.uncredited));
                 self.begin_upload(call);
             }
             Poll::Ready(Err(refusal)) => self.end_with_error(call, &refusal),
@@ -535,8 +514,7 @@ impl Calls {
                 Poll::Pending => return false,
                 Poll::Ready(Ok(messages)) => {
                     slot.state = State::Messages(messages);
-                    self.http2
-                        .send_head(slot.stream, false, |block| slot.write_grpc_head(block));
+                    self.http2.send_head(slot.stream, false, |block| slot.write_grpc_head(block));
                     return true;
                 }
                 Poll::Ready(Err(error)) => error,
@@ -550,14 +528,12 @@ impl Calls {
     fn end_with_message(&mut self, call: usize, message: Message) {
         let slot = &mut self.slots[call];
         let stream = slot.stream;
-        self.http2
-            .send_head(stream, false, |block| slot.write_grpc_head(block));
+        self.http2.send_head(stream, false, |block| slot.write_grpc_head(block));
         let length = match message {
             Message::Whole(bytes) => {
                 let length = bytes.len();
                 if length < LARGE_MESSAGE_BYTES_MIN {
-                    self.http2
-                        .send_message(stream, length, |out| out.extend_from_slice(&bytes));
+                    self.http2.send_message(stream, length, |out| out.extend_from_slice(&bytes));
                 } else {
                     self.http2.send_data(stream, bytes.into());
                 }
@@ -644,8 +620,7 @@ impl Calls {
         let (mut head, body) = response.into_parts();
         let is_grpc = body.is_grpc;
         if is_grpc {
-            head.headers
-                .insert(CONTENT_TYPE, HeaderValue::from_static(slot.grpc_type));
+            head.headers.insert(CONTENT_TYPE, HeaderValue::from_static(slot.grpc_type));
         }
         let is_end = slot.is_head_request || body.is_end_stream();
         let length = body.size_hint().exact().filter(|_| !is_grpc);
@@ -809,9 +784,7 @@ fn to_fields(headers: &HeaderMap) -> Vec<Field> {
         value: Bytes::copy_from_slice(value),
     };
     let others = headers.iter().filter(|(name, _)| *name != Status::GRPC_MESSAGE);
-    let mut fields: Vec<_> = others
-        .map(|(name, value)| field(name, value.as_bytes()))
-        .collect();
+    let mut fields: Vec<_> = others.map(|(name, value)| field(name, value.as_bytes())).collect();
     if headers.contains_key(Status::GRPC_STATUS) {
         let message = headers.get(Status::GRPC_MESSAGE).map(HeaderValue::as_bytes);
         let text: Vec<u8> = percent_decode(message.unwrap_or_default()).collect();

@@ -40,9 +40,7 @@ pub fn to_request(head: RequestHead) -> Option<Request<()>> {
 
 /// Returns the content type if it is gRPC with protobuf. As in grpc-go, the response repeats it.
 pub fn grpc_type(content_type: &[u8]) -> Option<&'static str> {
-    [GRPC, GRPC_PROTO]
-        .into_iter()
-        .find(|known| known.as_bytes() == content_type)
+    [GRPC, GRPC_PROTO].into_iter().find(|known| known.as_bytes() == content_type)
 }
 
 /// The head of a direct call.
@@ -108,12 +106,8 @@ pub fn find_message(body: &[u8], is_end: bool, bytes_max: usize) -> Option<Resul
     match (*flag, rest.get(..length)) {
         (0, Some(message)) => is_end.then_some(Ok(message)),
         (0, None) => incomplete("Unexpected EOF decoding stream."),
-        (1, _) => Some(Err(Status::internal(
-            "grpc: compressed flag set with identity or empty encoding",
-        ))),
-        (flag, _) => Some(Err(Status::internal(format!(
-            "grpc: received unexpected payload format {flag}"
-        )))),
+        (1, _) => Some(Err(Status::internal("grpc: compressed flag set with identity or empty encoding"))),
+        (flag, _) => Some(Err(Status::internal(format!("grpc: received unexpected payload format {flag}")))),
     }
 }
 
@@ -167,19 +161,12 @@ mod tests {
         assert_eq!((call.method, call.metadata.len()), (DirectMethod::Put, 1));
         assert_eq!(call.timeout, Some(Duration::from_secs(2)));
         assert!(direct(PUT, &[GRPC, ("grpc-encoding", "identity")]).is_some());
-        for header in [
-            ("grpc-encoding", "gzip"),
-            ("grpc-timeout", "0S"),
-            ("grpc-timeout", "2"),
-        ] {
+        for header in [("grpc-encoding", "gzip"), ("grpc-timeout", "0S"), ("grpc-timeout", "2")] {
             assert!(direct(PUT, &[GRPC, header]).is_none(), "{header:?}");
         }
         assert!(direct(PUT, &[("content-type", "application/json")]).is_none());
         assert!(direct("/etcdserverpb.KV/Compact", &[GRPC]).is_none());
-        let get = RequestHead {
-            method: "GET".into(),
-            ..head(PUT, "h", &[GRPC])
-        };
+        let get = RequestHead { method: "GET".into(), ..head(PUT, "h", &[GRPC]) };
         assert!(to_direct_head(&get).is_none());
     }
 
@@ -187,11 +174,7 @@ mod tests {
     fn direct_calls_take_the_first_message() {
         let find = |body: &[u8], is_end| {
             let found = find_message(body, is_end, 3);
-            found.map(|message| {
-                message
-                    .map(<[u8]>::to_vec)
-                    .map_err(|error| error.message().to_owned())
-            })
+            found.map(|message| message.map(<[u8]>::to_vec).map_err(|error| error.message().to_owned()))
         };
         let message = b"\0\0\0\0\x02ab";
         for length in 0..message.len() {
@@ -200,19 +183,10 @@ mod tests {
         }
         assert_eq!(find(message, false), None);
         assert_eq!(find(message, true), Some(Ok(b"ab".to_vec())));
-        assert_eq!(
-            find(b"\0\0\0\0\x02ab\0\0\0\0\x01c", true),
-            Some(Ok(b"ab".to_vec()))
-        );
+        assert_eq!(find(b"\0\0\0\0\x02ab\0\0\0\0\x01c", true), Some(Ok(b"ab".to_vec())));
         for (body, text) in [
-            (
-                &b"\0\0\0\0\x04"[..],
-                "grpc: received message larger than max (4 vs. 3)",
-            ),
-            (
-                b"\x01\0\0\0\x01",
-                "grpc: compressed flag set with identity or empty encoding",
-            ),
+            (&b"\0\0\0\0\x04"[..], "grpc: received message larger than max (4 vs. 3)"),
+            (b"\x01\0\0\0\x01", "grpc: compressed flag set with identity or empty encoding"),
             (b"\x02\0\0\0\x01", "grpc: received unexpected payload format 2"),
         ] {
             assert_eq!(find(body, false), Some(Err(text.to_owned())));

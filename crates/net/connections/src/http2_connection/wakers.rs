@@ -32,11 +32,7 @@ impl WokenCalls {
     /// Wakes the task as soon as there is a woken call, which may be now.
     pub fn wake_later(&self, task: &Waker) {
         let mut list = self.0.lock();
-        if list.calls.is_empty() {
-            list.task = Some(task.clone())
-        } else {
-            task.wake_by_ref()
-        }
+        if list.calls.is_empty() { list.task = Some(task.clone()) } else { task.wake_by_ref() }
     }
 
     fn add(&self, call: usize) {
@@ -60,11 +56,7 @@ pub struct CallWaker {
 
 impl CallWaker {
     pub fn new(call: usize, woken: &Arc<WokenCalls>) -> Arc<Self> {
-        Arc::new(CallWaker {
-            call,
-            is_woken: AtomicBool::new(false),
-            woken: Arc::clone(woken),
-        })
+        Arc::new(CallWaker { call, is_woken: AtomicBool::new(false), woken: Arc::clone(woken) })
     }
 
     /// Has to be called before each poll. From now on, the call can be woken again.

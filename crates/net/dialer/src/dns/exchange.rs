@@ -65,8 +65,7 @@ async fn by_tcp(server: SocketAddr, query: &Query) -> io::Result<Response> {
     stream.write_all(&[&length[..], &message].concat()).await?;
     let mut message = vec![0; stream.read_u16().await?.into()];
     stream.read_exact(&mut message).await?;
-    Ok(query.read(&message).unwrap_or(Response {
-        is_truncated: false,
-        records: Err(ResponseError::Malformed),
-    }))
+    Ok(query
+        .read(&message)
+        .unwrap_or(Response { is_truncated: false, records: Err(ResponseError::Malformed) }))
 }

@@ -128,11 +128,7 @@ impl Query {
     /// The ID must be random, or responses could be forged.
     pub fn new(id: u16, name: &Name, record_type: RecordType) -> Self {
         let [type_bytes, class] = [record_type as u16, CLASS].map(u16::to_be_bytes);
-        Query {
-            id,
-            record_type,
-            question: [&name.0[..], &type_bytes, &class].concat(),
-        }
+        Query { id, record_type, question: [&name.0[..], &type_bytes, &class].concat() }
     }
 
     pub fn to_bytes(&self) -> Vec<u8> {
@@ -155,9 +151,7 @@ impl Query {
             is_truncated: flags & IS_TRUNCATED != 0,
             records: match flags & RESPONSE_CODE {
                 NO_ERROR if !may_know => Err(ResponseError::LameReferral),
-                NO_ERROR => reader
-                    .records(answers, self.record_type)
-                    .ok_or(ResponseError::Malformed),
+                NO_ERROR => reader.records(answers, self.record_type).ok_or(ResponseError::Malformed),
                 NX_DOMAIN => Ok(vec![]),
                 code => Err(ResponseError::Code(code)),
             },
@@ -184,9 +178,7 @@ impl<'a> Reader<'a> {
 
     fn numbers<const N: usize>(&mut self) -> Option<[u16; N]> {
         let bytes = self.bytes(2 * N)?;
-        Some(std::array::from_fn(|i| {
-            u16::from_be_bytes([bytes[2 * i], bytes[2 * i + 1]])
-        }))
+        Some(std::array::from_fn(|i| u16::from_be_bytes([bytes[2 * i], bytes[2 * i + 1]])))
     }
 
     /// Reads some records, and returns those of one type.
@@ -215,12 +207,7 @@ impl<'a> Reader<'a> {
             RecordType::Srv => {
                 let [priority, weight, port] = self.numbers()?;
                 let host = self.name()?;
-                Record::Service(Service {
-                    priority,
-                    host,
-                    port,
-                    weight,
-                })
+                Record::Service(Service { priority, host, port, weight })
             }
         };
         (self.at == self.message.len()).then_some(record)
@@ -262,9 +249,7 @@ impl<'a> Reader<'a> {
 
 fn is_label(label: &[u8]) -> bool {
     (1..=LABEL_BYTES_MAX).contains(&label.len())
-        && label
-            .iter()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(byte))
+        && label.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(byte))
 }
 
 fn code_text(code: u16) -> String {

@@ -56,11 +56,7 @@ impl Dns {
                 Ok(Some((_, Ok(records)))) => return Ok(records),
                 Ok(Some((number, Err(problem)))) => problems[number] = Some(problem),
                 Ok(None) => {
-                    return Err(problems
-                        .into_iter()
-                        .flatten()
-                        .next()
-                        .unwrap_or(Problem::NoResponse));
+                    return Err(problems.into_iter().flatten().next().unwrap_or(Problem::NoResponse));
                 }
                 Err(_) => {}
             }
@@ -72,9 +68,7 @@ impl Dns {
     }
 
     fn is_silent(&self, server: &SocketAddr) -> bool {
-        silent_since()
-            .get(server)
-            .is_some_and(|since| since.elapsed() >= self.head_start)
+        silent_since().get(server).is_some_and(|since| since.elapsed() >= self.head_start)
     }
 
     /// The records that one server has. If there are some of one type, errors for the others are ignored.
@@ -86,19 +80,14 @@ impl Dns {
     ) -> Result<Vec<Record>, Problem> {
         let mut results = Vec::new();
         for together in types.chunks(if self.is_sequential { 1 } else { types.len() }) {
-            let queries = together
-                .iter()
-                .map(|record_type| self.query(server, name, *record_type));
+            let queries = together.iter().map(|record_type| self.query(server, name, *record_type));
             results.extend(join_all(queries).await);
         }
         let records: Vec<_> = results.iter().flatten().flatten().cloned().collect();
         if !records.is_empty() {
             Ok(records)
         } else {
-            Err(results
-                .into_iter()
-                .find_map(Result::err)
-                .unwrap_or(Problem::NoSuchHost))
+            Err(results.into_iter().find_map(Result::err).unwrap_or(Problem::NoSuchHost))
         }
     }
 
@@ -110,9 +99,7 @@ impl Dns {
         record_type: RecordType,
     ) -> Result<Vec<Record>, Problem> {
         let attempts = (0..self.attempts).map(|_| self.query_once(server, name, record_type));
-        race(attempts, RESEND_DELAY)
-            .await
-            .unwrap_or(Err(Problem::NoResponse))
+        race(attempts, RESEND_DELAY).await.unwrap_or(Err(Problem::NoResponse))
     }
 
     async fn query_once(

@@ -43,9 +43,7 @@ impl Dns {
     pub fn new(hosts: String, resolv: &str) -> Self {
         // Lines with errors are ignored.
         let (config, _) = Config::parse_with_errors(resolv.as_bytes());
-        let search = config
-            .get_last_search_or_domain()
-            .map(|domain| domain.trim_matches('.').to_owned());
+        let search = config.get_last_search_or_domain().map(|domain| domain.trim_matches('.').to_owned());
         // The library knows neither interfaces like `br-lan`, nor the BSD names of `use-vc`, which Go takes too.
         let servers = values(resolv, "nameserver").filter_map(|mut words| parse_address(words.next()?, PORT));
         let mut servers: Vec<_> = servers.take(SERVERS_MAX).collect();
@@ -70,10 +68,7 @@ impl Dns {
 
     /// Settings with a single name server, an empty hosts file and no search list.
     pub fn at(server: SocketAddr) -> Self {
-        Dns {
-            servers: vec![server],
-            ..Dns::new(String::new(), "")
-        }
+        Dns { servers: vec![server], ..Dns::new(String::new(), "") }
     }
 }
 
@@ -108,20 +103,14 @@ struct SystemFile {
 
 impl SystemFile {
     const fn new(path: &'static str) -> Self {
-        SystemFile {
-            path,
-            is_unreadable: AtomicBool::new(false),
-        }
+        SystemFile { path, is_unreadable: AtomicBool::new(false) }
     }
 
     /// A file that can't be read counts as empty. Unless it is just absent, that is logged once.
     fn read(&self) -> String {
         let content = fs::read(self.path);
         let is_link = || fs::symlink_metadata(self.path).is_ok();
-        let error = content
-            .as_ref()
-            .err()
-            .filter(|error| error.kind() != ErrorKind::NotFound || is_link());
+        let error = content.as_ref().err().filter(|error| error.kind() != ErrorKind::NotFound || is_link());
         let was_unreadable = self.is_unreadable.swap(error.is_some(), Relaxed);
         if let Some(error) = error.filter(|_| !was_unreadable) {
             tracing::warn!(path = self.path, %error, "cannot read a file for name lookups");
@@ -143,10 +132,7 @@ mod tests {
             ("hosts:\tdns files # comment\r\n", true),
             ("hosts: dns[!UNAVAIL=return]files", true),
             ("hosts: dns", true),
-            (
-                "hosts: mymachines resolve [!UNAVAIL=return] files myhostname dns",
-                false,
-            ),
+            ("hosts: mymachines resolve [!UNAVAIL=return] files myhostname dns", false),
             ("hosts: resolve files", true),
             ("hosts: files resolve", false),
         ] {
@@ -158,10 +144,7 @@ mod tests {
     fn unreadable_resolver_file_is_told_from_an_absent_one() {
         for (path, is_unreadable) in [("/", true), ("/no-such-file", false)] {
             let file = SystemFile::new(path);
-            assert_eq!(
-                (file.read().len(), file.is_unreadable.into_inner()),
-                (0, is_unreadable)
-            );
+            assert_eq!((file.read().len(), file.is_unreadable.into_inner()), (0, is_unreadable));
         }
     }
 }

@@ -11,10 +11,7 @@ async fn name_server(records: Vec<Record>) -> DnsServer {
 
 /// A machine with these files, but with other name servers.
 fn machine(hosts: &str, resolv: &str, servers: &[SocketAddr]) -> Dns {
-    Dns {
-        servers: servers.into(),
-        ..Dns::new(hosts.into(), resolv)
-    }
+    Dns { servers: servers.into(), ..Dns::new(hosts.into(), resolv) }
 }
 
 async fn find(dns: &Dns, name: &str) -> Result<Vec<String>, String> {
@@ -103,10 +100,7 @@ async fn search_list_is_tried_first_for_names_with_few_dots() {
         let found = find(&with(resolv), name).await;
         assert_eq!(found.unwrap(), [address], "{resolv:?} {name}");
     }
-    assert_eq!(
-        find(&with("search a.example"), "only").await.unwrap_err(),
-        "lookup only: no such host"
-    );
+    assert_eq!(find(&with("search a.example"), "only").await.unwrap_err(), "lookup only: no such host");
 }
 
 #[tokio::test]
@@ -138,17 +132,10 @@ async fn lookup_tries_the_next_name_server_after_a_failure() {
     let silent = silent.local_addr().unwrap();
     let dns = Dns {
         head_start: Duration::from_millis(10),
-        ..machine(
-            "",
-            "options timeout:1 attempts:1",
-            &[closed, silent, server.address],
-        )
+        ..machine("", "options timeout:1 attempts:1", &[closed, silent, server.address])
     };
     assert_eq!(find(&dns, "m.example").await.unwrap(), ["127.0.0.1"]);
-    assert_eq!(
-        find(&dns, "gone.example").await.unwrap_err(),
-        "lookup gone.example: no such host"
-    );
+    assert_eq!(find(&dns, "gone.example").await.unwrap_err(), "lookup gone.example: no such host");
 }
 
 #[tokio::test]
@@ -158,11 +145,7 @@ async fn name_server_that_has_been_silent_is_queried_last() {
     silent.set_nonblocking(true).unwrap();
     let dns = Dns {
         head_start: Duration::from_secs(1),
-        ..machine(
-            "",
-            "options attempts:1",
-            &[silent.local_addr().unwrap(), server.address],
-        )
+        ..machine("", "options attempts:1", &[silent.local_addr().unwrap(), server.address])
     };
     for expected in [2, 0] {
         assert_eq!(find(&dns, "m.example").await.unwrap(), ["127.0.0.1"]);
@@ -174,15 +157,9 @@ async fn name_server_that_has_been_silent_is_queried_last() {
 #[tokio::test]
 async fn dns_has_precedence_if_nsswitch_says_so() {
     let [one, two] = ["192.0.2.1", "192.0.2.2"].map(|ip| ip.parse::<IpAddr>().unwrap());
-    let server = name_server(vec![
-        host("m1.", ip(9)),
-        pointer("1.2.0.192.in-addr.arpa.", "dns.example."),
-    ])
-    .await;
-    let dns = Dns {
-        is_before_hosts: true,
-        ..machine("192.0.2.1 m1\n192.0.2.2 m2", "", &[server.address])
-    };
+    let server =
+        name_server(vec![host("m1.", ip(9)), pointer("1.2.0.192.in-addr.arpa.", "dns.example.")]).await;
+    let dns = Dns { is_before_hosts: true, ..machine("192.0.2.1 m1\n192.0.2.2 m2", "", &[server.address]) };
     assert_eq!(find(&dns, "m1").await.unwrap(), ["127.0.0.9"]);
     assert_eq!(find(&dns, "m2").await.unwrap(), ["192.0.2.2"]);
     assert_eq!(dns.names(one).await.unwrap(), ["dns.example"]);
@@ -192,10 +169,7 @@ async fn dns_has_precedence_if_nsswitch_says_so() {
 #[tokio::test]
 async fn lookup_ends_without_a_response() {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let dns = Dns {
-        timeout: Duration::from_millis(10),
-        ..Dns::at(socket.local_addr().unwrap())
-    };
+    let dns = Dns { timeout: Duration::from_millis(10), ..Dns::at(socket.local_addr().unwrap()) };
     assert_eq!(
         find(&dns, "m.example").await.unwrap_err(),
         "lookup m.example: no name server responded in time"
@@ -218,10 +192,7 @@ async fn reverse_lookup_prefers_the_hosts_file() {
     assert_eq!(dns.names(six).await.unwrap(), ["dns-6.example"]);
     let unknown = dns.names(ip(200)).await;
     assert!(unknown.is_ok_and(|names| names == ["localhost"]));
-    assert_eq!(
-        dns.names("192.0.2.3".parse().unwrap()).await.unwrap_err().problem,
-        Problem::NoSuchHost
-    );
+    assert_eq!(dns.names("192.0.2.3".parse().unwrap()).await.unwrap_err().problem, Problem::NoSuchHost);
 }
 
 #[tokio::test]
@@ -229,34 +200,19 @@ async fn service_lookup_returns_the_srv_records() {
     let name = "_etcd-client._tcp.example.com.";
     let server = name_server(vec![weighted(name, (1, 2), "m1.example.com.", 2379)]).await;
     let dns = machine("", "search example.com", &[server.address]);
-    let expected = Service {
-        priority: 1,
-        host: "m1.example.com".into(),
-        port: 2379,
-        weight: 2,
-    };
+    let expected = Service { priority: 1, host: "m1.example.com".into(), port: 2379, weight: 2 };
     for name in ["_etcd-client._tcp.example.com", "_etcd-client._tcp"] {
-        assert_eq!(
-            dns.services(name).await.as_deref(),
-            Ok(std::slice::from_ref(&expected))
-        );
+        assert_eq!(dns.services(name).await.as_deref(), Ok(std::slice::from_ref(&expected)));
     }
 }
 
 #[test]
 fn resolv_conf_has_defaults_and_limits() {
     let servers = |resolv: &str| -> Vec<_> {
-        Dns::new(String::new(), resolv)
-            .servers
-            .iter()
-            .map(ToString::to_string)
-            .collect()
+        Dns::new(String::new(), resolv).servers.iter().map(ToString::to_string).collect()
     };
     assert_eq!(servers(""), ["127.0.0.1:53", "[::1]:53"]);
-    let greedy = Dns::new(
-        String::new(),
-        "options attempts:4000000000 timeout:4000000000 ndots:4000000000",
-    );
+    let greedy = Dns::new(String::new(), "options attempts:4000000000 timeout:4000000000 ndots:4000000000");
     assert_eq!((greedy.attempts, greedy.timeout), (5, Duration::from_secs(30)));
     assert_eq!(servers("search example.com"), ["127.0.0.1:53", "[::1]:53"]);
     let four = "nameserver 10.0.0.1\nnameserver fe80::1%lo # link\nnameserver x\nnameserver 10.0.0.2\nnameserver 10.0.0.3";
@@ -270,11 +226,7 @@ async fn lookup_reports_a_closed_port_at_once() {
         socket.local_addr().unwrap()
     };
     // Without the error, this lookup would wait for a day.
-    let dns = Dns {
-        timeout: Duration::from_secs(86_400),
-        attempts: 1,
-        ..Dns::at(closed)
-    };
+    let dns = Dns { timeout: Duration::from_secs(86_400), attempts: 1, ..Dns::at(closed) };
     let error = find(&dns, "m.example").await.unwrap_err();
     let expected = format!("lookup m.example: name server {closed}: it cannot be reached");
     assert_eq!(error, expected);

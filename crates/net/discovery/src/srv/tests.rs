@@ -39,9 +39,7 @@ fn query(advertised: &[(Scheme, &str, u16)]) -> Query {
 /// Looks up members at a DNS server on loopback that has the hosts and `records`.
 async fn ask(records: Vec<Record>, query: &Query) -> Result<String, SrvError> {
     let records = [hosts(), records].concat();
-    let server = DnsServer::start((Ipv4Addr::LOCALHOST, 0).into(), records)
-        .await
-        .unwrap();
+    let server = DnsServer::start((Ipv4Addr::LOCALHOST, 0).into(), records).await.unwrap();
     initial_cluster(&Dns::at(server.address), query).await
 }
 
@@ -65,20 +63,14 @@ async fn srv_discovery_recognizes_the_member_by_its_address() {
         "me=http://1.example.com:2480,0=http://2.example.com:2480,1=http://3.example.com:2480"
     );
     let nobody = ask(services(PLAIN), &query(&[])).await.unwrap_err();
-    assert_eq!(
-        nobody.to_string(),
-        "cannot find local etcd member \"me\" in SRV records"
-    );
+    assert_eq!(nobody.to_string(), "cannot find local etcd member \"me\" in SRV records");
 }
 
 #[tokio::test]
 async fn srv_discovery_compares_port_and_scheme_of_the_member() {
     let other_port = [(Scheme::Https, "10.0.0.1", 2379)];
     let missing = SrvError::LocalNameMissing("me".into());
-    assert_eq!(
-        ask(services(SSL), &query(&other_port)).await,
-        Err(missing.clone())
-    );
+    assert_eq!(ask(services(SSL), &query(&other_port)).await, Err(missing.clone()));
     let other_scheme = [(Scheme::Https, "10.0.0.1", 2480)];
     assert_eq!(ask(services(PLAIN), &query(&other_scheme)).await, Err(missing));
     let alone = vec![service(PLAIN, 0, "1.example.com.", 2480)];
@@ -112,12 +104,7 @@ async fn srv_discovery_adds_the_suffix_to_service_names() {
     let mut query = query(&[(Scheme::Https, "10.0.0.3", 2480)]);
     assert!(ask(records.clone(), &query).await.is_err());
     query.service_name = "x".into();
-    assert!(
-        ask(records, &query)
-            .await
-            .unwrap()
-            .ends_with("me=https://3.example.com:2480")
-    );
+    assert!(ask(records, &query).await.unwrap().ends_with("me=https://3.example.com:2480"));
 }
 
 #[tokio::test]

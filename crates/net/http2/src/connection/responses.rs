@@ -94,9 +94,7 @@ impl Connection {
 
     /// Whether a part of a response waits in its stream. The driver sends more only if not.
     pub fn is_waiting(&self, id: StreamId) -> bool {
-        self.streams
-            .get(&id)
-            .is_some_and(|stream| !stream.pending.is_empty())
+        self.streams.get(&id).is_some_and(|stream| !stream.pending.is_empty())
     }
 
     /// Adds the stream to [`take_drained`](Self::take_drained) when all its pending data has been sent.
@@ -160,10 +158,7 @@ impl Connection {
 
     /// Sends a part of a response.
     pub fn send_data(&mut self, id: StreamId, data: Bytes) {
-        if let Some(stream) = self
-            .streams
-            .get_mut(&id)
-            .filter(|stream| stream.is_sending && !data.is_empty())
+        if let Some(stream) = self.streams.get_mut(&id).filter(|stream| stream.is_sending && !data.is_empty())
         {
             self.pending_bytes += data.len();
             stream.pending.push_back(Pending::Data(data));
@@ -174,11 +169,7 @@ impl Connection {
     /// Sends parts of a response that have `length` bytes together. Each is taken only when it can be sent. So it is still
     /// in the processor's cache when it is copied to the socket, and a client that does not read has only one in memory.
     pub fn send_parts(&mut self, id: StreamId, parts: Parts, length: usize) {
-        if let Some(stream) = self
-            .streams
-            .get_mut(&id)
-            .filter(|stream| stream.is_sending && length > 0)
-        {
+        if let Some(stream) = self.streams.get_mut(&id).filter(|stream| stream.is_sending && length > 0) {
             self.pending_bytes += length;
             let begun = Bytes::new();
             stream.pending.push_back(Pending::Parts { begun, parts, length });
@@ -264,8 +255,7 @@ impl Connection {
             }
             let window = self.send_window.min(stream.send_window) as usize;
             let length = next.data_len().min(window).min(self.client_payload_max);
-            self.output
-                .append(|out| out.extend_from_slice(&Head::bytes(length, kind::DATA, 0, id)));
+            self.output.append(|out| out.extend_from_slice(&Head::bytes(length, kind::DATA, 0, id)));
             next.move_data(length, &mut self.output);
             if next.data_len() == 0 {
                 stream.pending.pop_front();
@@ -303,9 +293,9 @@ impl Connection {
         };
         self.write_headers(id, true, |block| match trailers {
             Trailers::Fixed(fields) => fields.iter().for_each(|(name, value)| block.fixed(name, value)),
-            Trailers::Fields(fields) => fields
-                .iter()
-                .for_each(|field| block.field(&field.name, &field.value)),
+            Trailers::Fields(fields) => {
+                fields.iter().for_each(|field| block.field(&field.name, &field.value))
+            }
         });
     }
 
@@ -317,12 +307,7 @@ impl Connection {
     }
 
     fn write_headers(&mut self, id: StreamId, is_end: bool, fields: impl FnOnce(&mut HeaderBlock<'_>)) {
-        let Connection {
-            output,
-            encoder,
-            client_payload_max,
-            ..
-        } = self;
+        let Connection { output, encoder, client_payload_max, .. } = self;
         let end = if is_end { flag::END_STREAM } else { 0 };
         output.append(|out| {
             let begin = out.len();

@@ -37,9 +37,7 @@ impl Ours {
             match self.connection.receive(&mut frames, Duration::ZERO) {
                 Err(_) => return false,
                 Ok(None) => {
-                    return sent(&mut self.connection)
-                        .iter()
-                        .all(|(kind, ..)| *kind != RST_STREAM);
+                    return sent(&mut self.connection).iter().all(|(kind, ..)| *kind != RST_STREAM);
                 }
                 Ok(Some(Event::Request { stream, head, .. })) => {
                     self.connection.set_tag(stream, 0);
@@ -78,12 +76,7 @@ impl H2 {
         let Poll::Ready(Ok(connection)) = pin!(h2::server::handshake(server)).poll(&mut context()) else {
             panic!("the handshake needs only the preface");
         };
-        H2 {
-            client,
-            connection,
-            streams: Vec::new(),
-            requests: Requests::new(),
-        }
+        H2 { client, connection, streams: Vec::new(), requests: Requests::new() }
     }
 
     /// Returns whether the frames are accepted.
@@ -94,17 +87,12 @@ impl H2 {
                 return false;
             };
             let path = request.uri().path().to_owned();
-            self.requests
-                .insert(response.stream_id().as_u32(), (path, Vec::new()));
+            self.requests.insert(response.stream_id().as_u32(), (path, Vec::new()));
             self.streams.push((request.into_body(), response));
         }
         for (body, response) in &mut self.streams {
             while let Poll::Ready(Some(Ok(data))) = body.poll_data(&mut context()) {
-                self.requests
-                    .get_mut(&response.stream_id().as_u32())
-                    .unwrap()
-                    .1
-                    .extend(data);
+                self.requests.get_mut(&response.stream_id().as_u32()).unwrap().1.extend(data);
             }
         }
         let mut buffer = [0; 4096];
@@ -140,11 +128,7 @@ fn mostly(valid: &[&[u8]], others: &[&[u8]]) -> impl Strategy<Value = Vec<u8>> +
 fn step() -> impl Strategy<Value = Step> {
     let request = mostly(
         // The paths are a literal, a new field of the table, and `/a` in Huffman code.
-        &[
-            b"\x83\x86\x04\x02/b",
-            b"\x83\x86\x44\x02/c",
-            b"\x82\x87\x04\x82\x60\x7f",
-        ],
+        &[b"\x83\x86\x04\x02/b", b"\x83\x86\x44\x02/c", b"\x82\x87\x04\x82\x60\x7f"],
         &[
             b"\x83\x86\xbe",
             b"\x83\x86\xc5",
@@ -160,19 +144,10 @@ fn step() -> impl Strategy<Value = Step> {
     let data = prop::collection::vec(0u8..4, 0..12);
     let settings = mostly(
         &[b"", b"\0\x04\0\0\0\x10", b"\0\x01\0\0\0\0", b"\0\x63\0\0\0\x01"],
-        &[
-            b"\0",
-            b"\0\x02\0\0\0\x02",
-            b"\0\x04\x80\0\0\0",
-            b"\0\x05\0\0\0\x01",
-        ],
+        &[b"\0", b"\0\x02\0\0\0\x02", b"\0\x04\x80\0\0\0", b"\0\x05\0\0\0\x01"],
     );
-    let increment = || {
-        mostly(
-            &[b"\0\0\0\x01", b"\x80\0\x10\0"],
-            &[b"\0\0\0\0", b"\x7f\xff\xff\xff", b"\x01"],
-        )
-    };
+    let increment =
+        || mostly(&[b"\0\0\0\x01", b"\x80\0\x10\0"], &[b"\0\0\0\0", b"\x7f\xff\xff\xff", b"\x01"]);
     let mostly_on = |usual, other| prop_oneof![20 => Just(usual), 1 => Just(other)];
     let on_connection = || mostly_on(Target::Connection, Target::LastStream);
     let on_stream = || mostly_on(Target::LastStream, Target::Connection);

@@ -15,11 +15,7 @@ pub const SETTINGS: Settings = Settings {
     stream_window: 100_000,
     connection_window: 200_000,
     header_bytes_max: 16 << 10,
-    frame_limits: FrameLimits {
-        burst: 10_000,
-        per_sec: 1000,
-        ping_interval_min: None,
-    },
+    frame_limits: FrameLimits { burst: 10_000, per_sec: 1000, ping_interval_min: None },
 };
 
 /// Serves requests for `/N`: the response has what was received, and N bytes more.
@@ -41,10 +37,7 @@ async fn serve(mut socket: DuplexStream) {
             return;
         }
         let mut input = &unread[..];
-        while let Some(event) = connection
-            .receive(&mut input, Duration::ZERO)
-            .expect("h2 keeps the rules")
-        {
+        while let Some(event) = connection.receive(&mut input, Duration::ZERO).expect("h2 keeps the rules") {
             let (done, is_end) = match event {
                 Event::Request { stream, head, is_end } => {
                     let more = std::str::from_utf8(&head.path[1..]).unwrap().parse().unwrap();
@@ -52,12 +45,7 @@ async fn serve(mut socket: DuplexStream) {
                     connection.set_tag(stream, stream as usize);
                     (stream as usize, is_end)
                 }
-                Event::Data {
-                    stream,
-                    tag,
-                    data,
-                    is_end,
-                } => {
+                Event::Data { stream, tag, data, is_end } => {
                     requests.get_mut(&tag).unwrap().2.extend_from_slice(data);
                     connection.release(stream, data.len());
                     (tag, is_end)

@@ -100,9 +100,7 @@ fn reset(frames: &[Vec<u8>]) -> (u32, u32) {
 /// The streams that are reset by these frames, with the error codes.
 fn resets(frames: &[Sent]) -> Vec<(u32, u32)> {
     let resets = frames.iter().filter(|(kind, ..)| *kind == 3);
-    resets
-        .map(|(_, stream, code)| (*stream, u32::from_be_bytes(code[..].try_into().unwrap())))
-        .collect()
+    resets.map(|(_, stream, code)| (*stream, u32::from_be_bytes(code[..].try_into().unwrap()))).collect()
 }
 
 #[test]
@@ -139,14 +137,8 @@ fn frames_of_the_wrong_length_or_stream_end_the_connection() {
 #[test]
 fn header_blocks_must_not_be_interrupted_or_endless() {
     let begun = frame(1, 0, 1, REQUEST);
-    assert_eq!(
-        error(&[begun.clone(), frame(6, 0, 0, &[0; 8])]),
-        ErrorCode::Protocol
-    );
-    assert_eq!(
-        error(&[begun.clone(), frame(9, END_HEADERS, 3, &[])]),
-        ErrorCode::Protocol
-    );
+    assert_eq!(error(&[begun.clone(), frame(6, 0, 0, &[0; 8])]), ErrorCode::Protocol);
+    assert_eq!(error(&[begun.clone(), frame(9, END_HEADERS, 3, &[])]), ErrorCode::Protocol);
     let mut endless = vec![begun];
     endless.resize(10_000, frame(9, 0, 1, &[0; 100]));
     assert_eq!(error(&endless), ErrorCode::EnhanceYourCalm);
@@ -160,25 +152,13 @@ fn errors_of_a_stream_reset_it_alone() {
     let closed = ErrorCode::StreamClosed as u32;
     assert_eq!(reset(&[open.clone(), frame(8, 0, 1, &[0; 4])]), (1, protocol));
     assert_eq!(reset(&[whole.clone(), frame(0, 0, 1, b"late")]), (1, closed));
-    assert_eq!(
-        reset(&[whole, frame(1, END_HEADERS | END_STREAM, 1, REQUEST)]),
-        (1, closed)
-    );
-    assert_eq!(
-        reset(&[open.clone(), frame(1, END_HEADERS, 1, &[])]),
-        (1, protocol)
-    );
-    assert_eq!(
-        reset(&[open.clone(), frame(3, 0, 1, &[0; 4]), frame(0, 0, 1, b"x")]),
-        (1, closed)
-    );
+    assert_eq!(reset(&[whole, frame(1, END_HEADERS | END_STREAM, 1, REQUEST)]), (1, closed));
+    assert_eq!(reset(&[open.clone(), frame(1, END_HEADERS, 1, &[])]), (1, protocol));
+    assert_eq!(reset(&[open.clone(), frame(3, 0, 1, &[0; 4]), frame(0, 0, 1, b"x")]), (1, closed));
     assert_eq!(reset(&[frame(1, END_HEADERS, 1, &REQUEST[..2])]), (1, protocol));
     let with_length = [REQUEST, b"\x5c\x011"].concat();
     let with_length = frame(1, END_HEADERS, 1, &with_length);
-    assert_eq!(
-        reset(&[with_length, frame(0, END_STREAM, 1, b"four")]),
-        (1, protocol)
-    );
+    assert_eq!(reset(&[with_length, frame(0, END_STREAM, 1, b"four")]), (1, protocol));
     let window = ErrorCode::FlowControl as u32;
     let mut flood = vec![open];
     flood.resize(8, frame(0, 0, 1, &[0; 16_000]));
@@ -189,10 +169,7 @@ fn errors_of_a_stream_reset_it_alone() {
 fn too_many_streams_are_refused() {
     let streams = (0..=SETTINGS.streams_max).map(|n| frame(1, END_HEADERS, 2 * n + 1, REQUEST));
     let refused = reset(&streams.collect::<Vec<_>>());
-    assert_eq!(
-        refused,
-        (2 * SETTINGS.streams_max + 1, ErrorCode::RefusedStream as u32)
-    );
+    assert_eq!(refused, (2 * SETTINGS.streams_max + 1, ErrorCode::RefusedStream as u32));
 }
 
 #[test]
@@ -216,11 +193,7 @@ fn idle_frame_floods_end_the_connection() {
         let id = 2 * n + 1;
         [frame(1, END_HEADERS, id, REQUEST), frame(3, 0, id, &[0; 4])]
     });
-    assert_eq!(
-        error(&cancelled.collect::<Vec<_>>()),
-        ErrorCode::EnhanceYourCalm,
-        "rapid reset"
-    );
+    assert_eq!(error(&cancelled.collect::<Vec<_>>()), ErrorCode::EnhanceYourCalm, "rapid reset");
 }
 
 #[test]
@@ -230,10 +203,7 @@ fn resets_by_the_server_are_limited() {
     let malformed = |count| (0..count).map(|n| frame(1, END_HEADERS, 2 * n + 1, &REQUEST[..2]));
     let all = exchange(&malformed(count).collect::<Vec<_>>()).unwrap();
     assert_eq!(resets(&all).len(), count as usize);
-    assert_eq!(
-        error(&malformed(count + 1).collect::<Vec<_>>()),
-        ErrorCode::EnhanceYourCalm
-    );
+    assert_eq!(error(&malformed(count + 1).collect::<Vec<_>>()), ErrorCode::EnhanceYourCalm);
 }
 
 #[test]
@@ -260,18 +230,11 @@ fn stalled_response_is_reset_alone() {
     for check in 0..5 * STALL_CHECKS {
         let part = PROGRESS_BYTES.div_ceil(STALL_CHECKS as usize);
         receive(&mut connection, &[widen(trickling, 1), widen(slow, part)]).unwrap();
-        let expected: &[_] = if check == STALL_CHECKS {
-            &[Some(1), Some(3)]
-        } else {
-            &[]
-        };
+        let expected: &[_] = if check == STALL_CHECKS { &[Some(1), Some(3)] } else { &[] };
         assert_eq!(connection.reset_stalled(), expected, "{check}");
     }
     let calm = ErrorCode::EnhanceYourCalm as u32;
-    assert_eq!(
-        resets(&sent(&mut connection)),
-        [(stopped, calm), (trickling, calm)]
-    );
+    assert_eq!(resets(&sent(&mut connection)), [(stopped, calm), (trickling, calm)]);
 }
 
 #[test]
@@ -287,10 +250,7 @@ fn responses_that_wait_for_their_turn_are_not_stalled() {
         assert_eq!(connection.reset_stalled(), []);
     }
     (0..STALL_CHECKS).for_each(|_| drop(connection.reset_stalled()));
-    assert!(
-        !connection.has_waiting_responses(),
-        "the connection's window stays closed"
-    );
+    assert!(!connection.has_waiting_responses(), "the connection's window stays closed");
 }
 
 #[test]
@@ -329,10 +289,7 @@ fn window_changes_are_limited_by_the_number_of_streams() {
     let changes = (0..SETTINGS.frame_limits.burst * 6 / 10).map(|n| window(n % 2));
     assert!(exchange(&changes.clone().collect::<Vec<_>>()).is_ok());
     let streams = (0..SETTINGS.streams_max).map(|n| frame(1, END_HEADERS, 2 * n + 1, REQUEST));
-    assert_eq!(
-        error(&streams.chain(changes).collect::<Vec<_>>()),
-        ErrorCode::EnhanceYourCalm
-    );
+    assert_eq!(error(&streams.chain(changes).collect::<Vec<_>>()), ErrorCode::EnhanceYourCalm);
 }
 
 #[test]
@@ -412,11 +369,7 @@ fn response_parts_are_taken_only_when_they_can_be_sent() {
         assert_eq!((taken.load(Relaxed), connection.unsent_bytes()), (3, 35_000));
 
         let cancel = frame(3, 0, 1, &8_u32.to_be_bytes());
-        receive(
-            &mut connection,
-            &[if is_canceled { cancel } else { window(1 << 20) }],
-        )
-        .unwrap();
+        receive(&mut connection, &[if is_canceled { cancel } else { window(1 << 20) }]).unwrap();
         frames.extend(sent(&mut connection));
         let data = frames.into_iter().filter(|(kind, ..)| *kind == 0);
         let data: Vec<u8> = data.flat_map(|(.., payload)| payload).collect();
@@ -436,9 +389,7 @@ fn shared_bytes_follow_their_message_and_many_are_not_copied() {
         receive(&mut connection, &[window(1 << 20)]).unwrap();
         let mut slices = [IoSlice::new(&[]); 8];
         let count = connection.output().slices(&mut slices);
-        let is_shared = slices[..count]
-            .iter()
-            .any(|slice| slice.as_ptr() == shared.as_ptr());
+        let is_shared = slices[..count].iter().any(|slice| slice.as_ptr() == shared.as_ptr());
         assert_eq!(is_shared, length >= 5000, "{length}");
         let data = sent(&mut connection).into_iter().filter(|(kind, ..)| *kind == 0);
         let data: Vec<u8> = data.flat_map(|(.., payload)| payload).collect();
@@ -457,11 +408,7 @@ fn discarded_requests_are_reset_after_the_response() {
     connection.send_head(1, true, |block| block.status(200));
     assert_eq!(resets(&sent(&mut connection)), [(1, ErrorCode::NoError as u32)]);
     // The client does not know about the reset yet.
-    let late = [
-        data(),
-        frame(1, END_HEADERS | END_STREAM, 1, &[]),
-        frame(3, 0, 1, &[0; 4]),
-    ];
+    let late = [data(), frame(1, END_HEADERS | END_STREAM, 1, &[]), frame(3, 0, 1, &[0; 4])];
     assert!(receive(&mut connection, &late).unwrap().is_empty());
     assert!(sent(&mut connection).is_empty());
 }
@@ -485,22 +432,9 @@ fn shutdown_serves_requests_that_were_on_their_way() {
     connection.ping();
     connection.shut_down();
     // The response to an earlier ping does not mean that the client knows about the shutdown.
-    let frames = [
-        request(1),
-        other_pong,
-        request(3),
-        pong,
-        request(5),
-        frame(0, 0, 5, b"data"),
-    ];
-    assert_eq!(
-        receive(&mut connection, &frames).unwrap(),
-        ["request 1", "request 3"]
-    );
-    assert!(
-        resets(&sent(&mut connection)).is_empty(),
-        "the client may repeat request 5"
-    );
+    let frames = [request(1), other_pong, request(3), pong, request(5), frame(0, 0, 5, b"data")];
+    assert_eq!(receive(&mut connection, &frames).unwrap(), ["request 1", "request 3"]);
+    assert!(resets(&sent(&mut connection)).is_empty(), "the client may repeat request 5");
     for id in [1, 3] {
         assert!(!connection.is_finished());
         connection.finish(id, None);

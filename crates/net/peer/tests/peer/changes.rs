@@ -21,10 +21,7 @@ async fn changes_sender_returns_the_response_or_why_there_is_none() {
     assert_eq!(send(&one, "").await.unwrap(), "");
     assert_eq!(send(&one, "a part").await.unwrap(), "a part");
     let unusable = send(&one, "unusable").await;
-    assert_eq!(
-        unusable,
-        Err(ChangesError::NeedsDatabase("one is missing".to_owned()))
-    );
+    assert_eq!(unusable, Err(ChangesError::NeedsDatabase("one is missing".to_owned())));
     let Err(ChangesError::Failed(reason)) = send(&one, "too many").await else {
         panic!("it can be repeated");
     };
@@ -42,10 +39,7 @@ async fn member_without_support_for_changes_needs_a_database() {
     let two = Node::start(TWO).await;
     one.transport.add_peer(TWO, &[format!("{}/elsewhere", two.url)]);
     let refused = send(&one, "").await;
-    assert_eq!(
-        refused,
-        Err(ChangesError::NeedsDatabase("404 page not found".to_owned()))
-    );
+    assert_eq!(refused, Err(ChangesError::NeedsDatabase("404 page not found".to_owned())));
 }
 
 #[tokio::test]
@@ -62,17 +56,8 @@ async fn changes_are_accepted_only_from_members_and_for_this_one() {
         call(&two.url, request).await.status()
     };
     assert_eq!(status("POST", ONE, TWO, None).await, StatusCode::OK);
-    assert_eq!(
-        status("GET", ONE, TWO, None).await,
-        StatusCode::METHOD_NOT_ALLOWED
-    );
+    assert_eq!(status("GET", ONE, TWO, None).await, StatusCode::METHOD_NOT_ALLOWED);
     assert_eq!(status("POST", removed, TWO, None).await, StatusCode::FORBIDDEN);
-    assert_eq!(
-        status("POST", ONE, ONE, None).await,
-        StatusCode::PRECONDITION_FAILED
-    );
-    assert_eq!(
-        status("POST", ONE, TWO, Some("ab")).await,
-        StatusCode::PRECONDITION_FAILED
-    );
+    assert_eq!(status("POST", ONE, ONE, None).await, StatusCode::PRECONDITION_FAILED);
+    assert_eq!(status("POST", ONE, TWO, Some("ab")).await, StatusCode::PRECONDITION_FAILED);
 }

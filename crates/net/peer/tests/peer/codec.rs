@@ -174,13 +174,8 @@ proptest! {
 
 #[test]
 fn codec_message_frame_has_length_and_message() {
-    let message = Message {
-        r#type: MessageType::MsgVote as i32,
-        to: 2,
-        from: 1,
-        term: 3,
-        ..Default::default()
-    };
+    let message =
+        Message { r#type: MessageType::MsgVote as i32, to: 2, from: 1, term: 3, ..Default::default() };
     let bytes = encode(Codec::Message, std::slice::from_ref(&message));
     let (heartbeat, frame) = bytes.split_at(bytes.len() - 8 - message.encoded_len());
     assert_eq!(frame[..8], (message.encoded_len() as u64).to_be_bytes());
@@ -226,17 +221,9 @@ fn codec_rejects_lengths_above_the_limit_at_once() {
     let one = 1_u64.to_be_bytes();
     let cases: [(Codec, Vec<u8>, u64); 4] = [
         (Codec::Message, too_long.to_vec(), MAX_MESSAGE_BYTES + 1),
-        (
-            Codec::MsgApp,
-            [&[2][..], &too_long].concat(),
-            MAX_MESSAGE_BYTES + 1,
-        ),
+        (Codec::MsgApp, [&[2][..], &too_long].concat(), MAX_MESSAGE_BYTES + 1),
         (Codec::MsgApp, [&[1][..], &too_many].concat(), MAX_ENTRIES + 1),
-        (
-            Codec::MsgApp,
-            [&[1][..], &one, &u64::MAX.to_be_bytes()].concat(),
-            u64::MAX,
-        ),
+        (Codec::MsgApp, [&[1][..], &one, &u64::MAX.to_be_bytes()].concat(), u64::MAX),
     ];
     for (codec, bytes, announced) in cases {
         match decode(codec, &bytes, &[3]) {
@@ -270,10 +257,7 @@ fn codec_allocates_no_memory_for_announced_lengths() {
     }
     let promised = (64 * MAX_MESSAGE_BYTES) >> 10;
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
-    let peak = status
-        .lines()
-        .find_map(|line| line.strip_prefix("VmPeak:"))
-        .unwrap();
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmPeak:")).unwrap();
     let kilobytes: u64 = peak.trim().trim_end_matches(" kB").parse().unwrap();
     assert!(kilobytes < promised, "{kilobytes} KiB were taken for {promised}");
 }
@@ -281,10 +265,7 @@ fn codec_allocates_no_memory_for_announced_lengths() {
 #[test]
 fn codec_rejects_unknown_frame_types() {
     let outcome = decode(Codec::MsgApp, &[0, 3], &[1]);
-    assert!(
-        matches!(outcome, Err(DecodeError::UnknownFrame(3))),
-        "{outcome:?}"
-    );
+    assert!(matches!(outcome, Err(DecodeError::UnknownFrame(3))), "{outcome:?}");
 }
 
 #[test]

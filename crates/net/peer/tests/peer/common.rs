@@ -92,10 +92,7 @@ impl Incoming for Recorder {
         match &request[..] {
             b"unusable" => Err(ChangesError::NeedsDatabase("one is missing".to_owned())),
             b"too many" => Err(ChangesError::Failed("the disk is full".to_owned())),
-            _ => Ok(ChangesReceived {
-                response: request,
-                completed_after: None,
-            }),
+            _ => Ok(ChangesReceived { response: request, completed_after: None }),
         }
     }
 
@@ -256,11 +253,8 @@ impl Node {
         let scheme = if tls.is_some() { "https" } else { "http" };
         let url = format!("{scheme}://{address}");
         let (sender, events) = unbounded_channel();
-        let recorder = Arc::new(Recorder {
-            events: sender.clone(),
-            removed: Mutex::default(),
-            inspect: Mutex::new(Ok),
-        });
+        let recorder =
+            Arc::new(Recorder { events: sender.clone(), removed: Mutex::default(), inspect: Mutex::new(Ok) });
         let disk = SimDisk::new();
         let config = Config {
             id,
@@ -275,12 +269,8 @@ impl Node {
             disk: Arc::new(WatchedDisk(disk.clone(), sender.clone())),
         };
         let metrics = Arc::new(Counters(sender));
-        let transport = Transport::new(
-            config,
-            Handle::current(),
-            Arc::clone(&recorder) as Arc<dyn Incoming>,
-            metrics,
-        );
+        let transport =
+            Transport::new(config, Handle::current(), Arc::clone(&recorder) as Arc<dyn Incoming>, metrics);
         let acceptor = tls.map(|tls| tls.server);
         let server = listen(listener, acceptor, Arc::clone(&transport), Arc::clone(&recorder));
         Node {
@@ -297,8 +287,7 @@ impl Node {
     }
 
     pub fn add(&self, other: &Node) {
-        self.transport
-            .add_peer(other.id, std::slice::from_ref(&other.url));
+        self.transport.add_peer(other.id, std::slice::from_ref(&other.url));
     }
 
     pub fn mark_removed(&self, id: MemberId) {
@@ -408,26 +397,16 @@ async fn serve_connection(
         Ok::<_, std::convert::Infallible>(response)
     });
     // Tests break connections on purpose.
-    let _ = http1::Builder::new()
-        .serve_connection(TokioIo::new(socket), service)
-        .await;
+    let _ = http1::Builder::new().serve_connection(TokioIo::new(socket), service).await;
 }
 
 /// Waits for something that has to happen soon.
 pub async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(TIMEOUT, work)
-        .await
-        .expect("it happens within a minute")
+    tokio::time::timeout(TIMEOUT, work).await.expect("it happens within a minute")
 }
 
 pub fn message(kind: MessageType, from: MemberId, to: MemberId, term: u64) -> Message {
-    Message {
-        r#type: kind as i32,
-        from: from.0,
-        to: to.0,
-        term,
-        ..Default::default()
-    }
+    Message { r#type: kind as i32, from: from.0, to: to.0, term, ..Default::default() }
 }
 
 /// A request as the member `from` sends it to the member `to`.
@@ -442,9 +421,7 @@ pub fn request<B>(method: &str, path: &str, from: MemberId, to: MemberId, body: 
         ("x-etcd-cluster-id", CLUSTER.to_string()),
         ("x-raft-to", to.to_string()),
     ] {
-        request
-            .headers_mut()
-            .insert(name, HeaderValue::try_from(value).unwrap());
+        request.headers_mut().insert(name, HeaderValue::try_from(value).unwrap());
     }
     request
 }

@@ -40,10 +40,7 @@ impl Etcd {
             .arg(format!("--advertise-client-urls={client_url}"))
             .arg(format!("--listen-peer-urls={peer_url}"))
             .arg(format!("--initial-advertise-peer-urls={peer_url}"))
-            .arg(format!(
-                "--initial-cluster=first={peer_url},second={}",
-                url(&second)
-            ))
+            .arg(format!("--initial-cluster=first={peer_url},second={}", url(&second)))
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
             .spawn()
@@ -53,12 +50,7 @@ impl Etcd {
         assert!(log.by_ref().map_while(Result::ok).any(|line| serves(&line)));
         // Its log has to be read, or it would block when the pipe is full.
         std::thread::spawn(move || log.for_each(drop));
-        Etcd {
-            process,
-            url: peer_url,
-            second,
-            _data: data,
-        }
+        Etcd { process, url: peer_url, second, _data: data }
     }
 
     /// The cluster, and the members by their peer URLs.
@@ -150,8 +142,7 @@ async fn etcd_leader_replicates_to_our_transport() {
         if message.commit >= ENOUGH {
             break;
         }
-        node.transport
-            .send(follower_response(&message).into_iter().collect());
+        node.transport.send(follower_response(&message).into_iter().collect());
     }
     assert!(last >= ENOUGH);
 }

@@ -29,14 +29,8 @@ async fn post(to: &Node, path: &str, body: &[u8], pause: Duration) -> StatusCode
 async fn honest_member_pauses_its_requests_for_less_than_the_read_timeout() {
     let two = Node::with_read_timeout(TWO, READ_TIMEOUT);
     // Larger than any entry with the default limit for requests.
-    let entry = Entry {
-        data: Some(vec![0; 10 << 20].into()),
-        ..Entry::default()
-    };
-    let append = Message {
-        entries: vec![entry],
-        ..message(MessageType::MsgApp, ONE, TWO, 1)
-    };
+    let entry = Entry { data: Some(vec![0; 10 << 20].into()), ..Entry::default() };
+    let append = Message { entries: vec![entry], ..message(MessageType::MsgApp, ONE, TWO, 1) };
     let snapshot = message(MessageType::MsgSnap, ONE, TWO, 1).encode_to_vec();
     let envelope = [&(snapshot.len() as u64).to_be_bytes()[..], &snapshot].concat();
     let second = Duration::from_secs(1);
@@ -45,11 +39,7 @@ async fn honest_member_pauses_its_requests_for_less_than_the_read_timeout() {
         ("/raft/snapshot", envelope, StatusCode::NO_CONTENT),
         ("/keelson/changes", b"a part".to_vec(), StatusCode::OK),
     ] {
-        assert_eq!(
-            post(&two, path, &body, READ_TIMEOUT - second).await,
-            status,
-            "{path}"
-        );
+        assert_eq!(post(&two, path, &body, READ_TIMEOUT - second).await, status, "{path}");
         let stalled = post(&two, path, &body, READ_TIMEOUT + second).await;
         assert_eq!(stalled, StatusCode::BAD_REQUEST, "{path}");
     }

@@ -17,10 +17,7 @@ use crate::common::*;
 const NAME: &str = "/0000000000000005.snap.db";
 
 fn snapshot() -> Message {
-    Message {
-        index: 5,
-        ..message(MessageType::MsgSnap, ONE, TWO, 3)
-    }
+    Message { index: 5, ..message(MessageType::MsgSnap, ONE, TWO, 3) }
 }
 
 /// A few MiB without repetitions.
@@ -102,10 +99,7 @@ async fn snapshot_is_saved_under_the_index_found_by_inspection() {
     two.set_inspect(|message| Ok(Message { index: 9, ..message }));
     send(&one, 4, std::iter::once(Bytes::from_static(b"data"))).await;
     let name = "/0000000000000009.snap.db";
-    let expected = Message {
-        index: 9,
-        ..snapshot()
-    };
+    let expected = Message { index: 9, ..snapshot() };
     two.wait_for(Event::Snapshot(expected, name.into())).await;
     one.wait_for(Event::SnapshotSent(TWO, true)).await;
     let files = two.disk.after_crash(Keep::None).files();
@@ -190,16 +184,8 @@ async fn snapshot_errors_have_the_status_and_text_of_etcd() {
     let too_long_text =
         format!("failed to decode raft message (a length of {too_long} is above the limit)\n");
     for (body, status, text) in [
-        (
-            envelope(&vote),
-            StatusCode::BAD_REQUEST,
-            "wrong raft message type\n",
-        ),
-        (
-            BytesMut::from(&too_long.to_be_bytes()[..]),
-            StatusCode::BAD_REQUEST,
-            &too_long_text,
-        ),
+        (envelope(&vote), StatusCode::BAD_REQUEST, "wrong raft message type\n"),
+        (BytesMut::from(&too_long.to_be_bytes()[..]), StatusCode::BAD_REQUEST, &too_long_text),
         (
             BytesMut::from(&b"short"[..]),
             StatusCode::BAD_REQUEST,
@@ -216,22 +202,11 @@ async fn snapshot_errors_have_the_status_and_text_of_etcd() {
             r#"{"message":"cannot process message from removed member"}"#,
         ),
     ] {
-        let response = call(
-            &two.url,
-            request("POST", "/raft/snapshot", other, TWO, body.freeze()),
-        )
-        .await;
-        assert_eq!(
-            (response.status(), &response.body()[..]),
-            (status, text.as_bytes())
-        );
+        let response = call(&two.url, request("POST", "/raft/snapshot", other, TWO, body.freeze())).await;
+        assert_eq!((response.status(), &response.body()[..]), (status, text.as_bytes()));
     }
     assert!(two.disk.files().is_empty());
-    assert!(
-        !two.pending_events()
-            .iter()
-            .any(|event| matches!(event, Event::Snapshot(..)))
-    );
+    assert!(!two.pending_events().iter().any(|event| matches!(event, Event::Snapshot(..))));
 }
 
 #[tokio::test]

@@ -27,10 +27,7 @@ impl Authority {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-        let authority = Authority {
-            issuer,
-            dir: tempfile::tempdir().unwrap(),
-        };
+        let authority = Authority { issuer, dir: tempfile::tempdir().unwrap() };
         authority.write("ca.pem", &authority.issuer.pem());
         authority
     }
@@ -71,11 +68,7 @@ impl Authority {
 }
 
 async fn probe(node: &Node, identity: Option<&Identity>, trust: Trust) -> Result<StatusCode, CallError> {
-    let settings = Settings {
-        identity: identity.cloned(),
-        trust,
-        ..Default::default()
-    };
+    let settings = Settings { identity: identity.cloned(), trust, ..Default::default() };
     let client = tls::Client::new(&settings, NO_ALPN).unwrap();
     let client = Client::new(Some(client), TIMEOUT);
     let request = request("GET", "/raft/probing", ONE, TWO, Bytes::new());
@@ -136,8 +129,6 @@ async fn peer_tls_is_required_for_https_urls() {
     let authority = Authority::new();
     let node = Node::start_with(TWO, Some(authority.tls("127.0.0.1"))).await;
     let request = request("GET", "/raft/probing", ONE, TWO, Bytes::new());
-    let outcome = Client::new(None, TIMEOUT)
-        .call(&node.url, request, TIMEOUT, 1 << 10)
-        .await;
+    let outcome = Client::new(None, TIMEOUT).call(&node.url, request, TIMEOUT, 1 << 10).await;
     assert!(matches!(outcome, Err(CallError::Broken(_))), "{outcome:?}");
 }

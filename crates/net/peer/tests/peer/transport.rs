@@ -70,11 +70,7 @@ fn append(from: MemberId, to: MemberId, index: u64) -> Message {
         log_term: 1,
         index,
         commit: index,
-        entries: vec![Entry {
-            term: 1,
-            index: index + 1,
-            ..Default::default()
-        }],
+        entries: vec![Entry { term: 1, index: index + 1, ..Default::default() }],
         ..message(MessageType::MsgApp, from, to, 1)
     }
 }
@@ -98,11 +94,7 @@ async fn peer_streams_keep_the_order_of_messages() {
         }
         for kind in [MessageType::MsgApp, MessageType::MsgAppResp] {
             let of_kind = |messages: &[Message]| -> Vec<_> {
-                messages
-                    .iter()
-                    .filter(|message| message.r#type() == kind)
-                    .cloned()
-                    .collect()
+                messages.iter().filter(|message| message.r#type() == kind).cloned().collect()
             };
             assert_eq!(of_kind(&arrived), of_kind(sent));
         }
@@ -116,15 +108,13 @@ async fn peer_messages_are_posted_while_there_is_no_stream() {
     let vote = message(MessageType::MsgVote, ONE, TWO, 7);
     one.transport.send(vec![vote.clone()]);
     assert_eq!(two.message().await, vote);
-    two.wait_for(Event::Served("/raft".into(), StatusCode::NO_CONTENT))
-        .await;
+    two.wait_for(Event::Served("/raft".into(), StatusCode::NO_CONTENT)).await;
 
     // `two` has not added `one` as a peer, but knows its URL from the request.
     let response = message(MessageType::MsgVoteResp, TWO, ONE, 7);
     two.transport.send(vec![response.clone()]);
     assert_eq!(one.message().await, response);
-    one.wait_for(Event::Served("/raft".into(), StatusCode::NO_CONTENT))
-        .await;
+    one.wait_for(Event::Served("/raft".into(), StatusCode::NO_CONTENT)).await;
 }
 
 #[tokio::test]
@@ -159,38 +149,14 @@ async fn peer_errors_have_the_status_and_text_of_etcd() {
     // A sender that receives 403 would assume that it was removed from the cluster.
     let astray_text = "cannot process message to mismatch member\n";
     for (request, status, text) in [
-        (
-            with("x-etcd-cluster-id", "c2", post("/raft", &vote)),
-            412,
-            "cluster ID mismatch\n",
-        ),
-        (
-            with("x-etcd-cluster-id", "c2", get(stream)),
-            412,
-            "cluster ID mismatch\n",
-        ),
-        (
-            with("x-server-version", "2.3.8", get(stream)),
-            412,
-            "incompatible version\n",
-        ),
-        (
-            with("x-server-version", "", get(stream)),
-            412,
-            "incompatible version\n",
-        ),
-        (
-            with("x-min-cluster-version", "3.8.0", get(stream)),
-            412,
-            "incompatible version\n",
-        ),
+        (with("x-etcd-cluster-id", "c2", post("/raft", &vote)), 412, "cluster ID mismatch\n"),
+        (with("x-etcd-cluster-id", "c2", get(stream)), 412, "cluster ID mismatch\n"),
+        (with("x-server-version", "2.3.8", get(stream)), 412, "incompatible version\n"),
+        (with("x-server-version", "", get(stream)), 412, "incompatible version\n"),
+        (with("x-min-cluster-version", "3.8.0", get(stream)), 412, "incompatible version\n"),
         (with("x-raft-to", "33", get(stream)), 412, "to field mismatch\n"),
         (post("/raft", &misaddressed), 412, astray_text),
-        (
-            post("/raft", &Bytes::from_static(&[0xff])),
-            400,
-            "error unmarshalling raft message\n",
-        ),
+        (post("/raft", &Bytes::from_static(&[0xff])), 400, "error unmarshalling raft message\n"),
         (get("/raft/stream/else/11"), 404, "invalid path\n"),
         (get("/raft/stream/message/xyz"), 404, "invalid from\n"),
         (get("/raft/stream/message/"), 404, "invalid from\n"),
@@ -205,10 +171,7 @@ async fn peer_errors_have_the_status_and_text_of_etcd() {
         assert_eq!(response.status(), status, "{requested}");
         assert_eq!(response.body(), text, "{requested}");
     }
-    let taken = two
-        .pending_events()
-        .into_iter()
-        .filter(|event| matches!(event, Event::Message(_)));
+    let taken = two.pending_events().into_iter().filter(|event| matches!(event, Event::Message(_)));
     assert_eq!(taken.count(), 1);
 }
 
@@ -242,9 +205,8 @@ async fn peer_queue_drops_messages_when_full_but_not_heartbeats() {
     two.transport.add_peer(ONE, &["http://127.0.0.1:9".to_owned()]);
     let mut stream = open(&two, "/raft/stream/message/11", ONE).await;
     let one_too_many = QUEUE_MESSAGES as u64 + 1;
-    let mut messages: Vec<_> = (1..=one_too_many)
-        .map(|term| message(MessageType::MsgAppResp, TWO, ONE, term))
-        .collect();
+    let mut messages: Vec<_> =
+        (1..=one_too_many).map(|term| message(MessageType::MsgAppResp, TWO, ONE, term)).collect();
     let heartbeat = message(MessageType::MsgHeartbeat, TWO, ONE, 1);
     messages.push(heartbeat.clone());
     // This test runs on one thread, so nothing is written during this call.
@@ -282,11 +244,7 @@ async fn peer_stream_is_replaced_by_a_newer_one() {
     two.transport.add_peer(ONE, &["http://127.0.0.1:9".to_owned()]);
     for (path, codec, message) in [
         ("/raft/stream/msgapp/11", Codec::MsgApp, append(TWO, ONE, 0)),
-        (
-            "/raft/stream/message/11",
-            Codec::Message,
-            message(MessageType::MsgVote, TWO, ONE, 1),
-        ),
+        ("/raft/stream/message/11", Codec::Message, message(MessageType::MsgVote, TWO, ONE, 1)),
     ] {
         let mut older = open(&two, path, ONE).await;
         let mut newer = open(&two, path, ONE).await;
@@ -334,12 +292,7 @@ async fn peer_client_rejects_responses_above_the_limit() {
 
 #[test]
 fn transport_handles_only_its_own_paths() {
-    for path in [
-        "/raft",
-        "/raft/snapshot",
-        "/raft/stream/msgapp/11",
-        "/keelson/changes",
-    ] {
+    for path in ["/raft", "/raft/snapshot", "/raft/stream/msgapp/11", "/keelson/changes"] {
         assert!(Transport::is_raft_path(path), "{path}");
     }
     for path in ["/", "/members", "/rafting", "/version", "/keelson/changes/"] {
@@ -397,8 +350,7 @@ async fn peer_errors_are_logged_once_until_it_is_reached() {
     one.add(&two);
     for round in 0..6 {
         with_timeout(dialed.recv()).await.unwrap();
-        one.transport
-            .send(vec![message(MessageType::MsgVote, ONE, TWO, round)]);
+        one.transport.send(vec![message(MessageType::MsgVote, ONE, TWO, round)]);
         one.wait_for(Event::Unreachable(TWO)).await;
     }
     let logged_errors = logged_errors.0.lock().clone();

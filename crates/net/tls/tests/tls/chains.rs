@@ -36,12 +36,7 @@ fn certificate_chains_are_accepted_and_rejected_as_in_go() {
     compare(&expected, scenarios().map(|scenario| verdict(&scenario)));
     // All kinds of results occur, and neither valid nor invalid chains are rare.
     let count = |letter| expected.matches(letter).count();
-    assert!(
-        count('.') > 500
-            && ['m', 'd', 't', 'h', 'u', 'x']
-                .iter()
-                .all(|letter| count(*letter) > 20)
-    );
+    assert!(count('.') > 500 && ['m', 'd', 't', 'h', 'u', 'x'].iter().all(|letter| count(*letter) > 20));
 }
 
 #[test]
@@ -52,11 +47,7 @@ fn damaged_certificates_are_rejected_as_in_go() {
         return;
     };
     for seed in stricter_than_go() {
-        assert_eq!(
-            &expected[seed..=seed],
-            ".",
-            "Go can't parse certificate {seed} either"
-        );
+        assert_eq!(&expected[seed..=seed], ".", "Go can't parse certificate {seed} either");
         expected.replace_range(seed..=seed, "m");
     }
     let verdict = |der: Vec<u8>| match Certificate::read(&der) {
@@ -71,9 +62,7 @@ fn damaged_certificates_are_rejected_as_in_go() {
 /// The seeds of the damaged certificates that Go parses and x509-parser does not. The file gives the reasons.
 fn stricter_than_go() -> impl Iterator<Item = usize> {
     let lines = include_str!("../chains/stricter.txt").lines();
-    let seeds = lines
-        .filter(|line| !line.starts_with('#'))
-        .flat_map(str::split_whitespace);
+    let seeds = lines.filter(|line| !line.starts_with('#')).flat_map(str::split_whitespace);
     seeds.map(|seed| seed.parse().unwrap())
 }
 
@@ -93,19 +82,14 @@ fn compare(expected: &str, verdicts: impl Iterator<Item = (char, String)>) {
     let verdicts: Vec<_> = verdicts.collect();
     assert_eq!(expected.len(), verdicts.len());
     let pairs = expected.chars().zip(&verdicts).enumerate();
-    let differing: Vec<_> = pairs
-        .filter(|(_, (go, (ours, _)))| *go != '?' && go != ours)
-        .collect();
+    let differing: Vec<_> = pairs.filter(|(_, (go, (ours, _)))| *go != '?' && go != ours).collect();
     assert!(differing.is_empty(), "{} differ: {differing:#?}", differing.len());
 }
 
 /// A line of input for Go's program: client or server, the time, the host, and the trusted and the presented
 /// certificates.
 fn line(scenario: &Scenario) -> String {
-    let mut line = format!(
-        "{} {NOW} {HOST}",
-        if scenario.is_server { "server" } else { "client" }
-    );
+    let mut line = format!("{} {NOW} {HOST}", if scenario.is_server { "server" } else { "client" });
     for list in [&scenario.trusted, &scenario.presented] {
         let list: Vec<_> = list.iter().map(|der| STANDARD.encode(der)).collect();
         write!(line, " {}", list.join(",")).unwrap();
@@ -121,11 +105,7 @@ fn verdict(scenario: &Scenario) -> (char, String) {
     let (Ok(trusted), Ok(presented)) = (read(&scenario.trusted), read(&scenario.presented)) else {
         return ('m', "malformed".into());
     };
-    let purpose = if scenario.is_server {
-        Purpose::Server(HOST)
-    } else {
-        Purpose::Client
-    };
+    let purpose = if scenario.is_server { Purpose::Server(HOST) } else { Purpose::Client };
     let algorithms = default_provider().signature_verification_algorithms;
     let checked = Authorities::new(trusted).check(&presented[0], &presented[1..], purpose, NOW, &algorithms);
     let letter = match &checked {
@@ -136,8 +116,5 @@ fn verdict(scenario: &Scenario) -> (char, String) {
         Err(Refusal::UnknownAuthority(_)) => 'u',
         Err(Refusal::Purpose | Refusal::Name(_) | Refusal::Policy) => 'x',
     };
-    (
-        letter,
-        checked.map_or_else(|refusal| refusal.to_string(), |()| "good".into()),
-    )
+    (letter, checked.map_or_else(|refusal| refusal.to_string(), |()| "good".into()))
 }

@@ -65,21 +65,13 @@ impl Authority {
 
     /// A server that requires certificates of this authority. `change` changes its other settings.
     fn server(&self, change: impl FnOnce(&mut Settings)) -> Server {
-        let mut settings = Settings {
-            trust: self.trust(),
-            requires_certificate: true,
-            ..Default::default()
-        };
+        let mut settings = Settings { trust: self.trust(), requires_certificate: true, ..Default::default() };
         change(&mut settings);
         Server::new(&settings, &self.identity("server", 1), HTTP).unwrap()
     }
 
     fn client(&self, identity: Option<&Identity>) -> Client {
-        let settings = Settings {
-            identity: identity.cloned(),
-            trust: self.trust(),
-            ..Default::default()
-        };
+        let settings = Settings { identity: identity.cloned(), trust: self.trust(), ..Default::default() };
         Client::new(&settings, HTTP2).unwrap()
     }
 }
@@ -132,11 +124,7 @@ async fn server_accepts_only_clients_with_a_trusted_certificate() {
     assert_eq!(served.unwrap().common_name().as_deref(), Some("root"));
     called.unwrap();
     for (identity, error, client_error) in [
-        (
-            None,
-            "tls: client didn't provide a certificate",
-            "remote error: tls: certificate required",
-        ),
+        (None, "tls: client didn't provide a certificate", "remote error: tls: certificate required"),
         (
             Some(&other),
             "x509: certificate signed by unknown authority",
@@ -164,10 +152,7 @@ async fn server_without_client_auth_receives_no_certificate() {
 async fn client_accepts_only_trusted_servers() {
     let (ours, theirs) = (Authority::new("ours"), Authority::new("theirs"));
     let server = ours.server(|settings| settings.requires_certificate = false);
-    let anyone = Settings {
-        trust: Trust::Anyone,
-        ..Default::default()
-    };
+    let anyone = Settings { trust: Trust::Anyone, ..Default::default() };
     assert!(is_accepted(&server, &ours.client(None)).await);
     assert!(is_accepted(&server, &Client::new(&anyone, HTTP2).unwrap()).await);
     assert!(!is_accepted(&server, &theirs.client(None)).await);
@@ -193,11 +178,7 @@ async fn allowed_names_apply_to_clients_and_servers() {
             assert_eq!(client_error, "remote error: tls: bad certificate");
         }
         // Clients check the names of servers in the same way.
-        let settings = Settings {
-            trust: authority.trust(),
-            allowed,
-            ..Default::default()
-        };
+        let settings = Settings { trust: authority.trust(), allowed, ..Default::default() };
         let open = authority.server(|settings| settings.requires_certificate = false);
         let expects_server =
             matches!(&settings.allowed, Allowed::Hostnames(names) if names[0] == "localhost");
@@ -223,10 +204,7 @@ async fn revocation_applies_from_the_next_connection_on() {
     assert!(is_accepted(&server, &one).await && !is_accepted(&server, &two).await);
     authority.write("crl", authority.revoke(&[2]));
     let (served, _) = handshake(&server, &one).await;
-    assert_eq!(
-        tls::describe(&served.unwrap_err()),
-        "transport: certificate revoked"
-    );
+    assert_eq!(tls::describe(&served.unwrap_err()), "transport: certificate revoked");
     assert!(is_accepted(&server, &two).await);
 }
 
@@ -240,12 +218,9 @@ async fn revocation_file_may_contain_several_lists() {
     };
     let [first, second, good] = [("first", 2), ("second", 3), ("good", 4)]
         .map(|(name, serial)| ours.client(Some(&ours.identity(name, serial))));
-    for lists in [
-        [pem(&one), pem(&two)],
-        [one.clone(), two.clone()],
-        [one.clone(), pem(&two)],
-        [pem(&one), two],
-    ] {
+    for lists in
+        [[pem(&one), pem(&two)], [one.clone(), two.clone()], [one.clone(), pem(&two)], [pem(&one), two]]
+    {
         let file = ours.write("crl", lists.concat());
         let server = ours.server(|settings| settings.revoked = Some(file));
         assert!(!is_accepted(&server, &first).await && !is_accepted(&server, &second).await);
@@ -281,10 +256,8 @@ async fn revocation_is_reported_for_open_connections() {
     let server = authority.server(|settings| settings.revoked = Some(list));
     let [one, two] = [("one", 2), ("two", 3)]
         .map(|(name, serial)| authority.client(Some(&authority.identity(name, serial))));
-    let (mut first, mut second) = (
-        open_connection(&server, &one).await,
-        open_connection(&server, &two).await,
-    );
+    let (mut first, mut second) =
+        (open_connection(&server, &one).await, open_connection(&server, &two).await);
     authority.write("crl", authority.revoke(&[3]));
     // There is no handshake now, so the server has to read the list by itself.
     tokio::select! {
@@ -307,11 +280,7 @@ async fn revocation_check_ends_at_once_without_a_list() {
 #[tokio::test]
 async fn handshake_needs_a_common_tls_version() {
     let authority = Authority::new("ours");
-    let only = |version| Protocols {
-        min: version,
-        max: version,
-        suites: vec![],
-    };
+    let only = |version| Protocols { min: version, max: version, suites: vec![] };
     for (here, there) in [
         (Version::Tls12, Version::Tls12),
         (Version::Tls12, Version::Tls13),
@@ -322,11 +291,7 @@ async fn handshake_needs_a_common_tls_version() {
             settings.requires_certificate = false;
             settings.protocols = only(here);
         });
-        let settings = Settings {
-            trust: authority.trust(),
-            protocols: only(there),
-            ..Default::default()
-        };
+        let settings = Settings { trust: authority.trust(), protocols: only(there), ..Default::default() };
         let client = Client::new(&settings, HTTP2).unwrap();
         assert_eq!(is_accepted(&server, &client).await, here == there);
     }
@@ -349,22 +314,13 @@ async fn certificate_reload_never_rejects_valid_clients() {
     assert!(presents(&server, &client, &certificate).await);
     // The same applies to the file of authorities.
     let bundle = new.signs.pem();
-    let late = Settings {
-        identity: Some(new.identity("client", 3)),
-        trust: old.trust(),
-        ..Default::default()
-    };
+    let late =
+        Settings { identity: Some(new.identity("client", 3)), trust: old.trust(), ..Default::default() };
     // The clients trust a copy of the old file, since they would read the changed one too.
     let copy = new.write("old.pem", old.signs.pem());
-    let settings = |settings: Settings| Settings {
-        trust: Trust::Authorities(copy.clone()),
-        ..settings
-    };
+    let settings = |settings: Settings| Settings { trust: Trust::Authorities(copy.clone()), ..settings };
     let late = Client::new(&settings(late), HTTP2).unwrap();
-    let early = settings(Settings {
-        identity: Some(old.identity("client", 2)),
-        ..Default::default()
-    });
+    let early = settings(Settings { identity: Some(old.identity("client", 2)), ..Default::default() });
     let early = Client::new(&early, HTTP2).unwrap();
     for end in [0, 1, bundle.len() / 2] {
         old.write("ca.pem", &bundle[..end]);
@@ -439,11 +395,8 @@ async fn system_authorities_are_read_once_per_process() {
     let (ours, other) = (Authority::new("ours"), Authority::new("other"));
     std::fs::write(&system, ours.signs.pem()).unwrap();
     let server = ours.server(|settings| settings.requires_certificate = false);
-    let settings = Settings {
-        identity: Some(ours.identity("client", 2)),
-        trust: Trust::System,
-        ..Default::default()
-    };
+    let settings =
+        Settings { identity: Some(ours.identity("client", 2)), trust: Trust::System, ..Default::default() };
     let client = Client::new(&settings, HTTP2).unwrap();
     assert!(is_accepted(&server, &client).await);
     // Neither a change of the client's own files nor a new client reads the system's again.
@@ -466,35 +419,17 @@ fn tls_errors_name_the_unusable_file() {
     };
     let other_key = authority.identity("there", 2).key;
     let error = with(&gone, &good.key);
-    assert!(
-        matches!(error, TlsError::Unreadable { ref file, .. } if *file == gone),
-        "{error}"
-    );
+    assert!(matches!(error, TlsError::Unreadable { ref file, .. } if *file == gone), "{error}");
     let error = with(&good.cert, &empty);
-    assert!(
-        matches!(error, TlsError::Missing { what: "key", ref file, .. } if *file == empty),
-        "{error}"
-    );
+    assert!(matches!(error, TlsError::Missing { what: "key", ref file, .. } if *file == empty), "{error}");
     let error = with(&empty, &good.key);
-    assert!(
-        matches!(
-            error,
-            TlsError::Missing {
-                what: "certificate",
-                ..
-            }
-        ),
-        "{error}"
-    );
+    assert!(matches!(error, TlsError::Missing { what: "certificate", .. }), "{error}");
     let error = with(&good.cert, &other_key);
     assert!(matches!(error, TlsError::Mismatch(_)), "{error}");
     let half = with(Path::new("c"), Path::new("")).to_string();
     assert_eq!(half, "KeyFile and CertFile must both be present[key: , cert: c]");
     let half = Settings {
-        client_identity: Some(Identity {
-            cert: "c".into(),
-            ..Default::default()
-        }),
+        client_identity: Some(Identity { cert: "c".into(), ..Default::default() }),
         ..Default::default()
     };
     let error = Client::new(&half, HTTP2).map(|_| ()).unwrap_err();
@@ -515,12 +450,7 @@ async fn host_that_is_no_valid_server_name_is_verified_without_sending_it() {
     };
     let server = Server::new(&Settings::default(), &identity, HTTP).unwrap();
     let client = authority.client(None);
-    for (host, is_valid) in [
-        ("etcd.1", true),
-        ("etcd-.example", true),
-        ("etcd.2", false),
-        ("", false),
-    ] {
+    for (host, is_valid) in [("etcd.1", true), ("etcd-.example", true), ("etcd.2", false), ("", false)] {
         let (here, there) = duplex(1 << 16);
         let (served, called) = tokio::join!(server.accept(here), client.connect(host, there));
         assert_eq!((served.is_ok(), called.is_ok()), (is_valid, is_valid), "{host}");

@@ -30,12 +30,7 @@ fn parts(content: impl AsRef<[u8]>) -> Vec<(Kind, Vec<u8>)> {
         Kind::CutOff,
     ];
     let parts = pem::read(content.as_ref());
-    let of = |kind| {
-        parts
-            .of(kind)
-            .map(move |der| (kind, der.to_vec()))
-            .collect::<Vec<_>>()
-    };
+    let of = |kind| parts.of(kind).map(move |der| (kind, der.to_vec())).collect::<Vec<_>>();
     kinds.into_iter().flat_map(of).collect()
 }
 
@@ -47,10 +42,7 @@ fn utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
 fn forms(text: &str) -> Vec<(&'static str, Vec<u8>)> {
     let lines = |change: fn(&str) -> String| text.lines().map(change).collect::<String>();
     let escaped = text.replace('\n', "\\n");
-    let json = text
-        .replace('\n', "\\n")
-        .replace('/', "\\/")
-        .replace('+', "\\u002B");
+    let json = text.replace('\n', "\\n").replace('/', "\\/").replace('+', "\\u002B");
     let forms = [
         ("CRLF", text.replace('\n', "\r\n")),
         ("CR", text.replace('\n', "\r")),
@@ -61,31 +53,16 @@ fn forms(text: &str) -> Vec<(&'static str, Vec<u8>)> {
         ("no last line end", text.trim_end().to_owned()),
         ("an empty line after each", text.replace('\n', "\n\n")),
         ("blanks at the ends of lines", text.replace('\n', "  \t\n")),
-        (
-            "YAML",
-            format!("tls.pem: |\n{}", lines(|line| format!("    {line}\n"))),
-        ),
+        ("YAML", format!("tls.pem: |\n{}", lines(|line| format!("    {line}\n")))),
         ("YAML in one string", format!("tls.pem: \"{escaped}\"\n")),
         ("a variable of a shell", format!("PEM=\"{text}\"\n")),
         ("JSON", format!("{{\"pem\": \"{json}\"}}")),
-        (
-            "a list of lines",
-            format!("[{}]", lines(|line| format!("\"{line}\",\n"))),
-        ),
+        ("a list of lines", format!("[{}]", lines(|line| format!("\"{line}\",\n")))),
         ("base64", STANDARD.encode(text)),
         ("base64 in lines", STANDARD.encode(text).replace('L', "L\n")),
-        (
-            "percent signs",
-            text.replace('\n', "%0A").replace('+', "%2B").replace(' ', "%20"),
-        ),
-        (
-            "text around it",
-            format!("Bag Attributes\n    friendlyName: a\n\n{text}\nthe end\n"),
-        ),
-        (
-            "dashes of a word processor",
-            text.replace("-----", "\u{2014}\u{2013}"),
-        ),
+        ("percent signs", text.replace('\n', "%0A").replace('+', "%2B").replace(' ', "%20")),
+        ("text around it", format!("Bag Attributes\n    friendlyName: a\n\n{text}\nthe end\n")),
+        ("dashes of a word processor", text.replace("-----", "\u{2014}\u{2013}")),
         ("marks without a width", text.replace('\n', "\u{200b}\n")),
         ("blanks of a web page", text.replace(' ', "\u{a0}")),
         ("no padding", text.replace('=', "")),
@@ -101,10 +78,7 @@ fn forms(text: &str) -> Vec<(&'static str, Vec<u8>)> {
 #[test]
 fn pem_reads_all_forms_in_which_files_are_saved() {
     let list = Authority::new("ours").unwrap().revocation_list(&[7]).unwrap();
-    let list = format!(
-        "-----BEGIN X509 CRL-----\n{}\n-----END X509 CRL-----\n",
-        STANDARD.encode(list)
-    );
+    let list = format!("-----BEGIN X509 CRL-----\n{}\n-----END X509 CRL-----\n", STANDARD.encode(list));
     let pair = text("plain.key") + &text("plain.pem");
     for original in [text("plain.key"), text("plain.pem"), pair, list] {
         let expected = parts(&original);
@@ -112,19 +86,10 @@ fn pem_reads_all_forms_in_which_files_are_saved() {
         for (form, content) in forms(&original) {
             assert_eq!(parts(content), expected, "{form}");
         }
-        let der = expected
-            .iter()
-            .flat_map(|(_, der)| der.clone())
-            .collect::<Vec<_>>();
+        let der = expected.iter().flat_map(|(_, der)| der.clone()).collect::<Vec<_>>();
         assert_eq!(parts(&der), expected, "DER");
-        assert_eq!(
-            parts([&der, original.as_bytes()].concat()).len(),
-            2 * expected.len()
-        );
-        assert_eq!(
-            parts([original.as_bytes(), &der].concat()).len(),
-            2 * expected.len()
-        );
+        assert_eq!(parts([&der, original.as_bytes()].concat()).len(), 2 * expected.len());
+        assert_eq!(parts([original.as_bytes(), &der].concat()).len(), 2 * expected.len());
     }
 }
 
@@ -157,9 +122,7 @@ fn outcome(cert: &str, key: &str) -> String {
     let file = |name| Path::new("tests/saved").join(name);
     let (cert, key) = (file(cert), file(key));
     let server = Server::new(&Settings::default(), &Identity { cert, key }, HTTP);
-    server
-        .map(|_| ())
-        .map_or_else(|error| error.to_string(), |()| "good".into())
+    server.map(|_| ()).map_or_else(|error| error.to_string(), |()| "good".into())
 }
 
 #[test]
@@ -169,15 +132,9 @@ fn pem_errors_name_the_kind_of_file_and_how_to_convert_it() {
         ("small.key", "does not belong to the certificate"),
         ("tiny.key", "RSA with 512 bits"),
         ("encrypted-pkcs8.key", "encrypted with a password"),
-        (
-            "encrypted-pkcs8.key",
-            "`openssl pkey -in tests/saved/encrypted-pkcs8.key -out",
-        ),
+        ("encrypted-pkcs8.key", "`openssl pkey -in tests/saved/encrypted-pkcs8.key -out"),
         ("encrypted-sec1.key", "encrypted with a password"),
-        (
-            "openssh.key",
-            "`ssh-keygen -p -N '' -m PKCS8 -f tests/saved/openssh.key`",
-        ),
+        ("openssh.key", "`ssh-keygen -p -N '' -m PKCS8 -f tests/saved/openssh.key`"),
         ("store.p12", "`openssl pkcs12 -in tests/saved/store.p12 -nocerts"),
         ("rsa-pss.key", "RSA-PSS"),
         ("p224.key", "P-224"),
@@ -188,22 +145,13 @@ fn pem_errors_name_the_kind_of_file_and_how_to_convert_it() {
         ("chain.p7b", "PKCS#7"),
     ] {
         let outcome = outcome("plain.pem", file);
-        assert!(
-            outcome.contains(words) && (words == "good" || outcome.contains(file)),
-            "{outcome}"
-        );
+        assert!(outcome.contains(words) && (words == "good" || outcome.contains(file)), "{outcome}");
     }
     for (file, words) in [
         ("request.pem", "`openssl x509 -req -in tests/saved/request.pem"),
         ("store.p12", "-nokeys"),
-        (
-            "chain.p7b",
-            "`openssl pkcs7 -in tests/saved/chain.p7b -print_certs",
-        ),
-        (
-            "trusted-for-clients.pem",
-            "`openssl x509 -in tests/saved/trusted-for-clients.pem",
-        ),
+        ("chain.p7b", "`openssl pkcs7 -in tests/saved/chain.p7b -print_certs"),
+        ("trusted-for-clients.pem", "`openssl x509 -in tests/saved/trusted-for-clients.pem"),
         ("plain.key", "instead of the certificate"),
         ("public.pem", "a public key without a certificate"),
         ("openssh.pub", "OpenSSH"),
@@ -231,17 +179,10 @@ fn pem_errors_never_contain_file_content() {
     let damaged = (0..whole).map(|place| [&key[..place], &key[place + 1..]].concat());
     let cut_off = (0..whole).map(|end| key[..end].to_owned());
     let labels = ["BEGIN", "PRIVATE", "KEY-----\n", "-----\n", "END"].map(|label| key.replace(label, ""));
-    let plain = Identity {
-        cert: "tests/saved/plain.pem".into(),
-        key: file.clone(),
-    };
+    let plain = Identity { cert: "tests/saved/plain.pem".into(), key: file.clone() };
     let mut refused = 0;
     for broken in damaged.chain(cut_off).chain(labels) {
-        for content in [
-            broken.clone(),
-            broken.replace('\n', "\\n"),
-            broken.replace('\n', " "),
-        ] {
+        for content in [broken.clone(), broken.replace('\n', "\\n"), broken.replace('\n', " ")] {
             std::fs::write(&file, &content).unwrap();
             if let Err(error) = Server::new(&Settings::default(), &plain, HTTP) {
                 refused += 1;
@@ -260,10 +201,7 @@ fn certificate_file_may_have_any_order() {
     let root = Authority::new("root").unwrap();
     let between = root.intermediate("between", 2).unwrap();
     let pair = between.sign(&Template::new("server", 3)).unwrap();
-    let identity = Identity {
-        cert: dir.path().join("c"),
-        key: dir.path().join("k"),
-    };
+    let identity = Identity { cert: dir.path().join("c"), key: dir.path().join("k") };
     let blocks: Vec<_> = pair.cert.split_inclusive("-----END CERTIFICATE-----\n").collect();
     assert_eq!(blocks.len(), 2);
     std::fs::write(&identity.key, &pair.key).unwrap();

@@ -136,9 +136,7 @@ fn trees() -> [Vec<u8>; 11] {
 fn constraints(random: &mut Random) -> Vec<u8> {
     let mut lists = vec![];
     for tag in [0, 1] {
-        let some: Vec<_> = (0..random.below(3))
-            .map(|_| sequence(&[random.pick(&trees())]))
-            .collect();
+        let some: Vec<_> = (0..random.below(3)).map(|_| sequence(&[random.pick(&trees())])).collect();
         if !some.is_empty() {
             lists.push(explicit(tag, &some.concat()));
         }
@@ -165,11 +163,7 @@ fn policies(random: &mut Random) -> Vec<Vec<u8>> {
     if random.once_in(2) {
         let after = |tag: u8, count: i64| tagged(0x80 | tag, &[count as u8]);
         let explicit = after(0, random.below(3) as i64);
-        let mapping = if random.once_in(3) {
-            after(1, random.below(2) as i64)
-        } else {
-            vec![]
-        };
+        let mapping = if random.once_in(3) { after(1, random.below(2) as i64) } else { vec![] };
         extensions.push(extension(36, true, &sequence(&[explicit, mapping])));
     }
     if random.once_in(4) {
@@ -199,23 +193,18 @@ impl Draft {
     /// The certificate that is checked. It is valid for clients and servers.
     fn leaf(issuer: usize) -> Self {
         let names = extension(17, false, &sequence(&general_names()[..1]));
-        Draft {
-            extensions: vec![names, purposes(&[CLIENTS, SERVERS])],
-            ..Self::authority(0, issuer)
-        }
+        Draft { extensions: vec![names, purposes(&[CLIENTS, SERVERS])], ..Self::authority(0, issuer) }
     }
 
     /// Adds an extension, or replaces the one with the same identifier.
     fn put(&mut self, extension: Vec<u8>) {
         let number = |extension: &[u8]| der::inner(extension)[4];
-        self.extensions
-            .retain(|known| number(known) != number(&extension));
+        self.extensions.retain(|known| number(known) != number(&extension));
         self.extensions.push(extension);
     }
 
     fn drop(&mut self, number: u8) {
-        self.extensions
-            .retain(|extension| der::inner(extension)[4] != number);
+        self.extensions.retain(|extension| der::inner(extension)[4] != number);
     }
 
     /// Changes one property, which often makes the certificate invalid.
@@ -231,15 +220,8 @@ impl Draft {
             4 => self.put(usage(SIGNS_HANDSHAKES)),
             5 => self.drop(15),
             6 | 7 => {
-                let lists: [&[u8]; 7] = [
-                    &[],
-                    &[0],
-                    &[CLIENTS],
-                    &[SERVERS],
-                    &[CODE],
-                    &[CODE, 0],
-                    &[SERVERS, CODE],
-                ];
+                let lists: [&[u8]; 7] =
+                    [&[], &[0], &[CLIENTS], &[SERVERS], &[CODE], &[CODE, 0], &[SERVERS, CODE]];
                 self.put(purposes(random.pick(&lists)));
             }
             8 => self.years = random.pick(&[(2020, 2029), (2031, 2040)]),
@@ -250,9 +232,7 @@ impl Draft {
                 self.put(extension(99, is_critical, &[5, 0]));
             }
             12 | 13 => {
-                let names: Vec<_> = (0..random.below(4))
-                    .map(|_| random.pick(&general_names()))
-                    .collect();
+                let names: Vec<_> = (0..random.below(4)).map(|_| random.pick(&general_names())).collect();
                 let is_critical = random.once_in(3);
                 self.put(extension(17, is_critical, &sequence(&names)));
             }
@@ -265,9 +245,7 @@ impl Draft {
 
     fn sign(&self) -> Vec<u8> {
         let signature = |signed: &[u8]| key(self.issuer).sign(&SystemRandom::new(), signed).unwrap();
-        self.encode(key(self.owner).public_key().as_ref(), |signed| {
-            signature(signed).as_ref().to_vec()
-        })
+        self.encode(key(self.owner).public_key().as_ref(), |signed| signature(signed).as_ref().to_vec())
     }
 
     fn encode(&self, public_key: &[u8], sign: impl Fn(&[u8]) -> Vec<u8>) -> Vec<u8> {
@@ -278,22 +256,14 @@ impl Draft {
         let public = bits(0, public_key);
         let is_third = self.version == 3 && !self.extensions.is_empty();
         let signed = sequence(&[
-            if self.version > 1 {
-                explicit(0, &integer(self.version as i64 - 1))
-            } else {
-                vec![]
-            },
+            if self.version > 1 { explicit(0, &integer(self.version as i64 - 1)) } else { vec![] },
             integer(self.serial),
             algorithm.clone(),
             name(self.named_issuer),
             sequence(&[time(self.years.0), time(self.years.1)]),
             name(self.owner),
             sequence(&[sequence(&[object(ECDSA), object(P256)]), public]),
-            if is_third {
-                explicit(3, &sequence(&self.extensions))
-            } else {
-                vec![]
-            },
+            if is_third { explicit(3, &sequence(&self.extensions)) } else { vec![] },
         ]);
         let signature = sign(&signed);
         sequence(&[signed, algorithm, bits(0, &signature)])
@@ -371,10 +341,6 @@ impl Scenario {
             presented[1..].reverse();
         }
         let is_server = random.once_in(2);
-        Scenario {
-            is_server,
-            trusted,
-            presented,
-        }
+        Scenario { is_server, trusted, presented }
     }
 }

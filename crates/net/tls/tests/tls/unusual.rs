@@ -42,10 +42,7 @@ fn sign(authority: &Issuer, name: &str, change: impl FnOnce(&mut CertificatePara
     let mut params = params(name);
     change(&mut params);
     let key = KeyPair::generate().unwrap();
-    Pair {
-        cert: params.signed_by(&key, authority).unwrap().pem(),
-        key: key.serialize_pem(),
-    }
+    Pair { cert: params.signed_by(&key, authority).unwrap().pem(), key: key.serialize_pem() }
 }
 
 /// An RSA key of 1024 bits, with its public key in the form that rcgen needs.
@@ -85,10 +82,7 @@ fn of_version_1(authority: &Issuer) -> Pair {
         sequence(&[tagged(0x31, &attribute)])
     };
     let method = sequence(&[object(&[0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 2])]);
-    let kind = [
-        &[0x2a, 0x86, 0x48, 0xce, 0x3d, 2, 1][..],
-        &[0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7],
-    ];
+    let kind = [&[0x2a, 0x86, 0x48, 0xce, 0x3d, 2, 1][..], &[0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7]];
     let issuer = tls::Certificate::read(authority.der()).unwrap().subject;
     let signed = sequence(&[
         integer(1),
@@ -101,15 +95,9 @@ fn of_version_1(authority: &Issuer) -> Pair {
     let signature = authority.key().sign(&signed).unwrap();
     let der = sequence(&[signed, method, bits(0, &signature)]);
     let block = |label: &str, der: &[u8]| {
-        format!(
-            "-----BEGIN {label}-----\n{}\n-----END {label}-----\n",
-            STANDARD.encode(der)
-        )
+        format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", STANDARD.encode(der))
     };
-    Pair {
-        cert: block("CERTIFICATE", &der),
-        key: block("PRIVATE KEY", key.to_pkcs8v1().unwrap().as_ref()),
-    }
+    Pair { cert: block("CERTIFICATE", &der), key: block("PRIVATE KEY", key.to_pkcs8v1().unwrap().as_ref()) }
 }
 
 fn write(dir: &Path, name: &str, pair: &Pair) -> Identity {
@@ -129,11 +117,7 @@ async fn handshake(
     trust: &Path,
     version: Version,
 ) -> Result<String, String> {
-    let protocols = Protocols {
-        min: version,
-        max: version,
-        suites: vec![],
-    };
+    let protocols = Protocols { min: version, max: version, suites: vec![] };
     let settings = Settings {
         identity: Some(client.clone()),
         trust: Trust::Authorities(trust.to_owned()),
@@ -172,9 +156,7 @@ async fn handshake_accepts_unusual_certificates_that_etcd_accepts() {
         ("usual", sign(&ours, "usual", |_| ()), true),
         (
             "authority",
-            sign(&ours, "authority", |params| {
-                params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)
-            }),
+            sign(&ours, "authority", |params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)),
             true,
         ),
         (
@@ -218,10 +200,7 @@ async fn certificate_chain_accepts_authorities_with_small_rsa_keys() {
     let trust = dir.path().join("ca.pem");
     std::fs::write(&trust, root.pem()).unwrap();
     let key = KeyPair::generate().unwrap();
-    let pair = Pair {
-        cert: params("a").signed_by(&key, &root).unwrap().pem(),
-        key: key.serialize_pem(),
-    };
+    let pair = Pair { cert: params("a").signed_by(&key, &root).unwrap().pem(), key: key.serialize_pem() };
     let identity = write(dir.path(), "a", &pair);
     let outcome = handshake(&identity, &identity, &trust, Version::Tls13).await;
     assert_eq!(outcome.as_deref(), Ok("a"));
@@ -237,29 +216,18 @@ async fn certificate_chain_rejects_trusted_issuers_that_are_no_authority() {
     for (usages, is_ca) in [
         (vec![], IsCa::ExplicitNoCa),
         (vec![], IsCa::NoCa),
-        (
-            vec![KeyUsagePurpose::DigitalSignature],
-            IsCa::Ca(BasicConstraints::Unconstrained),
-        ),
+        (vec![KeyUsagePurpose::DigitalSignature], IsCa::Ca(BasicConstraints::Unconstrained)),
     ] {
         let mut alice = params("alice");
         alice.is_ca = is_ca;
         alice.key_usages = usages;
         let alice = Issuer::self_signed(alice, KeyPair::generate().unwrap()).unwrap();
         std::fs::write(&trust, ours.pem() + &alice.pem()).unwrap();
-        let own = Pair {
-            cert: alice.pem(),
-            key: alice.key().serialize_pem(),
-        };
+        let own = Pair { cert: alice.pem(), key: alice.key().serialize_pem() };
         let own = write(dir.path(), "alice", &own);
-        assert_eq!(
-            handshake(&server, &own, &trust, Version::Tls13).await.as_deref(),
-            Ok("alice")
-        );
+        assert_eq!(handshake(&server, &own, &trust, Version::Tls13).await.as_deref(), Ok("alice"));
         let root = write(dir.path(), "root", &sign(&alice, "root", |_| ()));
-        let outcome = handshake(&server, &root, &trust, Version::Tls13)
-            .await
-            .unwrap_err();
+        let outcome = handshake(&server, &root, &trust, Version::Tls13).await.unwrap_err();
         assert_eq!(
             outcome,
             "x509: certificate signed by unknown authority (possibly because of \"x509: invalid signature: parent \

@@ -25,10 +25,7 @@ pub(super) fn is_due(
         return Ok(true);
     };
     let name = base.name;
-    let bytes: u64 = catalog
-        .following(name.sequence)
-        .map(|changes| changes.bytes)
-        .sum();
+    let bytes: u64 = catalog.following(name.sequence).map(|changes| changes.bytes).sum();
     // The first section after a base may hold nothing but the mark for the base's time, so it does not count
     // as a change.
     let has_changes = head.revision > name.revision || head.sequence > name.sequence + 1;
@@ -42,10 +39,7 @@ pub(super) fn is_due(
         return Ok(true);
     }
     // After a key rotation, the latest revision must be restorable with the new key alone.
-    match history.read_with(
-        &history.archive.keys()?.current(),
-        &base.part(base.last_part.unwrap_or(0)),
-    ) {
+    match history.read_with(&history.archive.keys()?.current(), &base.part(base.last_part.unwrap_or(0))) {
         Err(Error::WrongKey { .. } | Error::Damaged { .. }) => Ok(true),
         read => read.map(|_| false),
     }
@@ -58,16 +52,10 @@ pub(super) fn write(
     settings: &Settings,
 ) -> Result<(), Error> {
     let Aligned { snapshot, secs, end } = uploader.lock().align(member, false)?;
-    let same_section = catalog
-        .bases
-        .iter()
-        .filter(|base| base.name.sequence == end.position.sequence);
+    let same_section = catalog.bases.iter().filter(|base| base.name.sequence == end.position.sequence);
     let name = BaseName {
         sequence: end.position.sequence,
-        secs: same_section
-            .map(|base| base.name.secs)
-            .fold(secs.max(end.position.secs), i64::max)
-            + 1,
+        secs: same_section.map(|base| base.name.secs).fold(secs.max(end.position.secs), i64::max) + 1,
         revision: end.position.revision,
         member: member.id,
     };
@@ -75,21 +63,11 @@ pub(super) fn write(
     let mut upload = |events, is_last| {
         let part = name.part(number, is_last);
         number += 1;
-        let is_new = end.history.create(
-            &part,
-            vec![Section {
-                to: end.position,
-                events,
-                ..Section::default()
-            }],
-        )?;
+        let is_new =
+            end.history.create(&part, vec![Section { to: end.position, events, ..Section::default() }])?;
         // No other member uses this name. If it is taken, the request was repeated after its response was
         // lost, so it is enough that the part can be read.
-        if is_new {
-            Ok(())
-        } else {
-            end.history.read(&part).map(drop)
-        }
+        if is_new { Ok(()) } else { end.history.read(&part).map(drop) }
     };
     let mut events = Vec::from_iter(all_rows(snapshot.tables()).map(Event::from));
     let mut bytes = 0;
@@ -106,10 +84,6 @@ pub(super) fn write(
     upload(events, false)?;
     // The last part is empty, so that it is cheap to find out with which key a base was written.
     upload(Vec::new(), true)?;
-    tracing::info!(
-        revision = name.revision,
-        parts = number,
-        "added a base to the archive"
-    );
+    tracing::info!(revision = name.revision, parts = number, "added a base to the archive");
     Ok(())
 }

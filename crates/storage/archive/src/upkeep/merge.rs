@@ -77,15 +77,7 @@ fn merge_first(
     }
     if let Some(last) = group[..count].last() {
         let first = group[0].first;
-        history.create(
-            &Changes {
-                level,
-                first,
-                ..*last
-            }
-            .to_string(),
-            sections,
-        )?;
+        history.create(&Changes { level, first, ..*last }.to_string(), sections)?;
     }
     Ok(count.max(1))
 }
@@ -93,12 +85,7 @@ fn merge_first(
 /// Returns the objects whose sections are also in a merged object.
 pub(super) fn covered(catalog: &Catalog) -> Vec<Changes> {
     let mut needed = catalog.needed().peekable();
-    catalog
-        .changes
-        .iter()
-        .copied()
-        .filter(|it| needed.next_if_eq(it).is_none())
-        .collect()
+    catalog.changes.iter().copied().filter(|it| needed.next_if_eq(it).is_none()).collect()
 }
 
 /// Removes the objects in `earlier` whose merged object can be read back. If the merged object is damaged and
@@ -110,10 +97,8 @@ pub(super) fn remove_covered(
 ) -> Result<(), Error> {
     for cover in catalog.needed().filter(|it| it.level > 0) {
         let is_covered = |it: &&Changes| **it != cover && cover.first <= it.first && it.last <= cover.last;
-        let sources = Catalog {
-            changes: earlier.iter().filter(is_covered).copied().collect(),
-            ..Catalog::default()
-        };
+        let sources =
+            Catalog { changes: earlier.iter().filter(is_covered).copied().collect(), ..Catalog::default() };
         if sources.changes.is_empty() {
             continue;
         }

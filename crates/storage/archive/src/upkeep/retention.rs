@@ -30,10 +30,8 @@ pub(super) fn remove_outdated(
     let parts = bases.flat_map(|base| base.parts.keys().map(|number| base.part(*number)));
     // A passed check that is dated in the future would hide the results of later checks, so it is removed.
     let now = member.now().secs;
-    let (checks, future): (Vec<&CheckName>, Vec<&CheckName>) = catalog
-        .checks
-        .iter()
-        .partition(|it| it.secs <= now + CLOCK_SKEW_MAX_SECS);
+    let (checks, future): (Vec<&CheckName>, Vec<&CheckName>) =
+        catalog.checks.iter().partition(|it| it.secs <= now + CLOCK_SKEW_MAX_SECS);
     let future = future.iter().filter(|it| !checks.is_empty() && !it.has_failed);
     let checks = checks.iter().rev().skip(CHECKS_MAX).chain(future);
     history.remove(last_parts)?;
@@ -41,9 +39,7 @@ pub(super) fn remove_outdated(
     let Some(oldest) = oldest else {
         return Ok(());
     };
-    remove_listed(history, "changes", |it| {
-        Changes::of(it).is_some_and(|it| it.last < oldest.sequence)
-    })
+    remove_listed(history, "changes", |it| Changes::of(it).is_some_and(|it| it.last < oldest.sequence))
 }
 
 /// Removes the replaced histories that were last written before `cutoff`. It does nothing unless a restore
@@ -99,15 +95,9 @@ fn oldest_needed(
 ) -> Result<Option<BaseName>, Error> {
     // This uses the storage's times, because those in the names come from the members' clocks, which may be
     // wrong.
-    let early: Vec<&Base> = catalog
-        .complete_bases()
-        .take_while(|base| base.written_secs < cutoff)
-        .collect();
+    let early: Vec<&Base> = catalog.complete_bases().take_while(|base| base.written_secs < cutoff).collect();
     for base in early.into_iter().rev() {
-        let has_older_base = catalog
-            .bases
-            .iter()
-            .any(|it| it.name < base.name && it.last_part.is_some());
+        let has_older_base = catalog.bases.iter().any(|it| it.name < base.name && it.last_part.is_some());
         if !has_older_base && catalog.changes.iter().all(|it| it.last >= base.name.sequence) {
             break;
         }

@@ -28,11 +28,8 @@ pub const BUMP: i64 = 100_000;
 
 pub const RETENTION: Duration = Duration::from_secs(1000);
 
-pub const SETTINGS: Settings = Settings {
-    interval: Duration::from_secs(1),
-    section_bytes: 8000,
-    merged_objects: 5,
-};
+pub const SETTINGS: Settings =
+    Settings { interval: Duration::from_secs(1), section_bytes: 8000, merged_objects: 5 };
 
 /// The history that a member has last continued, and its URL then.
 pub type Record = (HistoryName, u32);
@@ -116,36 +113,23 @@ impl Node {
         let (store, empty) = Store::open(Arc::new(disk.clone()), "/kv", Options::default()).unwrap();
         let (mut load, mut batch) = (store.load().unwrap(), Batch::default());
         for change in snapshot.changes().map(Result::unwrap) {
-            load.push_change(change.rev, change.tombstone, &change.kv)
-                .unwrap();
+            load.push_change(change.rev, change.tombstone, &change.kv).unwrap();
         }
         let revision = snapshot.commit().revision + BUMP;
         for (table, rows) in snapshot.tables() {
-            rows.iter()
-                .for_each(|(key, value)| batch.table(revision, *table, key, Some(value)));
+            rows.iter().for_each(|(key, value)| batch.table(revision, *table, key, Some(value)));
         }
-        let commit = Commit {
-            revision,
-            compact_revision: revision,
-            ..snapshot.commit().clone()
-        };
+        let commit = Commit { revision, compact_revision: revision, ..snapshot.commit().clone() };
         load.push(&batch.seal(commit)).unwrap();
         load.finish().unwrap().adopt(&empty.mvcc).unwrap();
         drop((store, empty));
         let secs = *archive.bucket.secs.lock();
-        Node {
-            history_id: Some(history_id),
-            ..Node::open(archive, id, disk, secs)
-        }
+        Node { history_id: Some(history_id), ..Node::open(archive, id, disk, secs) }
     }
 
     fn open(archive: &TestArchive, id: u64, disk: SimDisk, secs: i64) -> Node {
         static RUNS: AtomicU64 = AtomicU64::new(1);
-        let options = Options {
-            segment_bytes_min: 500,
-            segment_bytes_max: 500,
-            ..Options::default()
-        };
+        let options = Options { segment_bytes_min: 500, segment_bytes_max: 500, ..Options::default() };
         let (store, recovered) = Store::open(Arc::new(disk.clone()), "/kv", options).unwrap();
         store.hold(0, 0);
         Node {
@@ -183,14 +167,7 @@ impl Node {
         let is_migrated = self.is_migrated;
         drop(self);
         let node = Node::open(&archive, id, disk, secs);
-        Node {
-            record,
-            url,
-            history_id,
-            is_migrated,
-            clock_error,
-            ..node
-        }
+        Node { record, url, history_id, is_migrated, clock_error, ..node }
     }
 
     /// Makes this a member that was started from a copy of the other's data directory. It must have the same
@@ -219,9 +196,7 @@ impl Node {
     }
 
     pub fn put(&mut self, key: &str, value: &str) {
-        self.head
-            .begin()
-            .put(key.as_bytes(), value.as_bytes(), LeaseId(0));
+        self.head.begin().put(key.as_bytes(), value.as_bytes(), LeaseId(0));
         self.commit();
     }
 
@@ -251,13 +226,7 @@ impl Node {
     pub fn compact(&mut self) {
         self.head.compact(self.head.revision()).unwrap();
         self.commit();
-        self.store.mark_dead(
-            &self
-                .head
-                .mvcc()
-                .compact_step(&mut Cursor::default(), usize::MAX)
-                .dropped,
-        );
+        self.store.mark_dead(&self.head.mvcc().compact_step(&mut Cursor::default(), usize::MAX).dropped);
         self.store.sync_step().unwrap();
         while self.store.rewrite_step(u64::MAX, &|| {}).unwrap() != Rewriting::Idle {}
     }
@@ -305,13 +274,7 @@ impl Node {
     pub fn try_check(&self) -> Result<ArchiveCheck, Error> {
         // Like a member, this repeats a check that had to write a base first.
         let check = || self.as_member(|member| self.upkeep.lock().check(member, &self.uploader));
-        check().or_else(|error| {
-            if error == Error::NoBase {
-                check()
-            } else {
-                Err(error)
-            }
-        })
+        check().or_else(|error| if error == Error::NoBase { check() } else { Err(error) })
     }
 
     fn as_member<T>(&self, work: impl FnOnce(&Member<'_>) -> T) -> T {
@@ -327,10 +290,7 @@ impl Node {
             catch_up: &|| self.has_quorum,
             is_connected: &|id| id != 0 && self.has_peers && !self.unreachable.contains(&id),
             records: &|| {
-                let seen = |&(history, url): &Record| Recorded {
-                    history,
-                    is_here: url == self.url,
-                };
+                let seen = |&(history, url): &Record| Recorded { history, is_here: url == self.url };
                 self.record.iter().chain(&self.peer_records).map(seen).collect()
             },
             proceed: &|| true,
@@ -366,16 +326,8 @@ impl State {
             };
         }
         let tables = [Table::Lease, Table::AuthUsers].map(|table| snapshot.tables().get(&table));
-        let rows = tables
-            .into_iter()
-            .flatten()
-            .flat_map(|rows| rows.keys().cloned())
-            .collect();
-        State {
-            revision: snapshot.commit().revision,
-            keys,
-            rows,
-        }
+        let rows = tables.into_iter().flatten().flat_map(|rows| rows.keys().cloned()).collect();
+        State { revision: snapshot.commit().revision, keys, rows }
     }
 }
 
@@ -428,13 +380,7 @@ pub fn nearest(result: Result<State, Error>) -> [Option<i64>; 2] {
 }
 
 pub fn names(bucket: &MemoryBucket, part: &str) -> Vec<String> {
-    bucket
-        .objects
-        .lock()
-        .keys()
-        .filter(|name| name.contains(part))
-        .cloned()
-        .collect()
+    bucket.objects.lock().keys().filter(|name| name.contains(part)).cloned().collect()
 }
 
 pub fn flip_bit(bucket: &MemoryBucket, name: &str) {

@@ -49,10 +49,7 @@ fn wait(nodes: &mut [Node], secs: usize) {
 }
 
 fn assert_apart(origin: &[Node], copy: &[Node]) {
-    assert!(matches!(
-        origin[0].archive.inner.history(None),
-        Err(Error::Ambiguous { .. })
-    ));
+    assert!(matches!(origin[0].archive.inner.history(None), Err(Error::Ambiguous { .. })));
     for node in origin.iter().chain(copy) {
         assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
         assert!(matches!(node.problem(), Some(Error::Rivals(_))));
@@ -63,11 +60,7 @@ fn assert_apart(origin: &[Node], copy: &[Node]) {
 fn copy_never_writes_into_a_history_in_which_its_origin_has_gone_on() {
     let (bucket, archive) = new_archive();
     let mut origin = cluster(&archive);
-    let mut copy = vec![
-        copy_of(&origin[0]),
-        copy_of(&origin[1]),
-        new_member(&origin[0], 4),
-    ];
+    let mut copy = vec![copy_of(&origin[0]), copy_of(&origin[1]), new_member(&origin[0], 4)];
     put(&mut origin, "of the origin");
     wait(&mut origin, 2);
     let history = format!("{}/", origin[0].history().name);

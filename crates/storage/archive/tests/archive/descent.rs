@@ -44,10 +44,7 @@ fn history_that_began_with_all_of_its_parent_replaces_it_until_that_goes_on() {
     let objects = names(&bucket, "");
     let copy = started(&origin, Target::Latest, 8);
     assert_eq!(names(&bucket, "")[..objects.len()], objects);
-    assert_eq!(
-        (restore_default(&archive, Target::Latest), copy.problem()),
-        (Ok(copy.state()), None)
-    );
+    assert_eq!((restore_default(&archive, Target::Latest), copy.problem()), (Ok(copy.state()), None));
 
     assert!(matches!(origin.problem(), Some(Error::Rivals(_))));
     origin.wait(1);
@@ -60,34 +57,16 @@ fn history_from_an_earlier_moment_is_no_default_until_it_is_chosen() {
     let origin = production(&archive);
     let staging = started(&origin, Target::Revision(2), 8);
     assert!(is_ambiguous(&archive) && matches!(origin.problem(), Some(Error::Rivals(_))));
-    assert_eq!(
-        restore_default(&archive, Target::Revision(2)).unwrap().revision,
-        2
-    );
-    assert!(matches!(
-        restore_default(&archive, Target::Revision(3)),
-        Err(Error::Ambiguous { .. })
-    ));
-    assert_eq!(
-        archive
-            .inner
-            .select(Some("1"), Target::Latest)
-            .unwrap()
-            .highest_revision,
-        BUMP + 3
-    );
+    assert_eq!(restore_default(&archive, Target::Revision(2)).unwrap().revision, 2);
+    assert!(matches!(restore_default(&archive, Target::Revision(3)), Err(Error::Ambiguous { .. })));
+    assert_eq!(archive.inner.select(Some("1"), Target::Latest).unwrap().highest_revision, BUMP + 3);
     for (name, node) in [("2", &staging), ("1", &origin), ("2", &staging)] {
         archive.inner.choose(name).unwrap();
-        assert_eq!(
-            (restore_default(&archive, Target::Latest), node.problem()),
-            (Ok(node.state()), None)
-        );
+        assert_eq!((restore_default(&archive, Target::Latest), node.problem()), (Ok(node.state()), None));
     }
 
     remove_all(&bucket, "replaces/");
-    names(&bucket, "changes/")
-        .iter()
-        .for_each(|name| flip_bit(&bucket, name));
+    names(&bucket, "changes/").iter().for_each(|name| flip_bit(&bucket, name));
     assert!(is_ambiguous(&archive), "an unreadable history still counts");
 }
 
@@ -121,16 +100,10 @@ fn history_that_was_lost_before_its_first_base_is_skipped_but_no_later_one() {
         remove_all(&bucket, &format!("{name}/bases"));
         if was_checked {
             let error = restore_default(&archive, Target::Latest).unwrap_err();
-            assert!(
-                error.to_string().contains(&origin.history().name.to_string()),
-                "{error}"
-            );
+            assert!(error.to_string().contains(&origin.history().name.to_string()), "{error}");
         } else {
             remove_all(&bucket, &format!("{name}/checks"));
-            assert_eq!(
-                archive.inner.select(None, Target::Latest).unwrap().skipped,
-                [name]
-            );
+            assert_eq!(archive.inner.select(None, Target::Latest).unwrap().skipped, [name]);
             assert_eq!(restore_default(&archive, Target::Latest), Ok(origin.state()));
         }
     }
@@ -141,11 +114,7 @@ fn revision_and_time_follow_the_parents_up_to_the_fork() {
     let (_, archive) = new_archive();
     let origin = production(&archive);
     let grandchild = started(&started(&origin, Target::Revision(2), 8), Target::Latest, 9);
-    for target in [
-        Target::Revision(1),
-        Target::Revision(2),
-        Target::Time(origin.secs - 2),
-    ] {
+    for target in [Target::Revision(1), Target::Revision(2), Target::Time(origin.secs - 2)] {
         let expected = restore(&origin.history(), target).unwrap();
         assert_eq!(restore(&grandchild.history(), target), Ok(expected));
     }
@@ -189,10 +158,7 @@ fn prefix_is_empty_only_without_other_files() {
     let (bucket, archive) = new_archive();
     assert_eq!(archive.inner.history(None).err(), Some(Error::Empty));
     bucket.objects.lock().insert("production/001".into(), "".into());
-    assert_eq!(
-        archive.inner.history(None).err(),
-        Some(Error::NoArchive("production".into()))
-    );
+    assert_eq!(archive.inner.history(None).err(), Some(Error::NoArchive("production".into())));
 }
 
 #[test]
@@ -220,9 +186,7 @@ fn replaced_history_is_removed_once_it_has_expired_wherever_that_is_interrupted(
         let has_expired = node.secs > origin.secs + 1000;
         assert!(has_expired || archive.inner.histories().unwrap().len() == 3);
         node = node.restart();
-        *bucket.faults.lock() = [vec![Fault::None; requests], vec![Fault::LostResponse]]
-            .concat()
-            .into();
+        *bucket.faults.lock() = [vec![Fault::None; requests], vec![Fault::LostResponse]].concat().into();
         let _ = node.tick();
         bucket.faults.lock().clear();
         assert_eq!(archive.inner.history(None).unwrap().name.generation, 3);
@@ -259,9 +223,6 @@ fn last_section_of_a_restore_gives_its_state_again_after_the_archive_has_grown()
         let restored = load_until(&node.history(), Target::Revision(3), last_section).unwrap();
         restored_digest(restored.snapshot.tables())
     };
-    assert_eq!(
-        digest(first.last_section),
-        restored_digest(first.snapshot.tables())
-    );
+    assert_eq!(digest(first.last_section), restored_digest(first.snapshot.tables()));
     assert_ne!(digest(first.last_section), digest(None));
 }

@@ -204,8 +204,7 @@ impl Cluster {
         for Process { node, .. } in &mut self.members {
             node.note_end();
             let name = node.record.map(|(name, _)| name);
-            self.histories
-                .extend(name.filter(|it| !self.histories.contains(it)));
+            self.histories.extend(name.filter(|it| !self.histories.contains(it)));
         }
     }
 }
@@ -223,8 +222,7 @@ impl World {
     fn new(seed: u64) -> World {
         let dir = tempfile::tempdir().unwrap();
         let keys = ["first", "second"].map(|name| dir.path().join(name));
-        keys.iter()
-            .for_each(|path| std::fs::write(path, archive::generate_key()).unwrap());
+        keys.iter().for_each(|path| std::fs::write(path, archive::generate_key()).unwrap());
         let mut world = World {
             seed,
             random: seed,
@@ -233,11 +231,7 @@ impl World {
             earlier_objects: None,
             other_place: None,
             url: 0,
-            keys: if seed.is_multiple_of(8) {
-                keys.into()
-            } else {
-                Vec::new()
-            },
+            keys: if seed.is_multiple_of(8) { keys.into() } else { Vec::new() },
             clusters: Vec::new(),
             has_wrong_clocks: false,
             steps: Vec::new(),
@@ -372,10 +366,8 @@ impl World {
             self.clusters[at].is_running = self.below(4) == 0;
             return self.note(format!("cluster {at} runs: {}", self.clusters[at].is_running));
         }
-        let (member, has_room) = (
-            self.below(self.clusters[at].members.len()),
-            self.clusters.len() < CLUSTERS_MAX,
-        );
+        let (member, has_room) =
+            (self.below(self.clusters[at].members.len()), self.clusters.len() < CLUSTERS_MAX);
         match self.below(46) {
             0..16 => (0..=self.below(3)).for_each(|_| self.write(at)),
             16..19 => self.restart(at, member),
@@ -405,13 +397,8 @@ impl World {
             29 | 30 => self.roll_back(),
             31 if self.seed.is_multiple_of(3) => {
                 let error = [0, 0, -5000, -100, 20, 100, 1 << 25][self.below(7)].max(1 - START_SECS);
-                (
-                    self.clusters[at].members[member].node.clock_error,
-                    self.has_wrong_clocks,
-                ) = (error, true);
-                self.note(format!(
-                    "cluster {at}, member {member}: the clock is off by {error}"
-                ));
+                (self.clusters[at].members[member].node.clock_error, self.has_wrong_clocks) = (error, true);
+                self.note(format!("cluster {at}, member {member}: the clock is off by {error}"));
             }
             32 | 33 if has_room => self.restore_cluster(at),
             34 if has_room => self.copy_cluster(at),
@@ -444,9 +431,7 @@ impl World {
         let has_quorum = node.has_quorum;
         let mut node = node.restart();
         node.has_quorum = has_quorum;
-        self.clusters[at]
-            .members
-            .insert(member, Process { node, applied });
+        self.clusters[at].members.insert(member, Process { node, applied });
         self.note(format!("cluster {at}, member {member}: restart"));
     }
 
@@ -489,10 +474,7 @@ impl World {
             Some(objects) => *bucket.objects.lock() = objects,
             None => self.earlier_objects = Some(bucket.objects.lock().clone()),
         }
-        self.note(format!(
-            "the bucket is rolled back: {}",
-            self.earlier_objects.is_none()
-        ));
+        self.note(format!("the bucket is rolled back: {}", self.earlier_objects.is_none()));
     }
 
     /// Does the next of three steps: copy the objects, give the members the new URL, and copy the old objects
@@ -507,10 +489,7 @@ impl World {
             }
             Some((old, true)) => bucket.objects.lock().extend(old),
         }
-        self.note(format!(
-            "the archive is moved: {:?}",
-            self.other_place.as_ref().map(|it| it.1)
-        ));
+        self.note(format!("the archive is moved: {:?}", self.other_place.as_ref().map(|it| it.1)));
         for _ in 0..self.below(6) {
             self.write(at);
             self.wait(1);
@@ -567,30 +546,16 @@ impl World {
                 let who = format!("the status of cluster {at}, member {} passes", node.id - 1);
                 let is_absent = *self.bucket.storage.lock() == Storage::Absent;
                 assert!(!(is_absent && cluster.knows_volume), "{who} without the volume");
-                let restored = node
-                    .archive
-                    .inner
-                    .history(None)
-                    .and_then(|it| load(&it, Target::Latest));
+                let restored = node.archive.inner.history(None).and_then(|it| load(&it, Target::Latest));
                 let restored = restored.unwrap_or_else(|error| panic!("{who}, but: {error}"));
                 let state = State::of(&restored.snapshot);
-                let found = cluster
-                    .states
-                    .iter()
-                    .rposition(|(_, it)| fits(it, &state, restored.has_tables));
+                let found = cluster.states.iter().rposition(|(_, it)| fits(it, &state, restored.has_tables));
                 let found = found.unwrap_or_else(|| panic!("{who}, but it never had the restored {state:?}"));
                 let newest = &cluster.states[cluster.states.len() - 1].1;
                 assert_eq!(state.revision, newest.revision - status.lag_revisions, "{who}");
                 if let Some((since, _)) = cluster.states.get(found + 1) {
-                    let age = if self.has_wrong_clocks {
-                        1
-                    } else {
-                        node.secs - since
-                    };
-                    assert!(
-                        status.lag_secs >= age,
-                        "{who} with {status:?}, but the lag is {age} s"
-                    );
+                    let age = if self.has_wrong_clocks { 1 } else { node.secs - since };
+                    assert!(status.lag_secs >= age, "{who} with {status:?}, but the lag is {age} s");
                 }
             }
         }
@@ -600,16 +565,9 @@ impl World {
     /// Restores a random moment, and returns whether that has succeeded.
     fn check_restore(&mut self) -> bool {
         let at = self.below(self.clusters.len());
-        let (target, is_named, key) = (
-            self.random_target(at),
-            self.below(2) == 0,
-            usize::from(self.below(4) == 0),
-        );
-        let name = self.clusters[at]
-            .histories
-            .last()
-            .filter(|_| is_named)
-            .map(HistoryName::to_string);
+        let (target, is_named, key) =
+            (self.random_target(at), self.below(2) == 0, usize::from(self.below(4) == 0));
+        let name = self.clusters[at].histories.last().filter(|_| is_named).map(HistoryName::to_string);
         let selection = self.archive(key).inner.select(name.as_deref(), target);
         let Ok(restored) = selection.and_then(|it| load(&it.history, target)) else {
             return false;
@@ -627,15 +585,8 @@ impl World {
             let mut states = cluster.states.iter().enumerate();
             states.any(|(number, (_, it))| fits(it, &state, restored.has_tables) && is_at_target(number))
         };
-        let mut writers = self
-            .clusters
-            .iter()
-            .filter(|it| it.histories.contains(&restored.history));
-        assert!(
-            writers.any(has_had),
-            "{target:?} of {} gives {state:?}",
-            restored.history
-        );
+        let mut writers = self.clusters.iter().filter(|it| it.histories.contains(&restored.history));
+        assert!(writers.any(has_had), "{target:?} of {} gives {state:?}", restored.history);
         true
     }
 

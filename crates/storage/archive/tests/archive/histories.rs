@@ -69,12 +69,8 @@ fn cluster_that_has_lost_its_last_entries_adds_a_history() {
     lost.wait(1);
     forced.put("key", "other");
     forced.wait(1);
-    let states = archive
-        .inner
-        .histories()
-        .unwrap()
-        .into_iter()
-        .map(|history| restore(&history, Target::Latest));
+    let states =
+        archive.inner.histories().unwrap().into_iter().map(|history| restore(&history, Target::Latest));
     assert_eq!(states.collect::<Vec<_>>(), [Ok(lost.state()), Ok(forced.state())]);
 }
 
@@ -82,10 +78,7 @@ fn cluster_that_has_lost_its_last_entries_adds_a_history() {
 fn prefix_with_other_files_is_refused() {
     let (bucket, archive) = new_archive();
     bucket.create("photos/1.jpg", Bytes::new()).unwrap();
-    assert_eq!(
-        Node::new(&archive, 1).tick(),
-        Err(Error::OtherFiles("photos".into()))
-    );
+    assert_eq!(Node::new(&archive, 1).tick(), Err(Error::OtherFiles("photos".into())));
     assert_eq!(names(&bucket, ""), ["photos/1.jpg"]);
 }
 
@@ -126,14 +119,7 @@ impl Bucket for Limited {
 fn bucket_must_refuse_to_overwrite_but_need_not_remove() {
     let node = |overwrites, removal| {
         let (inner, mut archive) = new_archive();
-        archive.inner = Archive::new(
-            std::sync::Arc::new(Limited {
-                inner,
-                overwrites,
-                removal,
-            }),
-            None,
-        );
+        archive.inner = Archive::new(std::sync::Arc::new(Limited { inner, overwrites, removal }), None);
         Node::new(&archive, 1)
     };
     let forbidden = Error::Bucket("removals are forbidden".into());
@@ -172,10 +158,7 @@ fn history_without_an_identity_is_continued_only_if_the_store_has_its_last_chang
     (0..50).for_each(|_| other.put("key", "other"));
     other.compact();
     other.wait(2);
-    assert_eq!(
-        (other.history().name.generation, first_history(&bucket)),
-        (2, objects)
-    );
+    assert_eq!((other.history().name.generation, first_history(&bucket)), (2, objects));
 }
 
 #[test]
@@ -193,12 +176,7 @@ fn standby_that_lacks_changes_leaves_them_to_the_uploader_after_an_outage() {
     bucket.faults.lock().clear();
     standby.wait(5);
     uploader.wait(1);
-    assert_eq!(
-        restore(&uploader.history(), Target::Revision(20))
-            .unwrap()
-            .revision,
-        20
-    );
+    assert_eq!(restore(&uploader.history(), Target::Revision(20)).unwrap().revision, 20);
 }
 
 #[test]
@@ -215,14 +193,7 @@ fn member_beside_go_continues_its_history_with_a_gap() {
     let mut node = node.restart();
     node.wait(2);
     let status = node.status().unwrap();
-    assert_eq!(
-        (
-            node.history().name.generation,
-            status.summary.spans.len(),
-            status.problem
-        ),
-        (1, 2, None)
-    );
+    assert_eq!((node.history().name.generation, status.summary.spans.len(), status.problem), (1, 2, None));
     assert_eq!(restore(&node.history(), Target::Revision(2)), Ok(earlier));
 }
 
@@ -272,10 +243,7 @@ fn cluster_that_returns_from_etcd_keeps_its_history_if_it_has_the_last_change() 
     returned.compact();
     (returned.history_id, returned.is_migrated) = (Some(8), true);
     returned.wait(2);
-    assert_eq!(
-        (returned.history().name, returned.problem()),
-        (first.history().name, None)
-    );
+    assert_eq!((returned.history().name, returned.problem()), (first.history().name, None));
 }
 
 #[test]
@@ -301,11 +269,9 @@ fn cluster_that_returns_from_etcd_does_not_continue_an_abandoned_history_with_an
 
 #[test]
 fn cluster_that_returns_from_etcd_inherits_only_the_revisions_that_it_can_confirm() {
-    for (old, is_migrated, inherits) in [
-        ("shared", true, true),
-        ("other", true, false),
-        ("shared", false, false),
-    ] {
+    for (old, is_migrated, inherits) in
+        [("shared", true, true), ("other", true, false), ("shared", false, false)]
+    {
         let (_, archive) = new_archive();
         let mut first = Node::start(&archive);
         first.put("old", "shared");
@@ -339,10 +305,7 @@ fn vanished_history_is_not_begun_again_at_the_same_url() {
 
         *bucket.objects.lock() = objects;
         node.wait(2);
-        assert_eq!(
-            (restore(&node.history(), Target::Latest), node.problem()),
-            (Ok(node.state()), None)
-        );
+        assert_eq!((restore(&node.history(), Target::Latest), node.problem()), (Ok(node.state()), None));
 
         bucket.objects.lock().clear();
         let mut node = node.restart();
@@ -355,9 +318,7 @@ fn vanished_history_is_not_begun_again_at_the_same_url() {
 #[test]
 fn restored_cluster_does_not_begin_where_its_archive_has_vanished() {
     let (bucket, archive) = new_archive();
-    let snapshot = load(&first_member(&archive, Some(7)).history(), Target::Latest)
-        .unwrap()
-        .snapshot;
+    let snapshot = load(&first_member(&archive, Some(7)).history(), Target::Latest).unwrap().snapshot;
     bucket.objects.lock().clear();
     let mut node = Node::restored(&archive, 1, &snapshot, 8);
     assert!(matches!(node.tick(), Err(Error::Vanished(_))));
@@ -384,11 +345,7 @@ fn copy_with_a_shorter_retention_lets_nothing_expire_until_a_history_is_chosen()
     copy.started_secs = copy.secs;
     for number in 0..400 {
         // A member lowers its retention only three minutes after its start.
-        copy.peer_retention = if number < 180 {
-            original.peer_retention
-        } else {
-            std::time::Duration::ZERO
-        };
+        copy.peer_retention = if number < 180 { original.peer_retention } else { std::time::Duration::ZERO };
         copy.put("key", &format!("of the copy {number}"));
         copy.wait(1);
         original.wait(1);

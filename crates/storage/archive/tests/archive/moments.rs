@@ -24,15 +24,9 @@ fn archive_restores_each_revision_with_its_leases_despite_compactions() {
         }
     }
     for state in states {
-        assert_eq!(
-            restore(&node.history(), Target::Revision(state.revision)),
-            Ok(state)
-        );
+        assert_eq!(restore(&node.history(), Target::Revision(state.revision)), Ok(state));
     }
-    assert_eq!(
-        nearest(restore(&node.history(), Target::Revision(62))),
-        [Some(61), None]
-    );
+    assert_eq!(nearest(restore(&node.history(), Target::Revision(62))), [Some(61), None]);
 }
 
 #[test]
@@ -47,14 +41,8 @@ fn archive_restores_a_time_with_the_users_of_that_second() {
     node.set_row(Table::AuthUsers, b"alice", false);
     node.wait(1);
     let at = |secs| restore(&node.history(), Target::Time(secs));
-    assert_eq!(
-        [at(secs - 5), at(secs), at(secs + 1)],
-        [before.clone(), before, node.state()].map(Ok)
-    );
-    assert_eq!(
-        [nearest(at(START_SECS)), nearest(at(secs + 2))],
-        [[None, Some(1)], [Some(2), None]]
-    );
+    assert_eq!([at(secs - 5), at(secs), at(secs + 1)], [before.clone(), before, node.state()].map(Ok));
+    assert_eq!([nearest(at(START_SECS)), nearest(at(secs + 2))], [[None, Some(1)], [Some(2), None]]);
 }
 
 #[test]
@@ -65,10 +53,7 @@ fn archive_refuses_a_time_at_which_no_member_has_noted_the_revision() {
     node.put("key", "value");
     node.secs += 10;
     node.wait(1);
-    assert_eq!(
-        nearest(restore(&node.history(), Target::Time(node.secs - 1))),
-        [Some(1), Some(2)]
-    );
+    assert_eq!(nearest(restore(&node.history(), Target::Time(node.secs - 1))), [Some(1), Some(2)]);
 }
 
 #[test]
@@ -82,10 +67,7 @@ fn archive_of_an_idle_cluster_makes_no_requests_between_its_marks() {
     // An entry without an effect, such as that of a new leader.
     node.commit();
     node.wait(150);
-    assert_eq!(
-        (bucket.objects.lock().clone(), bucket.faults.lock().len()),
-        (objects, 1)
-    );
+    assert_eq!((bucket.objects.lock().clone(), bucket.faults.lock().len()), (objects, 1));
 }
 
 #[test]
@@ -104,10 +86,7 @@ fn archive_gets_compacted_changes_after_an_outage_and_a_restart() {
     node.wait(1);
     assert_eq!(node.store.held_bytes(), 0);
     for state in states {
-        assert_eq!(
-            restore(&node.history(), Target::Revision(state.revision)),
-            Ok(state)
-        );
+        assert_eq!(restore(&node.history(), Target::Revision(state.revision)), Ok(state));
     }
 }
 
@@ -140,16 +119,10 @@ fn archive_shows_a_gap_if_the_store_has_dropped_changes() {
     let history = node.history();
     let spans = history.summary().unwrap().spans;
     assert_eq!(
-        spans
-            .iter()
-            .map(|it| (it.first.revision, it.last.revision))
-            .collect::<Vec<_>>(),
+        spans.iter().map(|it| (it.first.revision, it.last.revision)).collect::<Vec<_>>(),
         [(1, 2), (32, 32)]
     );
-    assert_eq!(
-        nearest(restore(&history, Target::Revision(10))),
-        [Some(2), Some(32)]
-    );
+    assert_eq!(nearest(restore(&history, Target::Revision(10))), [Some(2), Some(32)]);
     assert_eq!(restore(&history, Target::Latest), Ok(node.state()));
 }
 
@@ -177,11 +150,7 @@ fn archive_sends_only_the_changes_of_the_range() {
     let mut node = Node::start(&archive);
     ["a", "b", "c", "b"].iter().for_each(|key| node.put(key, "value"));
     node.wait(1);
-    let request = ArchiveReadRequest {
-        key: "b".into(),
-        revision: 4,
-        ..Default::default()
-    };
+    let request = ArchiveReadRequest { key: "b".into(), revision: 4, ..Default::default() };
     let (mut sent, mut revision) = (Vec::new(), 0);
     let result = node.history().send_changes(&request, &mut |message| {
         sent.extend(message.changes.iter().map(|change| change.main));
@@ -219,13 +188,6 @@ fn moment_between_an_outage_and_a_restart_has_no_known_tables() {
     (0..40).for_each(|_| node.put("key", &"x".repeat(500)));
     let mut node = node.restart();
     node.wait(1);
-    let has_tables = |revision| {
-        load(&node.history(), Target::Revision(revision))
-            .unwrap()
-            .has_tables
-    };
-    assert_eq!(
-        [2, 3, 5, 42, 43].map(has_tables),
-        [true, false, false, false, true]
-    );
+    let has_tables = |revision| load(&node.history(), Target::Revision(revision)).unwrap().has_tables;
+    assert_eq!([2, 3, 5, 42, 43].map(has_tables), [true, false, false, false, true]);
 }

@@ -20,12 +20,7 @@ fn write(node: &mut Node, secs: usize) {
 
 #[test]
 fn lost_objects_fail_the_status_until_the_next_round_has_repaired_them() {
-    for part in [
-        "changes/",
-        "changes/0/000000000006",
-        "changes/0/000000000003",
-        "bases/",
-    ] {
+    for part in ["changes/", "changes/0/000000000006", "changes/0/000000000003", "bases/"] {
         let (bucket, archive) = new_archive();
         let mut node = Node::start(&archive);
         write(&mut node, 5);
@@ -40,19 +35,12 @@ fn lost_objects_fail_the_status_until_the_next_round_has_repaired_them() {
 
 #[test]
 fn damage_in_the_middle_fails_the_status_until_a_new_base_is_checked() {
-    for (part, restarts) in [
-        ("/000000000003", false),
-        ("/000000000003", true),
-        ("/000000", false),
-    ] {
+    for (part, restarts) in [("/000000000003", false), ("/000000000003", true), ("/000000", false)] {
         let (bucket, archive) = new_archive();
         let mut node = Node::start(&archive);
         write(&mut node, 5);
         assert_eq!(node.problem(), None);
-        let name = names(&bucket, "")
-            .into_iter()
-            .find(|it| it.ends_with(part))
-            .unwrap();
+        let name = names(&bucket, "").into_iter().find(|it| it.ends_with(part)).unwrap();
         flip_bit(&bucket, &name);
         if restarts {
             node = node.restart();
@@ -87,10 +75,7 @@ fn base_does_not_stand_for_the_rest_of_its_second_if_the_next_section_is_lost() 
     let (bucket, archive) = new_archive();
     let mut node = Node::start(&archive);
     write(&mut node, 1);
-    assert_eq!(
-        restore_default(&archive, Target::Time(node.secs)),
-        Ok(node.state())
-    );
+    assert_eq!(restore_default(&archive, Target::Time(node.secs)), Ok(node.state()));
     remove_all(&bucket, "changes/0/000000000002");
     assert!(restore_default(&archive, Target::Time(node.secs)).is_err());
 }
@@ -119,10 +104,7 @@ fn uploader_does_not_follow_a_section_that_has_taken_the_number_of_its_lost_one(
     second.has_peers = false;
     write(&mut second, 1);
     write(&mut first, 2);
-    assert_eq!(
-        (first.problem(), restore_default(&archive, Target::Latest)),
-        (None, Ok(first.state()))
-    );
+    assert_eq!((first.problem(), restore_default(&archive, Target::Latest)), (None, Ok(first.state())));
 }
 
 #[test]
@@ -136,10 +118,7 @@ fn member_that_takes_over_does_not_use_the_number_of_a_base_again() {
     remove_all(&bucket, &names(&bucket, "changes/").pop().unwrap());
     second.has_peers = false;
     write(&mut second, 3);
-    assert_eq!(
-        (second.problem(), restore_default(&archive, Target::Latest)),
-        (None, Ok(second.state()))
-    );
+    assert_eq!((second.problem(), restore_default(&archive, Target::Latest)), (None, Ok(second.state())));
 }
 
 #[test]
@@ -152,10 +131,7 @@ fn lag_is_the_age_of_the_first_revision_that_a_restore_lacks() {
         (0..secs).for_each(|_| node.mark());
         node.put("key", "value");
         let status = node.status().unwrap();
-        assert_eq!(
-            (status.lag_revisions, status.lag_secs, status.passes()),
-            (2, secs, passes)
-        );
+        assert_eq!((status.lag_revisions, status.lag_secs, status.passes()), (2, secs, passes));
         node.wait(1);
     }
 }
@@ -165,10 +141,7 @@ fn member_that_is_cut_off_passes_neither_status_nor_check() {
     let (_, archive) = new_archive();
     let mut node = Node::start(&archive);
     node.has_quorum = false;
-    assert_eq!(
-        (node.problem(), node.try_check()),
-        (Some(Error::Lagging), Err(Error::Lagging))
-    );
+    assert_eq!((node.problem(), node.try_check()), (Some(Error::Lagging), Err(Error::Lagging)));
 }
 
 #[test]
@@ -201,10 +174,7 @@ fn intact_object_of_another_place_fails_the_status_until_a_new_base_is_checked()
     });
     assert_eq!(node.problem(), None);
     let name = names(&bucket, "changes/0/000000000003").remove(0);
-    bucket
-        .objects
-        .lock()
-        .insert(name.clone(), other.objects.lock()[&name].clone());
+    bucket.objects.lock().insert(name.clone(), other.objects.lock()[&name].clone());
     assert_eq!(node.problem(), Some(Error::Changed(name)));
     node.wait(62);
     assert!(node.status().unwrap().passes());
@@ -217,9 +187,7 @@ fn status_notes_that_a_rule_has_removed_the_earliest_moments() {
     let mut node = Node::start(&archive);
     write(&mut node, 5);
     assert!(!node.status().unwrap().is_shortened);
-    ["bases/", "changes/0/000000000001"]
-        .iter()
-        .for_each(|it| remove_all(&bucket, it));
+    ["bases/", "changes/0/000000000001"].iter().for_each(|it| remove_all(&bucket, it));
     assert!(node.problem().is_some());
     node.wait(1);
     assert!(node.status().unwrap().is_shortened);
@@ -243,10 +211,7 @@ struct Observed {
 
 impl Observed {
     fn of(inner: Arc<MemoryBucket>) -> Self {
-        Observed {
-            inner,
-            ..Observed::default()
-        }
+        Observed { inner, ..Observed::default() }
     }
 }
 
@@ -291,14 +256,8 @@ fn status_of_many_objects_lists_few_and_shows_all() {
     write(&mut node, 560);
     counting.listed.store(0, Ordering::Relaxed);
     let status = node.status().unwrap();
-    let (listed, whole) = (
-        counting.listed.load(Ordering::Relaxed),
-        node.history().summary().unwrap(),
-    );
-    assert!(
-        status.passes() && listed < 100 && whole.objects > 560,
-        "{listed} of {whole:?}"
-    );
+    let (listed, whole) = (counting.listed.load(Ordering::Relaxed), node.history().summary().unwrap());
+    assert!(status.passes() && listed < 100 && whole.objects > 560, "{listed} of {whole:?}");
     let shown = |it: archive::Summary| (it.spans, it.bytes, it.objects);
     assert_eq!(shown(status.summary), shown(whole));
 }

@@ -20,49 +20,24 @@ fn retention_and_merging_keep_each_moment_whenever_they_are_interrupted() {
     for number in 0..600usize {
         node.put(&format!("key{}", number % 3), &number.to_string());
         (0..4).for_each(|_| node.mark());
-        let faults = [
-            vec![Fault::None; number % 11],
-            vec![Fault::LostResponse; number % 2],
-        ];
+        let faults = [vec![Fault::None; number % 11], vec![Fault::LostResponse; number % 2]];
         *bucket.faults.lock() = faults.concat().into();
         let result = node.tick();
         bucket.faults.lock().clear();
-        assert!(
-            result.is_ok() || result == Err(Error::Bucket("LostResponse".into())),
-            "{result:?}"
-        );
+        assert!(result.is_ok() || result == Err(Error::Bucket("LostResponse".into())), "{result:?}");
         states.push((node.secs, node.state()));
         let cutoff = node.secs - RETENTION.as_secs() as i64;
-        if let Some((secs, state)) = states
-            .iter()
-            .find(|(secs, _)| *secs >= cutoff)
-            .filter(|_| number > 5)
-        {
-            assert_eq!(
-                restore_default(&archive, Target::Time(*secs)).as_ref(),
-                Ok(state),
-                "{number}"
-            );
+        if let Some((secs, state)) = states.iter().find(|(secs, _)| *secs >= cutoff).filter(|_| number > 5) {
+            assert_eq!(restore_default(&archive, Target::Time(*secs)).as_ref(), Ok(state), "{number}");
         }
     }
     node.wait(200);
     let summary = node.history().summary().unwrap();
     assert_eq!((summary.spans.len(), summary.problems), (1, vec![]));
     assert!(summary.spans[0].first.revision > 200, "old revisions are removed");
-    assert!(
-        summary.objects < 100,
-        "{} objects are left of 600",
-        summary.objects
-    );
-    for (_, state) in states
-        .into_iter()
-        .skip(summary.spans[0].first.revision as usize)
-        .step_by(7)
-    {
-        assert_eq!(
-            restore(&node.history(), Target::Revision(state.revision)),
-            Ok(state)
-        );
+    assert!(summary.objects < 100, "{} objects are left of 600", summary.objects);
+    for (_, state) in states.into_iter().skip(summary.spans[0].first.revision as usize).step_by(7) {
+        assert_eq!(restore(&node.history(), Target::Revision(state.revision)), Ok(state));
     }
 }
 
@@ -86,21 +61,16 @@ fn retention_keeps_the_only_base_of_an_idle_cluster_and_one_before_a_damaged_bas
 
 #[test]
 fn check_names_a_missing_or_damaged_object_and_a_base_follows() {
-    for (part, is_removed) in [
-        ("changes/0/000000000003", true),
-        ("changes/0/000000000003", false),
-        ("/000000", false),
-    ] {
+    for (part, is_removed) in
+        [("changes/0/000000000003", true), ("changes/0/000000000003", false), ("/000000", false)]
+    {
         let (bucket, archive) = new_archive();
         let mut node = Node::start(&archive);
         for number in 0..4 {
             node.put("key", &number.to_string());
             node.wait(1);
         }
-        let name = names(&bucket, "")
-            .into_iter()
-            .find(|name| name.ends_with(part))
-            .unwrap();
+        let name = names(&bucket, "").into_iter().find(|name| name.ends_with(part)).unwrap();
         if is_removed {
             bucket.objects.lock().remove(&name);
         } else {
@@ -109,10 +79,7 @@ fn check_names_a_missing_or_damaged_object_and_a_base_follows() {
         let history = node.history();
         assert!(restore(&history, Target::Latest).is_err());
         let problems = history.verify(&mut |_, _| Ok(())).unwrap();
-        assert!(
-            matches!(&problems[..], [only] if only.to_string().contains(&name)),
-            "{problems:?}"
-        );
+        assert!(matches!(&problems[..], [only] if only.to_string().contains(&name)), "{problems:?}");
         assert!(node.check().failure.contains(&name));
         assert_eq!(restore(&history, Target::Latest), Ok(node.state()));
         assert_eq!(node.check().failure, "");
@@ -173,11 +140,7 @@ fn running_member_adds_nothing_to_a_last_section_that_it_has_found_damaged() {
 #[test]
 fn key_is_replaced_while_the_member_runs() {
     let (bucket, dir) = (new_archive().0, tempfile::tempdir().unwrap());
-    let (path, old, new) = (
-        dir.path().join("key"),
-        archive::generate_key(),
-        archive::generate_key(),
-    );
+    let (path, old, new) = (dir.path().join("key"), archive::generate_key(), archive::generate_key());
     std::fs::write(&path, &old).unwrap();
     let mut node = Node::start(&TestArchive::new(bucket.clone(), Some(path.clone())));
     node.put("key", "a secret of the old key");
@@ -189,22 +152,10 @@ fn key_is_replaced_while_the_member_runs() {
     assert_eq!(restore(&node.history(), Target::Revision(2)), Ok(earlier));
     std::fs::write(&path, &new).unwrap();
     assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
-    assert!(matches!(
-        restore(&node.history(), Target::Revision(2)),
-        Err(Error::WrongKey { .. })
-    ));
+    assert!(matches!(restore(&node.history(), Target::Revision(2)), Err(Error::WrongKey { .. })));
     let spans = node.history().summary().unwrap().spans;
-    assert_eq!(
-        spans[0].first.revision, 3,
-        "only what the new key restores is listed"
-    );
-    assert!(
-        bucket
-            .objects
-            .lock()
-            .values()
-            .all(|object| object.starts_with(b"age-encryption.org/v1\n"))
-    );
+    assert_eq!(spans[0].first.revision, 3, "only what the new key restores is listed");
+    assert!(bucket.objects.lock().values().all(|object| object.starts_with(b"age-encryption.org/v1\n")));
 }
 
 #[test]
@@ -299,10 +250,7 @@ fn merging_goes_on_between_large_writes() {
         }
         node.wait(130);
         let objects = names(&bucket, "changes/").len();
-        assert!(
-            objects < 30 + 2 * 80 * large / SETTINGS.section_bytes,
-            "{large}: {objects}"
-        );
+        assert!(objects < 30 + 2 * 80 * large / SETTINGS.section_bytes, "{large}: {objects}");
         assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
     }
 }

@@ -33,36 +33,18 @@ impl Member {
     }
 
     pub fn try_open(disk: &Arc<dyn Disk>) -> Result<(Member, Tables), OpenError> {
-        let options = Options {
-            segment_bytes_min: 2000,
-            segment_bytes_max: 20_000,
-            ..Options::default()
-        };
+        let options = Options { segment_bytes_min: 2000, segment_bytes_max: 20_000, ..Options::default() };
         let (store, recovered) = Store::open(disk.clone(), KV, options)?;
-        let Recovered {
-            mvcc, commit, tables, ..
-        } = recovered;
+        let Recovered { mvcc, commit, tables, .. } = recovered;
         let head = Head::new(mvcc.clone());
         let index = commit.applied_index;
-        Ok((
-            Member {
-                store,
-                mvcc,
-                head,
-                index,
-            },
-            tables,
-        ))
+        Ok((Member { store, mvcc, head, index }, tables))
     }
 
     /// Ends an entry and applies it.
     pub fn commit(&mut self) {
         self.index += 1;
-        let conf_state = ConfState {
-            voters: vec![1, 2],
-            learners: vec![7],
-            ..ConfState::default()
-        };
+        let conf_state = ConfState { voters: vec![1, 2], learners: vec![7], ..ConfState::default() };
         let batch = self.head.seal(self.index, 3, Some(conf_state));
         let commit = batch.commit.clone();
         self.store.append(batch);
@@ -112,9 +94,7 @@ impl Member {
 /// many changes, a compaction, leases, and rows in every table.
 pub fn history(member: &mut Member, rounds: i64) {
     for table in Table::ALL {
-        member
-            .head
-            .table_put(table, table.name().as_bytes(), b"row \x00\xff");
+        member.head.table_put(table, table.name().as_bytes(), b"row \x00\xff");
     }
     member.head.table_put(Table::Cluster, b"clusterVersion", b"3.7.0");
     member.head.table_put(Table::Meta, b"storageVersion", b"3.7.0");
@@ -148,21 +128,15 @@ pub fn seen(member: &Member) -> Seen {
     tables.retain(|_, rows| !rows.is_empty());
     // A bbolt file always has this row. A store without it means the same.
     let auth = tables.entry(Table::Auth).or_default();
-    auth.entry("authRevision".into())
-        .or_insert(bytes::Bytes::copy_from_slice(&1u64.to_be_bytes()));
+    auth.entry("authRevision".into()).or_insert(bytes::Bytes::copy_from_slice(&1u64.to_be_bytes()));
     let first = member.mvcc.compacted().max(1);
     let revisions = || first..=member.mvcc.current();
     assert!(first == 1 || member.mvcc.hash_kv(first - 1) == Err(RangeError::Compacted));
-    let at = |revision| RangeOptions {
-        revision,
-        ..RangeOptions::new(KeyRange::All)
-    };
+    let at = |revision| RangeOptions { revision, ..RangeOptions::new(KeyRange::All) };
     Seen {
         commit: snapshot.commit().clone(),
         tables,
-        hashes: revisions()
-            .map(|revision| (revision, member.mvcc.hash_kv(revision).unwrap()))
-            .collect(),
+        hashes: revisions().map(|revision| (revision, member.mvcc.hash_kv(revision).unwrap())).collect(),
         ranges: revisions()
             .map(|revision| (revision, member.mvcc.range(&at(revision), Wait::Yes).unwrap().kvs))
             .collect(),

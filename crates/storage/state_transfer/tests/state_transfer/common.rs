@@ -69,9 +69,7 @@ impl Member {
             let key = |n: u64| format!("key/{:02}", n % 40).into_bytes();
             match next % 10 {
                 3 => drop(self.head.compact(self.head.revision() - 12)),
-                5 => self
-                    .head
-                    .table_put(Table::Lease, &(next % 7).to_be_bytes(), &next.to_be_bytes()),
+                5 => self.head.table_put(Table::Lease, &(next % 7).to_be_bytes(), &next.to_be_bytes()),
                 6 => self.head.table_delete(Table::Lease, &(next % 5).to_be_bytes()),
                 7 => {
                     let mut txn = self.head.begin();
@@ -81,11 +79,7 @@ impl Member {
                 _ => {
                     let mut txn = self.head.begin();
                     for n in 0..1 + next % 3 {
-                        txn.put(
-                            &key(next * 3 + n),
-                            &vec![next as u8; next as usize % 90],
-                            LeaseId(0),
-                        );
+                        txn.put(&key(next * 3 + n), &vec![next as u8; next as usize % 90], LeaseId(0));
                     }
                     let _ = txn.finish();
                 }
@@ -130,17 +124,11 @@ impl Member {
     }
 
     pub fn snapshot_message(&self) -> Message {
-        let metadata = SnapshotMetadata {
-            conf_state: Some(ConfState::default()),
-            index: self.index,
-            term: TERM,
-        };
+        let metadata =
+            SnapshotMetadata { conf_state: Some(ConfState::default()), index: self.index, term: TERM };
         Message {
             r#type: MessageType::MsgSnap as i32,
-            snapshot: Some(Snapshot {
-                data: None,
-                metadata: Some(metadata),
-            }),
+            snapshot: Some(Snapshot { data: None, metadata: Some(metadata) }),
             ..Message::default()
         }
     }
@@ -170,9 +158,7 @@ impl Member {
         let commit = snapshot.commit();
         let tables = snapshot.tables().iter().filter(|(_, rows)| !rows.is_empty());
         Content {
-            changes: changes
-                .map(|change| (change.rev, change.tombstone, change.kv))
-                .collect(),
+            changes: changes.map(|change| (change.rev, change.tombstone, change.kv)).collect(),
             tables: tables.map(|(table, rows)| (*table, rows.clone())).collect(),
             position: (commit.applied_index, commit.revision, commit.compact_revision),
         }

@@ -16,10 +16,7 @@ fn contents_are_equal_however_a_member_got_its_state() {
     let leader = Member::with_entries(200);
     let expected = contents(&leader);
     assert!(expected.is_index_consistent);
-    assert_eq!(
-        contents(&Member::with_entries(200).after_crash(Keep::None)),
-        expected
-    );
+    assert_eq!(contents(&Member::with_entries(200).after_crash(Keep::None)), expected);
 
     let mut large_segments = Member::open_with_segments(SimDisk::new(), 1 << 20, 1 << 20).unwrap();
     large_segments.apply_until(200);
@@ -27,9 +24,7 @@ fn contents_are_equal_however_a_member_got_its_state() {
 
     let mut follower = Member::with_entries(120);
     crate::send_parts(&leader, &follower, usize::MAX);
-    follower
-        .handle(leader.source().end(leader.snapshot_message()))
-        .unwrap();
+    follower.handle(leader.source().end(leader.snapshot_message())).unwrap();
     follower.install(200);
     assert_eq!(contents(&follower), expected);
 }
@@ -61,18 +56,10 @@ fn contents_show_an_old_difference_in_a_value_the_index_or_a_table() {
         (Table::Auth, &[0], false),
         (Table::Meta, b"local", false),
     ] {
-        assert_eq!(
-            differences(member(b"right", Some((table, value)))),
-            [false, false, counts, false]
-        );
+        assert_eq!(differences(member(b"right", Some((table, value)))), [false, false, counts, false]);
     }
     let miscounted = member(b"right", None);
-    let put = Restored {
-        rev: Revision::new(2, 0),
-        create_rev: 2,
-        version: 5,
-        tombstone: false,
-    };
+    let put = Restored { rev: Revision::new(2, 0), create_rev: 2, version: 5, tombstone: false };
     assert!(miscounted.mvcc.correct(b"old", &put));
     assert_eq!(differences(miscounted), [false, true, false, true]);
 }
@@ -83,13 +70,7 @@ fn contents_ignore_later_writes_and_are_not_reported_after_a_later_compaction() 
     let (snapshot, expected) = (member.store.snapshot().unwrap(), contents(&member));
     member.apply_until(212);
     assert_eq!(Contents::of(&snapshot, &member.mvcc, &|| true), Ok(expected));
-    assert_eq!(
-        Contents::of(&snapshot, &member.mvcc, &|| false),
-        Err(ContentsError::Interrupted)
-    );
+    assert_eq!(Contents::of(&snapshot, &member.mvcc, &|| false), Err(ContentsError::Interrupted));
     member.apply_until(213);
-    assert_eq!(
-        Contents::of(&snapshot, &member.mvcc, &|| true),
-        Err(ContentsError::Compacted)
-    );
+    assert_eq!(Contents::of(&snapshot, &member.mvcc, &|| true), Err(ContentsError::Compacted));
 }

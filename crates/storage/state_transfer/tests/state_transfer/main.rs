@@ -108,10 +108,7 @@ fn transfer_continues_after_restart_and_change_of_leader() {
     assert_eq!((progress.percent(), progress.received), (100, progress.total));
     let files = follower.disk.files().into_iter();
     let parts = files.filter(|(path, _)| path.extension().is_some_and(|end| end == "part"));
-    assert_eq!(
-        progress.received,
-        parts.map(|(_, bytes)| bytes.len() as u64).sum::<u64>()
-    );
+    assert_eq!(progress.received, parts.map(|(_, bytes)| bytes.len() as u64).sum::<u64>());
     assert_eq!(progress.to_string(), "100 % (1 of 1 MB)");
 
     send_end(&leader, &follower).unwrap();
@@ -198,14 +195,7 @@ fn transfer_survives_power_loss_at_every_step() {
         |done, image| {
             let mut follower = Member::open(image).unwrap();
             let is_new = follower.index == leader.index;
-            assert!(
-                follower.content()
-                    == if is_new {
-                        new_content.clone()
-                    } else {
-                        old_content.clone()
-                    }
-            );
+            assert!(follower.content() == if is_new { new_content.clone() } else { old_content.clone() });
             match done {
                 Some(true) => assert!(is_new),
                 Some(false) if !is_new => follower.install(leader.index),
@@ -236,8 +226,7 @@ fn damaged_files_are_named_and_never_used() {
         let follower = Member::open(disk.clone()).unwrap();
         let at = content.len() / 2;
         let file = disk.open_writable(&path).unwrap();
-        file.write_at(&[IoSlice::new(&[content[at] ^ 4])], at as u64)
-            .unwrap();
+        file.write_at(&[IoSlice::new(&[content[at] ^ 4])], at as u64).unwrap();
         match send_end(&leader, &follower) {
             Err(Refusal::NeedsDatabase(reason)) => {
                 assert!(reason.contains(&*path.to_string_lossy()), "{reason}");
@@ -267,10 +256,7 @@ fn member_whose_changes_differ_keeps_them_without_a_comparison_of_contents() {
 
 #[test]
 fn member_with_another_history_keeps_its_data() {
-    for (number, value) in ["owner=B", "owner=A", "owner=A, and longer"]
-        .into_iter()
-        .enumerate()
-    {
+    for (number, value) in ["owner=B", "owner=A", "owner=A, and longer"].into_iter().enumerate() {
         let (mut leader, mut follower) = (Member::with_entries(100), Member::with_entries(100));
         follower.put(b"job", value.as_bytes());
         leader.put(b"job", b"owner=B");
@@ -307,22 +293,13 @@ fn invalid_requests_change_nothing() {
         damaged[at] ^= 1;
         assert!(matches!(follower.handle(damaged.into()), Err(Refusal::Failed(_))));
     }
-    let message = Message {
-        snapshot: None,
-        ..leader.snapshot_message()
-    };
+    let message = Message { snapshot: None, ..leader.snapshot_message() };
     let end = leader.source().end(message);
     assert!(matches!(follower.handle(end), Err(Refusal::Failed(_))));
     // Intact, but of a newer version.
     let unknown = [&crc32c::crc32c(&[0x1a, 0]).to_le_bytes()[..], &[0x1a, 0]].concat();
-    assert!(matches!(
-        follower.handle(unknown.into()),
-        Err(Refusal::NeedsDatabase(_))
-    ));
+    assert!(matches!(follower.handle(unknown.into()), Err(Refusal::NeedsDatabase(_))));
     assert_eq!(received_files(&follower.disk), [""; 0]);
-    let missing = follower
-        .received
-        .load(leader.index, &follower.store, &follower.mvcc)
-        .map(drop);
+    let missing = follower.received.load(leader.index, &follower.store, &follower.mvcc).map(drop);
     assert!(matches!(missing, Err(LoadError::File { .. })));
 }

@@ -12,9 +12,7 @@ use crate::common::Member;
 fn provided(own: &Member, donor: &Member) -> Vec<Revision> {
     let snapshot = own.store.snapshot().unwrap();
     let requests = record_requests(&snapshot.sizes().collect::<Vec<_>>());
-    let responses = requests
-        .into_iter()
-        .map(|request| read_records(&donor.store, request).unwrap());
+    let responses = requests.into_iter().map(|request| read_records(&donor.store, request).unwrap());
     let copies = responses.flat_map(|response| decode_records(response).unwrap());
     let check = |(rev, kv)| {
         assert_eq!(snapshot.changes_from(rev).next().unwrap().unwrap().kv, kv);
@@ -50,15 +48,8 @@ fn donor_provides_only_the_changes_that_it_can_read() {
 #[test]
 fn record_requests_are_bounded_and_take_any_revision() {
     let changes = |kv_len| {
-        let size = |main| ChangeSize {
-            rev: Revision::new(main, u32::MAX),
-            tombstone: false,
-            kv_len,
-        };
-        (0..1500)
-            .flat_map(|n| [i64::MIN + n, i64::MAX - n])
-            .map(size)
-            .collect::<Vec<_>>()
+        let size = |main| ChangeSize { rev: Revision::new(main, u32::MAX), tombstone: false, kv_len };
+        (0..1500).flat_map(|n| [i64::MIN + n, i64::MAX - n]).map(size).collect::<Vec<_>>()
     };
     assert_eq!(record_requests(&changes(1 << 20)).len(), 750);
     let (requests, donor) = (record_requests(&changes(1)), Member::with_entries(10));

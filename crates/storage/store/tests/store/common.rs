@@ -31,11 +31,7 @@ pub fn small_options() -> Options {
 
 /// The commit of an empty store.
 pub fn empty_commit() -> Commit {
-    Commit {
-        revision: 1,
-        compact_revision: -1,
-        ..Commit::default()
-    }
+    Commit { revision: 1, compact_revision: -1, ..Commit::default() }
 }
 
 /// Everything that was appended.
@@ -49,10 +45,7 @@ pub struct Model {
 
 impl Model {
     fn append(&mut self, batch: &SealedBatch) {
-        let mut tables = self
-            .tables
-            .last()
-            .map_or_else(Tables::new, |tables| Tables::clone(tables));
+        let mut tables = self.tables.last().map_or_else(Tables::new, |tables| Tables::clone(tables));
         for change in &batch.tables {
             let rows = tables.entry(change.table).or_default();
             match &change.value {
@@ -67,9 +60,7 @@ impl Model {
 
     /// Removes what was lost in a crash.
     pub fn rewind(&mut self, commit: &Commit) {
-        let at = self
-            .commits
-            .partition_point(|c| c.applied_index <= commit.applied_index);
+        let at = self.commits.partition_point(|c| c.applied_index <= commit.applied_index);
         self.commits.truncate(at);
         self.tables.truncate(at);
         self.changes.retain(|change| change.rev.main <= commit.revision);
@@ -98,13 +89,8 @@ impl Model {
         }
         let is_kept =
             |change: &Change| change.rev.main > compacted || kept.get(&key_of(change)) == Some(&change.rev);
-        let upto = self
-            .changes
-            .partition_point(|change| change.rev.main <= commit.revision);
-        self.changes[..upto]
-            .iter()
-            .filter(|change| is_kept(change))
-            .collect()
+        let upto = self.changes.partition_point(|change| change.rev.main <= commit.revision);
+        self.changes[..upto].iter().filter(|change| is_kept(change)).collect()
     }
 
     /// The `KeyValue`s at a revision, in key order.
@@ -123,74 +109,39 @@ impl Model {
     /// Compares everything that a store returns at `commit` with what was appended. `index_compacted`:
     /// whether the index has dropped everything that the compaction allows.
     pub fn check(&self, store: &Store, mvcc: &Arc<Mvcc>, commit: &Commit, index_compacted: bool) {
-        assert_eq!(
-            (mvcc.current(), mvcc.compacted()),
-            (commit.revision, commit.compact_revision)
-        );
-        for at in [
-            commit.revision,
-            commit.compact_revision.max(1),
-            (commit.revision + commit.compact_revision) / 2,
-        ] {
-            let options = RangeOptions {
-                revision: at.max(1),
-                ..RangeOptions::new(KeyRange::All)
-            };
+        assert_eq!((mvcc.current(), mvcc.compacted()), (commit.revision, commit.compact_revision));
+        for at in
+            [commit.revision, commit.compact_revision.max(1), (commit.revision + commit.compact_revision) / 2]
+        {
+            let options = RangeOptions { revision: at.max(1), ..RangeOptions::new(KeyRange::All) };
             let answer = mvcc.range(&options, Wait::Yes).expect("a revision that is kept");
             assert_eq!(answer.kvs, self.range_at(at), "keys at {at} of {commit:?}");
             // These come from the index alone.
             for kv in &answer.kvs {
                 let kv = KvRef::parse(kv).expect("a KeyValue");
                 let indexed = mvcc.view_at(at.max(1)).expect("it is kept").get(kv.key());
-                let indexed = indexed
-                    .expect("it is kept")
-                    .map(|meta| (meta.create_rev, meta.version));
-                assert_eq!(
-                    indexed,
-                    Some((kv.fields.create_rev, kv.fields.version)),
-                    "at {at} of {commit:?}"
-                );
+                let indexed = indexed.expect("it is kept").map(|meta| (meta.create_rev, meta.version));
+                assert_eq!(indexed, Some((kv.fields.create_rev, kv.fields.version)), "at {at} of {commit:?}");
             }
         }
         let all = self.retained(commit);
-        let newer = all
-            .iter()
-            .filter(|change| change.rev.main > commit.compact_revision);
+        let newer = all.iter().filter(|change| change.rev.main > commit.compact_revision);
         let from = Revision::new(commit.compact_revision + 1, 0);
         let scanned = scan(store, from, commit.revision, 150);
-        assert!(
-            scanned.iter().map(parts).eq(newer.map(|change| parts(change))),
-            "the history from {from}"
-        );
+        assert!(scanned.iter().map(parts).eq(newer.map(|change| parts(change))), "the history from {from}");
 
         let snapshot = store.snapshot().expect("a store that works");
         assert_eq!(snapshot.commit(), commit);
         assert_eq!(without_empty(snapshot.tables()), self.tables_at(commit));
-        let changes: Vec<Change> = snapshot
-            .changes()
-            .map(|change| change.expect("no damage"))
-            .collect();
-        let sizes = snapshot
-            .sizes()
-            .map(|size| (size.rev, size.tombstone, size.kv_len));
-        assert!(
-            sizes.eq(changes
-                .iter()
-                .map(|change| (change.rev, change.tombstone, change.kv.len())))
-        );
-        let with_lease = snapshot
-            .changes_with_lease()
-            .map(|change| change.expect("no damage").rev);
-        let expected = changes
-            .iter()
-            .filter(|change| KvRef::parse(&change.kv).is_ok_and(|kv| kv.fields.lease != 0));
+        let changes: Vec<Change> = snapshot.changes().map(|change| change.expect("no damage")).collect();
+        let sizes = snapshot.sizes().map(|size| (size.rev, size.tombstone, size.kv_len));
+        assert!(sizes.eq(changes.iter().map(|change| (change.rev, change.tombstone, change.kv.len()))));
+        let with_lease = snapshot.changes_with_lease().map(|change| change.expect("no damage").rev);
+        let expected =
+            changes.iter().filter(|change| KvRef::parse(&change.kv).is_ok_and(|kv| kv.fields.lease != 0));
         assert!(with_lease.eq(expected.map(|change| change.rev)));
         let contains = |change: &&&Change| changes.iter().any(|found| parts(found) == parts(change));
-        assert_eq!(
-            all.iter().filter(contains).count(),
-            all.len(),
-            "what is retained is in the snapshot"
-        );
+        assert_eq!(all.iter().filter(contains).count(), all.len(), "what is retained is in the snapshot");
         if index_compacted {
             assert_eq!(changes.len(), all.len(), "and nothing else");
             // It is less if segments are compressed.
@@ -212,11 +163,7 @@ fn key_of(change: &Change) -> Bytes {
 }
 
 pub fn without_empty(tables: &Tables) -> Tables {
-    tables
-        .iter()
-        .filter(|(_, rows)| !rows.is_empty())
-        .map(|(table, rows)| (*table, rows.clone()))
-        .collect()
+    tables.iter().filter(|(_, rows)| !rows.is_empty()).map(|(table, rows)| (*table, rows.clone())).collect()
 }
 
 /// Scans to the end, with several calls.
@@ -228,10 +175,7 @@ pub fn scan(store: &Store, mut from: Revision, upto_main: i64, piece: usize) -> 
             Some(next) => from = next,
             None => return out,
         }
-        assert!(
-            out.len() > before,
-            "a scan that is not at its end returns something"
-        );
+        assert!(out.len() > before, "a scan that is not at its end returns something");
     }
 }
 
@@ -279,10 +223,7 @@ impl Fixture {
         for index in first..first + entries {
             self.entry(index);
         }
-        let conf_state = Some(ConfState {
-            voters: vec![1, 2, 3],
-            ..ConfState::default()
-        });
+        let conf_state = Some(ConfState { voters: vec![1, 2, 3], ..ConfState::default() });
         let batch = self.head.seal(first + entries - 1, 1 + first / 100, conf_state);
         self.model.append(&batch);
         let commit = batch.commit.clone();
@@ -318,12 +259,9 @@ impl Fixture {
                 let _ = txn.finish();
             }
             15 | 16 => {
-                self.head
-                    .table_put(Table::Lease, &random.below(5).to_be_bytes(), &index.to_be_bytes())
+                self.head.table_put(Table::Lease, &random.below(5).to_be_bytes(), &index.to_be_bytes())
             }
-            17 => self
-                .head
-                .table_delete(Table::Lease, &random.below(5).to_be_bytes()),
+            17 => self.head.table_delete(Table::Lease, &random.below(5).to_be_bytes()),
             18 => drop(self.head.compact(self.head.revision() - random.below(8) as i64)),
             _ => {}
         }
@@ -359,8 +297,7 @@ impl Fixture {
     }
 
     pub fn check(&self) {
-        self.model
-            .check(&self.store, &self.mvcc, &self.commit(), self.index_compacted);
+        self.model.check(&self.store, &self.mvcc, &self.commit(), self.index_compacted);
     }
 }
 

@@ -46,10 +46,7 @@ impl CrashTestDisk {
         crash.ops += 1;
         for keep in Keep::ways(4) {
             let image = self.disk.after_crash(keep);
-            let synced = crash
-                .store
-                .as_ref()
-                .map_or_else(empty_commit, |store| store.synced());
+            let synced = crash.store.as_ref().map_or_else(empty_commit, |store| store.synced());
             let hash = fingerprint(&image, &synced);
             if !crash.seen.insert(hash) {
                 continue;
@@ -70,10 +67,7 @@ impl CrashTestDisk {
 /// Images with the same fingerprint are checked only once.
 fn fingerprint(image: &SimDisk, synced: &Commit) -> u64 {
     let files = image.files();
-    let crcs: Vec<_> = files
-        .iter()
-        .map(|(path, bytes)| (path, crc32c::crc32c(bytes), bytes.len()))
-        .collect();
+    let crcs: Vec<_> = files.iter().map(|(path, bytes)| (path, crc32c::crc32c(bytes), bytes.len())).collect();
     let mut hasher = DefaultHasher::new();
     (crcs, synced.applied_index).hash(&mut hasher);
     hasher.finish()
@@ -96,18 +90,11 @@ fn recover(image: SimDisk, synced: &Commit, model: Model, replay: u64) {
     };
     let (fixture, recovered) = open();
     let commit = recovered.commit;
-    assert!(
-        commit.applied_index >= synced.applied_index,
-        "{commit:?} is behind {synced:?}"
-    );
+    assert!(commit.applied_index >= synced.applied_index, "{commit:?} is behind {synced:?}");
     assert!(commit.revision >= synced.revision && commit.compact_revision >= synced.compact_revision);
     let mut before = model.clone();
     before.rewind(&commit);
-    assert_eq!(
-        before.commits.last().cloned().unwrap_or(fixture.commit()),
-        commit,
-        "a commit that was made"
-    );
+    assert_eq!(before.commits.last().cloned().unwrap_or(fixture.commit()), commit, "a commit that was made");
     assert_eq!(without_empty(&recovered.tables), before.tables_at(&commit));
     before.check(&fixture.store, &fixture.mvcc, &commit, true);
     drop((fixture, recovered.mvcc));
@@ -126,10 +113,7 @@ fn recover(image: SimDisk, synced: &Commit, model: Model, replay: u64) {
     fixture.compact_whole_index();
     fixture.rewrite_until_idle();
     if replay >= missing {
-        assert_eq!(
-            fixture.commit().revision,
-            model.commits.last().map_or(1, |last| last.revision)
-        );
+        assert_eq!(fixture.commit().revision, model.commits.last().map_or(1, |last| last.revision));
         assert!(
             fixture
                 .model
@@ -144,10 +128,7 @@ fn recover(image: SimDisk, synced: &Commit, model: Model, replay: u64) {
 
 #[test]
 fn store_keeps_a_complete_history_after_crash_in_any_operation() {
-    let disk = CrashTestDisk {
-        disk: SimDisk::new(),
-        crash: Arc::default(),
-    };
+    let disk = CrashTestDisk { disk: SimDisk::new(), crash: Arc::default() };
     let (mut fixture, recovered) =
         Fixture::open(Arc::new(disk.clone()), Path::new(DIR), small_options()).unwrap();
     drop(recovered);
@@ -194,31 +175,19 @@ const BATCHES: u64 = 50;
 impl Disk for CrashTestDisk {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let file = self.after(self.disk.create(path))?;
-        Ok(Arc::new(CrashTestFile {
-            file,
-            disk: self.clone(),
-        }))
+        Ok(Arc::new(CrashTestFile { file, disk: self.clone() }))
     }
     fn create_new(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let file = self.after(self.disk.create_new(path))?;
-        Ok(Arc::new(CrashTestFile {
-            file,
-            disk: self.clone(),
-        }))
+        Ok(Arc::new(CrashTestFile { file, disk: self.clone() }))
     }
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let file = self.disk.open(path)?;
-        Ok(Arc::new(CrashTestFile {
-            file,
-            disk: self.clone(),
-        }))
+        Ok(Arc::new(CrashTestFile { file, disk: self.clone() }))
     }
     fn open_writable(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let file = self.disk.open_writable(path)?;
-        Ok(Arc::new(CrashTestFile {
-            file,
-            disk: self.clone(),
-        }))
+        Ok(Arc::new(CrashTestFile { file, disk: self.clone() }))
     }
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         self.disk.list(dir)
@@ -288,10 +257,7 @@ impl File for CrashTestFile {
 #[test]
 fn versions_survive_a_crash_after_a_seal_without_a_checkpoint() {
     let keys_only = |mvcc: &Arc<Mvcc>| {
-        let options = RangeOptions {
-            keys_only: true,
-            ..RangeOptions::new(KeyRange::All)
-        };
+        let options = RangeOptions { keys_only: true, ..RangeOptions::new(KeyRange::All) };
         mvcc.range(&options, Wait::Yes).unwrap().kvs
     };
     let disk = SimDisk::new();
@@ -304,11 +270,6 @@ fn versions_survive_a_crash_after_a_seal_without_a_checkpoint() {
         fixture.rewrite_until_idle();
         let (_, recovered) =
             Store::open(Arc::new(disk.after_crash(Keep::None)), DIR, small_options()).unwrap();
-        assert_eq!(
-            keys_only(&recovered.mvcc),
-            keys_only(&fixture.mvcc),
-            "{:?}",
-            fixture.commit()
-        );
+        assert_eq!(keys_only(&recovered.mvcc), keys_only(&fixture.mvcc), "{:?}", fixture.commit());
     }
 }

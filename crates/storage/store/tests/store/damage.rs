@@ -117,18 +117,12 @@ fn flipped_bit_in_any_file_is_reported_with_path_and_offset() {
                 "{message}"
             );
             if path == open_segment && offset >= 32 {
-                assert!(
-                    matches!(error, OpenError::Gap { .. } | OpenError::Damaged(_)),
-                    "{message}"
-                );
+                assert!(matches!(error, OpenError::Gap { .. } | OpenError::Damaged(_)), "{message}");
             }
             disk.flip_bit(&path, offset, bit);
         }
     }
-    assert!(
-        found_later[&true] > 100 && found_later[&false] > 1000,
-        "{found_later:?}"
-    );
+    assert!(found_later[&true] > 100 && found_later[&false] > 1000, "{found_later:?}");
     let opened = open_up_to(&disk, commit.applied_index);
     let (fixture, recovered) = opened.expect("the undamaged store");
     assert_eq!(reported_later(&fixture, &recovered), "nothing");
@@ -137,10 +131,7 @@ fn flipped_bit_in_any_file_is_reported_with_path_and_offset() {
 #[test]
 fn damage_before_a_compaction_in_the_open_segment_names_that_segment() {
     let disk = SimDisk::new();
-    let options = Options {
-        segment_bytes_min: 2000,
-        ..small_options()
-    };
+    let options = Options { segment_bytes_min: 2000, ..small_options() };
     let mut fixture = open(&disk, options.clone()).unwrap();
     let mut missing_compactions = 0;
     for _ in 0..200 {
@@ -154,10 +145,7 @@ fn damage_before_a_compaction_in_the_open_segment_names_that_segment() {
         }
         if let Err(error) = open(&image, options.clone()) {
             let message = error.to_string();
-            assert!(
-                message.starts_with(&format!("{} is damaged at byte 32", path.display())),
-                "{message}"
-            );
+            assert!(message.starts_with(&format!("{} is damaged at byte 32", path.display())), "{message}");
             missing_compactions += usize::from(message.contains("compaction"));
         }
     }
@@ -175,19 +163,13 @@ fn wrong_versions_in_an_index_checkpoint_are_corrected() {
     }
     faulty.compact_whole_index();
     let mut oldest = vec![];
-    faulty
-        .mvcc
-        .export_keys(i64::MAX, &mut Cursor::default(), usize::MAX, |parts, changes| {
-            let mut key = vec![];
-            parts.write_to(&mut key);
-            oldest.push((key, changes[0]));
-        });
+    faulty.mvcc.export_keys(i64::MAX, &mut Cursor::default(), usize::MAX, |parts, changes| {
+        let mut key = vec![];
+        parts.write_to(&mut key);
+        oldest.push((key, changes[0]));
+    });
     let falsify = |(key, put): &&(Vec<u8>, Restored)| {
-        let wrong = Restored {
-            version: put.version + 7,
-            create_rev: 1,
-            ..*put
-        };
+        let wrong = Restored { version: put.version + 7, create_rev: 1, ..*put };
         faulty.mvcc.correct(key, &wrong)
     };
     let wrong_keys = oldest.iter().filter(falsify).count() as u64;
@@ -240,10 +222,8 @@ fn damaged_record_is_never_returned_to_readers() {
     drop(fixture);
     let commit = model.commits.last().unwrap().clone();
     let (mut refused, mut random) = (0, Random(1));
-    for (path, bytes) in disk
-        .files()
-        .into_iter()
-        .filter(|(path, _)| path.extension().is_some_and(|e| e == "seg"))
+    for (path, bytes) in
+        disk.files().into_iter().filter(|(path, _)| path.extension().is_some_and(|e| e == "seg"))
     {
         for offset in (32..bytes.len()).step_by(7) {
             // Reopen the store, so that it reads from the disk and not from its cache.
@@ -272,24 +252,14 @@ fn damaged_segment_is_not_rewritten() {
     let disk = SimDisk::new();
     let mut fixture = used_store(&disk);
     fixture.apply(1);
-    for (path, bytes) in disk
-        .files()
-        .into_iter()
-        .filter(|(path, _)| path.extension().is_some_and(|e| e == "seg"))
+    for (path, bytes) in
+        disk.files().into_iter().filter(|(path, _)| path.extension().is_some_and(|e| e == "seg"))
     {
         disk.flip_bit(&path, bytes.len() - 1, 0);
-        (32..bytes.len())
-            .step_by(24)
-            .for_each(|offset| disk.flip_bit(&path, offset, 1));
+        (32..bytes.len()).step_by(24).for_each(|offset| disk.flip_bit(&path, offset, 1));
     }
     // Every change is now dead or damaged.
-    let all: Vec<Revision> = fixture
-        .model
-        .changes
-        .iter()
-        .step_by(2)
-        .map(|change| change.rev)
-        .collect();
+    let all: Vec<Revision> = fixture.model.changes.iter().step_by(2).map(|change| change.rev).collect();
     fixture.store.mark_dead(&all);
     let before = disk.list(Path::new(DIR)).unwrap();
     assert!(matches!(
@@ -319,9 +289,7 @@ fn damaged_segment_does_not_keep_others_from_being_rewritten() {
     };
     let segments = |disk: &SimDisk| -> Vec<PathBuf> {
         let paths = disk.files().into_keys();
-        paths
-            .filter(|path| path.extension().is_some_and(|e| e == "seg"))
-            .collect()
+        paths.filter(|path| path.extension().is_some_and(|e| e == "seg")).collect()
     };
     let intact = SimDisk::new();
     let fixture = compacted(&intact);
@@ -336,10 +304,8 @@ fn damaged_segment_does_not_keep_others_from_being_rewritten() {
         let size = fixture.store.size();
         (32..disk.contents(damaged).len()).for_each(|offset| disk.flip_bit(damaged, offset, 1));
         let steps = (0..10_000).map(|_| fixture.store.rewrite_step(500, &|| {}));
-        let errors = steps
-            .take_while(|step| !matches!(step, Ok(Rewriting::Idle)))
-            .filter(Result::is_err)
-            .count();
+        let errors =
+            steps.take_while(|step| !matches!(step, Ok(Rewriting::Idle))).filter(Result::is_err).count();
         assert!(errors <= 1, "{errors} errors with {damaged:?}");
         assert_eq!(disk.exists(damaged).unwrap(), errors == 1);
         assert!(fixture.store.size() < size / 2);
@@ -351,10 +317,7 @@ fn damaged_segment_does_not_keep_others_from_being_rewritten() {
 #[test]
 fn truncated_open_segment_opens_at_last_complete_batch() {
     let disk = SimDisk::new();
-    let options = Options {
-        segment_bytes_min: 1 << 20,
-        ..small_options()
-    };
+    let options = Options { segment_bytes_min: 1 << 20, ..small_options() };
     let mut fixture = open(&disk, options.clone()).unwrap();
     let mut ends = vec![32];
     for _ in 0..7 {
@@ -371,14 +334,11 @@ fn truncated_open_segment_opens_at_last_complete_batch() {
             let disk = disk.after_crash(Keep::All);
             let file = disk.open_writable(&path).unwrap();
             file.set_len(cut as u64).unwrap();
-            file.write_at(&[std::io::IoSlice::new(garbage)], cut as u64)
-                .unwrap();
+            file.write_at(&[std::io::IoSlice::new(garbage)], cut as u64).unwrap();
             let (fixture, found) =
                 Fixture::open(Arc::new(disk.clone()), Path::new(DIR), options.clone()).unwrap();
             let batches = ends.partition_point(|end| *end <= cut) - 1;
-            let expect = batches
-                .checked_sub(1)
-                .map_or_else(empty_commit, |i| model.commits[i].clone());
+            let expect = batches.checked_sub(1).map_or_else(empty_commit, |i| model.commits[i].clone());
             assert_eq!(found.commit, expect, "cut at {cut}");
             assert_eq!(disk.contents(&path).len(), ends[batches]);
             let cut_off = (cut + garbage.len() - ends[batches]) as u64;
@@ -429,10 +389,7 @@ fn failed_sync_stops_all_writes() {
             failed = match fixture.store.sync_step() {
                 Ok(()) => rewritten(),
                 Err(SyncError::Disk(error)) => {
-                    assert!(
-                        fixture.store.synced().applied_index >= synced.applied_index,
-                        "{error}"
-                    );
+                    assert!(fixture.store.synced().applied_index >= synced.applied_index, "{error}");
                     true
                 }
                 Err(error) => panic!("{error}"),
@@ -454,18 +411,11 @@ fn failed_sync_stops_all_writes() {
         let synced = fixture.store.synced();
         let (model, commit) = (fixture.model.clone(), fixture.commit());
         for change in model.retained(&commit) {
-            fixture
-                .store
-                .get_many(&[change.rev], Wait::Yes, &mut vec![])
-                .unwrap();
+            fixture.store.get_many(&[change.rev], Wait::Yes, &mut vec![]).unwrap();
         }
         drop(fixture);
-        let (fixture, found) = Fixture::open(
-            Arc::new(disk.after_crash(Keep::None)),
-            Path::new(DIR),
-            small_options(),
-        )
-        .unwrap();
+        let (fixture, found) =
+            Fixture::open(Arc::new(disk.after_crash(Keep::None)), Path::new(DIR), small_options()).unwrap();
         assert!(found.commit.applied_index >= synced.applied_index);
         model.check(&fixture.store, &fixture.mvcc, &found.commit, true);
     }
@@ -478,9 +428,7 @@ fn bytes_used(disk: &SimDisk) -> u64 {
 /// Checks that a crash now would lose nothing.
 fn check_durable(disk: &SimDisk, fixture: &Fixture) {
     let recovered = open(&disk.after_crash(Keep::None), small_options()).unwrap();
-    fixture
-        .model
-        .check(&recovered.store, &recovered.mvcc, &fixture.commit(), true);
+    fixture.model.check(&recovered.store, &recovered.mvcc, &fixture.commit(), true);
 }
 
 #[test]
@@ -541,9 +489,7 @@ fn store_directory_in_use_is_refused() {
     let dir = tmp.path().join("member/kv");
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let (mut fixture, _) = Fixture::open(disk.clone(), &dir, Options::default()).unwrap();
-    let Err(error) = Fixture::open(disk.clone(), &dir, Options::default()) else {
-        panic!("a second store")
-    };
+    let Err(error) = Fixture::open(disk.clone(), &dir, Options::default()) else { panic!("a second store") };
     assert!(matches!(&error, OpenError::Locked(locked) if *locked == dir));
     assert!(error.to_string().contains(dir.to_str().unwrap()), "{error}");
     fixture.apply(5);
@@ -559,13 +505,8 @@ fn store_without_manifest_is_not_taken_for_new() {
     let disk = SimDisk::new();
     drop(used_store(&disk));
     disk.remove(&Path::new(DIR).join("MANIFEST")).unwrap();
-    let Err(OpenError::Damaged(damage)) = open(&disk, small_options()) else {
-        panic!("an empty store")
-    };
-    assert!(
-        damage.file.ends_with("MANIFEST") && damage.what.contains("missing"),
-        "{damage}"
-    );
+    let Err(OpenError::Damaged(damage)) = open(&disk, small_options()) else { panic!("an empty store") };
+    assert!(damage.file.ends_with("MANIFEST") && damage.what.contains("missing"), "{damage}");
 }
 
 #[test]
@@ -576,30 +517,19 @@ fn non_blocking_reads_do_not_access_the_disk() {
         fixture.apply(1);
         fixture.sync();
     }
-    let (first, last) = (
-        fixture.model.changes.first().unwrap(),
-        fixture.model.changes.last().unwrap(),
-    );
+    let (first, last) = (fixture.model.changes.first().unwrap(), fixture.model.changes.last().unwrap());
     let get = |change: &mvcc::Change, wait| {
         let mut out = vec![];
-        fixture
-            .store
-            .get_many(&[change.rev], wait, &mut out)
-            .map(|()| out.remove(0))
+        fixture.store.get_many(&[change.rev], wait, &mut out).map(|()| out.remove(0))
     };
     disk.set_cold(true);
     assert_eq!(get(last, Wait::No), Ok(last.kv.clone()));
     assert_eq!(get(first, Wait::No), Err(ReadError::WouldBlock));
     let bytes = fixture.store.memory_bytes(&[first.rev, last.rev]).unwrap();
-    assert!(
-        bytes >= (first.kv.len() + last.kv.len()) as u64,
-        "known without a look at the disk"
-    );
+    assert!(bytes >= (first.kv.len() + last.kv.len()) as u64, "known without a look at the disk");
     assert_eq!(get(first, Wait::Yes), Ok(first.kv.clone()));
     disk.set_cold(false);
     assert_eq!(get(first, Wait::No), Ok(first.kv.clone()));
-    let nothing = fixture
-        .store
-        .get_many(&[Revision::new(1, 0)], Wait::Yes, &mut vec![]);
+    let nothing = fixture.store.get_many(&[Revision::new(1, 0)], Wait::Yes, &mut vec![]);
     assert_eq!(nothing, Err(ReadError::Gone(Revision::new(1, 0))));
 }

@@ -55,10 +55,7 @@ fn start_fails_if_the_cache_drops_the_batches_of_a_failed_sync_after_they_were_r
 
 #[test]
 fn start_writes_only_the_last_sync_of_a_large_segment_again() {
-    let options = Options {
-        segment_bytes_min: 64 * MIB,
-        ..Options::default()
-    };
+    let options = Options { segment_bytes_min: 64 * MIB, ..Options::default() };
     let open = |disk: &SimDisk| Store::open(Arc::new(disk.clone()), DIR, options.clone()).unwrap();
     let written = |ops: Vec<Op>| -> u64 {
         let len = |op: &Op| if let Op::Write { len, .. } = op { *len } else { 0 };
@@ -81,10 +78,6 @@ fn start_writes_only_the_last_sync_of_a_large_segment_again() {
         assert_eq!(open(&disk.after_crash(Keep::None)).1.commit, recovered.commit);
         store.close().unwrap();
         drop((store, recovered));
-        assert_eq!(
-            written(disk.traced(|| open(&disk)).1),
-            0,
-            "a checkpoint follows its sync"
-        );
+        assert_eq!(written(disk.traced(|| open(&disk)).1), 0, "a checkpoint follows its sync");
     }
 }

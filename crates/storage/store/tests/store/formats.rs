@@ -14,15 +14,9 @@ use crate::common::{DIR, Fixture, small_options};
 
 /// The files of a store of version 1: `store_bench` of the first release wrote them, with 120 keys.
 const VERSION_1: [(&str, &[u8]); 3] = [
-    (
-        "0000000000000002-00000001.seg",
-        include_bytes!("version1/0000000000000002-00000001.seg"),
-    ),
+    ("0000000000000002-00000001.seg", include_bytes!("version1/0000000000000002-00000001.seg")),
     ("MANIFEST", include_bytes!("version1/MANIFEST")),
-    (
-        "state-00000000000000c9-00000002.ckpt",
-        include_bytes!("version1/state-00000000000000c9-00000002.ckpt"),
-    ),
+    ("state-00000000000000c9-00000002.ckpt", include_bytes!("version1/state-00000000000000c9-00000002.ckpt")),
 ];
 
 fn version_1() -> SimDisk {
@@ -40,10 +34,7 @@ fn version_1() -> SimDisk {
 }
 
 fn open(disk: &SimDisk, compression: bool) -> Fixture {
-    let options = Options {
-        compression,
-        ..small_options()
-    };
+    let options = Options { compression, ..small_options() };
     let opened = Fixture::open(Arc::new(disk.clone()), Path::new(DIR), options);
     opened.expect("a store that opens").0
 }
@@ -53,10 +44,7 @@ fn check_version_1_keys(fixture: &Fixture) {
     let range = RangeOptions::new(KeyRange::Span("/registry/".into(), "/registry0".into()));
     let kvs = fixture.mvcc.range(&range, Wait::Yes).expect("no damage").kvs;
     assert_eq!(kvs.len(), 120);
-    assert!(
-        kvs.iter()
-            .all(|kv| &*KvRef::parse(kv).unwrap().value_bytes() == b"vvvvvvvv")
-    );
+    assert!(kvs.iter().all(|kv| &*KvRef::parse(kv).unwrap().value_bytes() == b"vvvvvvvv"));
 }
 
 /// The versions in the headers of all segments.
@@ -89,10 +77,7 @@ fn version_1_store_migrates_and_survives_power_loss_at_every_step() {
 
 /// Rewrites a store without compression, as `etcdutl convert --to=native-1` does.
 fn convert_back(disk: &SimDisk) -> Option<()> {
-    let options = Options {
-        compression: false,
-        ..small_options()
-    };
+    let options = Options { compression: false, ..small_options() };
     let (store, _) = Store::open(Arc::new(disk.clone()), DIR, options).ok()?;
     store.rewrite_all(|_, _| {}).ok()?;
     store.close().ok()

@@ -60,9 +60,7 @@ fn check_now_and_after_crash(disk: &SimDisk, fixture: &Fixture) {
     let crashed = Arc::new(disk.after_crash(Keep::None));
     let (recovered, _) = Fixture::open(crashed, Path::new(DIR), options()).unwrap();
     let commit = fixture.commit();
-    fixture
-        .model
-        .check(&recovered.store, &recovered.mvcc, &commit, true);
+    fixture.model.check(&recovered.store, &recovered.mvcc, &commit, true);
 }
 
 #[test]

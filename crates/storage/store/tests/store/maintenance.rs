@@ -11,11 +11,7 @@ use types::LeaseId;
 use crate::common::{DIR, Fixture, small_options};
 use crate::repair::{member_with_victim, segments};
 
-const PACE: Pace = Pace {
-    step_bytes: 200,
-    step_pause: Duration::from_millis(12),
-    is_urgent: false,
-};
+const PACE: Pace = Pace { step_bytes: 200, step_pause: Duration::from_millis(12), is_urgent: false };
 
 struct At(Duration);
 

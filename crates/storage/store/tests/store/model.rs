@@ -68,26 +68,17 @@ fn reopen(disk: &SimDisk, mut fixture: Fixture, options: &Options) -> Fixture {
     model.rewind(&recovered.commit);
     fixture.model = model;
     assert_eq!(fixture.commit(), recovered.commit);
-    assert_eq!(
-        without_empty(&recovered.tables),
-        fixture.model.tables_at(&recovered.commit)
-    );
+    assert_eq!(without_empty(&recovered.tables), fixture.model.tables_at(&recovered.commit));
     fixture.check();
     fixture
 }
 
 /// A snapshot does not change, whatever happened since it was taken.
 fn check_snapshot(snapshot: &Snapshot, fixture: &Fixture) {
-    let changes: Vec<_> = snapshot
-        .changes()
-        .map(|change| change.expect("no damage").rev)
-        .collect();
+    let changes: Vec<_> = snapshot.changes().map(|change| change.expect("no damage").rev).collect();
     let retained = fixture.model.retained(snapshot.commit());
     assert!(retained.iter().all(|change| changes.contains(&change.rev)));
-    assert_eq!(
-        without_empty(snapshot.tables()),
-        fixture.model.tables_at(snapshot.commit())
-    );
+    assert_eq!(without_empty(snapshot.tables()), fixture.model.tables_at(snapshot.commit()));
 }
 
 /// Rewrites everything. Returns the reported progress, which must never decrease and must end at the total.
@@ -96,10 +87,7 @@ fn rewrite_all(fixture: &Fixture) -> Vec<(u64, u64)> {
     let report = |done, total| reports.push((done, total));
     fixture.store.rewrite_all(report).expect("a whole disk");
     let total = reports[0].1;
-    assert!(
-        reports.is_sorted() && reports.iter().all(|(_, of)| *of == total),
-        "{reports:?}"
-    );
+    assert!(reports.is_sorted() && reports.iter().all(|(_, of)| *of == total), "{reports:?}");
     assert_eq!(reports.last(), Some(&(total, total)), "{reports:?}");
     reports
 }
@@ -107,20 +95,14 @@ fn rewrite_all(fixture: &Fixture) -> Vec<(u64, u64)> {
 /// The total includes a job that was already in progress, and merges of what is left of several segments.
 #[test]
 fn rewrite_progress_is_reported_with_the_right_total() {
-    let options = Options {
-        segment_bytes_min: 2000,
-        ..small_options()
-    };
+    let options = Options { segment_bytes_min: 2000, ..small_options() };
     let mut fixture = Run::new(options).fixture;
     fixture.keys = 200;
     for _ in 0..300 {
         fixture.apply(1);
         fixture.sync();
     }
-    fixture
-        .head
-        .compact(fixture.head.revision())
-        .expect("a revision there is");
+    fixture.head.compact(fixture.head.revision()).expect("a revision there is");
     fixture.apply(1);
     fixture.compact_whole_index();
     while fixture.store.rewrite_step(1, &|| {}).unwrap() != Rewriting::Working {}
@@ -143,12 +125,7 @@ impl Run {
         let disk = SimDisk::new();
         let opened = Fixture::open(Arc::new(disk.clone()), Path::new(DIR), options.clone());
         let (fixture, _) = opened.expect("an empty disk");
-        Run {
-            disk,
-            fixture,
-            options,
-            snapshot: None,
-        }
+        Run { disk, fixture, options, snapshot: None }
     }
 
     fn step(mut self, step: Step) -> Run {
@@ -171,10 +148,9 @@ impl Run {
                 return self.reopen();
             }
             Step::TakeSnapshot => self.snapshot = Some(fixture.store.snapshot().unwrap()),
-            Step::CheckSnapshot => self
-                .snapshot
-                .iter()
-                .for_each(|snapshot| check_snapshot(snapshot, fixture)),
+            Step::CheckSnapshot => {
+                self.snapshot.iter().for_each(|snapshot| check_snapshot(snapshot, fixture))
+            }
             Step::Check => fixture.check(),
         }
         self
@@ -182,11 +158,7 @@ impl Run {
 
     fn reopen(self) -> Run {
         let fixture = reopen(&self.disk, self.fixture, &self.options);
-        Run {
-            fixture,
-            snapshot: None,
-            ..self
-        }
+        Run { fixture, snapshot: None, ..self }
     }
 }
 
@@ -195,26 +167,14 @@ impl Run {
 #[test]
 fn put_that_dies_during_a_rewrite_stays_dead() {
     use Step::*;
-    let options = Options {
-        segment_bytes_min: 40,
-        tail_bytes: 0,
-        ..small_options()
-    };
+    let options = Options { segment_bytes_min: 40, tail_bytes: 0, ..small_options() };
     let batches = |entries: &[u64]| entries.iter().copied().map(Apply).collect::<Vec<_>>();
     let mut steps = batches(&[1, 3, 3]);
     steps.push(Sync);
     steps.extend(batches(&[4, 5, 4, 4, 3, 1, 1, 2, 1, 4, 4, 4, 5, 4]));
     steps.push(Compact(5));
     steps.extend(batches(&[2, 3, 2]));
-    steps.extend([
-        Reopen,
-        Rewrite(274),
-        Compact(0),
-        Apply(1),
-        CompactIndex(1),
-        Rewrite(186),
-        Reopen,
-    ]);
+    steps.extend([Reopen, Rewrite(274), Compact(0), Apply(1), CompactIndex(1), Rewrite(186), Reopen]);
     let run = steps.into_iter().fold(Run::new(options), Run::step);
     run.fixture.check();
 }
@@ -252,17 +212,11 @@ proptest! {
 #[test]
 fn key_deleted_after_an_index_checkpoint_stays_deleted() {
     use Step::*;
-    let options = Options {
-        segment_bytes_min: 40,
-        tail_bytes: 0,
-        ..small_options()
-    };
+    let options = Options { segment_bytes_min: 40, tail_bytes: 0, ..small_options() };
     let batches = |entries: &[u64]| entries.iter().copied().map(Apply).collect::<Vec<_>>();
     let mut steps = batches(&[4, 4, 1, 3]);
     steps.extend([Sync, Checkpoint(2000)]);
-    steps.extend(batches(&[
-        4, 1, 5, 1, 1, 2, 1, 3, 5, 2, 5, 2, 3, 3, 5, 2, 1, 3, 2, 2, 2, 3,
-    ]));
+    steps.extend(batches(&[4, 1, 5, 1, 1, 2, 1, 3, 5, 2, 5, 2, 3, 3, 5, 2, 1, 3, 2, 2, 2, 3]));
     steps.extend([Sync, Compact(0), Apply(1), CompactIndex(1000), RewriteAll, Reopen]);
     let run = steps.into_iter().fold(Run::new(options), Run::step);
     run.fixture.check();
@@ -272,11 +226,7 @@ fn key_deleted_after_an_index_checkpoint_stays_deleted() {
 #[test]
 fn index_checkpoint_of_a_long_segment_is_read_back() {
     let disk = SimDisk::new();
-    let options = Options {
-        segment_bytes_min: 1 << 20,
-        segment_bytes_max: 1 << 20,
-        ..small_options()
-    };
+    let options = Options { segment_bytes_min: 1 << 20, segment_bytes_max: 1 << 20, ..small_options() };
     let opened = Fixture::open(Arc::new(disk.clone()), Path::new(DIR), options.clone());
     let (mut fixture, _) = opened.expect("a new store");
     for _ in 0..20 {
@@ -295,11 +245,7 @@ fn index_checkpoint_of_a_long_segment_is_read_back() {
 #[test]
 fn large_syncs_of_a_small_store_do_not_seal_small_segments() {
     let disk = SimDisk::new();
-    let options = Options {
-        segment_bytes_min: 100_000,
-        segment_bytes_max: 64 << 20,
-        ..small_options()
-    };
+    let options = Options { segment_bytes_min: 100_000, segment_bytes_max: 64 << 20, ..small_options() };
     let opened = Fixture::open(Arc::new(disk.clone()), Path::new(DIR), options.clone());
     let (mut fixture, _) = opened.expect("a new store");
     let segments = || {

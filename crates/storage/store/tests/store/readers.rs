@@ -26,14 +26,8 @@ fn put_all(fixture: &mut Fixture, n: u64) {
 
 fn numbers(mvcc: &Arc<Mvcc>) -> Vec<Bytes> {
     let range = KeyRange::Span("k0".into(), "ka".into());
-    let answer = mvcc
-        .range(&RangeOptions::new(range), Wait::Yes)
-        .expect("no damage");
-    answer
-        .kvs
-        .iter()
-        .map(|kv| KvRef::parse(kv).expect("a KeyValue").value_bytes())
-        .collect()
+    let answer = mvcc.range(&RangeOptions::new(range), Wait::Yes).expect("no damage");
+    answer.kvs.iter().map(|kv| KvRef::parse(kv).expect("a KeyValue").value_bytes()).collect()
 }
 
 #[test]
@@ -48,10 +42,7 @@ fn readers_see_complete_transactions_during_rewrites() {
             let mut last = Bytes::from(vec![0; 8]);
             while !done.load(Ordering::Relaxed) {
                 let numbers = numbers(&mvcc);
-                assert!(
-                    numbers.len() == KEYS && numbers.iter().all(|n| *n == numbers[0]),
-                    "{numbers:?}"
-                );
+                assert!(numbers.len() == KEYS && numbers.iter().all(|n| *n == numbers[0]), "{numbers:?}");
                 assert!(numbers[0] >= last, "a reader goes back in time");
                 last = numbers[0].clone();
             }
@@ -67,9 +58,7 @@ fn readers_see_complete_transactions_during_rewrites() {
             fixture.store.rewrite_step(3000, &|| {}).unwrap();
         }
         done.store(true, Ordering::Relaxed);
-        readers
-            .into_iter()
-            .for_each(|reader| reader.join().expect("a reader that saw nothing odd"));
+        readers.into_iter().for_each(|reader| reader.join().expect("a reader that saw nothing odd"));
     });
     fixture.check();
 }
@@ -106,12 +95,8 @@ fn deleted_key_stays_deleted_after_its_tombstone_is_dropped() {
     assert!(fixture.store.size() < size - 500);
     fixture.check();
     let model = fixture.model.clone();
-    let (recovered, _) = Fixture::open(
-        Arc::new(disk.after_crash(Keep::None)),
-        Path::new(DIR),
-        small_options(),
-    )
-    .unwrap();
+    let (recovered, _) =
+        Fixture::open(Arc::new(disk.after_crash(Keep::None)), Path::new(DIR), small_options()).unwrap();
     model.check(&recovered.store, &recovered.mvcc, &fixture.commit(), true);
 }
 
@@ -120,10 +105,7 @@ fn non_blocking_read_of_large_values_in_files_would_block() {
     let disk = Arc::new(SimDisk::new());
     let (mut fixture, _) = Fixture::open(disk, Path::new(DIR), small_options()).unwrap();
     for key in ["large/1", "large/2"] {
-        fixture
-            .head
-            .begin()
-            .put(key.as_bytes(), &[7; 300 << 10], LeaseId(0));
+        fixture.head.begin().put(key.as_bytes(), &[7; 300 << 10], LeaseId(0));
     }
     for _ in 0..30 {
         fixture.apply(1);
@@ -142,12 +124,8 @@ fn non_blocking_read_of_large_values_in_files_would_block() {
 #[test]
 fn values_that_are_far_apart_are_copied_out_of_the_read_buffer() {
     let disk = SimDisk::new();
-    let options = Options {
-        segment_bytes_min: 1 << 20,
-        segment_bytes_max: 1 << 20,
-        tail_bytes: 0,
-        ..small_options()
-    };
+    let options =
+        Options { segment_bytes_min: 1 << 20, segment_bytes_max: 1 << 20, tail_bytes: 0, ..small_options() };
     let (mut fixture, _) = Fixture::open(Arc::new(disk), Path::new(DIR), options).unwrap();
     let mut txn = fixture.head.begin();
     for key in ["k0", "other", "k1"] {

@@ -40,9 +40,7 @@ fn open(disk: &SimDisk, model: Model) -> Fixture {
 
 pub fn segments(disk: &SimDisk) -> Vec<(PathBuf, Vec<u8>)> {
     let files = disk.files().into_iter();
-    files
-        .filter(|(path, _)| path.extension().is_some_and(|it| it == "seg"))
-        .collect()
+    files.filter(|(path, _)| path.extension().is_some_and(|it| it == "seg")).collect()
 }
 
 /// A running member with the key `victim`, whose record is only on the disk. Also returns its change, its file, and the
@@ -66,26 +64,17 @@ pub fn member_with_victim() -> (SimDisk, Fixture, Change, PathBuf, std::ops::Ran
 
 fn read(store: &Store, rev: Revision) -> Result<Bytes, ReadError> {
     let mut out = vec![];
-    store
-        .get_many(&[rev], Wait::Yes, &mut out)
-        .map(|()| out.remove(0))
+    store.get_many(&[rev], Wait::Yes, &mut out).map(|()| out.remove(0))
 }
 
 /// The copies that a donor with these changes returns.
 fn copies<'a>(changes: impl IntoIterator<Item = &'a Change>, is_same_lineage: bool) -> Copies {
-    Copies {
-        kvs: changes.into_iter().map(|it| (it.rev, it.kv.clone())).collect(),
-        is_same_lineage,
-    }
+    Copies { kvs: changes.into_iter().map(|it| (it.rev, it.kv.clone())).collect(), is_same_lineage }
 }
 
 fn verify(fixture: &Fixture) {
     fixture.store.verify_all();
-    while !fixture
-        .store
-        .verify_step(&fixture.mvcc, 300)
-        .is_ok_and(|it| !it.has_more)
-    {}
+    while !fixture.store.verify_step(&fixture.mvcc, 300).is_ok_and(|it| !it.has_more) {}
 }
 
 /// Begins the repair, and offers the changes that a member has after its compaction.
@@ -118,11 +107,7 @@ fn repair_heals_a_flipped_bit_anywhere_in_a_segment() {
             disk.flip_bit(&path, offset, (offset % 8) as u8);
             let damaged = disk.contents(&path);
             verify(&fixture);
-            assert_eq!(
-                fixture.store.damaged_files(),
-                std::slice::from_ref(&path),
-                "byte {offset}"
-            );
+            assert_eq!(fixture.store.damaged_files(), std::slice::from_ref(&path), "byte {offset}");
             fetched += fixture.store.begin_repair(&path).unwrap().missing().len();
             // The remains of the record prove the copy, so any member may provide it.
             let repair = restore(&fixture, &path, false);
@@ -158,31 +143,20 @@ fn repair_accepts_only_verified_copies() {
         let (mut fields, mut kv) = (KvFields::parse(&victim.kv).unwrap(), BytesMut::new());
         change(&mut fields);
         fields.encode(&mut kv);
-        Change {
-            kv: kv.freeze(),
-            ..victim.clone()
-        }
+        Change { kv: kv.freeze(), ..victim.clone() }
     };
     let other_value = changed(|kv| kv.value = b"<9876543210 abcdefghijklmnopqrstuvwxyz>");
     let offer = |change: &Change, is_same_lineage| copies([change], is_same_lineage);
     for (is_wiped, offered, is_accepted) in [
         (false, vec![], false),
         (false, vec![offer(&other_value, false)], false),
-        (
-            false,
-            vec![offer(&other_value, true), offer(&victim, false)],
-            true,
-        ),
+        (false, vec![offer(&other_value, true), offer(&victim, false)], true),
         (true, vec![offer(&victim, false)], false),
         (true, vec![offer(&victim, true), offer(&other_value, true)], false),
         (true, vec![offer(&changed(|kv| kv.key = b"victor"), true)], false),
         (true, vec![offer(&changed(|kv| kv.mod_rev -= 1), true)], false),
         (true, vec![offer(&changed(|kv| kv.value = b"short"), true)], false),
-        (
-            true,
-            vec![copies([], true), offer(&other_value, false), offer(&victim, true)],
-            true,
-        ),
+        (true, vec![copies([], true), offer(&other_value, false), offer(&victim, true)], true),
     ] {
         let (disk, fixture, victim, path, range) = member_with_victim();
         if is_wiped {
@@ -192,15 +166,8 @@ fn repair_accepts_only_verified_copies() {
         }
         assert!(read(&fixture.store, victim.rev).is_err());
         let mut repair = fixture.store.begin_repair(&path).unwrap();
-        assert_eq!(
-            repair.restore(&fixture.mvcc, &offered),
-            usize::from(is_accepted),
-            "{offered:?}"
-        );
-        assert_eq!(
-            read(&fixture.store, victim.rev).ok(),
-            is_accepted.then_some(victim.kv)
-        );
+        assert_eq!(repair.restore(&fixture.mvcc, &offered), usize::from(is_accepted), "{offered:?}");
+        assert_eq!(read(&fixture.store, victim.rev).ok(), is_accepted.then_some(victim.kv));
         assert_eq!(repair.finish(&fixture.store).unwrap(), is_accepted);
         assert_eq!(fixture.store.has_known_damage(), !is_accepted);
     }
@@ -225,14 +192,7 @@ fn repair_without_copies_names_the_key_and_ends_when_that_is_compacted() {
     fixture.head.compact(revision).unwrap();
     fixture.apply(1);
     fixture.compact_whole_index();
-    assert!(
-        fixture
-            .store
-            .begin_repair(&path)
-            .unwrap()
-            .finish(&fixture.store)
-            .unwrap()
-    );
+    assert!(fixture.store.begin_repair(&path).unwrap().finish(&fixture.store).unwrap());
     check_intact(&disk, &fixture);
 }
 
@@ -250,10 +210,7 @@ fn repair_allows_compactions_and_rewrites_between_its_steps() {
             fixture.apply(3);
             fixture.sync();
             fixture.compact_whole_index();
-            while !matches!(
-                fixture.store.rewrite_step(500, &|| {}),
-                Ok(store::Rewriting::Idle)
-            ) {}
+            while !matches!(fixture.store.rewrite_step(500, &|| {}), Ok(store::Rewriting::Idle)) {}
         }
         assert_eq!(disk.exists(&path).unwrap(), !restores_first);
         repair.restore(&fixture.mvcc, &offered);
@@ -270,14 +227,7 @@ fn repair_of_a_dead_tombstone_does_not_bring_its_key_back() {
     let key = KvRef::parse(&old.kv).unwrap().key_bytes();
     let first = fixture.model.changes.len();
     let end = [&key[..], b"\0"].concat();
-    assert_eq!(
-        fixture
-            .head
-            .begin()
-            .delete_range(&KeyRange::Span(key, end.into()))
-            .len(),
-        1
-    );
+    assert_eq!(fixture.head.begin().delete_range(&KeyRange::Span(key, end.into())).len(), 1);
     fixture.head.begin().put(b"later", b"", LeaseId(0));
     fixture.head.compact(fixture.head.revision()).unwrap();
     fixture.apply(1);
@@ -291,14 +241,7 @@ fn repair_of_a_dead_tombstone_does_not_bring_its_key_back() {
     };
     let (path, at) = segments(&disk).into_iter().find_map(find).unwrap();
     disk.flip_bit(&path, at, 0);
-    assert!(
-        fixture
-            .store
-            .begin_repair(&path)
-            .unwrap()
-            .finish(&fixture.store)
-            .unwrap()
-    );
+    assert!(fixture.store.begin_repair(&path).unwrap().finish(&fixture.store).unwrap());
     check_intact(&disk, &fixture);
 }
 
@@ -341,20 +284,13 @@ fn write_waits_for_the_repair_of_a_value_that_it_needs() {
     thread_local!(static REPAIR: RefCell<Option<Box<dyn FnOnce()>>> = RefCell::default());
     let (disk, mut fixture, victim, path, range) = member_with_victim();
     disk.flip_bit(&path, range.end - 1, 0);
-    fixture
-        .mvcc
-        .set_wait_for_repair(|_| REPAIR.take().map(|repair| repair()).is_some());
+    fixture.mvcc.set_wait_for_repair(|_| REPAIR.take().map(|repair| repair()).is_some());
     assert!(fixture.head.begin().value(victim.rev).is_err());
 
     let mut repair = fixture.store.begin_repair(&path).unwrap();
     let (mvcc, offered) = (fixture.mvcc.clone(), [copies([&victim], false)]);
-    REPAIR.set(Some(Box::new(move || {
-        assert_eq!(repair.restore(&mvcc, &offered), 1)
-    })));
-    assert!(
-        fixture.mvcc.view().value(b"victim", Wait::Yes).is_err(),
-        "readers do not wait"
-    );
+    REPAIR.set(Some(Box::new(move || assert_eq!(repair.restore(&mvcc, &offered), 1))));
+    assert!(fixture.mvcc.view().value(b"victim", Wait::Yes).is_err(), "readers do not wait");
     assert_eq!(fixture.head.begin().value(victim.rev), Ok(victim.kv));
 }
 

@@ -85,9 +85,7 @@ fn assert_small_and_complete(disk: &SimDisk, fixture: &Fixture) {
     fixture.check();
     let restarted = open(&disk.after_crash(Keep::None), false).unwrap();
     let commit = fixture.commit();
-    fixture
-        .model
-        .check(&restarted.store, &restarted.mvcc, &commit, true);
+    fixture.model.check(&restarted.store, &restarted.mvcc, &commit, true);
 }
 
 #[test]
@@ -152,9 +150,7 @@ fn deleted_keys_stay_deleted_after_power_loss_while_they_are_freed() {
             |_, image| {
                 let restarted = open(&image, false).unwrap();
                 let commit = fixture.commit();
-                fixture
-                    .model
-                    .check(&restarted.store, &restarted.mvcc, &commit, true);
+                fixture.model.check(&restarted.store, &restarted.mvcc, &commit, true);
             },
         );
     }
@@ -171,8 +167,5 @@ fn defragmentation_reports_the_bytes_that_it_has_to_copy() {
     let mut totals = Vec::new();
     fixture.store.rewrite_all(|_, total| totals.push(total)).unwrap();
     let live = fixture.store.size_in_use();
-    assert!(
-        totals.iter().all(|total| (live / 3..=live).contains(total)),
-        "{totals:?} of {live}"
-    );
+    assert!(totals.iter().all(|total| (live / 3..=live).contains(total)), "{totals:?} of {live}");
 }

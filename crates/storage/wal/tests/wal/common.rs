@@ -15,10 +15,7 @@ use wal::{OpenError, Options, Replay, Wal};
 pub const METADATA: &[u8] = b"member 1 of cluster 1";
 
 /// Small, so that a few entries fill several segments.
-pub const OPTIONS: Options = Options {
-    segment_bytes: 4096,
-    files_max: 2,
-};
+pub const OPTIONS: Options = Options { segment_bytes: 4096, files_max: 2 };
 
 pub fn dir() -> &'static Path {
     Path::new("/data/wal")
@@ -37,23 +34,13 @@ pub fn create(disk: &SimDisk, options: Options) -> Wal {
 }
 
 pub fn open(disk: &SimDisk, options: Options) -> Result<(Wal, Replay), OpenError> {
-    Wal::open(
-        Arc::new(disk.clone()),
-        dir(),
-        &walpb::Snapshot::default(),
-        options,
-    )
+    Wal::open(Arc::new(disk.clone()), dir(), &walpb::Snapshot::default(), options)
 }
 
 /// An entry whose data depends on its term and index.
 pub fn entry(term: u64, index: u64, len: usize) -> raftpb::Entry {
     let byte = (term * 31 + index) as u8;
-    raftpb::Entry {
-        term,
-        index,
-        data: Some(vec![byte; len].into()),
-        ..Default::default()
-    }
+    raftpb::Entry { term, index, data: Some(vec![byte; len].into()), ..Default::default() }
 }
 
 pub fn state(term: u64, vote: u64, commit: u64) -> raftpb::HardState {
@@ -64,10 +51,7 @@ pub fn snapshot(index: u64, term: u64) -> walpb::Snapshot {
     walpb::Snapshot {
         index,
         term,
-        conf_state: Some(raftpb::ConfState {
-            voters: vec![1],
-            ..Default::default()
-        }),
+        conf_state: Some(raftpb::ConfState { voters: vec![1], ..Default::default() }),
     }
 }
 
@@ -79,11 +63,7 @@ pub fn write_log(disk: &SimDisk, records: &[(i64, Vec<u8>)]) {
     let (mut crc, mut bytes) = (0, Vec::new());
     for (kind, data) in header.iter().chain(records) {
         crc = crc32c::crc32c_append(crc, data);
-        let record = walpb::Record {
-            r#type: *kind,
-            crc,
-            data: Some(data.clone().into()),
-        };
+        let record = walpb::Record { r#type: *kind, crc, data: Some(data.clone().into()) };
         let record = record.encode_to_vec();
         let padded = record.len().next_multiple_of(8);
         let padding = (padded - record.len()) as u64;
@@ -101,20 +81,13 @@ pub fn write_log(disk: &SimDisk, records: &[(i64, Vec<u8>)]) {
 /// Returns the segments in the directory, oldest first.
 pub fn segments(disk: &SimDisk) -> Vec<PathBuf> {
     let names = disk.list(dir()).unwrap();
-    names
-        .iter()
-        .filter(|name| name.ends_with(".wal"))
-        .map(|name| dir().join(name))
-        .collect()
+    names.iter().filter(|name| name.ends_with(".wal")).map(|name| dir().join(name)).collect()
 }
 
 /// Returns the offsets of the frames of a segment, and the end of the last one.
 pub fn frames(segment: &[u8]) -> Vec<usize> {
     let mut at = vec![0];
-    while let Some(length) = segment
-        .get(at[at.len() - 1]..)
-        .and_then(|rest| rest.first_chunk())
-    {
+    while let Some(length) = segment.get(at[at.len() - 1]..).and_then(|rest| rest.first_chunk()) {
         let size = u64::from_le_bytes(*length) << 8 >> 8;
         if size == 0 {
             break;

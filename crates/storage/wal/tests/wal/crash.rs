@@ -16,10 +16,7 @@ use crate::common::*;
 const SUBSETS: u64 = 6;
 
 /// Small, so that a few entries fill a segment.
-const OPTIONS: Options = Options {
-    segment_bytes: 3 * 512,
-    files_max: 2,
-};
+const OPTIONS: Options = Options { segment_bytes: 3 * 512, files_max: 2 };
 
 #[derive(Clone, Default, PartialEq, Debug)]
 struct State {
@@ -99,33 +96,14 @@ fn mixed_work(disk: &SimDisk, oracle: &mut Oracle) -> Option<()> {
             last = commit; // a new leader's entries replace what is not committed
         }
         let lens = [[20, 700], [0, 1300], [513, 64]][(round % 3) as usize];
-        let entries: Vec<_> = (1..)
-            .zip(lens)
-            .map(|(i, len)| entry(term, last + i, len))
-            .collect();
+        let entries: Vec<_> = (1..).zip(lens).map(|(i, len)| entry(term, last + i, len)).collect();
         last += entries.len() as u64;
-        oracle.append(
-            &mut wal,
-            &entries,
-            raftpb::HardState {
-                term,
-                vote: round / 4,
-                commit,
-            },
-        );
+        oracle.append(&mut wal, &entries, raftpb::HardState { term, vote: round / 4, commit });
         if round % 5 != 0 {
             oracle.sync(&mut wal)?;
         }
         commit = last - 1;
-        oracle.append(
-            &mut wal,
-            &[],
-            raftpb::HardState {
-                term,
-                vote: round / 4,
-                commit,
-            },
-        );
+        oracle.append(&mut wal, &[], raftpb::HardState { term, vote: round / 4, commit });
         oracle.sync(&mut wal)?;
         if round % 3 == 0 {
             wal.preparer().prepare(|| u64::MAX).ok()?;
@@ -169,26 +147,14 @@ fn check(oracle: &Oracle, disk: &SimDisk) {
         return;
     }
     let (wal, start, replay) = recover(disk).unwrap();
-    assert!(
-        oracle.allows(&start, &replay),
-        "not a state of the log: {start:?} {replay:?}"
-    );
+    assert!(oracle.allows(&start, &replay), "not a state of the log: {start:?} {replay:?}");
     let newest = oracle.history[oracle.confirmed].snapshots.last().unwrap();
     assert!(start.index >= newest.index, "a confirmed snapshot is forgotten");
     drop(wal);
 
     let files = disk.files();
     let (mut wal, again, second) = recover(disk).unwrap();
-    assert_eq!(
-        (again, second),
-        (
-            start.clone(),
-            Replay {
-                repaired: None,
-                ..replay.clone()
-            }
-        )
-    );
+    assert_eq!((again, second), (start.clone(), Replay { repaired: None, ..replay.clone() }));
     assert!(disk.files() == files, "a second recovery changes nothing");
 
     let last = replay.entries.last().map_or(start.index, |entry| entry.index);
@@ -197,11 +163,7 @@ fn check(oracle: &Oracle, disk: &SimDisk) {
     wal.sync().unwrap();
     drop(wal);
     let (_, _, grown) = recover(&disk.after_crash(Keep::None)).unwrap();
-    assert_eq!(
-        grown.entries,
-        [replay.entries, vec![more]].concat(),
-        "the log goes on"
-    );
+    assert_eq!(grown.entries, [replay.entries, vec![more]].concat(), "the log goes on");
 }
 
 /// Simulates a power loss in every operation of `work`, and returns how often a torn write was found.
@@ -214,10 +176,7 @@ fn crash_everywhere_in(work: fn(&SimDisk, &mut Oracle) -> Option<()>) -> usize {
     };
     crash_everywhere(SUBSETS, disk, run, |oracle, disk| {
         check(oracle, &disk);
-        let copies = disk
-            .files()
-            .into_keys()
-            .filter(|path| path.extension() == Some("broken".as_ref()));
+        let copies = disk.files().into_keys().filter(|path| path.extension() == Some("broken".as_ref()));
         torn.set(torn.get() + copies.count());
     });
     torn.get()
@@ -368,8 +327,5 @@ fn received_snapshot_is_recorded_atomically() {
         assert!(start.index == 500 || *confirmed < 2);
         partly.set(partly.get() + usize::from(start.index == 500 && replay.entries.len() < 2));
     });
-    assert!(
-        partly.get() > 0,
-        "power was lost between the snapshot and its entries"
-    );
+    assert!(partly.get() > 0, "power was lost between the snapshot and its entries");
 }

@@ -11,10 +11,7 @@ use wal::{Damage, OpenError, Options, Replay, Wal};
 
 use crate::common::*;
 
-const OPTIONS: Options = Options {
-    segment_bytes: 6 * 512,
-    files_max: 5,
-};
+const OPTIONS: Options = Options { segment_bytes: 6 * 512, files_max: 5 };
 
 /// A log of two segments. Its last three records (entries 7 to 9) went to the disk in one write.
 fn log() -> SimDisk {
@@ -45,23 +42,14 @@ fn log() -> SimDisk {
 fn with_last_segment(disk: &SimDisk, bytes: &[u8]) -> SimDisk {
     let copy = disk.after_crash(Keep::All);
     let path = segments(&copy).pop().unwrap();
-    copy.create(&path)
-        .unwrap()
-        .write_at(&[IoSlice::new(bytes)], 0)
-        .unwrap();
+    copy.create(&path).unwrap().write_at(&[IoSlice::new(bytes)], 0).unwrap();
     copy
 }
 
 fn replay(disk: &SimDisk) -> Result<Replay, OpenError> {
     let replay = open(disk, OPTIONS)?.1;
     let second = open(disk, OPTIONS).expect("what was opened once opens again").1;
-    assert_eq!(
-        second,
-        Replay {
-            repaired: None,
-            ..replay.clone()
-        }
-    );
+    assert_eq!(second, Replay { repaired: None, ..replay.clone() });
     Ok(replay)
 }
 
@@ -158,10 +146,7 @@ fn torn_write_may_lose_any_sector() {
         let mut torn = bytes.clone();
         torn[sector * SECTOR..][..SECTOR].fill(0);
         let found = replay(&with_last_segment(&disk, &torn)).unwrap();
-        assert!(
-            found.entries.len() >= 6 && found.repaired.is_some(),
-            "sector {sector}"
-        );
+        assert!(found.entries.len() >= 6 && found.repaired.is_some(), "sector {sector}");
     }
 }
 
@@ -178,10 +163,7 @@ fn sector_lost_before_a_sync_mark_is_damage() {
         let mut torn = bytes.clone();
         torn[sector * SECTOR..][..SECTOR].fill(0);
         let refused = replay(&with_last_segment(&disk, &torn)).unwrap_err();
-        assert!(
-            matches!(refused, OpenError::Damaged { .. }),
-            "sector {sector}: {refused}"
-        );
+        assert!(matches!(refused, OpenError::Damaged { .. }), "sector {sector}: {refused}");
         assert!(refused.to_string().contains(&path.display().to_string()));
     }
 }
@@ -200,9 +182,8 @@ fn record_lost_before_a_sync_mark_is_damage() {
         drop(wal);
         let path = segments(&disk).remove(0);
         let frames = frames(&disk.contents(&path));
-        let Some(&start) = frames[..frames.len() - 3]
-            .iter()
-            .find(|start| **start > 0 && **start % SECTOR == 0)
+        let Some(&start) =
+            frames[..frames.len() - 3].iter().find(|start| **start > 0 && **start % SECTOR == 0)
         else {
             return false;
         };
@@ -226,13 +207,7 @@ fn torn_write_of_a_value_that_contains_a_wal_is_cut_off() {
         let disk = disk.after_crash(Keep::All);
         let data = [&vec![1; 600 + shift][..], &stored].concat();
         let (mut wal, _) = open(&disk, OPTIONS).unwrap();
-        wal.append(
-            &[raftpb::Entry {
-                data: Some(data.into()),
-                ..entry(1, 10, 0)
-            }],
-            None,
-        );
+        wal.append(&[raftpb::Entry { data: Some(data.into()), ..entry(1, 10, 0) }], None);
         wal.sync().unwrap();
         drop(wal);
         let sector_inside = (end + 100).next_multiple_of(SECTOR);
@@ -264,11 +239,7 @@ fn flipped_bit_is_reported_with_offset_or_harmless() {
             // All bits of the first 40 bytes of a record, which hold its header, and one bit of each other
             // byte.
             let start = frames.iter().rfind(|start| **start <= at).unwrap();
-            let bits = if at - start < 40 {
-                0..8
-            } else {
-                (at % 8) as u8..(at % 8) as u8 + 1
-            };
+            let bits = if at - start < 40 { 0..8 } else { (at % 8) as u8..(at % 8) as u8 + 1 };
             for bit in bits {
                 let copy = disk.after_crash(Keep::All);
                 copy.flip_bit(&path, at, bit);
@@ -302,11 +273,7 @@ fn expect_refused_or_harmless(disk: &SimDisk, whole: &Replay, frames: &[usize], 
         Ok((_, found)) => assert_eq!(found, *whole, "byte {at} was believed"),
         Err(OpenError::Damaged { offset, .. }) => {
             let start = frames.iter().rposition(|start| *start <= at).unwrap();
-            assert_eq!(
-                offset, frames[start] as u64,
-                "byte {at} is in the frame at {}",
-                frames[start]
-            );
+            assert_eq!(offset, frames[start] as u64, "byte {at} is in the frame at {}", frames[start]);
         }
         Err(other) => panic!("{other}"),
     }
@@ -324,18 +291,9 @@ fn damage_kinds_are_distinguished() {
     };
     let other_log = log();
     let foreign = other_log.contents(&segments(&other_log)[1]);
-    assert!(matches!(
-        what(&|disk, paths| disk.damage(&paths[0], 0, &[0; 8])),
-        Damage::Header
-    ));
-    assert!(matches!(
-        what(&|disk, paths| disk.damage(&paths[0], 7, &[0x85])),
-        Damage::Length
-    ));
-    assert!(matches!(
-        what(&|disk, paths| disk.damage(&paths[0], 8, &[9])),
-        Damage::Malformed
-    ));
+    assert!(matches!(what(&|disk, paths| disk.damage(&paths[0], 0, &[0; 8])), Damage::Header));
+    assert!(matches!(what(&|disk, paths| disk.damage(&paths[0], 7, &[0x85])), Damage::Length));
+    assert!(matches!(what(&|disk, paths| disk.damage(&paths[0], 8, &[9])), Damage::Malformed));
     assert!(matches!(
         what(&|disk, paths| disk.damage(&paths[1], 10, &foreign[11..15])),
         Damage::Malformed | Damage::Checksum { .. }
@@ -368,10 +326,7 @@ fn contradicting_records_are_damage() {
             other => panic!("{other:?}"),
         }
     };
-    assert_eq!(
-        what(|wal| wal.append(&[entry(1, 2, 0)], None)),
-        Damage::Gap { index: 2 }
-    );
+    assert_eq!(what(|wal| wal.append(&[entry(1, 2, 0)], None)), Damage::Gap { index: 2 });
     assert_eq!(
         what(|wal| wal.append(&[entry(3, 1, 0), entry(2, 2, 0)], None)),
         Damage::Term { from: 3, to: 2 }
@@ -385,10 +340,7 @@ fn contradicting_records_are_damage() {
         wal.append(&[], Some(&state(2, 0, 0)));
     };
     assert_eq!(what(backwards), Damage::Term { from: 3, to: 2 });
-    assert_eq!(
-        what(|wal| wal.append(&[], Some(&state(0, 5, 0)))),
-        Damage::Malformed
-    );
+    assert_eq!(what(|wal| wal.append(&[], Some(&state(0, 5, 0)))), Damage::Malformed);
     assert_eq!(what(|wal| wal.append(&[entry(0, 1, 0)], None)), Damage::Malformed);
     assert_eq!(what(|wal| wal.append(&[entry(1, 0, 0)], None)), Damage::Malformed);
 }

@@ -15,10 +15,7 @@ const ENTRY: i64 = 2;
 const HARD_STATE: i64 = 3;
 const SNAPSHOT: i64 = 5;
 
-const LARGE: Options = Options {
-    segment_bytes: 64 << 10,
-    files_max: 5,
-};
+const LARGE: Options = Options { segment_bytes: 64 << 10, files_max: 5 };
 
 #[test]
 fn new_wal_is_empty_and_begins_like_etcds() {
@@ -33,14 +30,8 @@ fn new_wal_is_empty_and_begins_like_etcds() {
 
     let (_, replay) = open(&disk, LARGE).unwrap();
     assert_eq!(replay.metadata, METADATA);
-    assert_eq!(
-        (replay.hard_state, replay.entries, replay.repaired),
-        (state(0, 0, 0), vec![], None)
-    );
-    assert!(
-        Wal::create(Arc::new(disk.clone()), dir(), METADATA, LARGE).is_err(),
-        "there is one already"
-    );
+    assert_eq!((replay.hard_state, replay.entries, replay.repaired), (state(0, 0, 0), vec![], None));
+    assert!(Wal::create(Arc::new(disk.clone()), dir(), METADATA, LARGE).is_err(), "there is one already");
 }
 
 #[test]
@@ -50,10 +41,7 @@ fn wal_creation_keeps_lost_and_found_directory() {
     assert!(!Wal::exists(&disk, dir()).unwrap());
     drop(create(&disk, LARGE));
     assert!(open(&disk, LARGE).is_ok());
-    assert!(
-        disk.exists(&dir().join("lost+found")).unwrap(),
-        "what is there stays"
-    );
+    assert!(disk.exists(&dir().join("lost+found")).unwrap(), "what is there stays");
 }
 
 #[test]
@@ -63,19 +51,13 @@ fn wal_without_read_permission_is_not_taken_for_missing() {
     let segment = segments(&disk).remove(0);
     for (denied, named) in [(dir(), dir()), (&segment, &segment)] {
         disk.deny(Some(denied));
-        let errors = [
-            Wal::exists(&disk, dir()).err(),
-            Wal::snapshots(&disk, dir()).err(),
-            open(&disk, LARGE).err(),
-        ];
+        let errors =
+            [Wal::exists(&disk, dir()).err(), Wal::snapshots(&disk, dir()).err(), open(&disk, LARGE).err()];
         let errors: Vec<_> = errors.into_iter().flatten().collect();
         assert!(errors.len() >= 2);
         for error in errors {
             let text = error.to_string();
-            assert!(
-                text.contains(&format!("{}: permission denied", named.display())),
-                "{text}"
-            );
+            assert!(text.contains(&format!("{}: permission denied", named.display())), "{text}");
         }
         let created = Wal::create(Arc::new(disk.clone()), dir(), METADATA, LARGE);
         assert!(created.is_err(), "there is one");
@@ -90,12 +72,7 @@ fn wal_format_is_unchanged() {
     let disk = disk();
     let mut wal = create(&disk, LARGE);
     wal.append(
-        &[raftpb::Entry {
-            term: 2,
-            index: 1,
-            data: Some("hi".into()),
-            r#type: 0,
-        }],
+        &[raftpb::Entry { term: 2, index: 1, data: Some("hi".into()), r#type: 0 }],
         Some(&state(2, 3, 0)),
     );
     wal.sync().unwrap();
@@ -125,9 +102,8 @@ fn wal_returns_entries_and_state_after_many_restarts() {
     let mut wal = create(&disk, OPTIONS);
     let mut entries: Vec<raftpb::Entry> = Vec::new();
     for round in 1..=40 {
-        let new: Vec<_> = (0..round % 4)
-            .map(|i| entry(round, entries.len() as u64 + 1 + i, 300 * i as usize))
-            .collect();
+        let new: Vec<_> =
+            (0..round % 4).map(|i| entry(round, entries.len() as u64 + 1 + i, 300 * i as usize)).collect();
         entries.extend(new.clone());
         let state = state(round, 3, entries.len() as u64);
         wal.append(&new, Some(&state));
@@ -172,17 +148,11 @@ fn wal_returns_all_entry_types_unchanged() {
 fn entry_replaces_the_one_at_its_index_and_later_ones() {
     let disk = disk();
     let mut wal = create(&disk, LARGE);
-    wal.append(
-        &[entry(1, 1, 9), entry(1, 2, 9), entry(1, 3, 9)],
-        Some(&state(1, 0, 1)),
-    );
+    wal.append(&[entry(1, 1, 9), entry(1, 2, 9), entry(1, 3, 9)], Some(&state(1, 0, 1)));
     wal.append(&[entry(2, 2, 5)], Some(&state(2, 0, 1)));
     wal.sync().unwrap();
     drop(wal);
-    assert_eq!(
-        open(&disk, LARGE).unwrap().1.entries,
-        [entry(1, 1, 9), entry(2, 2, 5)]
-    );
+    assert_eq!(open(&disk, LARGE).unwrap().1.entries, [entry(1, 1, 9), entry(2, 2, 5)]);
 }
 
 #[test]
@@ -204,11 +174,7 @@ fn sync_needs_one_write_and_one_fdatasync() {
     assert!(
         matches!(&ops[..], [Op::Write { offset, len, .. }, Op::SyncData(file)] if offset + len == LARGE.segment_bytes && *file == path)
     );
-    assert_eq!(
-        disk.traced(|| wal.sync().unwrap()),
-        (Default::default(), vec![]),
-        "nothing to do"
-    );
+    assert_eq!(disk.traced(|| wal.sync().unwrap()), (Default::default(), vec![]), "nothing to do");
 }
 
 #[test]
@@ -240,11 +206,7 @@ fn segment_is_renamed_after_its_content_is_durable() {
     assert!(wal.preparer().is_ready());
     wal.append(&[entry(1, 1, 5000)], Some(&state(1, 1, 0)));
     wal.sync().unwrap();
-    assert_eq!(
-        segments(&disk).len(),
-        1,
-        "the next one appears with its first entry"
-    );
+    assert_eq!(segments(&disk).len(), 1, "the next one appears with its first entry");
 
     wal.append(&[entry(1, 2, 10)], None);
     let (_, ops) = disk.traced(|| wal.sync().unwrap());
@@ -253,14 +215,7 @@ fn segment_is_renamed_after_its_content_is_durable() {
     assert!(matches!(&ops[0], Op::Write { path, offset: 0, .. } if *path == tmp));
     assert_eq!(
         ops[1..],
-        [
-            Op::SyncData(tmp.clone()),
-            Op::Rename {
-                from: tmp,
-                to: path.clone()
-            },
-            Op::SyncDir(dir().into())
-        ]
+        [Op::SyncData(tmp.clone()), Op::Rename { from: tmp, to: path.clone() }, Op::SyncDir(dir().into())]
     );
     assert_eq!(segments(&disk)[1], path);
 }
@@ -280,9 +235,8 @@ fn released_segments_are_removed_down_to_files_max() {
     assert!(all.len() > 6);
     let (removed, ops) = disk.traced(|| wal.release_to(30).unwrap());
     assert!(removed > 1);
-    let one_by_one = all[..removed]
-        .iter()
-        .flat_map(|path| [Op::Remove(path.clone()), Op::SyncDir(dir().into())]);
+    let one_by_one =
+        all[..removed].iter().flat_map(|path| [Op::Remove(path.clone()), Op::SyncDir(dir().into())]);
     assert_eq!(ops, one_by_one.collect::<Vec<_>>(), "a crash leaves no gap");
     assert_eq!(segments(&disk), all[removed..]);
 
@@ -292,14 +246,8 @@ fn released_segments_are_removed_down_to_files_max() {
     assert_eq!(segments(&disk).len(), OPTIONS.files_max);
     drop(wal);
 
-    assert_eq!(
-        Wal::snapshots(&disk, dir()).unwrap(),
-        [snapshot(30, 1), snapshot(40, 1)]
-    );
-    assert!(matches!(
-        open(&disk, OPTIONS),
-        Err(OpenError::Missing { index: 0, .. })
-    ));
+    assert_eq!(Wal::snapshots(&disk, dir()).unwrap(), [snapshot(30, 1), snapshot(40, 1)]);
+    assert!(matches!(open(&disk, OPTIONS), Err(OpenError::Missing { index: 0, .. })));
     let disk = Arc::new(disk);
     let (_, replay) = Wal::open(disk.clone(), dir(), &snapshot(40, 1), OPTIONS).unwrap();
     assert_eq!((replay.entries, replay.hard_state), (vec![], state(1, 1, 40)));
@@ -308,10 +256,7 @@ fn released_segments_are_removed_down_to_files_max() {
 #[test]
 fn segment_with_entries_after_the_released_index_is_kept() {
     let disk = disk();
-    let options = Options {
-        files_max: 1,
-        ..OPTIONS
-    };
+    let options = Options { files_max: 1, ..OPTIONS };
     let mut wal = create(&disk, options);
     for index in 1..=5 {
         wal.append(&[entry(1, index, 5000)], Some(&state(1, 1, index))); // a segment each
@@ -334,29 +279,17 @@ fn wal_continues_after_a_received_snapshot() {
     wal.append(&[entry(3, 501, 10)], Some(&state(3, 0, 500)));
     wal.sync().unwrap();
     drop(wal);
-    assert_eq!(
-        Wal::snapshots(&disk, dir()).unwrap(),
-        [walpb::Snapshot::default(), snapshot(500, 3)]
-    );
+    assert_eq!(Wal::snapshots(&disk, dir()).unwrap(), [walpb::Snapshot::default(), snapshot(500, 3)]);
     let disk = Arc::new(disk);
     let (_, replay) = Wal::open(disk.clone(), dir(), &snapshot(500, 3), OPTIONS).unwrap();
     assert_eq!(replay.entries, [entry(3, 501, 10)]);
-    let from_the_start = Wal::open(disk, dir(), &walpb::Snapshot::default(), OPTIONS)
-        .err()
-        .unwrap();
-    assert!(
-        from_the_start
-            .to_string()
-            .contains("entry 501 exists, but the one before it is missing")
-    );
+    let from_the_start = Wal::open(disk, dir(), &walpb::Snapshot::default(), OPTIONS).err().unwrap();
+    assert!(from_the_start.to_string().contains("entry 501 exists, but the one before it is missing"));
 }
 
 #[test]
 fn segment_after_received_snapshot_is_named_by_first_entry() {
-    let a_segment_each = Options {
-        segment_bytes: 1,
-        files_max: 0,
-    };
+    let a_segment_each = Options { segment_bytes: 1, files_max: 0 };
     for restart in [false, true] {
         let disk = disk();
         let mut wal = create(&disk, a_segment_each);
@@ -365,9 +298,7 @@ fn segment_after_received_snapshot_is_named_by_first_entry() {
         wal.sync().unwrap();
         if restart {
             drop(wal);
-            wal = Wal::open(Arc::new(disk.clone()), dir(), &snapshot(500, 3), a_segment_each)
-                .unwrap()
-                .0;
+            wal = Wal::open(Arc::new(disk.clone()), dir(), &snapshot(500, 3), a_segment_each).unwrap().0;
             wal.append(&[], Some(&state(4, 0, 500)));
             wal.sync().unwrap();
         }
@@ -395,11 +326,7 @@ fn released_segments_make_room_for_the_next_one_on_a_full_disk() {
         let disk = disk();
         let mut wal = create(&disk, Options { files_max, ..OPTIONS });
         for index in 1..=4 {
-            let len = if index < 4 {
-                OPTIONS.segment_bytes as usize
-            } else {
-                10
-            };
+            let len = if index < 4 { OPTIONS.segment_bytes as usize } else { 10 };
             wal.append(&[entry(1, index, len)], Some(&state(1, 1, index)));
             wal.sync().unwrap();
         }
@@ -485,10 +412,7 @@ fn appendable_bytes_predict_when_the_log_fills_the_disk() {
 #[test]
 fn snapshot_above_commit_index_is_not_usable() {
     let disk = disk();
-    let records = [
-        (SNAPSHOT, snapshot(0, 0).encode_to_vec()),
-        (SNAPSHOT, snapshot(9, 1).encode_to_vec()),
-    ];
+    let records = [(SNAPSHOT, snapshot(0, 0).encode_to_vec()), (SNAPSHOT, snapshot(9, 1).encode_to_vec())];
     write_log(&disk, &records);
     assert_eq!(Wal::snapshots(&disk, dir()).unwrap(), [snapshot(0, 0)]);
 }
@@ -534,10 +458,7 @@ fn orphaned_entries_before_other_records_are_damage() {
         records.push((HARD_STATE, state.encode_to_vec()));
         write_log(&disk, &records);
         let refused = open(&disk, LARGE).err().unwrap().to_string();
-        assert!(
-            refused.contains("entry 501 exists, but the one before it is missing"),
-            "{refused}"
-        );
+        assert!(refused.contains("entry 501 exists, but the one before it is missing"), "{refused}");
     }
 }
 
@@ -553,10 +474,7 @@ fn received_snapshot_is_committed_before_later_entries() {
     // Of the last write, only the first sector survives.
     let path = segments(&disk).remove(0);
     disk.damage(&path, SECTOR, &[0; 2 * SECTOR]);
-    assert_eq!(
-        Wal::snapshots(&disk, dir()).unwrap(),
-        [walpb::Snapshot::default(), snapshot(500, 3)]
-    );
+    assert_eq!(Wal::snapshots(&disk, dir()).unwrap(), [walpb::Snapshot::default(), snapshot(500, 3)]);
     let (_, replay) = Wal::open(Arc::new(disk), dir(), &snapshot(500, 3), LARGE).unwrap();
     assert_eq!((replay.entries, replay.hard_state), (vec![], state(3, 0, 500)));
 }
@@ -571,14 +489,7 @@ fn wal_open_syncs_what_it_returns() {
     assert!(!wal.sync().unwrap().durable);
     drop(wal); // killed: the write is in the page cache only
     assert_eq!(open(&disk, LARGE).unwrap().1.hard_state.commit, 1);
-    assert_eq!(
-        open(&disk.after_crash(Keep::None), LARGE)
-            .unwrap()
-            .1
-            .hard_state
-            .commit,
-        1
-    );
+    assert_eq!(open(&disk.after_crash(Keep::None), LARGE).unwrap().1.hard_state.commit, 1);
 }
 
 #[test]
@@ -595,25 +506,20 @@ fn wal_without_record_of_the_snapshot_is_refused() {
     let disk = disk();
     drop(create(&disk, LARGE));
     for start in [snapshot(5, 1), snapshot(0, 1)] {
-        let refused = Wal::open(Arc::new(disk.clone()), dir(), &start, LARGE)
-            .err()
-            .unwrap();
+        let refused = Wal::open(Arc::new(disk.clone()), dir(), &start, LARGE).err().unwrap();
         assert!(
             matches!(refused, OpenError::NoSnapshot { index, term } if (index, term) == (start.index, start.term))
         );
     }
-    let nowhere = Wal::open(Arc::new(SimDisk::new()), dir(), &snapshot(5, 1), LARGE)
-        .err()
-        .unwrap();
+    let nowhere = Wal::open(Arc::new(SimDisk::new()), dir(), &snapshot(5, 1), LARGE).err().unwrap();
     assert!(matches!(nowhere, OpenError::Io { .. }));
 }
 
 #[test]
 fn wal_stops_after_first_write_error() {
-    for fail in [
-        (|disk: &SimDisk| disk.fail_sync(1, Keep::None)) as fn(&SimDisk),
-        |disk| disk.set_capacity(Some(OPTIONS.segment_bytes + 1000)),
-    ] {
+    for fail in [(|disk: &SimDisk| disk.fail_sync(1, Keep::None)) as fn(&SimDisk), |disk| {
+        disk.set_capacity(Some(OPTIONS.segment_bytes + 1000))
+    }] {
         let disk = disk();
         let mut wal = create(&disk, OPTIONS);
         wal.append(&[entry(1, 1, 100)], Some(&state(1, 1, 0)));
@@ -649,11 +555,7 @@ fn wal_opens_after_received_snapshot_replaced_entries() {
     let entries: Vec<_> = (1..=12).map(|index| entry(2, index, 10)).collect();
     wal.append(&entries, Some(&state(2, 0, 1)));
     wal.sync().unwrap();
-    let snapshot = walpb::Snapshot {
-        index: 9,
-        term: 5,
-        conf_state: None,
-    };
+    let snapshot = walpb::Snapshot { index: 9, term: 5, conf_state: None };
     wal.save_snapshot(&snapshot);
     wal.append(&[entry(5, 10, 10)], Some(&state(5, 0, 9)));
     wal.sync().unwrap();
@@ -665,10 +567,7 @@ fn wal_opens_after_received_snapshot_replaced_entries() {
 #[test]
 fn wal_fills_an_unprepared_segment_with_zeros_ahead_of_its_appends() {
     const ZEROS: u64 = 256 << 10;
-    let options = Options {
-        segment_bytes: 600_000,
-        files_max: 5,
-    };
+    let options = Options { segment_bytes: 600_000, files_max: 5 };
     let disk = disk();
     let mut wal = create(&disk, options);
     wal.preparer().prepare(|| u64::MAX).unwrap();
@@ -692,10 +591,7 @@ fn wal_fills_an_unprepared_segment_with_zeros_ahead_of_its_appends() {
 
 #[test]
 fn wal_writes_no_zeros_while_its_appends_are_large() {
-    let options = Options {
-        segment_bytes: 8 << 20,
-        files_max: 5,
-    };
+    let options = Options { segment_bytes: 8 << 20, files_max: 5 };
     let disk = disk();
     let mut wal = create(&disk, options);
     let bytes_written = |ops: Vec<Op>| -> u64 {
@@ -751,20 +647,13 @@ fn log_takes_a_segment_that_is_still_being_filled_on_a_full_disk() {
 
 #[test]
 fn next_segment_is_prepared_in_the_steps_that_the_caller_chooses() {
-    let options = Options {
-        segment_bytes: 500_000,
-        files_max: 5,
-    };
+    let options = Options { segment_bytes: 500_000, files_max: 5 };
     let disk = disk();
     let wal = create(&disk, options);
     let mut steps = [1000, u64::MAX, 2000, u64::MAX].into_iter();
     let ((), ops) = disk.traced(|| wal.preparer().prepare(|| steps.next().unwrap()).unwrap());
     let len = |op: &Op| {
-        if let Op::Write { len, .. } = op {
-            Some(*len)
-        } else {
-            None
-        }
+        if let Op::Write { len, .. } = op { Some(*len) } else { None }
     };
     let writes: Vec<u64> = ops.iter().filter_map(len).collect();
     assert_eq!(writes, [1000, 256 << 10, 2000, 497_000 - (256 << 10)]);

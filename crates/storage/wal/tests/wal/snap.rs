@@ -20,29 +20,15 @@ fn file(term: u64, index: u64) -> PathBuf {
 }
 
 fn snapshot(term: u64, index: u64) -> raftpb::Snapshot {
-    let conf_state = raftpb::ConfState {
-        voters: vec![1, 2, 3],
-        ..Default::default()
-    };
+    let conf_state = raftpb::ConfState { voters: vec![1, 2, 3], ..Default::default() };
     raftpb::Snapshot {
         data: Some(format!("members at {index}").into()),
-        metadata: Some(raftpb::SnapshotMetadata {
-            conf_state: Some(conf_state),
-            index,
-            term,
-        }),
+        metadata: Some(raftpb::SnapshotMetadata { conf_state: Some(conf_state), index, term }),
     }
 }
 
 fn known(snapshots: &[(u64, u64)]) -> Vec<walpb::Snapshot> {
-    snapshots
-        .iter()
-        .map(|&(term, index)| walpb::Snapshot {
-            index,
-            term,
-            conf_state: None,
-        })
-        .collect()
+    snapshots.iter().map(|&(term, index)| walpb::Snapshot { index, term, conf_state: None }).collect()
 }
 
 /// A durable directory with snapshots at term and index (1, 255), (2, 256) and (2, 257).
@@ -57,33 +43,17 @@ fn with_three() -> (SimDisk, SnapDir) {
 }
 
 fn loaded(snapshot: raftpb::Snapshot) -> Loaded {
-    Loaded {
-        snapshot: Some(snapshot),
-        broken: vec![],
-    }
+    Loaded { snapshot: Some(snapshot), broken: vec![] }
 }
 
 #[test]
 fn snap_dir_loads_newest_snapshot_in_the_wal() {
     let (disk, snap) = with_three();
     assert_eq!(disk.list(dir()).unwrap().len(), 3);
-    assert_eq!(
-        snap.load_newest(&known(&[(1, 255), (2, 256), (2, 257)])).unwrap(),
-        loaded(snapshot(2, 257))
-    );
-    assert_eq!(
-        snap.load_newest(&known(&[(1, 255), (2, 256)])).unwrap(),
-        loaded(snapshot(2, 256))
-    );
-    assert_eq!(
-        snap.load_newest(&known(&[(0, 0), (1, 257)])).unwrap(),
-        Loaded::default()
-    );
-    assert_eq!(
-        disk.list(dir()).unwrap().len(),
-        3,
-        "what the log does not know is left alone"
-    );
+    assert_eq!(snap.load_newest(&known(&[(1, 255), (2, 256), (2, 257)])).unwrap(), loaded(snapshot(2, 257)));
+    assert_eq!(snap.load_newest(&known(&[(1, 255), (2, 256)])).unwrap(), loaded(snapshot(2, 256)));
+    assert_eq!(snap.load_newest(&known(&[(0, 0), (1, 257)])).unwrap(), Loaded::default());
+    assert_eq!(disk.list(dir()).unwrap().len(), 3, "what the log does not know is left alone");
 }
 
 #[test]
@@ -101,28 +71,15 @@ fn damaged_snapshot_file_is_renamed_and_an_older_one_loaded() {
         }
         assert_eq!(
             found,
-            Loaded {
-                snapshot: Some(snapshot(2, 256)),
-                broken: vec![file(2, 257)]
-            },
+            Loaded { snapshot: Some(snapshot(2, 256)), broken: vec![file(2, 257)] },
             "byte {at}"
         );
-        assert!(
-            disk.exists(&dir().join("0000000000000002-0000000000000101.snap.broken"))
-                .unwrap()
-        );
-        assert_eq!(
-            snap.load_newest(&all).unwrap(),
-            loaded(snapshot(2, 256)),
-            "and not looked at again"
-        );
+        assert!(disk.exists(&dir().join("0000000000000002-0000000000000101.snap.broken")).unwrap());
+        assert_eq!(snap.load_newest(&all).unwrap(), loaded(snapshot(2, 256)), "and not looked at again");
     }
     for len in 0..len {
         let (disk, snap) = with_three();
-        disk.open_writable(&file(2, 257))
-            .unwrap()
-            .set_len(len as u64)
-            .unwrap();
+        disk.open_writable(&file(2, 257)).unwrap().set_len(len as u64).unwrap();
         assert_eq!(snap.load_newest(&all).unwrap().snapshot, Some(snapshot(2, 256)));
     }
 }
@@ -145,10 +102,7 @@ fn purge_keeps_newest_snapshots() {
     assert_eq!(snap.purge(newest, 0).unwrap(), 1, "one always stays");
     assert_eq!(
         disk.list(dir()).unwrap(),
-        [
-            "0000000000000002-0000000000000101.snap",
-            "0000000000000100.snap.db"
-        ]
+        ["0000000000000002-0000000000000101.snap", "0000000000000100.snap.db"]
     );
 }
 
@@ -159,19 +113,13 @@ fn purge_keeps_newest_snapshot_recorded_in_the_wal() {
     let recorded = &snapshot(2, 256).metadata.unwrap();
     assert_eq!(snap.purge(recorded, 1).unwrap(), 1);
     assert!(!disk.exists(&file(1, 255)).unwrap());
-    assert_eq!(
-        snap.load_newest(&known(&[(2, 256)])).unwrap(),
-        loaded(snapshot(2, 256))
-    );
+    assert_eq!(snap.load_newest(&known(&[(2, 256)])).unwrap(), loaded(snapshot(2, 256)));
 }
 
 #[test]
 fn unfinished_snapshot_files_are_removed_at_start() {
     let (disk, _) = with_three();
-    disk.create(&dir().join("x.snap.tmp"))
-        .unwrap()
-        .write_at(&[IoSlice::new(b"half")], 0)
-        .unwrap();
+    disk.create(&dir().join("x.snap.tmp")).unwrap().write_at(&[IoSlice::new(b"half")], 0).unwrap();
     SnapDir::open(Arc::new(disk.clone()), dir()).unwrap();
     assert_eq!(disk.list(dir()).unwrap().len(), 3);
 }
@@ -182,11 +130,7 @@ fn snapshot_save_is_atomic() {
     crash_everywhere(
         6,
         || with_three().0,
-        |disk| {
-            SnapDir::open(Arc::new(disk.clone()), dir())
-                .and_then(|snap| snap.save(&new))
-                .is_ok()
-        },
+        |disk| SnapDir::open(Arc::new(disk.clone()), dir()).and_then(|snap| snap.save(&new)).is_ok(),
         |saved, disk| {
             let snap = SnapDir::open(Arc::new(disk), dir()).unwrap();
             let found = snap.load_newest(&known(&[(2, 257), (3, 300)])).unwrap();

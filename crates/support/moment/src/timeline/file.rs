@@ -25,11 +25,8 @@ pub fn decode(bytes: &[u8]) -> Vec<Mark> {
     let mut last_secs = 0;
     let mark = |mut record: &[u8]| {
         let crc = crc32c::crc32c(&record[..RECORD_BYTES - 4]);
-        let mark = Mark {
-            secs: record.get_i64_le(),
-            revision: record.get_i64_le(),
-            index: record.get_u64_le(),
-        };
+        let mark =
+            Mark { secs: record.get_i64_le(), revision: record.get_i64_le(), index: record.get_u64_le() };
         (record.get_u32_le() == crc && mark.secs > std::mem::replace(&mut last_secs, mark.secs))
             .then_some(mark)
     };
@@ -41,11 +38,7 @@ mod tests {
     use super::*;
 
     fn mark(secs: i64) -> Mark {
-        Mark {
-            secs,
-            revision: secs,
-            index: secs as u64,
-        }
+        Mark { secs, revision: secs, index: secs as u64 }
     }
 
     #[test]

@@ -35,10 +35,7 @@ pub fn advise(settings: &Settings, config: &Config) {
             "exceeded recommended request limit"
         );
     }
-    if let Some(quota) = config
-        .quota_backend_bytes
-        .filter(|quota| *quota > QUOTA_RECOMMENDED_MAX)
-    {
+    if let Some(quota) = config.quota_backend_bytes.filter(|quota| *quota > QUOTA_RECOMMENDED_MAX) {
         warn!(
             "quota-size-bytes" = quota,
             "quota-maximum-size-bytes" = QUOTA_RECOMMENDED_MAX,
@@ -65,10 +62,7 @@ pub fn advise(settings: &Settings, config: &Config) {
              The default value is enforced, ignoring user input."
         );
     }
-    if settings
-        .given("discovery_fallback")
-        .is_some_and(|given| given.text == "proxy")
-    {
+    if settings.given("discovery_fallback").is_some_and(|given| given.text == "proxy") {
         warn!(
             "--discovery-fallback=proxy has no effect: v2 proxies no longer exist, and a member exits if \
              discovery fails"
@@ -94,10 +88,7 @@ pub fn advise(settings: &Settings, config: &Config) {
     }
     let default = Flags::default();
     for flag in FLAGS {
-        if let Some(reason) = settings
-            .given(flag.field)
-            .and_then(|given| oddity(flag, &given.text))
-        {
+        if let Some(reason) = settings.given(flag.field).and_then(|given| oddity(flag, &given.text)) {
             warn_adjusted(&flag.name(), reason);
         }
         if let (Support::Inert(reason), true) = (flag.support, (flag.differs)(flags, &default)) {
@@ -108,10 +99,7 @@ pub fn advise(settings: &Settings, config: &Config) {
 
 /// Warns of a setting with which etcd starts, although it can't have the effect that was probably meant.
 pub fn warn_adjusted(flag: &str, reason: &str) {
-    warn!(
-        flag = format!("--{flag}"),
-        reason, "setting is probably a mistake"
-    );
+    warn!(flag = format!("--{flag}"), reason, "setting is probably a mistake");
 }
 
 /// Describes a likely mistake in the value of a flag, if its text shows one.

@@ -43,16 +43,10 @@ pub(super) fn endpoints(flags: &Flags) -> impl Iterator<Item = &str> {
 fn discovery_tls(flags: &Flags) -> Result<Option<DiscoveryTls>, Invalid> {
     let (cert, key) = (&flags.discovery_cert, &flags.discovery_key);
     if cert.is_empty() != key.is_empty() {
-        return Err(Invalid::DiscoveryKeyPair {
-            key: key.clone(),
-            cert: cert.clone(),
-        });
+        return Err(Invalid::DiscoveryKeyPair { key: key.clone(), cert: cert.clone() });
     }
-    let trust = if flags.discovery_insecure_skip_tls_verify {
-        Trust::Anyone
-    } else {
-        trust(&flags.discovery_cacert)
-    };
+    let trust =
+        if flags.discovery_insecure_skip_tls_verify { Trust::Anyone } else { trust(&flags.discovery_cacert) };
     let identity = identity(cert, key);
     let wanted = !flags.discovery_insecure_transport || identity.is_some() || trust != Trust::System;
     Ok(wanted.then_some(DiscoveryTls { identity, trust }))
@@ -68,8 +62,5 @@ fn discovery_credentials(flags: &Flags) -> Option<Credentials> {
         warn_adjusted("discovery-user", "it is ignored without a password");
         return None;
     }
-    (!user.is_empty()).then(|| Credentials {
-        user: user.to_owned(),
-        password: password.to_owned(),
-    })
+    (!user.is_empty()).then(|| Credentials { user: user.to_owned(), password: password.to_owned() })
 }

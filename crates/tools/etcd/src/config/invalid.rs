@@ -70,10 +70,7 @@ pub enum Invalid {
     #[error(transparent)]
     TlsSuite(SuiteError),
     #[error("AllowedCNs and AllowedHostnames are mutually exclusive (cns={cns:?}, hostnames={hostnames:?})")]
-    TlsAllowed {
-        cns: Vec<String>,
-        hostnames: Vec<String>,
-    },
+    TlsAllowed { cns: Vec<String>, hostnames: Vec<String> },
     #[error("auth: invalid auth options (--auth-token={0}): {1}")]
     AuthToken(String, String),
     #[error("error parsing CompactionRetention: {0}")]
@@ -89,12 +86,9 @@ impl Invalid {
     /// Field names of the flags that caused the error.
     fn fields(&self) -> &[&str] {
         match self {
-            Invalid::ListenHost(_) => &[
-                "listen_peer_urls",
-                "listen_client_urls",
-                "listen_client_http_urls",
-                "listen_metrics_urls",
-            ],
+            Invalid::ListenHost(_) => {
+                &["listen_peer_urls", "listen_client_urls", "listen_client_http_urls", "listen_metrics_urls"]
+            }
             Invalid::AdvertisePeer(..) => &["initial_advertise_peer_urls"],
             Invalid::AdvertiseClient(..) => &["advertise_client_urls"],
             Invalid::ManyBootstraps => &["initial_cluster", "discovery_endpoints", "discovery_srv"],
@@ -150,9 +144,7 @@ pub fn explain_problem(settings: &Settings, problem: &str) -> String {
 fn with_mentioned(settings: &Settings, problem: &str, fields: &[&str]) -> String {
     let names = |word: &str| {
         let goes_on = |next: char| next.is_alphanumeric() || "-_./".contains(next);
-        problem
-            .match_indices(word)
-            .any(|(at, _)| !problem[at + word.len()..].starts_with(goes_on))
+        problem.match_indices(word).any(|(at, _)| !problem[at + word.len()..].starts_with(goes_on))
     };
     let is_affected = |field: &str, text: &str| {
         let mut values = text.split([',', '=']).filter(|value| value.contains('/'));

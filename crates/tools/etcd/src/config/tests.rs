@@ -25,16 +25,10 @@ fn refusal(args: &[&str]) -> String {
 #[test]
 fn config_defaults_make_a_cluster_of_one_member() {
     let config = config(&[]);
-    assert_eq!(
-        show_cluster(&config.initial_cluster),
-        "default=http://localhost:2380"
-    );
+    assert_eq!(show_cluster(&config.initial_cluster), "default=http://localhost:2380");
     assert_eq!(config.data_dir, PathBuf::from("default.etcd"));
     assert_eq!(config.wal_path(), PathBuf::from("default.etcd/member/wal"));
-    assert_eq!(
-        (config.quota_backend_bytes, config.election_ticks()),
-        (Some(2 << 30), 10)
-    );
+    assert_eq!((config.quota_backend_bytes, config.election_ticks()), (Some(2 << 30), 10));
     assert_eq!(config.auto_compaction, AutoCompaction::Off);
     assert_eq!(config.watch_progress_notify_interval, Duration::from_secs(600));
     assert_eq!(config.check_initial_cluster(), Ok(()));
@@ -49,36 +43,21 @@ fn defaults_of_the_flags_are_those_of_the_config() {
 
 #[test]
 fn member_name_is_used_in_cluster_and_data_dir() {
-    let config = config(&[
-        "--name=m1",
-        "--wal-dir=/w",
-        "--initial-advertise-peer-urls=http://a:1,http://b:1",
-    ]);
-    assert_eq!(
-        show_cluster(&config.initial_cluster),
-        "m1=http://a:1,m1=http://b:1"
-    );
+    let config =
+        config(&["--name=m1", "--wal-dir=/w", "--initial-advertise-peer-urls=http://a:1,http://b:1"]);
+    assert_eq!(show_cluster(&config.initial_cluster), "m1=http://a:1,m1=http://b:1");
     assert_eq!(config.data_dir, PathBuf::from("m1.etcd"));
     assert_eq!(config.wal_path(), PathBuf::from("/w"));
 }
 
 #[test]
 fn wildcard_listeners_advertise_the_default_host() {
-    let listen = [
-        "--listen-peer-urls=http://0.0.0.0:12380",
-        "--listen-client-urls=http://0.0.0.0:12379",
-    ];
+    let listen = ["--listen-peer-urls=http://0.0.0.0:12380", "--listen-client-urls=http://0.0.0.0:12379"];
     let settings_of = |more: &[&str]| config(&[&listen[..], more].concat());
     let detected = settings_of(&["--advertise-client-urls=http://localhost:2379"]);
-    assert_eq!(
-        join(&detected.initial_advertise_peer_urls),
-        "http://10.0.0.7:12380"
-    );
+    assert_eq!(join(&detected.initial_advertise_peer_urls), "http://10.0.0.7:12380");
     assert_eq!(join(&detected.advertise_client_urls), "http://10.0.0.7:12379");
-    assert_eq!(
-        show_cluster(&detected.initial_cluster),
-        "default=http://10.0.0.7:12380"
-    );
+    assert_eq!(show_cluster(&detected.initial_cluster), "default=http://10.0.0.7:12380");
     let given = settings_of(&["--advertise-client-urls=http://me:1"]);
     assert_eq!(join(&given.advertise_client_urls), "http://me:1");
 }
@@ -87,16 +66,10 @@ fn wildcard_listeners_advertise_the_default_host() {
 fn invalid_settings_have_etcds_error_messages() {
     for (args, text) in [
         (
-            &[
-                "--listen-client-urls=http://foo.bar:1",
-                "--advertise-client-urls=http://a:1",
-            ][..],
+            &["--listen-client-urls=http://foo.bar:1", "--advertise-client-urls=http://a:1"][..],
             "expected IP in URL for binding (http://foo.bar:1)",
         ),
-        (
-            &["--listen-metrics-urls=http://:1"],
-            "expected IP in URL for binding (http://:1)",
-        ),
+        (&["--listen-metrics-urls=http://:1"], "expected IP in URL for binding (http://:1)"),
         (
             &["--initial-advertise-peer-urls=http://:80"],
             "--initial-advertise-peer-urls \"http://:80\" must be \"host:port\" \
@@ -112,26 +85,14 @@ fn invalid_settings_have_etcds_error_messages() {
             "multiple discovery or bootstrap flags are set. \
              Choose one of \"initial-cluster\", \"discovery-endpoints\" or \"discovery-srv\"",
         ),
-        (
-            &["--discovery-token=x"],
-            "both --discovery-token and --discovery-endpoints must be set",
-        ),
-        (
-            &["--discovery-endpoints=a:1"],
-            "both --discovery-token and --discovery-endpoints must be set",
-        ),
+        (&["--discovery-token=x"], "both --discovery-token and --discovery-endpoints must be set"),
+        (&["--discovery-endpoints=a:1"], "both --discovery-token and --discovery-endpoints must be set"),
         (
             &["--discovery-token=x", "--discovery-endpoints=a:1,,b:1"],
             "--discovery-endpoints must not contain empty endpoints",
         ),
-        (
-            &["--heartbeat-interval=0"],
-            "--heartbeat-interval must be >0 (set to 0ms)",
-        ),
-        (
-            &["--election-timeout=0"],
-            "--election-timeout must be >0 (set to 0ms)",
-        ),
+        (&["--heartbeat-interval=0"], "--heartbeat-interval must be >0 (set to 0ms)"),
+        (&["--election-timeout=0"], "--election-timeout must be >0 (set to 0ms)"),
         (
             &["--heartbeat-interval=500"],
             "--election-timeout[1000ms] should be at least as 5 times as --heartbeat-interval[500ms]",
@@ -147,22 +108,13 @@ fn invalid_settings_have_etcds_error_messages() {
         ),
         (&["--max-learners=-1"], "--max-learners must be >=0 (set to -1)"),
         (&["--auto-compaction-mode="], "undefined auto-compaction-mode"),
-        (
-            &["--auto-compaction-mode=foo"],
-            "unknown auto-compaction-mode \"foo\"",
-        ),
+        (&["--auto-compaction-mode=foo"], "unknown auto-compaction-mode \"foo\""),
         (
             &["--feature-gates=LeaseCheckpointPersist=true"],
             "enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint",
         ),
-        (
-            &["--compact-hash-check-time=0s"],
-            "--compact-hash-check-time must be >0 (set to 0s)",
-        ),
-        (
-            &["--tls-min-version=x"],
-            "unexpected TLS version \"x\" (must be one of: TLS1.2, TLS1.3)",
-        ),
+        (&["--compact-hash-check-time=0s"], "--compact-hash-check-time must be >0 (set to 0s)"),
+        (&["--tls-min-version=x"], "unexpected TLS version \"x\" (must be one of: TLS1.2, TLS1.3)"),
         (
             &["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2"],
             "min version (TLS1.3) is greater than max version (TLS1.2)",
@@ -178,11 +130,7 @@ fn invalid_settings_have_etcds_error_messages() {
         ),
         (&["--cipher-suites=x"], "unexpected TLS cipher suite \"x\""),
         (
-            &[
-                "--peer-cert-file=c",
-                "--peer-cert-allowed-cn=a",
-                "--peer-cert-allowed-hostname=b",
-            ],
+            &["--peer-cert-file=c", "--peer-cert-allowed-cn=a", "--peer-cert-allowed-hostname=b"],
             "AllowedCNs and AllowedHostnames are mutually exclusive (cns=[\"a\"], hostnames=[\"b\"])",
         ),
         (
@@ -212,17 +160,11 @@ fn tracing_flags_are_ignored_while_tracing_is_off() {
     ]);
     let tracing = configured.tracing.unwrap();
     assert_eq!(tracing.collector, "http://10.0.0.1:1234/");
-    assert_eq!(
-        (tracing.service_name, tracing.instance_id),
-        ("a".into(), "b".into())
-    );
+    assert_eq!((tracing.service_name, tracing.instance_id), ("a".into(), "b".into()));
     assert_eq!(tracing.sampling_per_million, 1_000_000);
     for (flag, error) in [
         ("sampling-rate=-1", "tracing sampling rate must be positive"),
-        (
-            "sampling-rate=1000001",
-            "tracing sampling rate must be less than 1000000",
-        ),
+        ("sampling-rate=1000001", "tracing sampling rate must be less than 1000000"),
     ] {
         assert_eq!(
             refusal(&[on, &format!("--distributed-tracing-{flag}")]),
@@ -234,9 +176,7 @@ fn tracing_flags_are_ignored_while_tracing_is_off() {
 #[test]
 fn flags_without_effect_are_in_the_compat_page() {
     let page = include_str!("../../../../../docs/reference/compat.md");
-    let inert = FLAGS
-        .iter()
-        .filter(|flag| matches!(flag.support, Support::Inert(_)));
+    let inert = FLAGS.iter().filter(|flag| matches!(flag.support, Support::Inert(_)));
     for flag in inert {
         assert!(page.contains(&format!("`--{}`", flag.name())), "{}", flag.name());
     }
@@ -261,10 +201,7 @@ fn auth_token_flag_has_a_type_and_options() {
         private_key: Some("k".into()),
         ttl: Duration::from_secs(90),
     };
-    assert_eq!(
-        token("jwt,sign-method=ES256,priv-key=k,ttl=1m30s,pub-key=,other=1"),
-        AuthToken::Jwt(options)
-    );
+    assert_eq!(token("jwt,sign-method=ES256,priv-key=k,ttl=1m30s,pub-key=,other=1"), AuthToken::Jwt(options));
     assert_eq!(token(""), AuthToken::None);
     for bad in [
         "none",
@@ -306,10 +243,8 @@ fn tls_flags_set_certificates_trust_and_versions() {
         "--tls-max-version=TLS1.2",
         "--cipher-suites=TLS_RSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
     ]);
-    let (tls, pair) = (members.peer_tls, |cert: &str, key: &str| Identity {
-        cert: cert.into(),
-        key: key.into(),
-    });
+    let (tls, pair) =
+        (members.peer_tls, |cert: &str, key: &str| Identity { cert: cert.into(), key: key.into() });
     assert!(tls.settings.requires_certificate && tls.checks_address && !tls.client_cert_auth);
     assert_eq!(tls.settings.identity, Some(pair("c", "k")));
     assert_eq!(tls.settings.client_identity, Some(pair("cc", "ck")));
@@ -330,10 +265,7 @@ fn tls_flags_set_certificates_trust_and_versions() {
     ]);
     assert!(clients.client_tls.client_cert_auth && clients.client_tls.settings.requires_certificate);
     assert_eq!(clients.client_tls.settings.trust, Trust::System);
-    assert_eq!(
-        clients.client_tls.settings.allowed,
-        Allowed::Hostnames(vec!["h".into()])
-    );
+    assert_eq!(clients.client_tls.settings.allowed, Allowed::Hostnames(vec!["h".into()]));
     assert!(!clients.peer_tls.checks_address);
     assert_eq!(config(&[]).client_tls.settings, TlsSettings::default());
 }
@@ -361,10 +293,7 @@ fn discovery_flags_set_endpoints_and_timeouts() {
     assert_eq!(unlimited.dial_timeout, DISCOVERY_TIME_MAX);
     assert_eq!(unlimited.keepalive_interval, None);
     // The names that these flags had in earlier releases.
-    let old = [
-        "--experimental-discovery-token=t",
-        "--experimental-discovery-endpoints=a:1",
-    ];
+    let old = ["--experimental-discovery-token=t", "--experimental-discovery-endpoints=a:1"];
     assert!(matches!(config(&old).discovery, Some(Discovery::Service(_))));
 }
 
@@ -375,26 +304,15 @@ fn discovery_uses_tls_if_any_tls_flag_is_set() {
     assert_eq!(trust(&["--discovery-cacert=a"]), Trust::Authorities("a".into()));
     assert_eq!(trust(&["--discovery-insecure-skip-tls-verify"]), Trust::Anyone);
     let pair = register(&["--discovery-cert=c", "--discovery-key=k"]);
-    let identity = pair
-        .tls
-        .expect("it was asked for")
-        .identity
-        .expect("there is one");
+    let identity = pair.tls.expect("it was asked for").identity.expect("there is one");
     assert_eq!((identity.cert, identity.key), ("c".into(), "k".into()));
-    let half = refusal(&[
-        "--discovery-token=t",
-        "--discovery-endpoints=a:1",
-        "--discovery-key=k",
-    ]);
+    let half = refusal(&["--discovery-token=t", "--discovery-endpoints=a:1", "--discovery-key=k"]);
     assert!(half.starts_with("KeyFile and CertFile must both be present[key: k, cert: ]"));
 }
 
 #[test]
 fn discovery_password_has_its_own_flag_or_follows_the_user() {
-    for args in [
-        &["--discovery-user=u", "--discovery-password=p:q"][..],
-        &["--discovery-user=u:p:q"],
-    ] {
+    for args in [&["--discovery-user=u", "--discovery-password=p:q"][..], &["--discovery-user=u:p:q"]] {
         let credentials = register(args).credentials.expect("there are some");
         assert_eq!((&*credentials.user, &*credentials.password), ("u", "p:q"));
     }
@@ -414,20 +332,12 @@ fn discovery_srv_flags_set_domain_and_service() {
 #[test]
 fn auto_compaction_retention_is_hours_duration_or_revisions() {
     let of = |mode: &str, retention: &str| {
-        let args = [
-            format!("--auto-compaction-mode={mode}"),
-            format!("--auto-compaction-retention={retention}"),
-        ];
+        let args =
+            [format!("--auto-compaction-mode={mode}"), format!("--auto-compaction-retention={retention}")];
         config(&[&args[0], &args[1]]).auto_compaction
     };
-    assert_eq!(
-        of("periodic", "2"),
-        AutoCompaction::Periodic(Duration::from_secs(7200))
-    );
-    assert_eq!(
-        of("periodic", "5m"),
-        AutoCompaction::Periodic(Duration::from_secs(300))
-    );
+    assert_eq!(of("periodic", "2"), AutoCompaction::Periodic(Duration::from_secs(7200)));
+    assert_eq!(of("periodic", "5m"), AutoCompaction::Periodic(Duration::from_secs(300)));
     assert_eq!(of("periodic", "0s"), AutoCompaction::Off);
     assert_eq!(of("periodic", ""), AutoCompaction::Off);
     assert_eq!(of("revision", ""), AutoCompaction::Off);
@@ -446,10 +356,7 @@ fn config_file_certificate_validity_of_zero_is_the_default() {
         }
         other => panic!("no server: {other:?}"),
     }
-    assert_eq!(
-        config(&["--self-signed-cert-validity=0"]).self_signed_cert_validity,
-        0
-    );
+    assert_eq!(config(&["--self-signed-cert-validity=0"]).self_signed_cert_validity, 0);
 }
 
 #[test]
@@ -476,19 +383,9 @@ fn flag_values_with_special_meaning_are_converted() {
         "--raft-read-timeout=1s",
         "--raft-write-timeout=30s",
     ]);
-    assert_eq!(
-        (
-            config.quota_backend_bytes,
-            config.max_wals,
-            config.keepalive.interval
-        ),
-        (None, None, None)
-    );
+    assert_eq!((config.quota_backend_bytes, config.max_wals, config.keepalive.interval), (None, None, None));
     assert_eq!(config.watch_progress_notify_interval, Duration::from_millis(100));
-    assert_eq!(
-        (config.snapshot_count, config.snapshot_catchup_entries),
-        (10_000, 5_000)
-    );
+    assert_eq!((config.snapshot_count, config.snapshot_catchup_entries), (10_000, 5_000));
     assert!(config.extensive_metrics);
     assert_eq!(config.warning_unary_request_duration, Duration::from_millis(300));
     assert_eq!(config.raft_read_timeout, PEER_TIMEOUT_MIN);
@@ -522,10 +419,7 @@ fn urls_lose_user_query_and_fragment() {
         "--advertise-client-urls=http://u:s3cret@a:1,https://b:1?x=/y,http://c:1#z,unix://d@e:1",
         "--initial-cluster=default=http://u@a:2?x=y",
     ]);
-    assert_eq!(
-        join(&config.advertise_client_urls),
-        "http://a:1,http://c:1,https://b:1,unix://d@e:1"
-    );
+    assert_eq!(join(&config.advertise_client_urls), "http://a:1,http://c:1,https://b:1,unix://d@e:1");
     assert_eq!(show_cluster(&config.initial_cluster), "default=http://a:2");
 }
 

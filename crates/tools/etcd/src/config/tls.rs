@@ -30,12 +30,7 @@ pub(super) fn client_tls(flags: &Flags) -> Result<Tls, Invalid> {
             trust: trust(&flags.trusted_ca_file),
             requires_certificate: flags.client_cert_auth || !flags.trusted_ca_file.is_empty(),
             revoked: file(&flags.client_crl_file),
-            allowed: allowed(
-                names,
-                hostnames,
-                "client",
-                flags.auto_tls || !flags.cert_file.is_empty(),
-            )?,
+            allowed: allowed(names, hostnames, "client", flags.auto_tls || !flags.cert_file.is_empty())?,
             protocols: protocols(flags)?,
         },
         auto: flags.auto_tls,
@@ -75,10 +70,7 @@ pub fn file(name: &str) -> Option<PathBuf> {
 /// A certificate without its key, or the reverse, is reported only when it is used, as in etcd.
 pub(super) fn identity(cert: &str, key: &str) -> Option<Identity> {
     let is_given = !cert.is_empty() || !key.is_empty();
-    is_given.then(|| Identity {
-        cert: cert.into(),
-        key: key.into(),
-    })
+    is_given.then(|| Identity { cert: cert.into(), key: key.into() })
 }
 
 pub fn trust(authorities: &str) -> Trust {
@@ -96,10 +88,7 @@ fn allowed(names: &[String], hostnames: &[String], side: &str, has_tls: bool) ->
             warn_adjusted(&format!("{side}-cert-allowed-hostname"), reason);
             Ok(Allowed::CommonNames(names.to_vec()))
         }
-        (cns, hostnames) => Err(Invalid::TlsAllowed {
-            cns: cns.to_vec(),
-            hostnames: hostnames.to_vec(),
-        }),
+        (cns, hostnames) => Err(Invalid::TlsAllowed { cns: cns.to_vec(), hostnames: hostnames.to_vec() }),
     }
 }
 

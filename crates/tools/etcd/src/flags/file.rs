@@ -111,10 +111,7 @@ fn no_break_space(text: &str) -> Option<Problem> {
         code.trim_ascii_start().starts_with('\u{a0}') || code.contains(":\u{a0}")
     };
     let line = text.lines().position(is_affected)? + 1;
-    Some(problem(
-        line,
-        "invalid YAML: it has a no-break space (U+00A0); type a normal one".into(),
-    ))
+    Some(problem(line, "invalid YAML: it has a no-break space (U+00A0); type a normal one".into()))
 }
 
 fn read_yaml(text: &str) -> Result<Document, Problem> {
@@ -123,10 +120,7 @@ fn read_yaml(text: &str) -> Result<Document, Problem> {
         Value::Group(members) => flatten("", members, &mut entries)?,
         Value::Unquoted(word) if is_null(&word) => {}
         _ => {
-            return Err(problem(
-                1,
-                "the file contains no settings; write 'key: value' on each line".into(),
-            ));
+            return Err(problem(1, "the file contains no settings; write 'key: value' on each line".into()));
         }
     }
     let overridden = loader.overridden;
@@ -141,11 +135,7 @@ fn problem(line: usize, what: String) -> Problem {
 /// entered.
 fn flatten(group: &str, members: Vec<(Key, Value)>, entries: &mut Vec<Entry>) -> Result<(), Problem> {
     for (Key { line, name }, value) in members {
-        let path = if group.is_empty() {
-            name
-        } else {
-            format!("{group}.{name}")
-        };
+        let path = if group.is_empty() { name } else { format!("{group}.{name}") };
         let is_group = GROUPS.iter().find(|group| group.eq_ignore_ascii_case(&path));
         match (is_group, value) {
             (_, Value::Unquoted(word)) if is_null(&word) => {}
@@ -154,11 +144,7 @@ fn flatten(group: &str, members: Vec<(Key, Value)>, entries: &mut Vec<Entry>) ->
                 let what = format!("{group}: this is a group of settings; write them below it, indented");
                 return Err(problem(line, what));
             }
-            (None, value) => entries.push(Entry {
-                key: path,
-                line,
-                value,
-            }),
+            (None, value) => entries.push(Entry { key: path, line, value }),
         }
     }
     Ok(())
@@ -233,10 +219,7 @@ impl Entry {
                 .min()
                 .map(|(_, key)| key)
         };
-        let key = |flag: &Flag| {
-            flag.key()
-                .or_else(|| flag.extra_keys().first().map(ToString::to_string))
-        };
+        let key = |flag: &Flag| flag.key().or_else(|| flag.extra_keys().first().map(ToString::to_string));
         flag.map_or_else(similar, key)
     }
 }
@@ -281,10 +264,8 @@ fn integer(word: &str) -> Option<i128> {
     /// Up to here, a float can represent every integer.
     const FLOAT_MAX: f64 = 9_007_199_254_740_992.0;
     let digits = word.replace('_', "");
-    let exact = go::parse_int(&digits)
-        .map(i128::from)
-        .or_else(|_| go::parse_uint(&digits).map(i128::from))
-        .ok();
+    let exact =
+        go::parse_int(&digits).map(i128::from).or_else(|_| go::parse_uint(&digits).map(i128::from)).ok();
     let is_float = digits.starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c));
     let float = || digits.parse::<f64>().ok().filter(|_| is_float);
     let whole = |float: &f64| float.fract() == 0.0 && float.abs() <= FLOAT_MAX;
@@ -351,10 +332,7 @@ impl Loader {
             },
             Event::Alias(anchor) => match self.anchors.get(&anchor).cloned() {
                 Some(value) => self.complete(0, value, line),
-                None => Err(problem(
-                    line,
-                    "the alias refers to a value that contains it".into(),
-                )),
+                None => Err(problem(line, "the alias refers to a value that contains it".into())),
             },
             _ => Ok(()),
         }
@@ -380,16 +358,9 @@ impl Loader {
 
     fn begin(&mut self, anchor: usize, value: Value, line: usize) -> Result<(), Problem> {
         if self.open.len() == DEPTH_MAX {
-            return Err(problem(
-                line,
-                format!("more than {DEPTH_MAX} nested lists and groups"),
-            ));
+            return Err(problem(line, format!("more than {DEPTH_MAX} nested lists and groups")));
         }
-        self.open.push(Open {
-            anchor,
-            key: None,
-            value,
-        });
+        self.open.push(Open { anchor, key: None, value });
         Ok(())
     }
 
@@ -452,10 +423,7 @@ mod tests {
     fn parsed(text: &str, args: &[&str], env: &[(&str, &str)]) -> Result<Settings, Refusal> {
         let mut all = vec!["--config-file=c.yml".to_owned()];
         all.extend(args.iter().map(|arg| arg.to_string()));
-        let env: Vec<_> = env
-            .iter()
-            .map(|(name, value)| (name.to_string(), value.to_string()))
-            .collect();
+        let env: Vec<_> = env.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
         match parse(&all, &env, |_| Ok(text.to_owned()))? {
             Invocation::Serve(settings) => Ok(*settings),
             other => panic!("no server: {other:?}"),
@@ -514,10 +482,7 @@ mod tests {
         assert_eq!(flags.client_cert_allowed_cn, ["x", "y"]);
         assert_eq!(flags.peer_client_cert_file, "p");
         assert!(flags.peer_skip_client_san_verification && flags.socket_reuse_port);
-        assert_eq!(
-            (flags.discovery_token.as_str(), flags.discovery_endpoints.as_str()),
-            ("t", "a:1,b:1")
-        );
+        assert_eq!((flags.discovery_token.as_str(), flags.discovery_endpoints.as_str()), ("t", "a:1,b:1"));
         assert_eq!(flags.discovery_dial_timeout, Duration::from_secs(1));
         assert!(!flags.discovery_insecure_transport && flags.discovery_user == "u");
         assert_eq!(unknown(&settings), []);
@@ -583,10 +548,7 @@ mod tests {
             "{\n\t\"name\": \"m1\",\n\t\"max-txn-ops\": 7,\n\t\"client-transport-security\": {\"auto-tls\": true},\n\t\"cipher-suites\": []\n}",
         );
         let flags = &settings.flags;
-        assert_eq!(
-            (flags.name.as_str(), flags.max_txn_ops, flags.auto_tls),
-            ("m1", 7, true)
-        );
+        assert_eq!((flags.name.as_str(), flags.max_txn_ops, flags.auto_tls), ("m1", 7, true));
         assert_eq!(settings.given("max_txn_ops").unwrap().source, Source::Line(3));
     }
 
@@ -604,10 +566,7 @@ mod tests {
         .flags;
         assert_eq!(flags.grpc_keepalive_interval, Duration::from_secs(5));
         assert_eq!(flags.warning_apply_duration, Duration::from_millis(20));
-        assert_eq!(
-            (flags.max_txn_ops, flags.auto_compaction_retention.as_str()),
-            (12, "5")
-        );
+        assert_eq!((flags.max_txn_ops, flags.auto_compaction_retention.as_str()), (12, "5"));
         assert_eq!((flags.name.as_str(), flags.log_outputs.len()), ("on", 1));
         assert_eq!(flags.listen_metrics_urls.len(), 2);
     }
@@ -628,14 +587,8 @@ mod tests {
                 "\npeer-transport-security:\n  auto-tls: maybe",
                 "line 3: peer-transport-security.auto-tls: invalid value \"maybe\": parse error; write true or false",
             ),
-            (
-                "max-wals: [1]",
-                "line 1: max-wals: a single value is expected; write a whole number",
-            ),
-            (
-                "cipher-suites: [[a]]",
-                "line 1: cipher-suites: all items of the list must be text",
-            ),
+            ("max-wals: [1]", "line 1: max-wals: a single value is expected; write a whole number"),
+            ("cipher-suites: [[a]]", "line 1: cipher-suites: all items of the list must be text"),
             (
                 "socket-options: 5",
                 "line 1: socket-options: this is a group of settings; write them below it, indented",
@@ -650,10 +603,7 @@ mod tests {
                 "line 1: invalid YAML: mapping values are not allowed in this context; check the \
                  indentation, and quote values that contain ': ' or ' #'",
             ),
-            (
-                "- a",
-                "line 1: the file contains no settings; write 'key: value' on each line",
-            ),
+            ("- a", "line 1: the file contains no settings; write 'key: value' on each line"),
             (
                 "# a\nname:\u{a0}a\ndata-dir: d",
                 "line 2: invalid YAML: it has a no-break space (U+00A0); type a normal one",
@@ -674,22 +624,14 @@ mod tests {
             unknown(&settings),
             [
                 (1, "nmae", "did you mean \"name\"?"),
-                (
-                    2,
-                    "cert-file",
-                    "did you mean \"client-transport-security.cert-file\"?"
-                ),
+                (2, "cert-file", "did you mean \"client-transport-security.cert-file\"?"),
                 (4, "colour", "remove it"),
                 (
                     6,
                     "client-transport-security.certfile",
                     "did you mean \"client-transport-security.cert-file\"?"
                 ),
-                (
-                    7,
-                    "client-transport-security.raft-read-timeout",
-                    "did you mean \"raft-read-timeout\"?"
-                ),
+                (7, "client-transport-security.raft-read-timeout", "did you mean \"raft-read-timeout\"?"),
             ]
         );
         assert_eq!(settings.flags.name, "default");
@@ -699,10 +641,7 @@ mod tests {
     fn config_file_sets_revocation_lists_inside_and_outside_of_groups() {
         for (client, peer) in [
             ("client-crl-file: c", "peer-crl-file: p"),
-            (
-                "client-transport-security: {crl-file: c}",
-                "peer-transport-security: {crl-file: p}",
-            ),
+            ("client-transport-security: {crl-file: c}", "peer-transport-security: {crl-file: p}"),
             (
                 "client-transport-security: {client-crl-file: c}",
                 "peer-transport-security: {peer-crl-file: p}",
@@ -711,10 +650,7 @@ mod tests {
             let settings = settings(&format!("{client}\n{peer}\n"));
             assert_eq!(unknown(&settings), []);
             let flags = settings.flags;
-            assert_eq!(
-                (flags.client_crl_file, flags.peer_crl_file),
-                ("c".into(), "p".into())
-            );
+            assert_eq!((flags.client_crl_file, flags.peer_crl_file), ("c".into(), "p".into()));
         }
     }
 
@@ -742,10 +678,7 @@ mod tests {
     fn config_file_replaces_flags_and_environment() {
         let env = [("ETCD_MAX_WALS", "7"), ("ETCD_NAME", "b"), ("ETCD_FOO", "1")];
         let settings = parsed("max-txn-ops: 5", &["--name=a"], &env).unwrap();
-        assert_eq!(
-            (settings.flags.name.as_str(), settings.flags.max_wals),
-            ("default", 5)
-        );
+        assert_eq!((settings.flags.name.as_str(), settings.flags.max_wals), ("default", 5));
         let ignored = vec!["--name".to_owned(), "ETCD_MAX_WALS".into(), "ETCD_NAME".into()];
         let path = "c.yml".to_owned();
         assert_eq!(settings.notes, [Note::Loaded { path, ignored }]);
@@ -756,10 +689,7 @@ mod tests {
         let flags = settings("name: &n m1\ninitial-cluster-token: *n\nsocket-options: &s {reuse-port: true}\n\
                               client-transport-security:\n  <<: {auto-tls: true, cert-file: a}\n  cert-file: b\n")
             .flags;
-        assert_eq!(
-            (flags.initial_cluster_token.as_str(), flags.cert_file.as_str()),
-            ("m1", "b")
-        );
+        assert_eq!((flags.initial_cluster_token.as_str(), flags.cert_file.as_str()), ("m1", "b"));
         assert!(flags.auto_tls);
         let mut laughs = "a: &a [x, x, x, x, x, x, x, x, x, x]\n".to_owned();
         for (name, one) in "bcdefg".chars().zip("abcdef".chars()) {

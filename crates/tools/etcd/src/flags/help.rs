@@ -49,13 +49,7 @@ pub fn help() -> String {
             Support::Served => "",
             Support::Inert(_) => "No effect. ",
         };
-        let _ = write!(
-            text,
-            "  --{} '{}'\n    {effect}{}\n",
-            flag.name(),
-            flag.default,
-            flag.help
-        );
+        let _ = write!(text, "  --{} '{}'\n    {effect}{}\n", flag.name(), flag.default, flag.help);
     }
     text
 }

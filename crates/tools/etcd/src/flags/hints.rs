@@ -47,9 +47,7 @@ fn bytes(size: &str) -> Option<u128> {
     let (number, unit) = size.split_at(size.find(|c: char| c.is_ascii_alphabetic())?);
     let unit = unit.to_ascii_uppercase();
     let prefix = unit.trim_end_matches('B').trim_end_matches('I');
-    let power = ["", "K", "M", "G", "T"]
-        .iter()
-        .position(|known| *known == prefix)?;
+    let power = ["", "K", "M", "G", "T"].iter().position(|known| *known == prefix)?;
     let number: f64 = number.trim().parse().ok().filter(|number| *number >= 0.0)?;
     Some((number * (1_u64 << (10 * power)) as f64) as u128)
 }
@@ -62,10 +60,7 @@ pub fn explain_name(name: &str) -> String {
     }
     let mut known = FLAGS.iter().map(Flag::name);
     let meant = known.find(|known| strsim::damerau_levenshtein(known, name) == 1);
-    join(
-        &problem,
-        meant.map(|meant| format!("did you mean --{meant}?")).as_deref(),
-    )
+    join(&problem, meant.map(|meant| format!("did you mean --{meant}?")).as_deref())
 }
 
 /// The message for an argument that is neither a flag nor the value of one. Not even an empty one is ignored,

@@ -62,34 +62,13 @@ impl Replacement {
 
 /// Removed flags, except those that only lost the prefix `experimental-`.
 const REMOVED: [(&str, Replacement); 25] = [
-    (
-        "experimental-initial-corrupt-check",
-        Replacement::Gate(Gate::InitialCorruptCheck),
-    ),
-    (
-        "experimental-compact-hash-check-enabled",
-        Replacement::Gate(Gate::CompactHashCheck),
-    ),
-    (
-        "experimental-enable-lease-checkpoint",
-        Replacement::Gate(Gate::LeaseCheckpoint),
-    ),
-    (
-        "experimental-enable-lease-checkpoint-persist",
-        Replacement::Gate(Gate::LeaseCheckpointPersist),
-    ),
-    (
-        "experimental-txn-mode-write-with-shared-buffer",
-        Replacement::Gate(Gate::TxnModeWriteWithSharedBuffer),
-    ),
-    (
-        "experimental-stop-grpc-service-on-defrag",
-        Replacement::Gate(Gate::StopGrpcServiceOnDefrag),
-    ),
-    (
-        "experimental-set-member-localaddr",
-        Replacement::Gate(Gate::SetMemberLocalAddr),
-    ),
+    ("experimental-initial-corrupt-check", Replacement::Gate(Gate::InitialCorruptCheck)),
+    ("experimental-compact-hash-check-enabled", Replacement::Gate(Gate::CompactHashCheck)),
+    ("experimental-enable-lease-checkpoint", Replacement::Gate(Gate::LeaseCheckpoint)),
+    ("experimental-enable-lease-checkpoint-persist", Replacement::Gate(Gate::LeaseCheckpointPersist)),
+    ("experimental-txn-mode-write-with-shared-buffer", Replacement::Gate(Gate::TxnModeWriteWithSharedBuffer)),
+    ("experimental-stop-grpc-service-on-defrag", Replacement::Gate(Gate::StopGrpcServiceOnDefrag)),
+    ("experimental-set-member-localaddr", Replacement::Gate(Gate::SetMemberLocalAddr)),
     ("experimental-enable-v2v3", Replacement::Dropped),
     ("experimental-wait-cluster-ready-timeout", Replacement::Dropped),
     ("enable-v2", Replacement::DroppedSwitch),
@@ -112,9 +91,7 @@ const REMOVED: [(&str, Replacement); 25] = [
 
 /// The replacement of the removed flag or configuration key `name`. `None` if there never was one.
 pub fn replacement(name: &str) -> Option<Replacement> {
-    let listed = REMOVED
-        .iter()
-        .find_map(|(removed, replacement)| (*removed == name).then_some(*replacement));
+    let listed = REMOVED.iter().find_map(|(removed, replacement)| (*removed == name).then_some(*replacement));
     let renamed = || {
         let today = match name {
             "log-output" => "log-outputs",

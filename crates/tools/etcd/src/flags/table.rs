@@ -50,10 +50,7 @@ pub struct Flag {
 impl Flag {
     /// Finds a flag by its name on the command line.
     pub fn find(name: &str) -> Option<&'static Flag> {
-        FLAGS
-            .iter()
-            .find(|flag| flag.name() == name)
-            .or_else(|| Self::renamed(name))
+        FLAGS.iter().find(|flag| flag.name() == name).or_else(|| Self::renamed(name))
     }
 
     /// The flag that had this name in an earlier release of Keelson. The name works without a warning.

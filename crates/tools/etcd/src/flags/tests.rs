@@ -10,10 +10,7 @@ fn strings(items: &[&str]) -> Vec<String> {
 }
 
 fn read(args: &[&str], env: &[(&str, &str)]) -> Result<Invocation, Refusal> {
-    let env: Vec<_> = env
-        .iter()
-        .map(|(name, value)| (name.to_string(), value.to_string()))
-        .collect();
+    let env: Vec<_> = env.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
     parse(&strings(args), &env, |path| Err(io::Error::other(path)))
 }
 
@@ -92,23 +89,11 @@ fn wait_for_all_bootstrap_members_keeps_its_former_flag_and_variable() {
 
 #[test]
 fn flags_have_all_spellings_of_go() {
-    let args = [
-        "-name",
-        "a",
-        "--data-dir=d",
-        "--pre-vote=F",
-        "-max-wals",
-        "0x10",
-        "--name=b",
-    ];
+    let args = ["-name", "a", "--data-dir=d", "--pre-vote=F", "-max-wals", "0x10", "--name=b"];
     let flags = settings(&args, &[]).flags;
     assert_eq!((flags.name.as_str(), flags.data_dir.as_str()), ("b", "d"));
     assert_eq!((flags.pre_vote, flags.max_wals), (false, 16));
-    let flags = settings(
-        &["--unsafe-no-fsync", "--initial-cluster-state", "existing", "--"],
-        &[],
-    )
-    .flags;
+    let flags = settings(&["--unsafe-no-fsync", "--initial-cluster-state", "existing", "--"], &[]).flags;
     assert!(flags.unsafe_no_fsync);
     assert_eq!(flags.initial_cluster_state, ClusterState::Existing);
 }
@@ -130,26 +115,14 @@ fn feature_gates_add_up_and_the_last_value_wins() {
 fn command_line_errors_have_etcds_messages() {
     for (args, problem) in [
         (&["--nope"][..], "flag provided but not defined: -nope"),
-        (
-            &["--nmae=x"],
-            "flag provided but not defined: -nmae; did you mean --name?",
-        ),
+        (&["--nmae=x"], "flag provided but not defined: -nmae; did you mean --name?"),
         (&["-nope=1"], "flag provided but not defined: -nope"),
-        (
-            &["--listen_client_urls=x"],
-            "flag provided but not defined: -listen_client_urls",
-        ),
+        (&["--listen_client_urls=x"], "flag provided but not defined: -listen_client_urls"),
         (&["--name"], "flag needs an argument: -name"),
         (&["---x"], "bad flag syntax: ---x"),
         (&["-=x"], "bad flag syntax: -=x"),
-        (
-            &["--max-wals=x"],
-            "invalid value \"x\" for flag -max-wals: parse error; write a whole number",
-        ),
-        (
-            &["--max-wals=-1"],
-            "invalid value \"-1\" for flag -max-wals: parse error; write a whole number",
-        ),
+        (&["--max-wals=x"], "invalid value \"x\" for flag -max-wals: parse error; write a whole number"),
+        (&["--max-wals=-1"], "invalid value \"-1\" for flag -max-wals: parse error; write a whole number"),
         (
             &["--max-learners=99999999999999999999"],
             "invalid value \"99999999999999999999\" for flag -max-learners: value out of range",
@@ -190,10 +163,7 @@ fn command_line_errors_have_etcds_messages() {
             &["--feature-gates=X=true"],
             "invalid value \"X=true\" for flag -feature-gates: unrecognized feature gate: X",
         ),
-        (
-            &["--discovery=http://x"],
-            "flag provided but not defined: -discovery",
-        ),
+        (&["--discovery=http://x"], "flag provided but not defined: -discovery"),
         (&["--proxy=on"], "flag provided but not defined: -proxy"),
     ] {
         assert_eq!(usage(args), problem);
@@ -212,10 +182,7 @@ fn flag_value_with_a_unit_is_converted_in_the_error() {
         ("--auth-token-ttl", "5m", "seconds: 300"),
     ] {
         let error = usage(&[flag, value]);
-        assert!(
-            error.ends_with(&format!(": parse error; write a whole number of {hint}")),
-            "{error}"
-        );
+        assert!(error.ends_with(&format!(": parse error; write a whole number of {hint}")), "{error}");
     }
 }
 
@@ -229,48 +196,28 @@ fn invisible_arguments_are_explained() {
         invalid(&["--name=a", "\r"], &[]),
         invalid(&[], &[("ETCD_INITIAL_CLUSTER_STATE", "new\r")]),
     ] {
-        assert!(
-            error.contains("\\r") && error.contains("carriage return"),
-            "{error}"
-        );
+        assert!(error.contains("\\r") && error.contains("carriage return"), "{error}");
     }
 }
 
 #[test]
 fn removed_variables_neither_override_nor_stop_the_start() {
-    let env = [
-        ("ETCD_EXPERIMENTAL_MAX_LEARNERS", "many"),
-        ("ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK", "true"),
-    ];
+    let env =
+        [("ETCD_EXPERIMENTAL_MAX_LEARNERS", "many"), ("ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK", "true")];
     let flags = settings(&["--feature-gates=InitialCorruptCheck=false"], &env).flags;
     assert!(!flags.feature_gates.enabled(Gate::InitialCorruptCheck));
     let strict = read(&["--strict-flags"], &env).unwrap_err().to_string();
-    assert!(
-        strict.starts_with("the variable ETCD_EXPERIMENTAL_MAX_LEARNERS "),
-        "{strict}"
-    );
+    assert!(strict.starts_with("the variable ETCD_EXPERIMENTAL_MAX_LEARNERS "), "{strict}");
 }
 
 #[test]
 fn help_and_version_take_precedence() {
-    assert!(matches!(
-        read(&["--name=x", "-h", "--nope"], &[]),
-        Ok(Invocation::Help)
-    ));
+    assert!(matches!(read(&["--name=x", "-h", "--nope"], &[]), Ok(Invocation::Help)));
     assert!(matches!(read(&["--help=false"], &[]), Ok(Invocation::Help)));
     let env = [("ETCD_NAME", "x"), ("ETCD_MAX_WALS", "x")];
-    assert!(matches!(
-        read(&["--version", "--name=y"], &env),
-        Ok(Invocation::Version)
-    ));
-    assert_eq!(
-        invalid(&["--version", "a", "--nope"], &[]),
-        "\"a\" is not a valid flag"
-    );
-    assert_eq!(
-        invalid(&["--name=x", "--", "--foo"], &[]),
-        "\"--foo\" is not a valid flag"
-    );
+    assert!(matches!(read(&["--version", "--name=y"], &env), Ok(Invocation::Version)));
+    assert_eq!(invalid(&["--version", "a", "--nope"], &[]), "\"a\" is not a valid flag");
+    assert_eq!(invalid(&["--name=x", "--", "--foo"], &[]), "\"--foo\" is not a valid flag");
 }
 
 #[test]
@@ -292,20 +239,10 @@ fn environment_sets_flags_missing_on_the_command_line() {
     assert_eq!(
         settings.notes,
         [
-            Note::EnvUsed {
-                name: "ETCD_NAME".into(),
-                value: "a".into()
-            },
-            Note::EnvUsed {
-                name: "ETCD_PRE_VOTE".into(),
-                value: "0".into()
-            },
-            Note::EnvUnknown {
-                name: "ETCD_FOO".into()
-            },
-            Note::EnvSpecial {
-                name: "ETCD_VERSION".into()
-            },
+            Note::EnvUsed { name: "ETCD_NAME".into(), value: "a".into() },
+            Note::EnvUsed { name: "ETCD_PRE_VOTE".into(), value: "0".into() },
+            Note::EnvUnknown { name: "ETCD_FOO".into() },
+            Note::EnvSpecial { name: "ETCD_VERSION".into() },
         ]
     );
 }
@@ -359,14 +296,8 @@ fn removed_flags_are_mapped_with_a_warning() {
     assert_eq!(flags.watch_progress_notify_interval.as_secs(), 5);
     assert_eq!(flags.corrupt_check_time.as_secs(), 3600);
     assert_eq!(flags.name, "a");
-    let renamed = settings
-        .notes
-        .iter()
-        .filter(|note| matches!(note, Note::Renamed { .. }));
-    let dropped = settings
-        .notes
-        .iter()
-        .filter(|note| matches!(note, Note::Dropped { .. }));
+    let renamed = settings.notes.iter().filter(|note| matches!(note, Note::Renamed { .. }));
+    let dropped = settings.notes.iter().filter(|note| matches!(note, Note::Dropped { .. }));
     assert_eq!((renamed.count(), dropped.count()), (4, 2));
 }
 
@@ -376,18 +307,12 @@ fn strict_flags_refuses_removed_flags() {
         usage(&["--experimental-memory-mlock", "--strict-flags"]),
         "flag provided but not defined: -experimental-memory-mlock"
     );
-    assert_eq!(
-        usage(&["--experimental-nope"]),
-        "flag provided but not defined: -experimental-nope"
-    );
+    assert_eq!(usage(&["--experimental-nope"]), "flag provided but not defined: -experimental-nope");
 }
 
 #[test]
 fn password_in_the_environment_is_not_logged() {
-    let env = [
-        ("ETCD_DISCOVERY_PASSWORD", "s3cret"),
-        ("ETCD_DISCOVERY_USER", "u:s3cret"),
-    ];
+    let env = [("ETCD_DISCOVERY_PASSWORD", "s3cret"), ("ETCD_DISCOVERY_USER", "u:s3cret")];
     let notes = settings(&[], &env).notes;
     assert!(!format!("{notes:?}").contains("s3cret"));
 }
@@ -413,10 +338,6 @@ fn help_marks_exactly_the_flags_that_etcd_lacks() {
     let etcds: Vec<_> = include_str!("../../tests/data/flags.txt").lines().collect();
     for flag in FLAGS {
         let name = flag.name();
-        assert_eq!(
-            flag.help.ends_with(" (Keelson)"),
-            !etcds.contains(&name.as_str()),
-            "{name}"
-        );
+        assert_eq!(flag.help.ends_with(" (Keelson)"), !etcds.contains(&name.as_str()), "{name}");
     }
 }

@@ -113,11 +113,7 @@ impl Value for Vec<String> {
     const KIND: Kind = Kind::List;
 
     fn parse(text: &str) -> Result<Self, String> {
-        Ok(text
-            .split(',')
-            .filter(|item| !item.is_empty())
-            .map(str::to_owned)
-            .collect())
+        Ok(text.split(',').filter(|item| !item.is_empty()).map(str::to_owned).collect())
     }
 
     /// An item may contain commas.
@@ -145,10 +141,7 @@ pub fn without_url_extras(list: &str) -> String {
         let url = Url::parse(&format!("{scheme}://{address}")).ok()?;
         (!url.scheme().is_unix()).then(|| format!("{start}://{address}"))
     };
-    list.split(',')
-        .map(|item| bare(item).unwrap_or_else(|| item.to_owned()))
-        .collect::<Vec<_>>()
-        .join(",")
+    list.split(',').map(|item| bare(item).unwrap_or_else(|| item.to_owned())).collect::<Vec<_>>().join(",")
 }
 
 /// Allowed origins of web pages: see [`NameSet::origins`].

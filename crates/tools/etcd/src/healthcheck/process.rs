@@ -41,9 +41,7 @@ pub fn find_server(proc: &Path, own_env: &[(String, String)]) -> Option<Process>
 fn read_server(path: &Path, own_env: &[(String, String)]) -> Option<Process> {
     let args = read_words(&path.join("cmdline"))?;
     let is_etcd = args.first()?.rsplit('/').next() == Some("etcd");
-    let is_server = args
-        .get(1)
-        .is_none_or(|word| word.starts_with('-') && word != server::PROBE_COMMAND);
+    let is_server = args.get(1).is_none_or(|word| word.starts_with('-') && word != server::PROBE_COMMAND);
     if !is_etcd || !(is_server || proxies::are_requested(&args)) {
         return None;
     }
@@ -56,21 +54,12 @@ fn read_server(path: &Path, own_env: &[(String, String)]) -> Option<Process> {
             .collect(),
         None => own_env.to_vec(),
     };
-    Some(Process {
-        args,
-        env,
-        directory: path.join("cwd"),
-    })
+    Some(Process { args, env, directory: path.join("cwd") })
 }
 
 fn read_words(path: &Path) -> Option<Vec<String>> {
     let bytes = fs::read(path).ok()?;
-    Some(
-        String::from_utf8_lossy(&bytes)
-            .split_terminator('\0')
-            .map(str::to_owned)
-            .collect(),
-    )
+    Some(String::from_utf8_lossy(&bytes).split_terminator('\0').map(str::to_owned).collect())
 }
 
 #[cfg(test)]

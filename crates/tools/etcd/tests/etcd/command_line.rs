@@ -24,10 +24,7 @@ fn log(output: &Output) -> Vec<Value> {
     let line = |line: &str| {
         let value: Value = serde_json::from_str(line).unwrap_or_else(|_| panic!("no JSON: {line}"));
         for key in ["level", "ts", "caller", "msg"] {
-            assert!(
-                value[key].as_str().is_some_and(|text| !text.is_empty()),
-                "no {key}: {line}"
-            );
+            assert!(value[key].as_str().is_some_and(|text| !text.is_empty()), "no {key}: {line}");
         }
         value
     };
@@ -44,15 +41,9 @@ fn version_has_the_four_lines_of_etcd_and_then_keelsons_version() {
     assert_eq!(output.status.code(), Some(0));
     let text = text(&output.stdout);
     let lines: Vec<_> = text.lines().collect();
-    assert_eq!(
-        lines[4..],
-        [concat!("Keelson Version: ", env!("CARGO_PKG_VERSION"))]
-    );
+    assert_eq!(lines[4..], [concat!("Keelson Version: ", env!("CARGO_PKG_VERSION"))]);
     assert_eq!(lines[0], "etcd Version: 3.7.1");
-    for (line, begin) in lines[1..]
-        .iter()
-        .zip(["Git SHA: ", "Go Version: ", "Go OS/Arch: linux/"])
-    {
+    for (line, begin) in lines[1..].iter().zip(["Git SHA: ", "Go Version: ", "Go OS/Arch: linux/"]) {
         assert!(line.starts_with(begin) && line.len() > begin.len(), "{line}");
     }
 }
@@ -85,10 +76,7 @@ fn command_line_error_exits_with_2_and_plain_text() {
 fn invalid_setting_exits_with_1_and_a_warning() {
     for (args, error) in [
         (&["extra"][..], "\"extra\" is not a valid flag"),
-        (
-            &["--heartbeat-interval=0"],
-            "--heartbeat-interval must be >0 (set to 0ms)",
-        ),
+        (&["--heartbeat-interval=0"], "--heartbeat-interval must be >0 (set to 0ms)"),
         (
             &["--log-level=loud"],
             "unrecognized level: \"loud\" (--log-level takes debug, info, warn, error, dpanic, panic, fatal)",
@@ -97,10 +85,7 @@ fn invalid_setting_exits_with_1_and_a_warning() {
         let output = etcd(args, &[]);
         assert_eq!(output.status.code(), Some(1));
         let line = last(&output);
-        assert_eq!(
-            (&line["level"], &line["msg"]),
-            (&"warn".into(), &"failed to verify flags".into())
-        );
+        assert_eq!((&line["level"], &line["msg"]), (&"warn".into(), &"failed to verify flags".into()));
         assert_eq!(line["error"], error);
     }
     let output = etcd(&[], &[("ETCD_MAX_WALS", "zz")]);
@@ -122,10 +107,7 @@ fn invalid_setting_from_a_variable_names_the_variable() {
         let output = etcd(&["check-config"], &[(name, value), ("ETCD_MAX_WALS", "7")]);
         let log = text(&output.stderr);
         assert_eq!(output.status.code(), Some(1), "{log}");
-        assert!(
-            log.contains(&format!(" (set in the environment: {name})")),
-            "{log}"
-        );
+        assert!(log.contains(&format!(" (set in the environment: {name})")), "{log}");
     }
 }
 
@@ -137,26 +119,17 @@ fn odd_settings_with_which_etcd_starts_cause_a_warning() {
     let wal = format!("--wal-dir={}", dir.path().display());
     for args in [
         &["--raft-read-timeout=-1s"][..],
-        &[
-            "--auto-compaction-retention=1h",
-            "--auto-compaction-mode=revision",
-        ],
+        &["--auto-compaction-retention=1h", "--auto-compaction-mode=revision"],
         &["--advertise-client-urls=http://u:s3cret@a:1"],
         &["--cors=http://*.example.com:80"],
         &["--name=a\r"],
         &["--peer-cert-allowed-hostname=b", "--peer-cert-allowed-cn=a"],
-        &[
-            "--distributed-tracing-address=a b",
-            "--enable-distributed-tracing",
-        ],
+        &["--distributed-tracing-address=a b", "--enable-distributed-tracing"],
         &["--initial-cluster=a=,b=", &wal],
     ] {
         let output = etcd(&[&["check-config"], args].concat(), &[]);
         let (log, flag) = (text(&output.stderr), args[0].split('=').next().expect("a name"));
-        assert!(
-            log.contains(&format!("probably a mistake\",\"flag\":\"{flag}\"")),
-            "{log}"
-        );
+        assert!(log.contains(&format!("probably a mistake\",\"flag\":\"{flag}\"")), "{log}");
         assert!(!log.contains("s3cret") && !text(&output.stdout).contains("s3cret"));
         assert!(output.status.success() || args.contains(&&*wal), "{log}");
     }
@@ -220,10 +193,7 @@ fn flag_and_variable_conflict_exits_with_1_and_is_fatal() {
         "conflicting environment variable is shadowed by corresponding command-line flag \
          (either unset environment variable or disable flag))"
     );
-    assert_eq!(
-        (&line["environment-variable"], &line["flag"]),
-        (&"ETCD_NAME".into(), &"--name".into())
-    );
+    assert_eq!((&line["environment-variable"], &line["flag"]), (&"ETCD_NAME".into(), &"--name".into()));
 }
 
 #[test]
@@ -231,10 +201,9 @@ fn missing_advertise_url_is_logged_twice_as_by_etcd() {
     let output = etcd(&["--listen-client-urls=http://127.0.0.1:2379"], &[]);
     assert_eq!(output.status.code(), Some(1));
     let messages: Vec<_> = log(&output).iter().map(|line| line["msg"].clone()).collect();
-    assert!(messages.ends_with(&[
-        "failed to verify flags".into(),
-        "advertise client URLs are not set".into()
-    ]));
+    assert!(
+        messages.ends_with(&["failed to verify flags".into(), "advertise client URLs are not set".into()])
+    );
 }
 
 #[test]
@@ -243,18 +212,10 @@ fn log_goes_to_its_output_and_reports_variables() {
     let path = dir.path().join("log");
     let outputs = format!("--log-outputs={}", path.display());
     let env = [("ETCD_PRE_VOTE", "false"), ("ETCD_STRANGE", "secret")];
-    let args = [
-        &outputs,
-        "--election-timeout=1",
-        "--discovery-user=u:secret",
-        "--discovery-password",
-        "secret",
-    ];
+    let args =
+        [&outputs, "--election-timeout=1", "--discovery-user=u:secret", "--discovery-password", "secret"];
     let output = etcd(&args, &env);
-    assert_eq!(
-        (text(&output.stderr), text(&output.stdout)),
-        (String::new(), String::new())
-    );
+    assert_eq!((text(&output.stderr), text(&output.stdout)), (String::new(), String::new()));
     let log = std::fs::read_to_string(path).expect("the log is there");
     assert!(log.contains("\"variable-name\":\"ETCD_PRE_VOTE\",\"variable-value\":\"false\""));
     assert!(log.contains("\"unrecognized environment variable\",\"environment-variable\":\"ETCD_STRANGE\""));
@@ -272,15 +233,9 @@ fn port_in_use_is_fatal_before_data_is_created() {
     let output = etcd(&[&data_dir, &format!("--listen-peer-urls={url}")], &[]);
     assert_eq!(output.status.code(), Some(1));
     let line = last(&output);
-    assert_eq!(
-        (&line["level"], &line["msg"]),
-        (&"fatal".into(), &"failed to start etcd".into())
-    );
+    assert_eq!((&line["level"], &line["msg"]), (&"fatal".into(), &"failed to start etcd".into()));
     let error = line["error"].as_str().expect("a text");
-    assert!(
-        error.contains("bind: address already in use (--listen-peer-urls: "),
-        "{error}"
-    );
+    assert!(error.contains("bind: address already in use (--listen-peer-urls: "), "{error}");
     assert!(!data.exists());
 }
 
@@ -309,24 +264,13 @@ fn check_config_shows_values_and_sources_and_creates_nothing() {
     let env = [("ETCD_NAME", "m1"), ("ETCD_DISCOVERY_PASSWORD", "s3cret")];
     let (output, settings) = checked(&args, &env);
     assert_eq!(output.status.code(), Some(0));
-    let setting = |name: &str| {
-        settings
-            .iter()
-            .find(|row| row["name"] == name)
-            .expect("it is there")
-    };
-    assert_eq!(
-        (&setting("name")["value"], &setting("name")["source"]),
-        (&"m1".into(), &"variable".into())
-    );
+    let setting = |name: &str| settings.iter().find(|row| row["name"] == name).expect("it is there");
+    assert_eq!((&setting("name")["value"], &setting("name")["source"]), (&"m1".into(), &"variable".into()));
     assert_eq!(setting("name")["variable"], "ETCD_NAME");
     assert_eq!(setting("initial-cluster")["value"], "m1=http://localhost:2380");
     assert_eq!(setting("initial-cluster")["completed"], true);
     assert_eq!(
-        (
-            &setting("raft-read-timeout")["value"],
-            &setting("raft-read-timeout")["source"]
-        ),
+        (&setting("raft-read-timeout")["value"], &setting("raft-read-timeout")["source"]),
         (&"5s".into(), &"flag".into())
     );
     assert_eq!(
@@ -349,21 +293,12 @@ fn check_config_names_the_line_of_a_file_in_a_table() {
     assert_eq!(output.status.code(), Some(0));
     let table = text(&output.stdout);
     let columns = |name: &str| {
-        let line = table
-            .lines()
-            .find(|line| line.starts_with(name))
-            .expect("it is there");
+        let line = table.lines().find(|line| line.starts_with(name)).expect("it is there");
         line.split_whitespace().map(str::to_owned).collect::<Vec<_>>()
     };
     assert_eq!(columns("SETTING"), ["SETTING", "VALUE", "FROM"]);
-    assert_eq!(
-        columns("max-wals"),
-        ["max-wals".to_owned(), "3".into(), format!("{shown}:3")]
-    );
-    assert_eq!(
-        columns("data-dir"),
-        ["data-dir", "m1.etcd", "default,", "completed"]
-    );
+    assert_eq!(columns("max-wals"), ["max-wals".to_owned(), "3".into(), format!("{shown}:3")]);
+    assert_eq!(columns("data-dir"), ["data-dir", "m1.etcd", "default,", "completed"]);
 }
 
 #[test]
@@ -380,10 +315,7 @@ fn check_config_reports_the_test_of_the_archive() {
 #[test]
 fn check_config_finds_the_errors_of_a_start() {
     for (args, error) in [
-        (
-            &["--heartbeat-interval=0"][..],
-            "--heartbeat-interval must be >0 (set to 0ms)",
-        ),
+        (&["--heartbeat-interval=0"][..], "--heartbeat-interval must be >0 (set to 0ms)"),
         (
             &["--log-level=loud"],
             "unrecognized level: \"loud\" (--log-level takes debug, info, warn, error, dpanic, panic, fatal)",
@@ -429,11 +361,7 @@ fn healthcheck_fails_without_a_server() {
 
 #[test]
 fn gateway_refuses_its_own_address_as_endpoint() {
-    let own = [
-        "--listen-addr",
-        "127.0.0.1:23001",
-        "--endpoints=http://127.0.0.1:23001",
-    ];
+    let own = ["--listen-addr", "127.0.0.1:23001", "--endpoints=http://127.0.0.1:23001"];
     let output = etcd(&[&["gateway", "start"][..], &own].concat(), &[]);
     assert_eq!(output.status.code(), Some(1));
     let said = "should not resolve to the gateway listen addr (127.0.0.1:23001)\n";
@@ -444,10 +372,9 @@ fn gateway_refuses_its_own_address_as_endpoint() {
 fn proxies_log_their_command_line_without_passwords() {
     for proxy in ["gateway", "grpc-proxy"] {
         // The port is invalid, so that the proxy ends.
-        for endpoints in [
-            &["--endpoints=http://root:canary@127.0.0.1:x"][..],
-            &["--endpoints", "root:canary@127.0.0.1:x"],
-        ] {
+        for endpoints in
+            [&["--endpoints=http://root:canary@127.0.0.1:x"][..], &["--endpoints", "root:canary@127.0.0.1:x"]]
+        {
             let output = etcd(&[&[proxy, "start"], endpoints].concat(), &[]);
             let log = text(&output.stderr);
             assert!(log.contains("Running: ") && log.contains("127.0.0.1:x"), "{log}");

@@ -43,11 +43,8 @@ impl Demo {
     }
 
     fn of(command: &mut Command) -> Self {
-        let mut child = command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("the program is there");
+        let mut child =
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("the program is there");
         let (sender, lines) = channel();
         let output = child.stdout.take().expect("it is piped");
         thread::spawn(move || {
@@ -58,12 +55,7 @@ impl Demo {
         let input = child.stdin.take().expect("it is piped");
         let first = lines.recv_timeout(LINE_TIMEOUT).expect("it says where it is");
         let directory = first.trim_end().rsplit(' ').next().expect("a folder").into();
-        Self {
-            child,
-            input,
-            lines,
-            directory,
-        }
+        Self { child, input, lines, directory }
     }
 
     fn wait_for_line(&self, wanted: impl Fn(&str) -> bool) -> String {
@@ -91,11 +83,7 @@ impl Demo {
 
     fn ended(mut self) -> ExitStatus {
         let status = self.child.wait().expect("it ends");
-        assert!(
-            !self.directory.exists(),
-            "{} is left over",
-            self.directory.display()
-        );
+        assert!(!self.directory.exists(), "{} is left over", self.directory.display());
         status
     }
 }
@@ -187,11 +175,7 @@ fn demo_store_accepts_writes_again_after_it_was_full() {
     let mut demo = Demo::start(&[]);
     demo.wait_for_line(|line| line == "all members are ready");
     demo.command("fill");
-    for news in [
-        "the store is full",
-        "the demo has deleted",
-        "the cluster has cleared the alarm",
-    ] {
+    for news in ["the store is full", "the demo has deleted", "the cluster has cleared the alarm"] {
         demo.wait_for_line(|line| line.starts_with(news));
     }
     demo.command("quit");

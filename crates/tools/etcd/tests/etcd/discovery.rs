@@ -22,10 +22,7 @@ fn service() -> Server {
 fn member(name: &str, token: &str, service: &Server) -> Server {
     let ports = Ports::free();
     let endpoints = format!("127.0.0.1:{},{}", Ports::next(), service.endpoint());
-    let flags = [
-        format!("--discovery-token={token}"),
-        format!("--discovery-endpoints={endpoints}"),
-    ];
+    let flags = [format!("--discovery-token={token}"), format!("--discovery-endpoints={endpoints}")];
     Server::new(ours(), &flags, ports, MemberConfig::discovered(name, ports)).expect("a directory")
 }
 
@@ -38,11 +35,7 @@ async fn set_size(service: &Server, token: &str, size: &str) {
 async fn registered(service: &Server, token: &str, count: usize) {
     eventually("members register", async || {
         let members = values(service.ports.client, &format!("/_etcd/registry/{token}/members")).await?;
-        if members.len() == count {
-            Ok(())
-        } else {
-            Err(format!("{members:?}"))
-        }
+        if members.len() == count { Ok(()) } else { Err(format!("{members:?}")) }
     })
     .await
     .expect("they do");
@@ -50,11 +43,7 @@ async fn registered(service: &Server, token: &str, count: usize) {
 
 async fn logs(server: &Server, text: &str) {
     let look = async || {
-        if server.has_logged(text) {
-            Ok(())
-        } else {
-            Err(server.log_end())
-        }
+        if server.has_logged(text) { Ok(()) } else { Err(server.log_end()) }
     };
     eventually(text, look).await.expect("it is logged");
 }
@@ -95,26 +84,15 @@ async fn discovery_forms_a_cluster_although_members_and_service_restart() {
 
     let all = eventually("all have told their names", async || {
         let names = member_names(second.ports.client).await?;
-        if names == ["m1", "m2", "m3"] {
-            Ok(())
-        } else {
-            Err(format!("{names:?}"))
-        }
+        if names == ["m1", "m2", "m3"] { Ok(()) } else { Err(format!("{names:?}")) }
     });
     all.await.expect("they have");
     put(first.ports.client, "key", "value").await.expect("it is put");
-    assert_eq!(
-        values(third.ports.client, "key").await,
-        Ok(vec!["value".to_owned()])
-    );
+    assert_eq!(values(third.ports.client, "key").await, Ok(vec!["value".to_owned()]));
 
     let mut fourth = member("m4", "t", &service);
     fourth.spawn().expect("it runs");
-    is_refused(
-        &mut fourth,
-        "failed to bootstrap; discovery token was already used",
-    )
-    .await;
+    is_refused(&mut fourth, "failed to bootstrap; discovery token was already used").await;
     assert!(fourth.has_logged("failed to join discovery cluster (discovery: cluster is full)"));
     registered(&service, "t", 3).await;
 
@@ -130,30 +108,17 @@ async fn discovery_refuses_a_missing_or_invalid_cluster_size() {
     service.launch().await.expect("it serves");
     set_size(&service, "bad", "three").await;
     for (token, reason) in [
-        (
-            "none",
-            "failed to join discovery cluster (discovery: size key not found)",
-        ),
-        (
-            "bad",
-            "failed to join discovery cluster (discovery: size key is bad)",
-        ),
+        ("none", "failed to join discovery cluster (discovery: size key not found)"),
+        ("bad", "failed to join discovery cluster (discovery: size key is bad)"),
     ] {
         let mut member = member("m1", token, &service);
         member.spawn().expect("it runs");
         is_refused(&mut member, reason).await;
     }
     let mut joining = member("m1", "none", &service);
-    joining.set_member(MemberConfig {
-        joins: true,
-        ..MemberConfig::discovered("m1", joining.ports)
-    });
+    joining.set_member(MemberConfig { joins: true, ..MemberConfig::discovered("m1", joining.ports) });
     joining.spawn().expect("it runs");
-    is_refused(
-        &mut joining,
-        "discovery URL should not be set when joining existing initial cluster",
-    )
-    .await;
+    is_refused(&mut joining, "discovery URL should not be set when joining existing initial cluster").await;
 }
 
 #[tokio::test]

@@ -28,11 +28,7 @@ fn server() -> Server {
 async fn root(endpoint: String, password: &str) -> Result<Client, client::Error> {
     let (name, password) = ("root".to_owned(), password.to_owned());
     let user = Some(User::Password { name, password });
-    Client::connect(Config {
-        user,
-        ..Config::new([endpoint])
-    })
-    .await
+    Client::connect(Config { user, ..Config::new([endpoint]) }).await
 }
 
 async fn assert_is_closed(server: &Server) {
@@ -96,10 +92,7 @@ async fn interrupted_founder_does_not_start_without_the_password() {
         server.spawn().unwrap();
         assert_eq!(server.wait_for_exit().await.unwrap().code(), Some(1));
         let last = server.log_lines().pop().unwrap();
-        assert!(
-            last.contains("interrupted before user root was created"),
-            "{last}"
-        );
+        assert!(last.contains("interrupted before user root was created"), "{last}");
     };
     std::fs::remove_file(&file).unwrap();
     assert_refused(&mut server).await;
@@ -114,10 +107,7 @@ async fn interrupted_founder_does_not_start_without_the_password() {
 #[tokio::test]
 async fn first_user_needs_no_plain_listener_and_is_audited() {
     let mut server = server();
-    let (socket, audit) = (
-        server.directory().join("socket"),
-        server.directory().join("audit"),
-    );
+    let (socket, audit) = (server.directory().join("socket"), server.directory().join("audit"));
     server.set_variable(VARIABLE, "s3cret");
     server.add_flag(format!("--listen-client-urls=unixs://{}", socket.display()));
     server.add_flag(format!("--audit-log={}", audit.display()));
@@ -142,14 +132,9 @@ async fn root_password_changes_nothing_on_a_member_with_data() {
     server.set_variable(VARIABLE, "left-over");
     server.launch().await.unwrap();
     let client = Client::connect(Config::new([server.endpoint()])).await.unwrap();
-    assert_eq!(
-        client.user_list(AuthUserListRequest {}).await.unwrap().users,
-        [""; 0]
-    );
+    assert_eq!(client.user_list(AuthUserListRequest {}).await.unwrap().users, [""; 0]);
     assert!(server.has_logged(UNUSED));
-    let report = http::request(server.address(), "GET", "/keelson/insight", "")
-        .await
-        .unwrap();
+    let report = http::request(server.address(), "GET", "/keelson/insight", "").await.unwrap();
     assert!(String::from_utf8_lossy(&report.body).contains(r#""is_root_password_unused":true"#));
 
     // Not even a password that a founder would refuse keeps it from starting.
@@ -180,10 +165,7 @@ async fn invalid_root_password_is_fatal_for_a_founder() {
     server.spawn().unwrap();
     assert_eq!(server.wait_for_exit().await.unwrap().code(), Some(1));
     let last = server.log_lines().pop().unwrap();
-    assert!(
-        last.contains(r#""level":"fatal""#) && last.contains("/no/such/file"),
-        "{last}"
-    );
+    assert!(last.contains(r#""level":"fatal""#) && last.contains("/no/such/file"), "{last}");
 }
 
 #[tokio::test]
@@ -193,10 +175,7 @@ async fn root_is_left_to_the_start_script_of_bitnami() {
     server.set_variable("BITNAMI_ROOT_DIR", "/opt/bitnami");
     server.launch().await.unwrap();
     let client = Client::connect(Config::new([server.endpoint()])).await.unwrap();
-    assert_eq!(
-        client.user_list(AuthUserListRequest {}).await.unwrap().users,
-        [""; 0]
-    );
+    assert_eq!(client.user_list(AuthUserListRequest {}).await.unwrap().users, [""; 0]);
 }
 
 /// Two founders serve without the variable, and are used. Then the third starts for the first time, with it.
@@ -204,10 +183,8 @@ async fn assert_late_founder_changes_nothing(use_cluster: impl AsyncFn(&Server))
     let members = ["a", "b", "c"].map(|name| (name, Ports::free()));
     let urls = members.map(|(name, ports)| format!("{name}=http://{}", ports.at(ports.peer)));
     let [mut a, mut b, mut late] = members.map(|(name, ports)| {
-        let member = MemberConfig {
-            initial_cluster: urls.join(","),
-            ..MemberConfig::discovered(name, ports)
-        };
+        let member =
+            MemberConfig { initial_cluster: urls.join(","), ..MemberConfig::discovered(name, ports) };
         Server::new(program(), &["--bcrypt-cost=4".to_owned()], ports, member).unwrap()
     });
     a.spawn().unwrap();

@@ -28,9 +28,7 @@ fn server(flags: &[&str]) -> Server {
 fn files(folder: &Path, ending: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).expect("the folder is there");
     let paths = entries.map(|entry| entry.expect("an entry").path());
-    paths
-        .filter(|path| path.to_string_lossy().ends_with(ending))
-        .collect()
+    paths.filter(|path| path.to_string_lossy().ends_with(ending)).collect()
 }
 
 /// Rotation has to work although the process has by then restricted its access to its own files.
@@ -60,9 +58,7 @@ async fn log_file_is_rotated_while_the_server_runs() {
             _ => Ok(()),
         }
     };
-    eventually("the file is exchanged and compressed", compressed)
-        .await
-        .expect("it is");
+    eventually("the file is exchanged and compressed", compressed).await.expect("it is");
     let text = fs::read_to_string(&log).expect("there is a new one");
     assert!(text.contains("\"msg\":\"request stats\""), "{text}");
     server.stop().await.expect("it stops");
@@ -73,48 +69,17 @@ const LINES: &str = include_str!("../data/lines.txt");
 
 /// The messages of this list that one member logs between start and stop, with their fields.
 const EXPECTED_MESSAGES: [(&str, &[&str]); 12] = [
-    (
-        "starting an etcd server",
-        &[
-            "snapshot-catchup-entries",
-            "v2-deprecation",
-            "feature-gates",
-            "data-dir",
-        ],
-    ),
+    ("starting an etcd server", &["snapshot-catchup-entries", "v2-deprecation", "feature-gates", "data-dir"]),
     ("configuring peer listeners", &["listen-peer-urls"]),
     ("configuring client listeners", &["listen-client-urls"]),
-    (
-        "published local member to cluster through raft",
-        &["local-member-id", "cluster-id"],
-    ),
+    ("published local member to cluster through raft", &["local-member-id", "cluster-id"]),
     ("set initial cluster version", &["cluster-version"]),
     ("ready to serve client requests", &[]),
-    (
-        "request stats",
-        &[
-            "time spent",
-            "queue",
-            "fsync",
-            "apply",
-            "send",
-            "request",
-            "request size",
-        ],
-    ),
-    (
-        "apply request took too long",
-        &["took", "expected-duration", "request"],
-    ),
-    (
-        "triggering snapshot",
-        &["local-member-applied-index", "snapshot-forced"],
-    ),
+    ("request stats", &["time spent", "queue", "fsync", "apply", "send", "request", "request size"]),
+    ("apply request took too long", &["took", "expected-duration", "request"]),
+    ("triggering snapshot", &["local-member-applied-index", "snapshot-forced"]),
     ("saved snapshot to disk", &["snapshot-index"]),
-    (
-        "finished scheduled compaction",
-        &["compact-revision", "took", "current-db-size-bytes"],
-    ),
+    ("finished scheduled compaction", &["compact-revision", "took", "current-db-size-bytes"]),
     ("closing etcd server", &["name", "data-dir"]),
 ];
 
@@ -150,18 +115,9 @@ fn log_messages_that_tools_search_for_are_in_the_code() {
         "net/tls",
         "tools/proxy",
     ] {
-        read(
-            &Path::new(env!("CARGO_MANIFEST_DIR"))
-                .join("../..")
-                .join(name)
-                .join("src"),
-            &mut code,
-        );
+        read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(name).join("src"), &mut code);
     }
-    let missing: Vec<_> = LINES
-        .lines()
-        .filter(|line| !code.contains(&format!("\"{line}")))
-        .collect();
+    let missing: Vec<_> = LINES.lines().filter(|line| !code.contains(&format!("\"{line}"))).collect();
     assert!(missing.is_empty(), "{missing:#?}");
     for (message, _) in EXPECTED_MESSAGES {
         assert!(LINES.lines().any(|line| line == message), "{message}");
@@ -177,30 +133,20 @@ async fn log_has_the_messages_that_tools_search_for() {
     ]);
     server.launch().await.expect("it starts");
     for value in 0..30 {
-        put(server.ports.client, "k", &value.to_string())
-            .await
-            .expect("it is put");
+        put(server.ports.client, "k", &value.to_string()).await.expect("it is put");
     }
     let compaction = r#"{"revision": 20, "physical": true}"#;
     let answer = http::request(server.address(), "POST", "/v3/kv/compaction", compaction).await;
     assert_eq!(answer.expect("an answer").status, "200 OK");
     let has = |server: &Server, text: &str| server.has_logged(&format!("\"msg\":\"{text}\""));
     let snapshot = async || {
-        if has(&server, "saved snapshot to disk") {
-            Ok(())
-        } else {
-            Err(server.log_end())
-        }
+        if has(&server, "saved snapshot to disk") { Ok(()) } else { Err(server.log_end()) }
     };
-    eventually("there is a snapshot", snapshot)
-        .await
-        .expect("there is");
+    eventually("there is a snapshot", snapshot).await.expect("there is");
     server.stop().await.expect("it stops");
     let lines = server.log_lines();
-    let lines: Vec<Value> = lines
-        .iter()
-        .map(|line| serde_json::from_str(line).expect("it is JSON"))
-        .collect();
+    let lines: Vec<Value> =
+        lines.iter().map(|line| serde_json::from_str(line).expect("it is JSON")).collect();
     for (message, fields) in EXPECTED_MESSAGES {
         let line = lines.iter().find(|line| line["msg"] == message);
         let line = line.unwrap_or_else(|| panic!("no {message:?}"));

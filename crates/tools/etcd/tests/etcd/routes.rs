@@ -92,16 +92,9 @@ struct Caller<'a> {
     login: &'a str,
 }
 
-const LOCAL: Caller = Caller {
-    port: Port::Client,
-    has_tls: false,
-    login: "",
-};
+const LOCAL: Caller = Caller { port: Port::Client, has_tls: false, login: "" };
 
-const MONITOR: Caller = Caller {
-    port: Port::Metrics,
-    ..LOCAL
-};
+const MONITOR: Caller = Caller { port: Port::Metrics, ..LOCAL };
 
 struct Member {
     server: Server,
@@ -116,22 +109,15 @@ impl Member {
         let client = write_certificates(directory.path());
         let ports = Ports::free();
         let urls = |kind, port| format!("--listen-{kind}-urls=http://{0},https://{0}", ports.at(port));
-        let mut all = vec![
-            urls("client", ports.client),
-            urls("metrics", ports.metrics),
-            urls("peer", ports.peer),
-        ];
+        let mut all =
+            vec![urls("client", ports.client), urls("metrics", ports.metrics), urls("peer", ports.peer)];
         let usual = ["--enable-pprof", "--bcrypt-cost=4"].iter();
         let path = directory.path().to_str().unwrap();
         all.extend(usual.chain(flags).map(|flag| flag.replace("{}", path)));
         let binary = binaries::built().unwrap().join("etcd");
         let mut server = Server::new(&binary, &all, ports, MemberConfig::alone(ports)).unwrap();
         server.launch().await.unwrap();
-        let member = Member {
-            server,
-            client,
-            certificates: directory,
-        };
+        let member = Member { server, client, certificates: directory };
         member.call("kv/put", KEY).await;
         let is_counted = async || {
             let metrics = text(&member.send(LOCAL, "GET", "/metrics", "").await);
@@ -176,10 +162,7 @@ impl Member {
             ("user/add", ROOT),
             ("user/add", ANN),
             ("role/add", r#"{"name":"reader"}"#),
-            (
-                "role/grant",
-                r#"{"name":"reader","perm":{"key":"AA==","range_end":"AA=="}}"#,
-            ),
+            ("role/grant", r#"{"name":"reader","perm":{"key":"AA==","range_end":"AA=="}}"#),
             ("user/grant", r#"{"user":"ann","role":"reader"}"#),
             ("user/grant", r#"{"user":"root","role":"root"}"#),
             ("enable", "{}"),
@@ -212,8 +195,7 @@ impl Member {
             (ROOT_PASSWORD, true),
             (root_token.as_str(), true),
         ] {
-            self.check_login(requires_certificates, Some(!login.is_empty()), login, is_root)
-                .await;
+            self.check_login(requires_certificates, Some(!login.is_empty()), login, is_root).await;
         }
     }
 
@@ -325,16 +307,8 @@ async fn routes_check_no_password_of_a_caller_without_a_certificate() {
         ("GET", "/keelson/insight", "200 OK"),
     ] {
         for (has_tls, status) in [(false, without_certificate), (true, "401 Unauthorized")] {
-            let caller = Caller {
-                has_tls,
-                login,
-                ..MONITOR
-            };
-            assert_eq!(
-                member.send(caller, method, target, "").await.status,
-                status,
-                "{target}"
-            );
+            let caller = Caller { has_tls, login, ..MONITOR };
+            assert_eq!(member.send(caller, method, target, "").await.status, status, "{target}");
         }
     }
 }
@@ -343,16 +317,10 @@ async fn routes_check_no_password_of_a_caller_without_a_certificate() {
 async fn routes_take_no_password_if_the_client_port_creates_no_tokens() {
     let member = Member::start(&["--auto-tls", "--peer-auto-tls", "--auth-token="]).await;
     member.enable_auth().await;
-    let caller = Caller {
-        login: ROOT_PASSWORD,
-        ..MONITOR
-    };
+    let caller = Caller { login: ROOT_PASSWORD, ..MONITOR };
     for (path, _) in ROUTES {
         let (method, target, ..) = expected(path);
-        assert!(
-            !member.has_secret(&member.send(caller, method, target, "").await),
-            "{target}"
-        );
+        assert!(!member.has_secret(&member.send(caller, method, target, "").await), "{target}");
     }
 }
 
@@ -377,25 +345,14 @@ async fn routes_take_a_certificate_for_a_user_only_for_insight_on_the_client_por
         let flag = format!("--client-cert-auth={identifies_users}");
         let mut member = Member::start(&[&CERTIFICATES[..], &[&flag]].concat()).await;
         member.enable_auth().await;
-        for (user, login, is_root) in [
-            ("root", "", true),
-            ("ann", "", false),
-            ("root", ANN_PASSWORD, false),
-        ] {
+        for (user, login, is_root) in [("root", "", true), ("ann", "", false), ("root", ANN_PASSWORD, false)]
+        {
             member.client = client_with_certificate(member.certificates.path(), user);
             for port in [Port::Client, Port::Metrics] {
-                let caller = Caller {
-                    port,
-                    has_tls: true,
-                    login,
-                };
-                for target in [
-                    "/keelson/insight",
-                    "/keelson/overview",
-                    "/metrics",
-                    "/console/state",
-                    "/console/keys",
-                ] {
+                let caller = Caller { port, has_tls: true, login };
+                for target in
+                    ["/keelson/insight", "/keelson/overview", "/metrics", "/console/state", "/console/keys"]
+                {
                     let response = member.send(caller, "GET", target, "").await;
                     let expected = match (port, target) {
                         (Port::Client, "/keelson/insight" | "/keelson/overview") => {
@@ -404,11 +361,7 @@ async fn routes_take_a_certificate_for_a_user_only_for_insight_on_the_client_por
                         (Port::Metrics, "/console/keys") => !login.is_empty(),
                         _ => false,
                     };
-                    assert_eq!(
-                        member.has_secret(&response),
-                        expected,
-                        "{target} for {user}, {caller:?}"
-                    );
+                    assert_eq!(member.has_secret(&response), expected, "{target} for {user}, {caller:?}");
                 }
             }
         }
@@ -430,9 +383,7 @@ async fn metrics_have_the_first_write_of_each_prefix_in_a_series_of_its_own() {
     }
     let are_counted = async || {
         let metrics = text(&member.send(LOCAL, "GET", "/metrics", "").await);
-        let series = metrics
-            .lines()
-            .filter_map(|line| line.strip_prefix("keelson_prefix_writes_total"));
+        let series = metrics.lines().filter_map(|line| line.strip_prefix("keelson_prefix_writes_total"));
         let mut series: Vec<_> = series.filter(|series| series.contains("xff")).collect();
         series.sort_unstable();
         let expected = [r#"{prefix="/\\x5cxff/"} 1"#, r#"{prefix="/\\xff/"} 1"#];
@@ -443,10 +394,7 @@ async fn metrics_have_the_first_write_of_each_prefix_in_a_series_of_its_own() {
 
 #[tokio::test]
 async fn host_whitelist_for_the_console_keeps_health_at_the_own_url() {
-    let (binary, flag) = (
-        binaries::built().unwrap().join("etcd"),
-        "--host-whitelist=console.example",
-    );
+    let (binary, flag) = (binaries::built().unwrap().join("etcd"), "--host-whitelist=console.example");
     let server = Server::start(&binary, &[flag.to_owned()]).await.unwrap();
     let (client, metrics) = (server.ports.client, server.ports.metrics);
     for (port, host, target, status) in [
@@ -462,9 +410,7 @@ async fn host_whitelist_for_the_console_keeps_health_at_the_own_url() {
     ] {
         let at = server.ports.at(port);
         let (socket, header) = (TcpStream::connect(at).await.unwrap(), format!("Host: {host}\r\n"));
-        let response = http::exchange(socket, at, "GET", target, &header, "")
-            .await
-            .unwrap();
+        let response = http::exchange(socket, at, "GET", target, &header, "").await.unwrap();
         assert_eq!(response.status[..3], status.to_string(), "{host}{target}");
     }
 }

@@ -28,10 +28,7 @@ async fn empty_auth_token_flag_lets_nobody_log_in() {
     };
     client.user_add(add).await.unwrap();
     let (user, role) = (name.clone(), name.clone());
-    client
-        .user_grant_role(AuthUserGrantRoleRequest { user, role })
-        .await
-        .unwrap();
+    client.user_grant_role(AuthUserGrantRoleRequest { user, role }).await.unwrap();
     client.auth_enable(AuthEnableRequest {}).await.unwrap();
     let user = Some(User::Password { name, password });
     let refusal = Client::connect(Config { user, ..config }).await.unwrap_err();
@@ -45,8 +42,5 @@ async fn log_to_a_file_url_has_the_local_address_as_plain_text() {
     let output = format!("--log-outputs=file://{}", file.display());
     let _server = start(&[&output, "--feature-gates=SetMemberLocalAddr=true"]).await;
     let log = std::fs::read_to_string(file).unwrap();
-    assert!(
-        log.contains(r#""LocalAddr":"""#) && !log.contains("Some("),
-        "{log}"
-    );
+    assert!(log.contains(r#""LocalAddr":"""#) && !log.contains("Some("), "{log}");
 }

@@ -22,11 +22,8 @@ impl Diagnosis {
     pub fn to_text(&self) -> String {
         let (width, has_color) = (terminal::size().0.clamp(40, WIDTH_MAX), terminal::has_color());
         let mut lines = Vec::new();
-        let mut findings = self
-            .findings
-            .iter()
-            .map(|finding| (finding, finding.text(Language::English)))
-            .peekable();
+        let mut findings =
+            self.findings.iter().map(|finding| (finding, finding.text(Language::English))).peekable();
         while let Some((finding, text)) = findings.next() {
             let (gravity, style) = gravity(finding.gravity);
             let mut problem = wrap(&text.problem, width - INDENT).into_iter();
@@ -45,10 +42,7 @@ impl Diagnosis {
             lines.push(Line::default());
         }
         lines.push(Line::plain(&self.summary()));
-        lines
-            .iter()
-            .map(|line| line.render(usize::MAX, has_color) + "\n")
-            .collect()
+        lines.iter().map(|line| line.render(usize::MAX, has_color) + "\n").collect()
     }
 
     fn summary(&self) -> String {
@@ -62,12 +56,7 @@ impl Diagnosis {
             (Gravity::Note, "note", "notes"),
         ];
         let found = names.into_iter().filter_map(|(gravity, singular, plural)| {
-            match self
-                .findings
-                .iter()
-                .filter(|finding| finding.gravity == gravity)
-                .count()
-            {
+            match self.findings.iter().filter(|finding| finding.gravity == gravity).count() {
                 0 => None,
                 1 => Some(format!("1 {singular}")),
                 count => Some(format!("{count} {plural}")),

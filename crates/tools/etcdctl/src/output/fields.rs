@@ -9,10 +9,7 @@ use types::print::quoted;
 
 /// Returns `None` for results that etcd's etcdctl does not print in this format.
 pub fn render(output: &Output, hex: bool) -> Option<Vec<u8>> {
-    let mut out = Out {
-        text: String::new(),
-        hex,
-    };
+    let mut out = Out { text: String::new(), hex };
     out.write(output)?;
     Some(out.text.into_bytes())
 }
@@ -133,19 +130,11 @@ impl Out {
     }
 
     fn id(&mut self, name: &str, id: u64) {
-        if self.hex {
-            self.line(name, format_args!("{id:x}"))
-        } else {
-            self.line(name, id)
-        }
+        if self.hex { self.line(name, format_args!("{id:x}")) } else { self.line(name, id) }
     }
 
     fn lease(&mut self, name: &str, id: i64) {
-        if self.hex {
-            self.line(name, format_args!("{id:016x}"))
-        } else {
-            self.line(name, id)
-        }
+        if self.hex { self.line(name, format_args!("{id:016x}")) } else { self.line(name, id) }
     }
 
     /// Ends one of several items with an empty line.

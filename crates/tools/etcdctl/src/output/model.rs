@@ -73,10 +73,9 @@ impl Output {
             Output::Downgrade(_, m) => encoded("DowngradeResponse", m),
             Output::AuthStatus(m) => encoded("AuthStatusResponse", m),
             // The responses to all these changes have the same form.
-            Output::AuthChange(_, header) => encoded(
-                "AuthUserAddResponse",
-                &pb::AuthUserAddResponse { header: *header },
-            ),
+            Output::AuthChange(_, header) => {
+                encoded("AuthUserAddResponse", &pb::AuthUserAddResponse { header: *header })
+            }
             Output::RoleGet(_, m) => encoded("AuthRoleGetResponse", m),
             Output::RoleList(m) => encoded("AuthRoleListResponse", m),
             Output::RoleRevoke { response, .. } => encoded("AuthRoleRevokePermissionResponse", response),

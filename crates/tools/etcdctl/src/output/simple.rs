@@ -13,10 +13,7 @@ use super::table;
 use crate::key_tree::Usage;
 
 pub fn render(output: &Output, style: Style) -> Vec<u8> {
-    let mut out = Out {
-        bytes: Vec::new(),
-        style,
-    };
+    let mut out = Out { bytes: Vec::new(), style };
     out.write(output);
     out.bytes
 }
@@ -59,25 +56,13 @@ impl Out {
             }
             Output::MemberAdd(name, m) => self.member_add(name, m),
             Output::MemberRemove(id, m) => {
-                line!(
-                    self,
-                    "Member {id:16x} removed from cluster {:16x}",
-                    cluster(m.header)
-                );
+                line!(self, "Member {id:16x} removed from cluster {:16x}", cluster(m.header));
             }
             Output::MemberUpdate(id, m) => {
-                line!(
-                    self,
-                    "Member {id:16x} updated in cluster {:16x}",
-                    cluster(m.header)
-                );
+                line!(self, "Member {id:16x} updated in cluster {:16x}", cluster(m.header));
             }
             Output::MemberPromote(id, m) => {
-                line!(
-                    self,
-                    "Member {id:16x} promoted in cluster {:16x}",
-                    cluster(m.header)
-                );
+                line!(self, "Member {id:16x} promoted in cluster {:16x}", cluster(m.header));
             }
             Output::MemberList(m) => self.text(&table::members(m).to_lines()),
             Output::Health(all) => all.iter().for_each(|health| self.health(health)),
@@ -94,9 +79,7 @@ impl Out {
             Output::AuthChange(text, _) => line!(self, "{text}"),
             Output::RoleGet(role, m) => self.role(role, m),
             Output::RoleList(m) => m.roles.iter().for_each(|role| line!(self, "{role}")),
-            Output::RoleRevoke {
-                role, key, range_end, ..
-            } => self.role_revoke(role, key, range_end),
+            Output::RoleRevoke { role, key, range_end, .. } => self.role_revoke(role, key, range_end),
             Output::UserGet(user, m) => {
                 let roles = m.roles.iter().map(|role| format!(" {role}"));
                 line!(self, "User: {user}");
@@ -175,32 +158,20 @@ impl Out {
         let keys = if keys {
             format!(
                 ", attached keys([{}])",
-                m.keys
-                    .iter()
-                    .map(|key| String::from_utf8_lossy(key))
-                    .collect::<Vec<_>>()
-                    .join(" ")
+                m.keys.iter().map(|key| String::from_utf8_lossy(key)).collect::<Vec<_>>().join(" ")
             )
         } else {
             String::new()
         };
         let (id, granted, ttl) = (m.id, m.granted_ttl, m.ttl);
-        line!(
-            self,
-            "lease {id:016x} granted with TTL({granted}s), remaining({ttl}s){keys}"
-        );
+        line!(self, "lease {id:016x} granted with TTL({granted}s), remaining({ttl}s){keys}");
     }
 
     /// Also prints the variables to start the new member with.
     fn member_add(&mut self, name: &str, m: &pb::MemberAddResponse) {
         let new = m.member.clone().unwrap_or_default();
         let learner = if new.is_learner { "as learner " } else { "" };
-        line!(
-            self,
-            "Member {:16x} added {learner}to cluster {:16x}",
-            new.id,
-            cluster(m.header)
-        );
+        line!(self, "Member {:16x} added {learner}to cluster {:16x}", new.id, cluster(m.header));
         let urls = m.members.iter().flat_map(|member| {
             let name = if member.id == new.id { name } else { &member.name };
             member.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
@@ -210,11 +181,7 @@ impl Out {
         line!(self, "");
         line!(self, "ETCD_NAME={}", quoted(name));
         line!(self, "ETCD_INITIAL_CLUSTER={}", quoted(&urls.join(",")));
-        line!(
-            self,
-            "ETCD_INITIAL_ADVERTISE_PEER_URLS={}",
-            quoted(&new.peer_ur_ls.join(","))
-        );
+        line!(self, "ETCD_INITIAL_ADVERTISE_PEER_URLS={}", quoted(&new.peer_ur_ls.join(",")));
         line!(self, "ETCD_INITIAL_CLUSTER_STATE=\"existing\"");
     }
 
@@ -228,11 +195,7 @@ impl Out {
     fn health(&mut self, health: &Health) {
         if health.error.is_none() {
             let took = took(health.took);
-            line!(
-                self,
-                "{} is healthy: successfully committed proposal: took = {took}",
-                health.endpoint
-            );
+            line!(self, "{} is healthy: successfully committed proposal: took = {took}", health.endpoint);
         }
     }
 

@@ -24,11 +24,7 @@ pub fn render(output: &Output) -> Option<Vec<u8>> {
 
 pub fn members(m: &pb::MemberListResponse) -> Table {
     let row = |member: &pb::Member| {
-        let status = if member.name.is_empty() {
-            "unstarted"
-        } else {
-            "started"
-        };
+        let status = if member.name.is_empty() { "unstarted" } else { "started" };
         vec![
             format!("{:x}", member.id),
             status.to_owned(),

@@ -31,11 +31,7 @@ fn pair(key: &'static str, value: &'static str, revisions: [i64; 3]) -> KeyValue
 }
 
 fn style(format: Format) -> Style {
-    Style {
-        format,
-        hex: false,
-        values_only: false,
-    }
+    Style { format, hex: false, values_only: false }
 }
 
 fn shown(output: &Output, style: Style) -> String {
@@ -46,10 +42,7 @@ fn shown(output: &Output, style: Style) -> String {
 }
 
 fn put() -> Output {
-    Output::Put(pb::PutResponse {
-        header: header(3),
-        prev_kv: Some(pair("k", "<v>&\"", [2, 2, 1])),
-    })
+    Output::Put(pb::PutResponse { header: header(3), prev_kv: Some(pair("k", "<v>&\"", [2, 2, 1])) })
 }
 
 fn get() -> Output {
@@ -62,34 +55,23 @@ fn get() -> Output {
 }
 
 fn txn() -> Output {
-    let inner = Some(pb::ResponseHeader {
-        revision: 5,
-        ..Default::default()
-    });
+    let inner = Some(pb::ResponseHeader { revision: 5, ..Default::default() });
     let responses = [
-        Response::ResponsePut(pb::PutResponse {
-            header: inner,
-            prev_kv: None,
-        }),
+        Response::ResponsePut(pb::PutResponse { header: inner, prev_kv: None }),
         Response::ResponseRange(pb::RangeResponse {
             header: inner,
             kvs: vec![pair("a", "1", [5, 5, 1])],
             count: 1,
             more: false,
         }),
-        Response::ResponseDeleteRange(pb::DeleteRangeResponse {
-            header: inner,
-            ..Default::default()
-        }),
+        Response::ResponseDeleteRange(pb::DeleteRangeResponse { header: inner, ..Default::default() }),
     ];
     Output::Txn(pb::TxnResponse {
         header: header(5),
         succeeded: true,
         responses: responses
             .into_iter()
-            .map(|response| pb::ResponseOp {
-                response: Some(response),
-            })
+            .map(|response| pb::ResponseOp { response: Some(response) })
             .collect(),
     })
 }
@@ -103,11 +85,7 @@ fn watch() -> Output {
                 kv: Some(pair("a", "1", [5, 6, 2])),
                 prev_kv: Some(pair("a", "0", [5, 5, 1])),
             },
-            Event {
-                r#type: 1,
-                kv: Some(pair("a", "", [0, 7, 0])),
-                prev_kv: None,
-            },
+            Event { r#type: 1, kv: Some(pair("a", "", [0, 7, 0])), prev_kv: None },
         ],
         ..Default::default()
     })
@@ -151,13 +129,7 @@ fn role() -> Output {
         permission(Write, "x", ""),
         permission(Readwrite, "d", "\0"),
     ];
-    Output::RoleGet(
-        "r".into(),
-        pb::AuthRoleGetResponse {
-            header: header(9),
-            perm,
-        },
-    )
+    Output::RoleGet("r".into(), pb::AuthRoleGetResponse { header: header(9), perm })
 }
 
 #[test]
@@ -182,10 +154,7 @@ fn json_output_matches_go() {
             r#"{"Header":H{"revision":7,"raft_term":2},"Events":[{"kv":{"key":"YQ==","create_revision":5,"mod_revision":6,"version":2,"value":"MQ=="},"prev_kv":{"key":"YQ==","create_revision":5,"mod_revision":5,"version":1,"value":"MA=="}},{"type":1,"kv":{"key":"YQ==","mod_revision":7}}],"CompactRevision":0,"Canceled":false,"Created":false,"CancelReason":""}"#,
         ),
         (
-            Output::Watch(pb::WatchResponse {
-                header: header(7),
-                ..Default::default()
-            }),
+            Output::Watch(pb::WatchResponse { header: header(7), ..Default::default() }),
             r#"{"Header":H{"revision":7,"raft_term":2},"Events":null,"CompactRevision":0,"Canceled":false,"Created":false,"CancelReason":""}"#,
         ),
         (
@@ -212,10 +181,7 @@ fn json_output_matches_go() {
 
 #[test]
 fn json_output_has_hexadecimal_member_ids_with_hex() {
-    let hex = Style {
-        hex: true,
-        ..style(Format::Json)
-    };
+    let hex = Style { hex: true, ..style(Format::Json) };
     assert_eq!(
         shown(&members(), hex),
         concat!(
@@ -252,15 +218,9 @@ fn simple_output_matches_etcd() {
     for (output, text) in expected {
         assert_eq!(shown(&output, style(Format::Simple)), text, "{output:?}");
     }
-    let hex = Style {
-        hex: true,
-        ..style(Format::Simple)
-    };
+    let hex = Style { hex: true, ..style(Format::Simple) };
     assert_eq!(shown(&get(), hex), "\\x6b\n\\x32\n");
-    let values = Style {
-        values_only: true,
-        ..style(Format::Simple)
-    };
+    let values = Style { values_only: true, ..style(Format::Simple) };
     assert_eq!(shown(&get(), values), "2\n");
 }
 
@@ -336,30 +296,17 @@ fn table_output_centres_header_and_right_aligns_rows() {
 fn unsupported_output_formats_are_refused() {
     let users = Output::UserList(pb::AuthUserListResponse::default());
     let refused = |format| shown(&users, style(format));
-    assert_eq!(
-        refused(Format::Fields),
-        "4: fields not supported as output format"
-    );
+    assert_eq!(refused(Format::Fields), "4: fields not supported as output format");
     assert_eq!(refused(Format::Table), "4: table not supported as output format");
     let health = Output::Health(Vec::new());
-    assert_eq!(
-        shown(&health, style(Format::Protobuf)),
-        "4: protobuf not supported as output format"
-    );
+    assert_eq!(shown(&health, style(Format::Protobuf)), "4: protobuf not supported as output format");
 }
 
 #[test]
 fn simple_health_output_lists_only_healthy_endpoints() {
-    let healthy = Health {
-        endpoint: "a:1".into(),
-        error: None,
-        took: Duration::from_micros(1839),
-    };
-    let unhealthy = Health {
-        endpoint: "b:1".into(),
-        error: Some("why".into()),
-        took: Duration::from_secs(5),
-    };
+    let healthy = Health { endpoint: "a:1".into(), error: None, took: Duration::from_micros(1839) };
+    let unhealthy =
+        Health { endpoint: "b:1".into(), error: Some("why".into()), took: Duration::from_secs(5) };
     let both = Output::Health(vec![healthy, unhealthy]);
     assert_eq!(
         shown(&both, style(Format::Simple)),

@@ -33,10 +33,7 @@ pub enum Value {
 pub fn of(output: &Output, hex: bool) -> Value {
     match output {
         Output::Watch(m) => watch(m),
-        Output::Grant(m) => inlined(
-            m.header,
-            [int("ID", m.id), int("TTL", m.ttl), text("Error", &m.error)],
-        ),
+        Output::Grant(m) => inlined(m.header, [int("ID", m.id), int("TTL", m.ttl), text("Error", &m.error)]),
         Output::Revoke(_, m) => message("LeaseRevokeResponse", m),
         Output::KeepAlive(m) => inlined(m.header, [int("ID", m.id), int("TTL", m.ttl)]),
         Output::TimeToLive(m, _) => time_to_live(m),
@@ -46,16 +43,10 @@ pub fn of(output: &Output, hex: bool) -> Value {
         }
         Output::Health(all) => list(all.iter().map(health)),
         Output::Statuses(all) => list(all.iter().map(|(endpoint, m)| {
-            map([
-                text("Endpoint", endpoint),
-                ("Status", message("StatusResponse", m)),
-            ])
+            map([text("Endpoint", endpoint), ("Status", message("StatusResponse", m))])
         })),
         Output::Hashes(all) => list(all.iter().map(|(endpoint, m)| {
-            map([
-                text("Endpoint", endpoint),
-                ("HashKV", message("HashKVResponse", m)),
-            ])
+            map([text("Endpoint", endpoint), ("HashKV", message("HashKVResponse", m))])
         })),
         Output::Tree(tree) => node(&tree.prefix, &tree.root),
         Output::Usage(all) => list(all.iter().map(|usage| {
@@ -93,10 +84,7 @@ fn text(name: &'static str, value: &str) -> Entry {
 
 /// A node of the key tree with its children.
 fn node(name: &[u8], below: &Node) -> Value {
-    let mut entries = vec![
-        ("name", Value::Bytes(name.to_vec().into())),
-        ("keys", Value::Uint(below.keys)),
-    ];
+    let mut entries = vec![("name", Value::Bytes(name.to_vec().into())), ("keys", Value::Uint(below.keys))];
     if !below.children.is_empty() {
         let children = below.children.iter().map(|(name, child)| node(name, child));
         entries.push(("children", list(children)));
@@ -125,17 +113,11 @@ fn inlined<const N: usize>(header: Option<pb::ResponseHeader>, entries: [Entry; 
 }
 
 fn watch(m: &pb::WatchResponse) -> Value {
-    let header = m
-        .header
-        .map_or(Value::Null, |header| message("ResponseHeader", &header));
+    let header = m.header.map_or(Value::Null, |header| message("ResponseHeader", &header));
     let events = if m.events.is_empty() {
         Value::Null
     } else {
-        list(
-            m.events
-                .iter()
-                .map(|event| decoded("mvccpb.Event", event.encode_to_vec())),
-        )
+        list(m.events.iter().map(|event| decoded("mvccpb.Event", event.encode_to_vec())))
     };
     map([
         ("Header", header),
@@ -148,20 +130,8 @@ fn watch(m: &pb::WatchResponse) -> Value {
 }
 
 fn time_to_live(m: &pb::LeaseTimeToLiveResponse) -> Value {
-    let keys = if m.keys.is_empty() {
-        Value::Null
-    } else {
-        list(m.keys.iter().cloned().map(Value::Bytes))
-    };
-    inlined(
-        m.header,
-        [
-            int("id", m.id),
-            int("ttl", m.ttl),
-            int("granted-ttl", m.granted_ttl),
-            ("keys", keys),
-        ],
-    )
+    let keys = if m.keys.is_empty() { Value::Null } else { list(m.keys.iter().cloned().map(Value::Bytes)) };
+    inlined(m.header, [int("id", m.id), int("ttl", m.ttl), int("granted-ttl", m.granted_ttl), ("keys", keys)])
 }
 
 fn finding(finding: &Finding) -> Value {
@@ -213,9 +183,7 @@ fn message(name: &str, m: &impl Message) -> Value {
 }
 
 fn decoded(name: &str, encoded: Vec<u8>) -> Value {
-    let descriptor = POOL
-        .get_message_by_name(name)
-        .expect("the message is one of ours");
+    let descriptor = POOL.get_message_by_name(name).expect("the message is one of ours");
     fields_of(&DynamicMessage::decode(descriptor, Bytes::from(encoded)).expect("what was encoded is decoded"))
 }
 

@@ -13,12 +13,7 @@ pub fn render(tree: &Value, hex: bool) -> Vec<u8> {
 fn convert(value: &Value, hex: bool) -> Yaml {
     Yaml::Scalar(match value {
         Value::Map(entries) => {
-            return Yaml::Map(
-                entries
-                    .iter()
-                    .map(|(name, it)| (plain(name), convert(it, hex)))
-                    .collect(),
-            );
+            return Yaml::Map(entries.iter().map(|(name, it)| (plain(name), convert(it, hex))).collect());
         }
         Value::List(values) => return Yaml::List(values.iter().map(|it| convert(it, hex)).collect()),
         Value::Null => "null".into(),

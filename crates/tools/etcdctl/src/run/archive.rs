@@ -32,20 +32,11 @@ pub async fn run(context: &Context, command: Archive) -> Result<(), Failure> {
     let (endpoint, status, members) = find_archiver(&client, timeout).await?;
     let (text, json, is_fine) = match command {
         Archive::Status => {
-            let has_passed = status
-                .last_check
-                .as_ref()
-                .is_none_or(|check| check.failure.is_empty());
-            (
-                status_text(&status, &members),
-                status_json(&status),
-                has_passed && status.problems.is_empty(),
-            )
+            let has_passed = status.last_check.as_ref().is_none_or(|check| check.failure.is_empty());
+            (status_text(&status, &members), status_json(&status), has_passed && status.problems.is_empty())
         }
         Archive::Check => {
-            let member = context
-                .connect_to(vec![endpoint], context.long_job_timeout().is_some())
-                .await?;
+            let member = context.connect_to(vec![endpoint], context.long_job_timeout().is_some()).await?;
             let check = member.archive_check(ArchiveCheckRequest {}).await?;
             // The objects may be right, and a restore still give something else.
             let (_, status, _) = find_archiver(&client, timeout).await?;
@@ -53,21 +44,13 @@ pub async fn run(context: &Context, command: Archive) -> Result<(), Failure> {
             json["problems"] = json!(status.problems);
             let problems = status.problems.iter().map(|it| format!("Problem: {it}\n"));
             (
-                format!(
-                    "The check {}\n{}",
-                    check_text(&check),
-                    problems.collect::<String>()
-                ),
+                format!("The check {}\n{}", check_text(&check), problems.collect::<String>()),
                 json,
                 check.failure.is_empty() && status.problems.is_empty(),
             )
         }
     };
-    context::print(if context.is_simple() {
-        text
-    } else {
-        format!("{json}\n")
-    })?;
+    context::print(if context.is_simple() { text } else { format!("{json}\n") })?;
     is_fine.then_some(()).ok_or(Failure::silent(Status::Error as u8))
 }
 
@@ -77,9 +60,7 @@ async fn find_archiver(
     client: &Client,
     timeout: Duration,
 ) -> Result<(String, ArchiveStatusResponse, Vec<Member>), Failure> {
-    let members = client
-        .member_list(MemberListRequest { linearizable: false })
-        .await;
+    let members = client.member_list(MemberListRequest { linearizable: false }).await;
     let members = members.map(|list| list.members).unwrap_or_default();
     let (mut endpoints, mut notes) = (Vec::new(), Vec::new());
     match members::find(client).await {
@@ -104,16 +85,11 @@ async fn find_archiver(
     for ((id, name, endpoint), response) in endpoints.into_iter().zip(responses) {
         match response {
             Ok(status) => reports.push((id, name, endpoint, status)),
-            Err(client::Error::Server {
-                code: Code::Unimplemented | Code::FailedPrecondition,
-                ..
-            }) => {}
+            Err(client::Error::Server { code: Code::Unimplemented | Code::FailedPrecondition, .. }) => {}
             Err(error) => failures.push((id, name, error)),
         }
     }
-    let main = reports
-        .iter()
-        .min_by_key(|(id, _, _, it)| (it.spans.is_empty(), it.uploader != *id));
+    let main = reports.iter().min_by_key(|(id, _, _, it)| (it.spans.is_empty(), it.uploader != *id));
     let Some((_, _, endpoint, mut status)) = main.cloned() else {
         return Err(match failures.pop() {
             Some((.., error)) => error.into(),
@@ -121,10 +97,7 @@ async fn find_archiver(
                 .advice("Start members of Keelson with --archive-url."),
         });
     };
-    let named: Vec<_> = reports
-        .iter()
-        .map(|(_, name, _, it)| (name.as_str(), it))
-        .collect();
+    let named: Vec<_> = reports.iter().map(|(_, name, _, it)| (name.as_str(), it)).collect();
     add_others(&mut status, &named);
     add_failures(&mut status, failures);
     status.notes.extend(notes);
@@ -134,11 +107,7 @@ async fn find_archiver(
 /// Adds the members that gave no report. Only the uploader is needed, so the others may be restarting.
 fn add_failures(status: &mut ArchiveStatusResponse, failures: Vec<(u64, String, client::Error)>) {
     for (id, name, error) in failures {
-        let list = if id == status.uploader {
-            &mut status.problems
-        } else {
-            &mut status.notes
-        };
+        let list = if id == status.uploader { &mut status.problems } else { &mut status.notes };
         list.push(format!("{name}: {error}"));
     }
 }
@@ -153,9 +122,7 @@ fn add_others(status: &mut ArchiveStatusResponse, reports: &[(&str, &ArchiveStat
         if status.public_key.is_empty() {
             status.public_key.clone_from(&report.public_key);
         } else if !report.public_key.is_empty() && report.public_key != status.public_key {
-            status
-                .notes
-                .push(format!("{name} encrypts with {}", report.public_key));
+            status.notes.push(format!("{name} encrypts with {}", report.public_key));
         }
     }
     // Members of 0.3.0 do not report this.
@@ -166,8 +133,7 @@ fn add_others(status: &mut ArchiveStatusResponse, reports: &[(&str, &ArchiveStat
 
 fn status_text(status: &ArchiveStatusResponse, members: &[Member]) -> String {
     let mark = |it: Option<Mark>| {
-        it.map(|it| format!("{} (revision {})", moment::format(it.secs), it.revision))
-            .unwrap_or_default()
+        it.map(|it| format!("{} (revision {})", moment::format(it.secs), it.revision)).unwrap_or_default()
     };
     let mut rows = vec![("URL", status.url.clone()), ("History", status.history.clone())];
     for (number, span) in status.spans.iter().enumerate() {
@@ -178,39 +144,18 @@ fn status_text(status: &ArchiveStatusResponse, members: &[Member]) -> String {
         rows.push(("Restores", "nothing yet".to_owned()));
     }
     let uploader = members.iter().find(|member| member.id == status.uploader);
-    let revisions = if status.lag_revisions == 1 {
-        "revision"
-    } else {
-        "revisions"
-    };
+    let revisions = if status.lag_revisions == 1 { "revision" } else { "revisions" };
     rows.extend([
-        (
-            "Lag",
-            format!("{} {revisions}, {} s", status.lag_revisions, status.lag_secs),
-        ),
-        (
-            "Size",
-            format!("{} in {} objects", size(status.bytes), status.objects),
-        ),
-        (
-            "Uploader",
-            uploader.map_or("unknown".to_owned(), |member| past::harmless(&member.name)),
-        ),
+        ("Lag", format!("{} {revisions}, {} s", status.lag_revisions, status.lag_secs)),
+        ("Size", format!("{} in {} objects", size(status.bytes), status.objects)),
+        ("Uploader", uploader.map_or("unknown".to_owned(), |member| past::harmless(&member.name))),
         ("Public key", status.public_key.clone()),
-        (
-            "Last check",
-            status
-                .last_check
-                .as_ref()
-                .map_or("none yet".to_owned(), check_text),
-        ),
+        ("Last check", status.last_check.as_ref().map_or("none yet".to_owned(), check_text)),
     ]);
     rows.extend(status.problems.iter().map(|problem| ("Problem", problem.clone())));
     rows.extend(status.notes.iter().map(|note| ("Note", note.clone())));
     rows.retain(|(_, value)| !value.is_empty());
-    rows.iter()
-        .map(|(name, value)| format!("{:13}{value}\n", format!("{name}:")))
-        .collect()
+    rows.iter().map(|(name, value)| format!("{:13}{value}\n", format!("{name}:"))).collect()
 }
 
 fn check_text(check: &ArchiveCheck) -> String {
@@ -254,10 +199,7 @@ mod tests {
             problems: problems.iter().map(|it| it.to_string()).collect(),
             ..Default::default()
         };
-        let (first, second) = (
-            report("age1a", &["of all"]),
-            report("age1b", &["wrong key", "of all"]),
-        );
+        let (first, second) = (report("age1a", &["of all"]), report("age1b", &["wrong key", "of all"]));
         let mut status = first.clone();
         add_others(&mut status, &[("a", &first), ("b", &second)]);
         assert_eq!(status.problems, ["of all", "b: wrong key"]);
@@ -266,10 +208,7 @@ mod tests {
 
     #[test]
     fn archive_status_only_notes_a_restarting_member_that_does_not_upload() {
-        let mut status = ArchiveStatusResponse {
-            uploader: 1,
-            ..Default::default()
-        };
+        let mut status = ArchiveStatusResponse { uploader: 1, ..Default::default() };
         let failure = |id, name: &str| (id, name.to_owned(), client::Error::Closed);
         add_failures(&mut status, vec![failure(2, "b")]);
         assert!(status.problems.is_empty() && status.notes[0].starts_with("b: "));

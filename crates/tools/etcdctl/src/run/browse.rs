@@ -15,9 +15,7 @@ use crate::ranges;
 
 pub async fn ls(context: &Context, ls: &Ls) -> Result<(), Failure> {
     let selection = Selection::prefix(&prefix(&ls.words)?);
-    let mut pages = moments::state(context, &selection, &ls.past, ls.rev)
-        .await?
-        .pages(!ls.long);
+    let mut pages = moments::state(context, &selection, &ls.past, ls.rev).await?.pages(!ls.long);
     let mut whole = RangeResponse::default();
     while let Some(page) = pages.next().await? {
         if context.is_simple() {
@@ -29,11 +27,7 @@ pub async fn ls(context: &Context, ls: &Ls) -> Result<(), Failure> {
             whole.kvs.extend(page.kvs);
         }
     }
-    if context.is_simple() {
-        Ok(())
-    } else {
-        context.show(&Output::Get(whole))
-    }
+    if context.is_simple() { Ok(()) } else { context.show(&Output::Get(whole)) }
 }
 
 fn line(pair: &KeyValue, long: bool, in_hex: bool) -> String {
@@ -54,10 +48,7 @@ fn line(pair: &KeyValue, long: bool, in_hex: bool) -> String {
 fn prefix(words: &[std::ffi::OsString]) -> Result<Vec<u8>, Failure> {
     match words {
         [] => Ok(Vec::new()),
-        words => Ok(bytes(one_argument(
-            words,
-            "at most one argument is taken, a prefix",
-        )?)),
+        words => Ok(bytes(one_argument(words, "at most one argument is taken, a prefix")?)),
     }
 }
 

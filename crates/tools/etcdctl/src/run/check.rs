@@ -54,10 +54,7 @@ fn load(name: &str) -> Result<Load, Failure> {
 
 /// Fails if there are already keys where the check writes.
 async fn check_no_keys(client: &Client, prefix: &str) -> Result<(), Failure> {
-    let request = RangeRequest {
-        limit: 1,
-        ..ranges::under(prefix.as_bytes()).into()
-    };
+    let request = RangeRequest { limit: 1, ..ranges::under(prefix.as_bytes()).into() };
     if client.range(request).await?.kvs.is_empty() {
         Ok(())
     } else {
@@ -125,10 +122,7 @@ fn print_results(times: &Measured, took: Duration, rate: u64) -> Result<(), Fail
         (false, format!("FAIL: Throughput too low: {writes} writes/s"))
     });
     lines.push(if slowest > SLOWEST_MAX {
-        (
-            false,
-            format!("Slowest request took too long: {}", seconds(slowest)),
-        )
+        (false, format!("Slowest request took too long: {}", seconds(slowest)))
     } else {
         (true, format!("PASS: Slowest request took {}", seconds(slowest)))
     });
@@ -186,16 +180,11 @@ fn put(prefix: &str, [key, value]: [usize; 2]) -> PutRequest {
 /// Deletes the keys that were written, and then compacts and defragments if the options say so.
 async fn clean(client: &Client, prefix: &str, options: &CheckOptions) -> Result<(), Failure> {
     let client = client.with_timeout(CLEANUP_TIMEOUT);
-    let deleted = client
-        .delete_range(ranges::under(prefix.as_bytes()).into())
-        .await?;
+    let deleted = client.delete_range(ranges::under(prefix.as_bytes()).into()).await?;
     let revision = deleted.header.unwrap_or_default().revision;
     if options.auto_compact {
         context::print(format!("Compacting with revision {revision}\n"))?;
-        let request = CompactionRequest {
-            revision,
-            physical: true,
-        };
+        let request = CompactionRequest { revision, physical: true };
         client.compact(request).await?;
         context::print(format!("Compacted with revision {revision}\n"))?;
     }
@@ -232,12 +221,7 @@ impl Writers {
             }
             tasks.spawn(write(connection.clone(), waiting.clone(), done.clone()));
         }
-        Ok(Self {
-            client,
-            requests,
-            tasks,
-            done,
-        })
+        Ok(Self { client, requests, tasks, done })
     }
 
     async fn enqueue(&self, request: PutRequest) {
@@ -290,10 +274,7 @@ impl Measured {
         if self.errors.is_empty() {
             return String::new();
         }
-        let lines = self
-            .errors
-            .iter()
-            .map(|(error, count)| format!("FAIL: ERROR({error}) -> {count}\n"));
+        let lines = self.errors.iter().map(|(error, count)| format!("FAIL: ERROR({error}) -> {count}\n"));
         format!("FAIL: too many errors\n{}", lines.collect::<String>())
     }
 

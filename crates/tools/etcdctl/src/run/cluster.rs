@@ -47,12 +47,7 @@ async fn promote_when_ready(client: &Client, id: u64) -> Result<(), Failure> {
 
 pub async fn member(context: &Context, member: Member) -> Result<(), Failure> {
     match member {
-        Member::Add {
-            words,
-            peer_urls,
-            learner,
-            promote,
-        } => {
+        Member::Add { words, peer_urls, learner, promote } => {
             let name = new_name(&words)?;
             let urls = urls(&peer_urls)?;
             urls.iter().try_for_each(|url| check_url(url))?;
@@ -60,19 +55,12 @@ pub async fn member(context: &Context, member: Member) -> Result<(), Failure> {
                 return Err(Failure::arguments("--promote is only for learners")
                     .advice("Add --learner, or leave out --promote."));
             }
-            let request = MemberAddRequest {
-                peer_ur_ls: urls,
-                is_learner: learner,
-                promote_when_ready: promote,
-            };
+            let request =
+                MemberAddRequest { peer_ur_ls: urls, is_learner: learner, promote_when_ready: promote };
             let client = context.connect().await?;
             let response = client.member_add(request).await?;
             let added = response.member.clone().unwrap_or_default();
-            let voters = response
-                .members
-                .iter()
-                .filter(|member| !member.is_learner)
-                .count();
+            let voters = response.members.iter().filter(|member| !member.is_learner).count();
             context.show(&Output::MemberAdd(name, response))?;
             if !learner && voters == 2 {
                 eprintln!("{SECOND_VOTER}");
@@ -98,9 +86,7 @@ pub async fn member(context: &Context, member: Member) -> Result<(), Failure> {
             let peer_ur_ls = urls(&peer_urls)?;
             let client = context.connect().await?;
             let id = ids::member_argument(&client, word).await?;
-            let response = client
-                .member_update(MemberUpdateRequest { id, peer_ur_ls })
-                .await?;
+            let response = client.member_update(MemberUpdateRequest { id, peer_ur_ls }).await?;
             context.show(&Output::MemberUpdate(id, response))
         }
         Member::List { consistency } => {
@@ -121,11 +107,7 @@ pub async fn member(context: &Context, member: Member) -> Result<(), Failure> {
             context.show(&Output::MemberPromote(id, response))
         }
         Member::Replace(arguments) => replace_member::replace(context, &arguments.words).await,
-        Member::Set {
-            words,
-            dry_run,
-            timeout,
-        } => set_members::run(context, &words, dry_run, timeout).await,
+        Member::Set { words, dry_run, timeout } => set_members::run(context, &words, dry_run, timeout).await,
     }
 }
 
@@ -141,10 +123,7 @@ fn new_name(words: &[std::ffi::OsString]) -> Result<String, Failure> {
                 .map(|word| word.to_string_lossy())
                 .filter(|word| word.to_lowercase().starts_with("http"));
             let hints = urls.map(|url| format!(", did you mean --peer-urls={url}"));
-            Err(Failure::arguments(format!(
-                "too many arguments{}",
-                hints.collect::<String>()
-            )))
+            Err(Failure::arguments(format!("too many arguments{}", hints.collect::<String>())))
         }
     }
 }
@@ -180,9 +159,7 @@ pub async fn endpoint(context: &Context, Endpoints { cluster, command }: Endpoin
         Endpoint::Status => {
             let call = async |client: Client| client.status_with_notices().await;
             let (responses, result) = call_each(context, cluster, "status", call).await?;
-            let statuses = responses
-                .iter()
-                .map(|(endpoint, (status, _))| (endpoint.clone(), status.clone()));
+            let statuses = responses.iter().map(|(endpoint, (status, _))| (endpoint.clone(), status.clone()));
             context.show(&Output::Statuses(statuses.collect()))?;
             for (endpoint, (_, notices)) in responses {
                 for notice in notices {
@@ -225,10 +202,7 @@ async fn call_each<T>(
         match response {
             Ok(response) => responses.push((endpoint, response)),
             Err(failure) => {
-                eprintln!(
-                    "Failed to get the {what} of endpoint {endpoint} ({})",
-                    failure.text
-                );
+                eprintln!("Failed to get the {what} of endpoint {endpoint} ({})", failure.text);
                 result = Err(failure);
             }
         }
@@ -249,16 +223,10 @@ async fn endpoints(context: &Context, all_members: bool) -> Result<Vec<String>, 
     let request = MemberListRequest { linearizable: false };
     let listed = client.member_list(request).await.map_err(|error| {
         let mut failure = Failure::from(error);
-        failure
-            .text
-            .insert_str(0, "failed to fetch endpoints from etcd cluster member list: ");
+        failure.text.insert_str(0, "failed to fetch endpoints from etcd cluster member list: ");
         failure
     })?;
-    Ok(listed
-        .members
-        .into_iter()
-        .flat_map(|member| member.client_ur_ls)
-        .collect())
+    Ok(listed.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
 }
 
 /// Checks an endpoint with a linearizable read and a request for alarms. "Permission denied" for the read
@@ -267,18 +235,11 @@ async fn health(context: &Context, endpoint: String) -> Health {
     let client = match context.connect_to(vec![endpoint.clone()], true).await {
         Ok(client) => client.requiring_leader(),
         Err(failure) => {
-            return Health {
-                endpoint,
-                error: Some(failure.text),
-                took: Default::default(),
-            };
+            return Health { endpoint, error: Some(failure.text), took: Default::default() };
         }
     };
     let began = Instant::now();
-    let read = RangeRequest {
-        key: "health".into(),
-        ..Default::default()
-    };
+    let read = RangeRequest { key: "health".into(), ..Default::default() };
     let read = client.range(read).await;
     let took = began.elapsed();
     let error = match read {
@@ -296,32 +257,17 @@ async fn health(context: &Context, endpoint: String) -> Health {
             Err(_) => Some("Unable to fetch the alarm list".into()),
         },
     };
-    Health {
-        endpoint,
-        error,
-        took,
-    }
+    Health { endpoint, error, took }
 }
 
 fn show_health(context: &Context, all: Vec<Health>) -> Result<(), Failure> {
-    let unhealthy: Vec<_> = all
-        .iter()
-        .filter(|health| health.error.is_some())
-        .cloned()
-        .collect();
+    let unhealthy: Vec<_> = all.iter().filter(|health| health.error.is_some()).cloned().collect();
     context.show(&Output::Health(all))?;
     for health in unhealthy.iter().filter(|_| context.is_simple()) {
         let error = health.error.as_deref().unwrap_or_default();
-        eprintln!(
-            "{} is unhealthy: failed to commit proposal: {error}",
-            health.endpoint
-        );
+        eprintln!("{} is unhealthy: failed to commit proposal: {error}", health.endpoint);
     }
-    if unhealthy.is_empty() {
-        Ok(())
-    } else {
-        Err(Failure::error("unhealthy cluster"))
-    }
+    if unhealthy.is_empty() { Ok(()) } else { Err(Failure::error("unhealthy cluster")) }
 }
 
 pub async fn move_leader(context: &Context, arguments: &Arguments) -> Result<(), Failure> {
@@ -332,21 +278,16 @@ pub async fn move_leader(context: &Context, arguments: &Arguments) -> Result<(),
     for endpoint in &endpoints {
         let client = client.at(endpoint)?;
         let status = client.status(StatusRequest {}).await?;
-        if status
-            .header
-            .is_some_and(|header| header.member_id == status.leader)
-        {
+        if status.header.is_some_and(|header| header.member_id == status.leader) {
             let request = MoveLeaderRequest { target_id: target };
             let response = client.move_leader(request).await?;
             return context.show(&Output::MoveLeader(status.leader, target, response));
         }
     }
-    Err(
-        Failure::arguments(format!("no leader endpoint given at [{}]", endpoints.join(" "))).advice(
-            "Only the leader accepts this request: `etcdctl endpoint status --cluster` shows which endpoint \
+    Err(Failure::arguments(format!("no leader endpoint given at [{}]", endpoints.join(" "))).advice(
+        "Only the leader accepts this request: `etcdctl endpoint status --cluster` shows which endpoint \
              it is.",
-        ),
-    )
+    ))
 }
 
 pub async fn alarm(context: &Context, alarm: Alarm) -> Result<(), Failure> {
@@ -383,9 +324,9 @@ pub async fn defrag(context: &Context, defrag: &Defrag) -> Result<(), Failure> {
         let done = defragment(context, &endpoint).await;
         let took = took(began.elapsed());
         match done {
-            Ok(()) => context::print(format!(
-                "Finished defragmenting etcd member[{endpoint}]. took {took}\n"
-            ))?,
+            Ok(()) => {
+                context::print(format!("Finished defragmenting etcd member[{endpoint}]. took {took}\n"))?
+            }
             Err(failure) => {
                 let why = failure.text;
                 eprintln!("Failed to defragment etcd member[{endpoint}]. took {took}. ({why})");
@@ -398,9 +339,7 @@ pub async fn defrag(context: &Context, defrag: &Defrag) -> Result<(), Failure> {
 
 async fn defragment(context: &Context, endpoint: &str) -> Result<(), Failure> {
     let limit = context.long_job_timeout();
-    let client = context
-        .connect_to(vec![endpoint.to_owned()], limit.is_some())
-        .await?;
+    let client = context.connect_to(vec![endpoint.to_owned()], limit.is_some()).await?;
     let name = format!("defragmenting {endpoint}");
     let max_silence = limit.is_none().then_some(context.global.command_timeout);
     let work = client.defragment(DefragmentRequest {});
@@ -420,10 +359,7 @@ pub async fn downgrade(context: &Context, downgrade: Downgrade) -> Result<(), Fa
         [version] => text(version)?,
         _ => return Err(Failure::arguments("too many arguments")),
     };
-    let request = DowngradeRequest {
-        action: action.into(),
-        version,
-    };
+    let request = DowngradeRequest { action: action.into(), version };
     let response = context.connect().await?.downgrade(request).await?;
     context.show(&Output::Downgrade(name, response))
 }

@@ -87,11 +87,7 @@ async fn wait_for(client: &Client, wait: Wait) -> Result<(), Failure> {
             // The first attempt for some endpoint has not ended yet.
             Err(_) => return Err(first_failure(client).await),
         };
-        let limit = if may_be_down(&why.cause) {
-            wait.while_down
-        } else {
-            wait.usual
-        };
+        let limit = if may_be_down(&why.cause) { wait.while_down } else { wait.usual };
         let waited = began.elapsed();
         if waited >= limit {
             log_refusal(&why);
@@ -114,10 +110,7 @@ async fn first_failure(client: &Client) -> Failure {
             return connection_failure(&why);
         }
     }
-    let text = format!(
-        "{} does not respond (context deadline exceeded)",
-        endpoints.join(",")
-    );
+    let text = format!("{} does not respond (context deadline exceeded)", endpoints.join(","));
     Failure::error(text).advice("Is the server running? A longer --command-timeout may show the cause.")
 }
 

@@ -127,10 +127,7 @@ impl Console<'_> {
             Err(refusal) => return text(StatusCode::FORBIDDEN, refusal),
         };
         if !self.can_write && !matches!(head.method, Method::GET | Method::HEAD) {
-            return text(
-                StatusCode::FORBIDDEN,
-                "this console was started with --read-only\n",
-            );
+            return text(StatusCode::FORBIDDEN, "this console was started with --read-only\n");
         }
         let routed = self.route(&head.method, name, &Query::of(&head.uri), body).await;
         routed.unwrap_or_else(|failure| {
@@ -180,12 +177,9 @@ impl Console<'_> {
             ("GET", "diff") => {
                 json(&history::differences(&self.client_for_past().await?, &selection()?, query).await?)
             }
-            ("GET", "plan") => json(
-                &self
-                    .undo
-                    .plan(&self.client_for_past().await?, query, self.kubernetes_prefix)
-                    .await?,
-            ),
+            ("GET", "plan") => {
+                json(&self.undo.plan(&self.client_for_past().await?, query, self.kubernetes_prefix).await?)
+            }
             ("GET", "step") => json(&self.undo.step(query)?),
             ("POST", "undo") => json(&self.undo.start(self.context, self.client().await?, query)?),
             ("GET", "undo") => json(&self.undo.report()),
@@ -202,9 +196,7 @@ impl Console<'_> {
     }
 
     async fn client(&self) -> Result<&Client, Failure> {
-        self.client
-            .get_or_try_init(|| self.context.connect_for_any_size())
-            .await
+        self.client.get_or_try_init(|| self.context.connect_for_any_size()).await
     }
 
     async fn client_for_past(&self) -> Result<Client, Failure> {

@@ -44,9 +44,7 @@ pub struct Credentials<'a> {
 /// The password in `--password-file`, by the rules of the server's `ETCD_ROOT_PASSWORD_FILE`, so that both can use one file.
 fn read_password(global: &Global) -> Result<String, Failure> {
     if !global.password.is_empty() || global.user.contains(':') {
-        return Err(Failure::arguments(
-            "--password-file is given with another password; remove one of them",
-        ));
+        return Err(Failure::arguments("--password-file is given with another password; remove one of them"));
     }
     // The error omits the path, which may be a password that was given to the wrong flag.
     let failure = |reason: String| Failure::arguments(format!("cannot use --password-file: {reason}"));
@@ -71,23 +69,12 @@ impl Context {
             hex: global.hex,
             values_only: false,
         };
-        for (flag, value) in [
-            ("cert", &global.cert),
-            ("key", &global.key),
-            ("cacert", &global.cacert),
-        ] {
+        for (flag, value) in [("cert", &global.cert), ("key", &global.key), ("cacert", &global.cacert)] {
             if given.has(flag) && value.is_empty() {
-                return Err(Failure::arguments(format!(
-                    "empty string is passed to --{flag} option"
-                )));
+                return Err(Failure::arguments(format!("empty string is passed to --{flag} option")));
             }
         }
-        Ok(Self {
-            global,
-            style,
-            given,
-            typed_password: OnceLock::new(),
-        })
+        Ok(Self { global, style, given, typed_password: OnceLock::new() })
     }
 
     /// Prints the result of a command.
@@ -137,8 +124,7 @@ impl Context {
     /// down only for `while_down`.
     pub async fn connect_for_long_job_within(&self, while_down: Duration) -> Result<Client, Failure> {
         let endpoints = self.endpoints().await?;
-        self.connect_for_long_job_as(&self.credentials(), endpoints, while_down)
-            .await
+        self.connect_for_long_job_as(&self.credentials(), endpoints, while_down).await
     }
 
     /// Like [`connect_for_long_job_within`](Self::connect_for_long_job_within), for any cluster.
@@ -150,8 +136,7 @@ impl Context {
     ) -> Result<Client, Failure> {
         let has_timeout = self.long_job_timeout().is_some();
         let while_down = if has_timeout { Duration::ZERO } else { while_down };
-        self.open(self.config(endpoints, has_timeout, credentials)?, while_down)
-            .await
+        self.open(self.config(endpoints, has_timeout, credentials)?, while_down).await
     }
 
     /// The time limit for long jobs: `--command-timeout` if it was given, else none.
@@ -182,24 +167,14 @@ impl Context {
     /// tokens are left out.
     pub fn connection_flags(&self) -> Vec<String> {
         let global = &self.global;
-        let user = global
-            .user
-            .split(':')
-            .next()
-            .filter(|_| global.password.is_empty());
+        let user = global.user.split(':').next().filter(|_| global.password.is_empty());
         let flags = [
-            (
-                "endpoints",
-                types::print::without_user(&global.endpoints.join(",")),
-            ),
+            ("endpoints", types::print::without_user(&global.endpoints.join(","))),
             ("discovery_srv", global.discovery_srv.clone()),
             ("discovery_srv_name", global.discovery_srv_name.clone()),
             ("insecure_discovery", global.insecure_discovery.to_string()),
             ("insecure_transport", global.insecure_transport.to_string()),
-            (
-                "insecure_skip_tls_verify",
-                global.insecure_skip_tls_verify.to_string(),
-            ),
+            ("insecure_skip_tls_verify", global.insecure_skip_tls_verify.to_string()),
             ("max_request_bytes", global.max_request_bytes.to_string()),
             ("cacert", global.cacert.clone()),
             ("cert", global.cert.clone()),
@@ -233,10 +208,7 @@ impl Context {
             return Ok(found);
         }
         if self.global.endpoints.is_empty() {
-            Err(Failure::new(
-                Status::Connection,
-                "etcdclient: no available endpoints",
-            ))
+            Err(Failure::new(Status::Connection, "etcdclient: no available endpoints"))
         } else {
             Ok(self.global.endpoints.clone())
         }
@@ -299,11 +271,7 @@ impl Context {
             },
             call_timeout: has_timeout.then_some(global.command_timeout),
             // A cluster without a leader gets the whole timeout to elect one.
-            max_attempts: if has_timeout {
-                u32::MAX
-            } else {
-                defaults.max_attempts
-            },
+            max_attempts: if has_timeout { u32::MAX } else { defaults.max_attempts },
             keep_alive_interval: Some(global.keepalive_time).filter(|time| !time.is_zero()),
             keep_alive_timeout: global.keepalive_timeout,
             max_send_bytes: bytes(global.max_request_bytes, defaults.max_send_bytes),
@@ -323,21 +291,14 @@ impl Credentials<'_> {
             ("", "") => None,
             (_, "") => return Err(Failure::arguments("--cert is given without --key")),
             ("", _) => return Err(Failure::arguments("--key is given without --cert")),
-            (cert, key) => Some(tls::Identity {
-                cert: cert.into(),
-                key: key.into(),
-            }),
+            (cert, key) => Some(tls::Identity { cert: cert.into(), key: key.into() }),
         };
         let trust = match self.cacert {
             _ if self.skip_verify => tls::Trust::Anyone,
             "" => tls::Trust::System,
             file => tls::Trust::Authorities(file.into()),
         };
-        Ok(Some(tls::Settings {
-            identity,
-            trust,
-            ..Default::default()
-        }))
+        Ok(Some(tls::Settings { identity, trust, ..Default::default() }))
     }
 
     fn user(&self) -> Result<Option<User>, Failure> {
@@ -353,10 +314,7 @@ impl Credentials<'_> {
             None => (self.user, self.prompt_once()?),
         };
         // A user without a password can't log in.
-        Ok((!password.is_empty()).then(|| User::Password {
-            name: name.to_owned(),
-            password,
-        }))
+        Ok((!password.is_empty()).then(|| User::Password { name: name.to_owned(), password }))
     }
 
     fn prompt_once(&self) -> Result<String, Failure> {
@@ -428,10 +386,7 @@ pub fn wrong_argument_count(words: &[OsString], max: usize, message: &str) -> Fa
     } else {
         "Quote arguments that contain spaces: 'two words'."
     };
-    failure.advice(format!(
-        "There are {} arguments, but the maximum is {max}. {hint}",
-        words.len()
-    ))
+    failure.advice(format!("There are {} arguments, but the maximum is {max}. {hint}", words.len()))
 }
 
 /// The error for a value that a flag does not accept.

@@ -44,10 +44,8 @@ pub async fn run(context: &Context, arguments: &Diff) -> Result<(), Failure> {
         }
     }
     if let Some(document) = document {
-        let mut fields = vec![
-            ("from_revision", Value::Int(before.revision)),
-            ("to_revision", Value::Int(after.revision)),
-        ];
+        let mut fields =
+            vec![("from_revision", Value::Int(before.revision)), ("to_revision", Value::Int(after.revision))];
         fields.extend(KINDS.into_iter().zip(counts.map(Value::Uint)));
         return document.finish(fields);
     }
@@ -55,10 +53,7 @@ pub async fn run(context: &Context, arguments: &Diff) -> Result<(), Failure> {
     let ([added, changed, deleted], second) = (counts, moments::describe(&after, &source, moment));
     eprintln!("From {first} to {second}: {added} added, {changed} changed, {deleted} deleted.");
     if counts == [0; KINDS.len()] && !before.has_keys().await? {
-        eprintln!(
-            "No key is selected at either moment.{}",
-            moments::other_selection(&selection)
-        );
+        eprintln!("No key is selected at either moment.{}", moments::other_selection(&selection));
     }
     if diff.recreated() > 0 {
         eprintln!(
@@ -81,11 +76,7 @@ fn kind(difference: &Difference) -> usize {
 fn text(difference: &Difference, arguments: &Diff, in_hex: bool) -> String {
     let Difference { key, before, after } = difference;
     let object = kubernetes::object_name(key, difference.value());
-    let mut text = format!(
-        "{:<7} {}\n",
-        KINDS[kind(difference)],
-        label(key, object.as_deref(), in_hex)
-    );
+    let mut text = format!("{:<7} {}\n", KINDS[kind(difference)], label(key, object.as_deref(), in_hex));
     if arguments.keys_only {
         return text;
     }
@@ -95,12 +86,7 @@ fn text(difference: &Difference, arguments: &Diff, in_hex: bool) -> String {
         text += &format!("Lease: {:x} before, {:x} after\n", before.lease, after.lease);
     }
     let [old, new] = [before, after].map(|kv| kv.as_ref().map(|kv| kv.value.clone()).unwrap_or_default());
-    text + &of_values(
-        key,
-        [&old, &new],
-        Secrets::shown_if(arguments.show_secrets),
-        in_hex,
-    )
+    text + &of_values(key, [&old, &new], Secrets::shown_if(arguments.show_secrets), in_hex)
 }
 
 /// The difference between an earlier and a later value, for people.
@@ -126,10 +112,8 @@ fn fields(difference: &Difference, keys_only: bool) -> Value {
         fields.extend((kv.lease != 0).then_some(("lease", Value::Int(kv.lease))));
         map(fields)
     };
-    let mut fields = vec![
-        ("type", Value::Text(KINDS[kind(difference)].into())),
-        ("key", Value::Bytes(key.clone())),
-    ];
+    let mut fields =
+        vec![("type", Value::Text(KINDS[kind(difference)].into())), ("key", Value::Bytes(key.clone()))];
     fields.extend(kubernetes::object_name(key, difference.value()).map(|name| ("object", Value::Text(name))));
     fields.extend(before.as_ref().map(|kv| ("before", side(kv))));
     fields.extend(after.as_ref().map(|kv| ("after", side(kv))));

@@ -25,11 +25,7 @@ pub async fn run(context: &Context, arguments: &Doctor) -> Result<(), Failure> {
         bundle::write(&arguments.bundle, &collected, &findings)?;
     }
     let gravest = findings.iter().map(|finding| finding.gravity).max();
-    let cures = Vec::from_iter(
-        findings
-            .iter()
-            .map(|finding| finding.text(Language::English).cure),
-    );
+    let cures = Vec::from_iter(findings.iter().map(|finding| finding.text(Language::English).cure));
     context.show(&Output::Diagnosis(Diagnosis {
         members: collected.facts.members.iter().map(Member::label).collect(),
         findings,

@@ -16,11 +16,7 @@ pub struct Buffered(Vec<u8>);
 impl Buffered {
     pub fn write(&mut self, text: impl AsRef<[u8]>) -> Result<(), Failure> {
         self.0.extend(text.as_ref());
-        if self.0.len() >= BUFFER_BYTES {
-            self.flush()
-        } else {
-            Ok(())
-        }
+        if self.0.len() >= BUFFER_BYTES { self.flush() } else { Ok(()) }
     }
 
     pub fn flush(&mut self) -> Result<(), Failure> {
@@ -58,12 +54,7 @@ impl Document {
         } else {
             out.write(if has_fields { &start } else { YAML_START.as_bytes() })?;
         }
-        Ok(Some(Document {
-            style,
-            list_name,
-            has_items: false,
-            out,
-        }))
+        Ok(Some(Document { style, list_name, has_items: false, out }))
     }
 
     pub fn push(&mut self, item: Value) -> Result<(), Failure> {
@@ -75,8 +66,7 @@ impl Document {
         if is_first {
             self.out.write(format!("{}:\n", self.list_name))?;
         }
-        self.out
-            .write(&self.style.render_tree(&Value::List(vec![item]))?[YAML_START.len()..])
+        self.out.write(&self.style.render_tree(&Value::List(vec![item]))?[YAML_START.len()..])
     }
 
     /// Adds the fields after the list. There must be at least one.
@@ -87,8 +77,7 @@ impl Document {
             _ => (format!("{}: []\n", self.list_name), YAML_START),
         };
         self.out.write(end_of_list)?;
-        self.out
-            .write(&self.style.render_tree(&map(fields))?[start.len()..])?;
+        self.out.write(&self.style.render_tree(&map(fields))?[start.len()..])?;
         self.out.flush()
     }
 }

@@ -36,10 +36,7 @@ pub async fn run(context: &Context, arguments: &History) -> Result<(), Failure> 
         moments::checked_selection("history", &arguments.keys, &[("at", &past.at), ("since", since)])?;
     moments::check_archive_flags(past, None)?;
     let period = Period {
-        since: since
-            .as_deref()
-            .map(|text| moments::time("since", text))
-            .transpose()?,
+        since: since.as_deref().map(|text| moments::time("since", text)).transpose()?,
         until: moments::moment("", past.at.as_deref(), arguments.rev)?.unwrap_or_default(),
     };
     let source = moments::source(context, past.from.as_deref(), past).await?;
@@ -56,10 +53,7 @@ pub async fn run(context: &Context, arguments: &History) -> Result<(), Failure> 
                 "Changes up to revision {revision} are compacted, except for the values at that revision."
             );
         }
-        (None, 0) => eprintln!(
-            "No change of {selection} was found.{}",
-            moments::other_selection(&selection)
-        ),
+        (None, 0) => eprintln!("No change of {selection} was found.{}", moments::other_selection(&selection)),
         (None, _) => {}
     }
     printer.finish(coverage.header)
@@ -74,20 +68,13 @@ async fn read(
     if let Ok(limit @ 1..) = usize::try_from(printer.arguments.limit) {
         let newest = past::newest_changes(source, selection, period, limit, Some).await?;
         printer.header = newest.coverage.header;
-        newest
-            .changes
-            .into_iter()
-            .try_for_each(|change| printer.add(change))?;
+        newest.changes.into_iter().try_for_each(|change| printer.add(change))?;
         return Ok(newest.coverage);
     }
     let mut printed = Ok(());
     let mut sink = |change| {
         printed = printer.add(change);
-        if printed.is_ok() {
-            ControlFlow::Continue(())
-        } else {
-            ControlFlow::Break(())
-        }
+        if printed.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     };
     let coverage = past::each_change(source, selection, period, &mut sink).await;
     printed.and_then(|()| Ok(coverage?))
@@ -134,10 +121,8 @@ impl<'a> Printer<'a> {
     }
 
     fn add(&mut self, change: Change) -> Result<(), Failure> {
-        let is_tree_or_text = matches!(
-            self.context.style.format,
-            Format::Simple | Format::Json | Format::Yaml
-        );
+        let is_tree_or_text =
+            matches!(self.context.style.format, Format::Simple | Format::Json | Format::Yaml);
         if self.header.revision == 0 {
             self.header = change.header;
         }
@@ -165,9 +150,9 @@ impl<'a> Printer<'a> {
                     self.document = Document::after(fields, style, EVENTS)?;
                 }
                 let events = detailed_events(style.tree(&as_watch(&changes, header)), &changes);
-                self.document.as_mut().map_or(Ok(()), |it| {
-                    events.into_iter().try_for_each(|event| it.push(event))
-                })
+                self.document
+                    .as_mut()
+                    .map_or(Ok(()), |it| events.into_iter().try_for_each(|event| it.push(event)))
             }
             _ => self.context.show(&as_watch(&changes, header)),
         }
@@ -195,22 +180,13 @@ impl<'a> Printer<'a> {
         let style = LineStyle {
             with_key: self.with_keys,
             in_hex: self.context.style.hex,
-            value_bytes_max: if self.arguments.full_values {
-                usize::MAX
-            } else {
-                VALUE_BYTES_MAX
-            },
+            value_bytes_max: if self.arguments.full_values { usize::MAX } else { VALUE_BYTES_MAX },
             secrets: Secrets::shown_if(self.arguments.show_secrets),
         };
         let lines: Vec<_> = changes.iter().map(|change| line(change, style)).collect();
         if self.width.is_none() && changes.iter().any(|change| change.time.is_some()) {
             let widths = lines.iter().map(|line| display_width(line));
-            self.width = Some(
-                widths
-                    .filter(|width| *width <= ALIGNED_WIDTH_MAX)
-                    .max()
-                    .unwrap_or(0),
-            );
+            self.width = Some(widths.filter(|width| *width <= ALIGNED_WIDTH_MAX).max().unwrap_or(0));
         }
         let mut out = Buffered::default();
         for (line, change) in lines.iter().zip(changes) {
@@ -272,11 +248,7 @@ fn line(change: &Change, style: LineStyle) -> String {
     } else {
         shortened(&kv.value, style)
     };
-    let key = if style.with_key || is_named {
-        label(&kv.key, object, in_hex) + " "
-    } else {
-        String::new()
-    };
+    let key = if style.with_key || is_named { label(&kv.key, object, in_hex) + " " } else { String::new() };
     let version = match kv.version {
         0 => String::new(),
         version => format!("v{version}"),
@@ -288,10 +260,7 @@ fn line(change: &Change, style: LineStyle) -> String {
 
 fn shortened(value: &[u8], style: LineStyle) -> String {
     let show = if style.in_hex { hex } else { quoted };
-    let Some(mut start) = value
-        .get(..style.value_bytes_max)
-        .filter(|start| start.len() < value.len())
-    else {
+    let Some(mut start) = value.get(..style.value_bytes_max).filter(|start| start.len() < value.len()) else {
         return show(value);
     };
     if let Err(error) = str::from_utf8(start)
@@ -312,11 +281,7 @@ fn time(seconds: &Option<RangeInclusive<i64>>) -> String {
 }
 
 fn event_type(change: &Change) -> EventType {
-    if change.is_deletion {
-        EventType::Delete
-    } else {
-        EventType::Put
-    }
+    if change.is_deletion { EventType::Delete } else { EventType::Put }
 }
 
 fn as_watch(changes: &[Change], header: ResponseHeader) -> Output {
@@ -358,17 +323,12 @@ fn detailed_events(response: Value, changes: &[Change]) -> Vec<Value> {
         let mut details = match change.time.clone().map(RangeInclusive::into_inner) {
             None => vec![],
             Some((first, last)) if first == last => vec![("time", moment::format(first))],
-            Some((first, last)) => vec![
-                ("earliest", moment::format(first)),
-                ("latest", moment::format(last)),
-            ],
+            Some((first, last)) => {
+                vec![("earliest", moment::format(first)), ("latest", moment::format(last))]
+            }
         };
         details.extend(change.object.clone().map(|name| ("object", name)));
-        fields.extend(
-            details
-                .into_iter()
-                .map(|(name, text)| (name.to_owned(), Value::Text(text))),
-        );
+        fields.extend(details.into_iter().map(|(name, text)| (name.to_owned(), Value::Text(text))));
     }
     events
 }
@@ -395,22 +355,11 @@ mod tests {
             header: ResponseHeader::default(),
         };
         let line = |change, with_key| {
-            let style = LineStyle {
-                with_key,
-                in_hex: false,
-                value_bytes_max: 4,
-                secrets: Secrets::Masked,
-            };
+            let style = LineStyle { with_key, in_hex: false, value_bytes_max: 4, secrets: Secrets::Masked };
             line(&change, style)
         };
-        assert_eq!(
-            line(change(12, 3, "a\nbc"), false),
-            r#"        12 PUT    v3     "a\nbc""#
-        );
-        assert_eq!(
-            line(change(12, 3, "節節"), false),
-            r#"        12 PUT    v3     "節"... (6 B)"#
-        );
+        assert_eq!(line(change(12, 3, "a\nbc"), false), r#"        12 PUT    v3     "a\nbc""#);
+        assert_eq!(line(change(12, 3, "節節"), false), r#"        12 PUT    v3     "節"... (6 B)"#);
         assert_eq!(line(change(13, 0, ""), false), "        13 DELETE");
         assert_eq!(line(change(13, 0, ""), true), r#"        13 DELETE        "k\n""#);
     }

@@ -46,9 +46,7 @@ pub async fn get(
 }
 
 pub async fn metrics(context: &Context, endpoint: &str) -> Result<Metrics, String> {
-    Ok(Metrics::parse(
-        &get(context, endpoint, "/metrics", None).await?.body,
-    ))
+    Ok(Metrics::parse(&get(context, endpoint, "/metrics", None).await?.body))
 }
 
 /// The report of a Keelson member about itself.

@@ -20,9 +20,7 @@ fn number(word: &str) -> Option<u64> {
 }
 
 pub fn lease(word: &str) -> Result<i64, String> {
-    number(word)
-        .and_then(|id| i64::try_from(id).ok())
-        .ok_or_else(|| format!("{word:?} is not a lease ID"))
+    number(word).and_then(|id| i64::try_from(id).ok()).ok_or_else(|| format!("{word:?} is not a lease ID"))
 }
 
 /// Reads the lease argument of a command.
@@ -92,11 +90,7 @@ mod tests {
     }
 
     fn named(id: u64, name: &str) -> Member {
-        Member {
-            id,
-            name: name.into(),
-            ..Default::default()
-        }
+        Member { id, name: name.into(), ..Default::default() }
     }
 
     #[test]
@@ -114,12 +108,7 @@ mod tests {
 
     #[test]
     fn member_argument_is_refused_if_empty_or_ambiguous() {
-        let members = [
-            named(0xa1, ""),
-            named(0xa2, "default"),
-            named(0xa3, "default"),
-            named(0xa4, "163"),
-        ];
+        let members = [named(0xa1, ""), named(0xa2, "default"), named(0xa3, "default"), named(0xa4, "163")];
         for (word, why) in [("", "is empty"), ("default", "several"), ("163", "several")] {
             let refusal = member(word, &members).unwrap_err();
             assert!(refusal.status == 128 && refusal.text.contains(why), "{refusal}");

@@ -30,19 +30,12 @@ pub async fn get(context: &Context, get: &Get) -> Result<(), Failure> {
         read(context, request, get.stream).await?
     };
     if get.count_only && context.style.format != Format::Fields {
-        return Err(Failure::arguments(
-            "--count-only is only for `--write-out=fields`",
-        ));
+        return Err(Failure::arguments("--count-only is only for `--write-out=fields`"));
     }
     if get.print_value_only && !context.is_simple() {
-        return Err(Failure::arguments(
-            "print-value-only is only for `--write-out=simple`",
-        ));
+        return Err(Failure::arguments("print-value-only is only for `--write-out=simple`"));
     }
-    let style = Style {
-        values_only: get.print_value_only,
-        ..context.style
-    };
+    let style = Style { values_only: get.print_value_only, ..context.style };
     context::print(style.render(&Output::Get(response))?)
 }
 
@@ -52,11 +45,7 @@ async fn read(context: &Context, request: RangeRequest, is_streamed: bool) -> Re
     } else {
         context.connect().await?
     };
-    if is_streamed {
-        stream_range(&client, request).await
-    } else {
-        Ok(client.range(request).await?)
-    }
+    if is_streamed { stream_range(&client, request).await } else { Ok(client.range(request).await?) }
 }
 
 /// Joins the parts of a streamed response.
@@ -97,10 +86,7 @@ pub fn get_request(get: &Get) -> Result<RangeRequest, Failure> {
         "VALUE" => SortTarget::Value,
         "VERSION" => SortTarget::Version,
         _ => {
-            return Err(unknown_value(
-                "sort-by",
-                format!("bad sort target {}", get.sort_by),
-            ));
+            return Err(unknown_value("sort-by", format!("bad sort target {}", get.sort_by)));
         }
     };
     // Keys are returned in ascending order anyway.
@@ -108,10 +94,9 @@ pub fn get_request(get: &Get) -> Result<RangeRequest, Failure> {
         (SortTarget::Key, SortOrder::Ascend) => SortOrder::None,
         _ => order,
     };
-    for (name, min, max) in [
-        ("Create", get.min_create_rev, get.max_create_rev),
-        ("Mod", get.min_mod_rev, get.max_mod_rev),
-    ] {
+    for (name, min, max) in
+        [("Create", get.min_create_rev, get.max_create_rev), ("Mod", get.min_mod_rev, get.max_mod_rev)]
+    {
         if max > 0 && min > max {
             let text = format!("getMin{name}Rev(={min}) > getMax{name}Rev(={max})");
             return Err(Failure::new(Status::Feature, text));
@@ -139,21 +124,14 @@ pub fn is_serializable(consistency: &str) -> Result<bool, Failure> {
     match consistency {
         "l" => Ok(false),
         "s" => Ok(true),
-        other => Err(unknown_value(
-            "consistency",
-            format!("unknown consistency flag {other:?}"),
-        )),
+        other => Err(unknown_value("consistency", format!("unknown consistency flag {other:?}"))),
     }
 }
 
 pub async fn put(context: &Context, put: &Put) -> Result<(), Failure> {
     let request = put_request(put, || {
         let mut value = Vec::new();
-        std::io::stdin()
-            .read_to_end(&mut value)
-            .ok()
-            .filter(|length| *length > 0)
-            .map(|_| value)
+        std::io::stdin().read_to_end(&mut value).ok().filter(|length| *length > 0).map(|_| value)
     })?;
     let response = context.connect().await?.put(request).await?;
     context.show(&Output::Put(response))
@@ -167,9 +145,7 @@ pub fn put_request(put: &Put, read_value: impl FnOnce() -> Option<Vec<u8>>) -> R
         words => return Err(wrong_argument_count(words, 2, NEEDS)),
     };
     if put.ignore_value && put.words.len() > 1 {
-        return Err(Failure::arguments(
-            "put command needs only 1 argument when 'ignore-value' is set",
-        ));
+        return Err(Failure::arguments("put command needs only 1 argument when 'ignore-value' is set"));
     }
     let value = match put.words.get(1) {
         _ if put.ignore_value => Vec::new(),
@@ -238,10 +214,7 @@ pub fn delete_request(delete: &Delete) -> Result<DeleteRangeRequest, Failure> {
         return Err(wrong_argument_count(&delete.words, 2, NEEDS));
     }
     let range = ranges::from_arguments(&delete.words, delete.prefix, delete.from_key)?;
-    Ok(DeleteRangeRequest {
-        prev_kv: delete.prev_kv,
-        ..range.into()
-    })
+    Ok(DeleteRangeRequest { prev_kv: delete.prev_kv, ..range.into() })
 }
 
 pub async fn compaction(context: &Context, compaction: &Compaction) -> Result<(), Failure> {
@@ -255,10 +228,7 @@ pub async fn compaction(context: &Context, compaction: &Compaction) -> Result<()
         Some(revision) => revision,
         None => current_revision(&client).await?,
     };
-    let request = CompactionRequest {
-        revision,
-        physical: compaction.physical,
-    };
+    let request = CompactionRequest { revision, physical: compaction.physical };
     let work = async {
         match client.compact(request).await {
             // With `--current`, a store that is already compacted that far is the wanted result.
@@ -292,11 +262,7 @@ fn given_revision(compaction: &Compaction) -> Result<Option<i64>, Failure> {
 
 /// The revision of the cluster. The read is linearizable, so it does not matter which endpoint serves it.
 async fn current_revision(client: &client::Client) -> Result<i64, Failure> {
-    let request = RangeRequest {
-        key: "compaction".into(),
-        count_only: true,
-        ..Default::default()
-    };
+    let request = RangeRequest { key: "compaction".into(), count_only: true, ..Default::default() };
     let response = client.range(request).await?;
     Ok(response.header.unwrap_or_default().revision)
 }

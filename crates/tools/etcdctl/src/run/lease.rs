@@ -15,10 +15,7 @@ use crate::output::Output;
 pub async fn run(context: &Context, lease: Lease) -> Result<(), Failure> {
     match lease {
         Lease::Grant(arguments) => {
-            let ttl = text(one_argument(
-                &arguments.words,
-                "lease grant command needs TTL argument",
-            )?)?;
+            let ttl = text(one_argument(&arguments.words, "lease grant command needs TTL argument")?)?;
             let ttl = ttl
                 .parse()
                 .map_err(|_| Failure::arguments(format!("bad TTL ({ttl:?} is not a number of seconds)")))?;
@@ -30,11 +27,7 @@ pub async fn run(context: &Context, lease: Lease) -> Result<(), Failure> {
         }
         Lease::Revoke(arguments) => {
             let id = ids::lease_argument(&arguments.words, "lease revoke command needs 1 argument")?;
-            let revoked = context
-                .connect()
-                .await?
-                .lease_revoke(LeaseRevokeRequest { id })
-                .await;
+            let revoked = context.connect().await?.lease_revoke(LeaseRevokeRequest { id }).await;
             let revoked =
                 revoked.map_err(|error| Failure::from(error).with_context("failed to revoke lease"))?;
             context.show(&Output::Revoke(id, revoked))
@@ -56,10 +49,7 @@ pub async fn run(context: &Context, lease: Lease) -> Result<(), Failure> {
 
 /// For any error of these commands, etcd's etcdctl exits with the status for connections.
 fn connection_failure(error: client::Error) -> Failure {
-    Failure {
-        status: Status::Connection as u8,
-        ..error.into()
-    }
+    Failure { status: Status::Connection as u8, ..error.into() }
 }
 
 async fn keep_alive(context: &Context, words: &[OsString], once: bool) -> Result<(), Failure> {

@@ -60,10 +60,7 @@ fn push(bytes: &mut Vec<u8>, character: char) {
 fn escape(characters: &mut impl Iterator<Item = char>, bytes: &mut Vec<u8>) -> Result<(), String> {
     let kind = characters.next().ok_or(NOT_CLOSED)?;
     let mut number = |first: Option<char>, digits: usize, radix: u32| {
-        let digits: String = first
-            .into_iter()
-            .chain(characters.by_ref().take(digits))
-            .collect();
+        let digits: String = first.into_iter().chain(characters.by_ref().take(digits)).collect();
         // `from_str_radix` alone would accept a sign.
         let has_sign = digits.starts_with('+');
         u32::from_str_radix(&digits, radix)
@@ -97,9 +94,7 @@ fn escape(characters: &mut impl Iterator<Item = char>, bytes: &mut Vec<u8>) -> R
 fn in_double_quotes<'a>(text: &'a [u8], part: &str) -> Result<(Vec<u8>, &'a [u8]), String> {
     match text.trim_ascii_start() {
         [b'"', rest @ ..] => quoted(rest),
-        _ => Err(format!(
-            "the {part} must be in double quotes, as in mod(\"key\") > \"0\""
-        )),
+        _ => Err(format!("the {part} must be in double quotes, as in mod(\"key\") > \"0\"")),
     }
 }
 
@@ -115,9 +110,8 @@ pub fn comparison(bytes: &[u8]) -> Result<Compare, String> {
     let [b')', rest @ ..] = rest.trim_ascii_start() else {
         return Err(malformed("a parenthesis is not closed"));
     };
-    let (operator, rest) = split_before(rest.trim_ascii_start(), |byte| {
-        !byte.is_ascii_punctuation() || b"\"'".contains(byte)
-    });
+    let (operator, rest) =
+        split_before(rest.trim_ascii_start(), |byte| !byte.is_ascii_punctuation() || b"\"'".contains(byte));
     let (value, rest) = in_double_quotes(rest, "value").map_err(|why| malformed(&why))?;
     if !rest.trim_ascii().is_empty() {
         return Err(malformed("unexpected text after the value"));
@@ -159,10 +153,7 @@ mod tests {
     fn lines_are_split_into_words_as_in_etcdctl() {
         let split = |line: &str| words(line.as_bytes()).unwrap();
         assert_eq!(split("put a b"), ["put", "a", "b"]);
-        assert_eq!(
-            split("  put \"a b\"   'c \\ d' \"\""),
-            ["put", "a b", "c \\ d", ""]
-        );
+        assert_eq!(split("  put \"a b\"   'c \\ d' \"\""), ["put", "a b", "c \\ d", ""]);
         assert_eq!(split(r#"put "\x41\n\"\u00fc\101""#), ["put", "A\n\"üA"]);
         assert_eq!(split(r#"put "\xff""#)[1], OsString::from_vec(vec![0xff]));
         for wrong in ["put \"a", "put 'a", r#"put "\q""#, r#"put "\x4""#] {
@@ -172,15 +163,7 @@ mod tests {
 
     #[test]
     fn escape_sequences_that_go_rejects_are_errors() {
-        for wrong in [
-            r"\x+4",
-            r"\u+041",
-            r"\U+0000041",
-            r"\0+1",
-            r"\400",
-            r"\ud800",
-            r"\'",
-        ] {
+        for wrong in [r"\x+4", r"\u+041", r"\U+0000041", r"\0+1", r"\400", r"\ud800", r"\'"] {
             assert!(words(format!("put \"{wrong}\"").as_bytes()).is_err(), "{wrong}");
         }
     }
@@ -189,40 +172,20 @@ mod tests {
     fn txn_comparisons_have_target_key_and_value() {
         let compare = |line: &str| {
             let compare = comparison(line.as_bytes()).unwrap();
-            (
-                compare.result(),
-                compare.target(),
-                compare.key.to_vec(),
-                compare.target_union.unwrap(),
-            )
+            (compare.result(), compare.target(), compare.key.to_vec(), compare.target_union.unwrap())
         };
         let key = || b"k".to_vec();
         assert_eq!(
             compare(r#"mod("k") > "0""#),
-            (
-                CompareResult::Greater,
-                CompareTarget::Mod,
-                key(),
-                TargetUnion::ModRevision(0)
-            )
+            (CompareResult::Greater, CompareTarget::Mod, key(), TargetUnion::ModRevision(0))
         );
         assert_eq!(
             compare(r#"val("k")="v w""#),
-            (
-                CompareResult::Equal,
-                CompareTarget::Value,
-                key(),
-                TargetUnion::Value("v w".into())
-            )
+            (CompareResult::Equal, CompareTarget::Value, key(), TargetUnion::Value("v w".into()))
         );
         assert_eq!(
             compare(r#"lease("k") != "1f""#),
-            (
-                CompareResult::NotEqual,
-                CompareTarget::Lease,
-                key(),
-                TargetUnion::Lease(0x1f)
-            )
+            (CompareResult::NotEqual, CompareTarget::Lease, key(), TargetUnion::Lease(0x1f))
         );
         for wrong in [
             "mod",

@@ -26,9 +26,7 @@ const STATUS_AFTER_SIGNAL: u8 = 255;
 
 pub async fn lock(context: &Context, lock: &Lock) -> Result<(), Failure> {
     let [name, command @ ..] = &lock.words[..] else {
-        return Err(Failure::arguments(
-            "lock takes a lock name argument and an optional command to execute",
-        ));
+        return Err(Failure::arguments("lock takes a lock name argument and an optional command to execute"));
     };
     let client = context.connect_for_long_job().await?;
     let session = Session::new(&client, lock.ttl).await?;
@@ -131,16 +129,9 @@ async fn execute(session: &Session, command: &[OsString], key: &Bytes, revision:
 
 /// Prints the key of a lock or an election. If the key no longer exists, the error is `lost`.
 async fn show_key(context: &Context, client: &Client, key: &Bytes, lost: &str) -> Result<(), Failure> {
-    let request = RangeRequest {
-        key: key.clone(),
-        ..Default::default()
-    };
+    let request = RangeRequest { key: key.clone(), ..Default::default() };
     let response = client.range(request).await?;
-    if response.kvs.is_empty() {
-        Err(Failure::error(lost))
-    } else {
-        context.show(&Output::Get(response))
-    }
+    if response.kvs.is_empty() { Err(Failure::error(lost)) } else { context.show(&Output::Get(response)) }
 }
 
 pub async fn elect(context: &Context, elect: &Elect) -> Result<(), Failure> {

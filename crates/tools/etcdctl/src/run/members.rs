@@ -94,19 +94,13 @@ async fn find_one(client: &Client, cluster_id: u64, member: &Member) -> Result<R
 }
 
 async fn call(client: &Client, endpoint: &str) -> Result<Responding, NoResponse> {
-    let client = client
-        .at(endpoint)
-        .map_err(|error| NoResponse::Other(error.to_string()))?;
+    let client = client.at(endpoint).map_err(|error| NoResponse::Other(error.to_string()))?;
     client.reached().await.map_err(NoResponse::Unreachable)?;
     let (status, notices) = client
         .status_with_notices()
         .await
         .map_err(|error| NoResponse::Other(format!("{endpoint}: {}", Failure::from(error).text)))?;
-    Ok(Responding {
-        endpoint: endpoint.to_owned(),
-        status,
-        notices,
-    })
+    Ok(Responding { endpoint: endpoint.to_owned(), status, notices })
 }
 
 impl Responding {

@@ -11,12 +11,8 @@ pub async fn resident(context: &Context) -> Result<f64, Failure> {
     let endpoints = context.endpoints().await?;
     let endpoint = endpoints.first().map_or("", String::as_str);
     let failed = |why: String| {
-        Failure::error(format!(
-            "cannot read the memory of {endpoint} from its /metrics: {why}"
-        ))
+        Failure::error(format!("cannot read the memory of {endpoint} from its /metrics: {why}"))
     };
     let metrics = http::metrics(context, endpoint).await.map_err(failed)?;
-    metrics
-        .value(METRIC)
-        .ok_or_else(|| failed(format!("there is no {METRIC}")))
+    metrics.value(METRIC).ok_or_else(|| failed(format!("there is no {METRIC}")))
 }

@@ -87,10 +87,7 @@ impl Mirror {
             first => first,
         };
         let range = ranges::under(&self.prefix);
-        let request = WatchCreateRequest {
-            start_revision: next,
-            ..range.into()
-        };
+        let request = WatchCreateRequest { start_revision: next, ..range.into() };
         let mut watcher = self.source.watch(request).await?;
         let mut count_interval = interval_at(Instant::now() + COUNT_INTERVAL, COUNT_INTERVAL);
         loop {
@@ -107,10 +104,7 @@ impl Mirror {
     /// Copies all current keys, and returns the revision at which they were read.
     async fn copy_current_keys(&mut self) -> Result<i64, Failure> {
         let range = ranges::under(&self.prefix);
-        let count = RangeRequest {
-            count_only: true,
-            ..range.clone().into()
-        };
+        let count = RangeRequest { count_only: true, ..range.clone().into() };
         let counted = self.source.range(count).await?;
         let revision = counted.header.unwrap_or_default().revision;
         let mut progress = Progress::new("copying", Unit::Keys, counted.count.max(0) as u64);
@@ -160,10 +154,7 @@ impl Mirror {
 
     async fn send_txn(&mut self, success: Vec<RequestOp>) -> Result<(), client::Error> {
         let count = success.len() as u64;
-        let request = TxnRequest {
-            success,
-            ..Default::default()
-        };
+        let request = TxnRequest { success, ..Default::default() };
         self.destination.txn(request).await?;
         self.copied += count;
         Ok(())
@@ -186,11 +177,7 @@ impl Mirror {
 
     /// The key at the destination.
     fn dest_key(&self, key: &[u8]) -> Vec<u8> {
-        [
-            &self.dest_prefix,
-            key.strip_prefix(&self.prefix[..]).unwrap_or(key),
-        ]
-        .concat()
+        [&self.dest_prefix, key.strip_prefix(&self.prefix[..]).unwrap_or(key)].concat()
     }
 }
 
@@ -201,10 +188,7 @@ fn destination_failure(error: client::Error) -> Failure {
 /// Whether a transaction was refused for its size or its number of operations.
 fn is_too_large(error: &client::Error) -> bool {
     error.is_message_too_large()
-        || matches!(
-            error.kind(),
-            Some(ErrorKind::TooManyOps | ErrorKind::RequestTooLarge)
-        )
+        || matches!(error.kind(), Some(ErrorKind::TooManyOps | ErrorKind::RequestTooLarge))
 }
 
 /// The last event of each key, in reverse order. A transaction of ours may change a key only once, but the
@@ -213,17 +197,11 @@ fn is_too_large(error: &client::Error) -> bool {
 fn last_event_of_each_key(events: &[Event]) -> Vec<&Event> {
     let mut seen = HashSet::new();
     let key = |event: &Event| event.kv.as_ref().map(|pair| pair.key.clone());
-    events
-        .iter()
-        .rev()
-        .filter(|event| seen.insert(key(event)))
-        .collect()
+    events.iter().rev().filter(|event| seen.insert(key(event))).collect()
 }
 
 fn op(request: Request) -> RequestOp {
-    RequestOp {
-        request: Some(request),
-    }
+    RequestOp { request: Some(request) }
 }
 
 /// Divides operations into groups that fit into a transaction each. An operation that is too large gets its
@@ -253,32 +231,18 @@ mod tests {
     fn mirror_copies_only_last_event_of_a_key_per_revision() {
         let event = |kind: EventType, key: &'static str| Event {
             r#type: kind.into(),
-            kv: Some(KeyValue {
-                key: key.into(),
-                ..Default::default()
-            }),
+            kv: Some(KeyValue { key: key.into(), ..Default::default() }),
             ..Default::default()
         };
         let (put, delete) = (EventType::Put, EventType::Delete);
-        let events = [
-            event(delete, "a"),
-            event(delete, "b"),
-            event(put, "a"),
-            event(put, "c"),
-        ];
-        assert_eq!(
-            last_event_of_each_key(&events),
-            [&events[3], &events[2], &events[1]]
-        );
+        let events = [event(delete, "a"), event(delete, "b"), event(put, "a"), event(put, "c")];
+        assert_eq!(last_event_of_each_key(&events), [&events[3], &events[2], &events[1]]);
     }
 
     #[test]
     fn mirror_transactions_are_limited_in_ops_and_bytes() {
         let put = |bytes: usize| {
-            op(Request::RequestPut(PutRequest {
-                value: vec![0; bytes].into(),
-                ..Default::default()
-            }))
+            op(Request::RequestPut(PutRequest { value: vec![0; bytes].into(), ..Default::default() }))
         };
         let sizes = |ops: Vec<RequestOp>| split_into_txns(ops, 3).iter().map(Vec::len).collect::<Vec<_>>();
         assert_eq!(sizes(vec![put(1); 7]), [3, 3, 1]);

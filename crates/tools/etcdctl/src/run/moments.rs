@@ -40,10 +40,8 @@ pub fn selection(command: &str, keys: &Keys) -> Result<Selection, Failure> {
         (Some(pattern), None) if !has_range => Ok(Selection::matching(&bytes(pattern))),
         (None, Some(name)) if !has_range => match Namespace::new(&keys.kubernetes_prefix, name) {
             Some(namespace) => Ok(Selection::kubernetes(namespace)),
-            None => Err(
-                Failure::arguments(format!("{name:?} is not the name of a namespace"))
-                    .advice("A name has lower-case letters, digits and hyphens."),
-            ),
+            None => Err(Failure::arguments(format!("{name:?} is not the name of a namespace"))
+                .advice("A name has lower-case letters, digits and hyphens.")),
         },
         _ => Err(Failure::arguments(
             "select keys by only one of an argument, --match and --kubernetes-namespace",
@@ -68,9 +66,7 @@ pub fn time(flag: &str, text: &str) -> Result<Moment, Failure> {
         return Ok(moment);
     }
     let secs = moment::parse(text, SystemTime::now());
-    Ok(Moment::Time(
-        secs.map_err(|why| Failure::arguments(format!("--{flag}: {why}")))?,
-    ))
+    Ok(Moment::Time(secs.map_err(|why| Failure::arguments(format!("--{flag}: {why}")))?))
 }
 
 /// A time selects the start of its second, but `now` must include the writes since then.
@@ -87,9 +83,7 @@ pub async fn source(context: &Context, place: Option<&str>, past: &Past) -> Resu
         Some(url) if is_url(url) => Source::Archive(ArchiveLocation {
             url: url.to_owned(),
             key_file: past.archive_key_file.clone().or_else(|| {
-                std::env::var_os("ETCD_ARCHIVE_KEY_FILE")
-                    .filter(|it| !it.is_empty())
-                    .map(Into::into)
+                std::env::var_os("ETCD_ARCHIVE_KEY_FILE").filter(|it| !it.is_empty()).map(Into::into)
             }),
             history: past.history.clone(),
         }),
@@ -112,9 +106,7 @@ fn is_url(place: &str) -> bool {
 pub fn check_archive_flags(past: &Past, other_place: Option<&str>) -> Result<(), Failure> {
     let has_archive = past.from.as_deref().into_iter().chain(other_place).any(is_url);
     if !has_archive && (past.archive_key_file.is_some() || past.history.is_some()) {
-        Err(Failure::arguments(
-            "--archive-key-file and --history need --from with the URL of an archive",
-        ))
+        Err(Failure::arguments("--archive-key-file and --history need --from with the URL of an archive"))
     } else {
         Ok(())
     }
@@ -141,11 +133,8 @@ pub async fn state(
 pub fn earlier_moment(selection: &Selection, past: &Past, revision: i64) -> Result<Option<Moment>, Failure> {
     let moment = moment("", past.at.as_deref(), revision)?;
     if revision < 0 || (moment.is_none() && past.from.is_none() && selection.namespace().is_none()) {
-        return Err(
-            Failure::arguments("the earlier moment is missing: set --at, --rev or --from").advice(
-                "`etcdctl history` with the same keys shows their changes, with revisions and times.",
-            ),
-        );
+        return Err(Failure::arguments("the earlier moment is missing: set --at, --rev or --from")
+            .advice("`etcdctl history` with the same keys shows their changes, with revisions and times."));
     }
     Ok(moment)
 }
@@ -197,10 +186,7 @@ pub fn describe(state: &State, source: &Source, moment: Moment) -> String {
 
 /// The name of a key for people: kind and name for an object of Kubernetes.
 pub fn label(key: &[u8], object: Option<&str>, in_hex: bool) -> String {
-    past::harmless(&printable(
-        object.filter(|_| !in_hex).map_or(key, str::as_bytes),
-        in_hex,
-    ))
+    past::harmless(&printable(object.filter(|_| !in_hex).map_or(key, str::as_bytes), in_hex))
 }
 
 /// A sentence about what may have been meant by a selection without keys. It begins with a space, or is empty.

@@ -26,9 +26,7 @@ pub fn snapshot_restore(restore: Restore) -> Failure {
         ("mark-compacted", switch(restore.mark_compacted)),
         ("skip-hash-check", switch(restore.skip_hash_check)),
     ];
-    let given = flags
-        .into_iter()
-        .filter_map(|(name, value)| Some(flag(name, value?)));
+    let given = flags.into_iter().filter_map(|(name, value)| Some(flag(name, value?)));
     run("snapshot restore", given, &restore.words)
 }
 
@@ -50,14 +48,7 @@ fn run(command: &str, flags: impl IntoIterator<Item = OsString>, files: &[OsStri
         .ok()
         .filter(|path| path.is_file())
         .unwrap_or_else(|| "etcdutl".into());
-    let error = Command::new(program)
-        .args(command.split(' '))
-        .args(flags)
-        .arg("--")
-        .args(files)
-        .exec();
-    Failure::error(format!(
-        "this command has moved to etcdutl, which cannot be run: {error}"
-    ))
-    .advice("Install etcdutl beside etcdctl, or in PATH.")
+    let error = Command::new(program).args(command.split(' ')).args(flags).arg("--").args(files).exec();
+    Failure::error(format!("this command has moved to etcdutl, which cannot be run: {error}"))
+        .advice("Install etcdutl beside etcdctl, or in PATH.")
 }

@@ -17,16 +17,8 @@ pub struct Pages<'a> {
 impl<'a> Pages<'a> {
     /// Reads at `revision`, or at the current one if it is 0.
     pub fn new(client: &'a Client, range: Range, revision: i64, keys_only: bool) -> Self {
-        let next = RangeRequest {
-            limit: PAGE_KEYS,
-            revision,
-            keys_only,
-            ..range.into()
-        };
-        Self {
-            client,
-            next: Some(next),
-        }
+        let next = RangeRequest { limit: PAGE_KEYS, revision, keys_only, ..range.into() };
+        Self { client, next: Some(next) }
     }
 
     /// The next page, or `None` after the last one.
@@ -40,11 +32,7 @@ impl<'a> Pages<'a> {
             let read_at = page.header.unwrap_or_default().revision;
             self.next = Some(RangeRequest {
                 key: after.into(),
-                revision: if request.revision > 0 {
-                    request.revision
-                } else {
-                    read_at
-                },
+                revision: if request.revision > 0 { request.revision } else { read_at },
                 ..request
             });
         }

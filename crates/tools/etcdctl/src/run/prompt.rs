@@ -13,11 +13,7 @@ const LINE_MAX: usize = 4096;
 
 /// Prompts for a password. At a terminal the input is not shown. From a pipe exactly one line is read.
 pub fn password(prompt: &str) -> io::Result<String> {
-    let line = if io::stdin().is_terminal() {
-        read_from_terminal(prompt)
-    } else {
-        read_from_pipe(prompt)
-    };
+    let line = if io::stdin().is_terminal() { read_from_terminal(prompt) } else { read_from_pipe(prompt) };
     let line = String::from_utf8(line?).map_err(|_| ErrorKind::InvalidData)?;
     Ok(line.trim().to_owned())
 }
@@ -47,15 +43,11 @@ fn read_from_terminal(prompt: &str) -> io::Result<Vec<u8>> {
     let mut without_echo: Termios = before.clone();
     // If Ctrl-C killed the process here, the terminal would no longer show input. So Ctrl-C only ends the
     // line, and the process sends itself the signal after it has restored the terminal.
-    without_echo
-        .local_modes
-        .remove(LocalModes::ECHO | LocalModes::ISIG);
+    without_echo.local_modes.remove(LocalModes::ECHO | LocalModes::ISIG);
     without_echo.special_codes[SpecialCodeIndex::VEOL] = interrupt;
     // Input is not discarded, because scripts send the password before the prompt.
     tcsetattr(&terminal, OptionalActions::Now, &without_echo)?;
-    let line = screen
-        .write_all(prompt.as_bytes())
-        .and_then(|()| read_line(&mut terminal));
+    let line = screen.write_all(prompt.as_bytes()).and_then(|()| read_line(&mut terminal));
     tcsetattr(&terminal, OptionalActions::Now, &before)?;
     screen.write_all(b"\n")?;
     let line = line?;

@@ -43,11 +43,7 @@ pub async fn refetch(
     loop {
         tokio::time::sleep(POLL_PAUSE).await;
         let Some(now) = report().await else { continue };
-        if now
-            .set_aside
-            .iter()
-            .any(|it| before.set_aside.iter().all(|old| old.path != it.path))
-        {
+        if now.set_aside.iter().any(|it| before.set_aside.iter().all(|old| old.path != it.path)) {
             return Ok(());
         }
         // Both times are rounded, and a fetch takes longer than that to fail.
@@ -65,10 +61,7 @@ pub async fn keep(context: &Context, endpoints: Vec<String>) -> Result<(), Failu
         let dismissed = match keep_at(context, &endpoint).await {
             Ok(response) => response.dismissed,
             Err(failure) => {
-                eprintln!(
-                    "Failed to keep the history of endpoint {endpoint} ({})",
-                    failure.text
-                );
+                eprintln!("Failed to keep the history of endpoint {endpoint} ({})", failure.text);
                 result = Err(failure);
                 continue;
             }
@@ -76,10 +69,7 @@ pub async fn keep(context: &Context, endpoints: Vec<String>) -> Result<(), Failu
         let ids: Vec<String> = dismissed.iter().map(|id| format!("{id:x}")).collect();
         let text = match &ids[..] {
             [] => format!("{endpoint} meets no other history; nothing was changed\n"),
-            _ => format!(
-                "{endpoint} keeps its history, and ignores that of {}\n",
-                ids.join(", ")
-            ),
+            _ => format!("{endpoint} keeps its history, and ignores that of {}\n", ids.join(", ")),
         };
         context::print(text)?;
     }

@@ -83,18 +83,12 @@ async fn running_without(
     loop {
         let reports = join_all(responding.iter().map(|member| metrics_of(context, member))).await;
         if reports.iter().all(Option::is_none) {
-            let text = format!(
-                "cannot tell whether {} is running: no other member serves /metrics",
-                label(lost)
-            );
+            let text =
+                format!("cannot tell whether {} is running: no other member serves /metrics", label(lost));
             return Err(Failure::error(text)
                 .advice(format!("Nothing is changed. If it is stopped, {}.", steps(lost))));
         }
-        let mut running: BTreeSet<u64> = reports
-            .iter()
-            .flatten()
-            .flat_map(doctor::connected_peers)
-            .collect();
+        let mut running: BTreeSet<u64> = reports.iter().flatten().flat_map(doctor::connected_peers).collect();
         if running.contains(&lost.id) {
             let Some(first) = first_reports.as_deref().filter(|_| Instant::now() >= deadline) else {
                 first_reports.get_or_insert(reports);
@@ -141,10 +135,7 @@ fn was_silent(id: u64, before: &[Option<Metrics>], after: &[Option<Metrics>]) ->
 /// Checks that the running voters suffice to remove `lost`, and to add a member afterwards.
 fn check_quorum(members: &[Member], running: &BTreeSet<u64>, lost: &Member) -> Result<(), Failure> {
     let voters: Vec<&Member> = members.iter().filter(|member| !member.is_learner).collect();
-    let running = voters
-        .iter()
-        .filter(|member| running.contains(&member.id))
-        .count();
+    let running = voters.iter().filter(|member| running.contains(&member.id)).count();
     // A cluster counts a new member as a voter that is down, unless it has only one voter.
     let counted = voters.len() + usize::from(lost.is_learner && voters.len() > 1);
     let quorum = counted / 2 + 1;
@@ -174,24 +165,11 @@ async fn check_room_for_learner(
     let Some(learner) = learners.first().filter(|_| !lost.is_learner) else {
         return Ok(());
     };
-    let limits = join_all(
-        responding
-            .iter()
-            .map(|member| learners_max(context, client, member)),
-    )
-    .await;
-    if limits
-        .into_iter()
-        .flatten()
-        .min()
-        .is_some_and(|limit| learners.len() < limit)
-    {
+    let limits = join_all(responding.iter().map(|member| learners_max(context, client, member))).await;
+    if limits.into_iter().flatten().min().is_some_and(|limit| learners.len() < limit) {
         return Ok(());
     }
-    let (id, text) = (
-        learner.id,
-        format!("the cluster has a learner already: {}", label(learner)),
-    );
+    let (id, text) = (learner.id, format!("the cluster has a learner already: {}", label(learner)));
     Err(Failure::error(text).advice(format!(
         "Nothing is changed. First run `etcdctl member promote {id:x}` or `etcdctl member remove {id:x}`. If \
          --max-learners permits another learner, {}.",
@@ -203,9 +181,7 @@ async fn check_room_for_learner(
 async fn learners_max(context: &Context, client: &Client, member: &Responding) -> Option<usize> {
     const FLAG: &str = "max-learners";
     let token = client.current_token();
-    let insight = http::get(context, &member.endpoint, http::INSIGHT, token.as_deref())
-        .await
-        .ok()?;
+    let insight = http::get(context, &member.endpoint, http::INSIGHT, token.as_deref()).await.ok()?;
     let insight: serde_json::Value = serde_json::from_str(&insight.body).unwrap_or_default();
     if let Some(value) = insight["member"]["flags"][FLAG].as_str() {
         return value.parse().ok();
@@ -276,9 +252,7 @@ async fn promote(context: &Context, client: &Client, id: u64) -> Result<(), Fail
 }
 
 async fn is_member(client: &Client, id: u64) -> Result<bool, Failure> {
-    let list = client
-        .member_list(MemberListRequest { linearizable: true })
-        .await?;
+    let list = client.member_list(MemberListRequest { linearizable: true }).await?;
     Ok(list.members.iter().any(|member| member.id == id))
 }
 

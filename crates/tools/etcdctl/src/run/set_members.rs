@@ -53,16 +53,12 @@ pub async fn run(
         return steps.iter().try_for_each(|step| print(format!("{step}\n")));
     }
     let mut progress = Progress::default();
-    let reached = tokio::time::timeout(
-        timeout.saturating_sub(began.elapsed()),
-        reach(&client, &wanted, &mut progress),
-    )
-    .await;
+    let reached =
+        tokio::time::timeout(timeout.saturating_sub(began.elapsed()), reach(&client, &wanted, &mut progress))
+            .await;
     let Ok(list) = reached else {
-        let text = format!(
-            "the cluster does not have the listed members after --timeout{}",
-            progress.reason()
-        );
+        let text =
+            format!("the cluster does not have the listed members after --timeout{}", progress.reason());
         return Err(Failure::new(Status::Interrupted, text)
             .advice("The steps so far remain. Repeat the command to continue."));
     };
@@ -73,9 +69,7 @@ fn parse(list: &str) -> Result<InitialCluster, Failure> {
     let invalid = |why: String| Failure::arguments(why).advice(SYNTAX);
     let wanted = parse_initial_cluster(list).map_err(|error| invalid(error.to_string()))?;
     if wanted.is_empty() || wanted.contains_key("") {
-        return Err(invalid(
-            "the list is empty, or a member in it has no name".to_owned(),
-        ));
+        return Err(invalid("the list is empty, or a member in it has no name".to_owned()));
     }
     if has_duplicate_url(&wanted) {
         return Err(invalid("the list has a peer URL twice".to_owned()));
@@ -139,19 +133,13 @@ async fn take(
             client.member_add(request).await?;
         }
         Step::Promote(member) => {
-            client
-                .member_promote(MemberPromoteRequest { id: member.id })
-                .await?;
+            client.member_promote(MemberPromoteRequest { id: member.id }).await?;
         }
         Step::HandOver(member) => {
-            client
-                .move_leader(MoveLeaderRequest { target_id: member.id })
-                .await?;
+            client.move_leader(MoveLeaderRequest { target_id: member.id }).await?;
         }
         Step::Remove(member) => {
-            client
-                .member_remove(MemberRemoveRequest { id: member.id })
-                .await?;
+            client.member_remove(MemberRemoveRequest { id: member.id }).await?;
         }
         Step::Wait(_) => sleep(RETRY_PAUSE).await,
     }
@@ -196,9 +184,7 @@ impl Observed {
         };
         // The list by which they were found may lack the previous step.
         let lister = observed.client_of_leader_or_voter(client)?;
-        observed.list = lister
-            .member_list(MemberListRequest { linearizable: true })
-            .await?;
+        observed.list = lister.member_list(MemberListRequest { linearizable: true }).await?;
         Ok(observed)
     }
 
@@ -224,11 +210,7 @@ impl Observed {
 
     fn members(&self) -> Result<Vec<Member>, Failure> {
         let cluster_id = self.list.header.unwrap_or_default().cluster_id;
-        if let Some(other) = self
-            .others
-            .iter()
-            .find(|server| server.cluster_id() != cluster_id)
-        {
+        if let Some(other) = self.others.iter().find(|server| server.cluster_id() != cluster_id) {
             let endpoint = types::print::without_user(&other.endpoint);
             return Err(Failure::error(format!("{endpoint} leads to another cluster"))
                 .advice("Set --endpoints to members of one cluster."));
@@ -271,11 +253,7 @@ impl Progress {
     }
 
     fn reason(&self) -> String {
-        self.step
-            .iter()
-            .chain(&self.error)
-            .flat_map(|part| [": ", part.as_str()])
-            .collect()
+        self.step.iter().chain(&self.error).flat_map(|part| [": ", part.as_str()]).collect()
     }
 }
 
@@ -305,14 +283,7 @@ mod tests {
 
     #[test]
     fn member_set_refuses_invalid_lists() {
-        for list in [
-            "",
-            ",",
-            "a",
-            "=http://a:1",
-            "a=http://a",
-            "a=http://a:1,b=http://a:1",
-        ] {
+        for list in ["", ",", "a", "=http://a:1", "a=http://a", "a=http://a:1,b=http://a:1"] {
             assert_eq!(parse(list).unwrap_err().status, Status::Arguments as u8, "{list}");
         }
         assert_eq!(parse("a=http://a:1,a=http://a:2,b=http://b:1").unwrap().len(), 2);

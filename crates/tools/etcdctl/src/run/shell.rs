@@ -17,10 +17,7 @@ const VERSION: &str = "3.7.1";
 /// The values that some flags take, for shell completion. clap does not check them: the command itself
 /// refuses other values, with etcd's message and exit status.
 const VALUES: [(&str, &[&str]); 6] = [
-    (
-        "write-out",
-        &["simple", "fields", "json", "table", "protobuf", "yaml"],
-    ),
+    ("write-out", &["simple", "fields", "json", "table", "protobuf", "yaml"]),
     ("consistency", &["l", "s"]),
     ("order", &["ASCEND", "DESCEND"]),
     ("sort-by", &["CREATE", "KEY", "MODIFY", "VALUE", "VERSION"]),
@@ -44,10 +41,7 @@ fn script(shell: Shell) -> Vec<u8> {
 
 /// The values that a flag takes; empty if they can't be listed.
 pub fn values(flag: &str) -> &'static [&'static str] {
-    VALUES
-        .iter()
-        .find(|(known, _)| *known == flag)
-        .map_or(&[], |(_, values)| values)
+    VALUES.iter().find(|(known, _)| *known == flag).map_or(&[], |(_, values)| values)
 }
 
 fn with_values(command: Command) -> Command {
@@ -62,10 +56,7 @@ fn with_values(command: Command) -> Command {
 
 /// Writes a manual page for each command.
 pub fn manual(arguments: &Arguments) -> Result<(), Failure> {
-    let directory = Path::new(one_argument(
-        &arguments.words,
-        "man requires a directory as its argument",
-    )?);
+    let directory = Path::new(one_argument(&arguments.words, "man requires a directory as its argument")?);
     let written =
         fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(parse::command(), directory));
     written.map_err(|error| Failure::error(format!("cannot write to {}: {error}", directory.display())))
@@ -78,9 +69,7 @@ pub fn options() -> Result<(), Failure> {
 
 pub fn version() -> Result<(), Failure> {
     let keelson = env!("CARGO_PKG_VERSION");
-    print(format!(
-        "etcdctl version: {VERSION}\nAPI version: 3.7\nKeelson version: {keelson}\n"
-    ))
+    print(format!("etcdctl version: {VERSION}\nAPI version: 3.7\nKeelson version: {keelson}\n"))
 }
 
 #[cfg(test)]
@@ -110,10 +99,7 @@ mod tests {
             ("etcdctl lease ti", "timetolive"),
             ("etcdctl get --prefi", "--prefix"),
             ("etcdctl endpoint status --cl", "--cluster"),
-            (
-                "etcdctl get --write-out ''",
-                "simple fields json table protobuf yaml",
-            ),
+            ("etcdctl get --write-out ''", "simple fields json table protobuf yaml"),
             ("etcdctl get -w j", "json"),
             ("etcdctl get k --order A", "ASCEND"),
             ("etcdctl check perf --load x", "xl"),

@@ -32,10 +32,9 @@ pub async fn run(context: &Context, snapshot: Snapshot) -> Result<(), Failure> {
             let path = one_argument(&arguments.words, "snapshot save expects one argument <filename>")?;
             save(context, Path::new(path)).await
         }
-        Snapshot::Status(arguments) => Err(moved::snapshot_status(
-            &arguments.words,
-            &context.global.write_out,
-        )),
+        Snapshot::Status(arguments) => {
+            Err(moved::snapshot_status(&arguments.words, &context.global.write_out))
+        }
         Snapshot::Restore(restore) => Err(moved::snapshot_restore(*restore)),
     }
 }
@@ -91,9 +90,7 @@ impl Target {
         let stdout = stdout().and_then(|stdout| stdout.metadata());
         // A regular file that standard output is redirected to is still replaced as a whole.
         let is_stdout = |found: &std::fs::Metadata| {
-            let is_same = stdout
-                .as_ref()
-                .is_ok_and(|it| (it.dev(), it.ino()) == (found.dev(), found.ino()));
+            let is_same = stdout.as_ref().is_ok_and(|it| (it.dev(), it.ino()) == (found.dev(), found.ino()));
             is_same && (path.is_symlink() || found.file_type().is_fifo())
         };
         let target = match path.metadata() {
@@ -105,9 +102,7 @@ impl Target {
             }
             Ok(found) if !found.is_file() => Target::Special(path.to_owned()),
             _ if path.as_os_str().is_empty() => return Err(interrupted("the name of the file is empty")),
-            _ => Target::File {
-                part: with_suffix(path, ".part"),
-            },
+            _ => Target::File { part: with_suffix(path, ".part") },
         };
         match target {
             Target::Stdout if io::stdout().is_terminal() => Err(interrupted("standard output is a terminal")
@@ -119,12 +114,7 @@ impl Target {
     fn open(&self) -> io::Result<File> {
         let mut options = OpenOptions::new();
         match self {
-            Target::File { part } => options
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .mode(0o600)
-                .open(part),
+            Target::File { part } => options.write(true).create(true).truncate(true).mode(0o600).open(part),
             Target::Special(path) => options.write(true).open(path),
             Target::Stdout => stdout(),
         }
@@ -175,10 +165,7 @@ fn publish(part: &Path, path: &Path) -> io::Result<()> {
 
 /// Writes the backup to `target` and checks its SHA-256. Returns the version of the server.
 async fn receive(client: &Client, target: &Target) -> Result<String, Failure> {
-    let broken = |error: client::Error| Failure {
-        status: Status::Interrupted as u8,
-        ..error.into()
-    };
+    let broken = |error: client::Error| Failure { status: Status::Interrupted as u8, ..error.into() };
     let write = |bytes| move |error: io::Error| target.failure(&error, bytes);
     let to_open = target.clone();
     let file = Arc::new(blocking(move || to_open.open()).await.map_err(write(None))?);
@@ -191,20 +178,14 @@ async fn receive(client: &Client, target: &Target) -> Result<String, Failure> {
         let (file, blob) = (file.clone(), piece.blob.clone());
         received += piece.blob.len() as u64;
         let total = received + piece.remaining_bytes;
-        blocking(move || (&*file).write_all(&blob))
-            .await
-            .map_err(write(Some(total)))?;
-        progress
-            .get_or_insert_with(|| Progress::new("saving", Unit::Bytes, total))
-            .set_done(received);
+        blocking(move || (&*file).write_all(&blob)).await.map_err(write(Some(total)))?;
+        progress.get_or_insert_with(|| Progress::new("saving", Unit::Bytes, total)).set_done(received);
         sum.add(&piece.blob);
         version = piece.version;
     }
     drop(progress);
     if received % 512 != CHECKSUM_BYTES as u64 || !sum.is_valid() {
-        return Err(interrupted(format!(
-            "the backup is damaged: wrong SHA-256 after {received} bytes"
-        )));
+        return Err(interrupted(format!("the backup is damaged: wrong SHA-256 after {received} bytes")));
     }
     match file.sync_all() {
         // Pipes and most devices have nothing to sync.
@@ -240,11 +221,7 @@ mod tests {
 
     #[test]
     fn snapshot_save_on_a_full_disk_names_the_size_of_the_backup() {
-        let failure = write_failure(
-            Path::new("b.part"),
-            &ErrorKind::StorageFull.into(),
-            Some(2_500_000),
-        );
+        let failure = write_failure(Path::new("b.part"), &ErrorKind::StorageFull.into(), Some(2_500_000));
         assert!(failure.advice.unwrap().ends_with("The backup needs 2.5 MB."));
     }
 

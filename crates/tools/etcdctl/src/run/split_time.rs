@@ -18,10 +18,7 @@ pub struct SplitTime {
 /// Fails if the time of one of these flags may continue in the arguments.
 pub fn refuse(times: &[(&str, &Option<String>)], words: &[OsString], needs_key: bool) -> Result<(), Failure> {
     for (flag, time) in times {
-        if let Some(split) = time
-            .as_ref()
-            .and_then(|time| SplitTime::find(flag, time, words, needs_key))
-        {
+        if let Some(split) = time.as_ref().and_then(|time| SplitTime::find(flag, time, words, needs_key)) {
             let cure = format!(
                 "For the time, write --{flag}={:?}. For a range, put -- before the keys, after all flags.",
                 split.time
@@ -54,10 +51,7 @@ impl SplitTime {
         let joined = |rest: &[OsString]| rest.join(" ".as_ref()).to_string_lossy().into_owned();
         let continues = |rest: &[OsString]| moment::is_time(&format!("{time} {}", joined(rest)));
         let spare = after.len().min(words.len().saturating_sub(needs_key.into()));
-        let rest = (1..=spare)
-            .rev()
-            .map(|count| &after[..count])
-            .find(|rest| continues(rest));
+        let rest = (1..=spare).rev().map(|count| &after[..count]).find(|rest| continues(rest));
         // A time of day counts even if it is not next to its date.
         let rest = rest.or_else(|| {
             let end = words.get(1..).filter(|end| end.len() == 1)?;
@@ -88,33 +82,13 @@ mod tests {
     #[test]
     fn time_without_quotes_is_not_taken_for_keys() {
         for (line, time, words, expected) in [
-            (
-                "k --at 2026-12-26 14:05 --yes",
-                "2026-12-26",
-                "k 14:05",
-                Some("2026-12-26 14:05"),
-            ),
-            (
-                "--at=2026-12-26 14:05 k",
-                "2026-12-26",
-                "14:05 k",
-                Some("2026-12-26 14:05"),
-            ),
-            (
-                "k 14:05 --at=2026-12-26",
-                "2026-12-26",
-                "k 14:05",
-                Some("2026-12-26 14:05"),
-            ),
+            ("k --at 2026-12-26 14:05 --yes", "2026-12-26", "k 14:05", Some("2026-12-26 14:05")),
+            ("--at=2026-12-26 14:05 k", "2026-12-26", "14:05 k", Some("2026-12-26 14:05")),
+            ("k 14:05 --at=2026-12-26", "2026-12-26", "k 14:05", Some("2026-12-26 14:05")),
             ("k --at 14:05 UTC", "14:05", "k UTC", Some("14:05 UTC")),
             ("a --at 14:05 /b", "14:05", "a /b", None),
             ("k --at 10m ago", "10m", "k ago", Some("10m ago")),
-            (
-                "--at 10 minutes ago k",
-                "10",
-                "minutes ago k",
-                Some("10 minutes ago"),
-            ),
+            ("--at 10 minutes ago k", "10", "minutes ago k", Some("10 minutes ago")),
             ("a b --at 14:05", "14:05", "a b", None),
             ("--at 14:05 a b", "14:05", "a b", None),
             ("--at 14:05 UTC", "14:05", "UTC", None),
@@ -123,11 +97,7 @@ mod tests {
             let split = |text: &str| Vec::from_iter(text.split(' ').map(OsString::from));
             let found = SplitTime::find_in(&split(&format!("undo {line}")), "at", time, &split(words), true);
             let found = found.map(|it| (it.time, it.words));
-            assert_eq!(
-                found,
-                expected.map(|time| (time.to_owned(), split("k"))),
-                "{line}"
-            );
+            assert_eq!(found, expected.map(|time| (time.to_owned(), split("k"))), "{line}");
         }
     }
 }

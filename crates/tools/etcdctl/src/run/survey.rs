@@ -42,12 +42,7 @@ pub struct Members {
 
 impl<'a> Survey<'a> {
     pub fn new(context: &'a Context) -> Self {
-        Self {
-            context,
-            client: None,
-            is_leaderless: false,
-            wants_hashes: false,
-        }
+        Self { context, client: None, is_leaderless: false, wants_hashes: false }
     }
 
     pub async fn members(&mut self) -> Result<Members, Failure> {
@@ -58,11 +53,7 @@ impl<'a> Survey<'a> {
             return Ok(members);
         }
         match self.listed().await {
-            Ok((found, unlisted)) => Ok(Members {
-                found,
-                unlisted,
-                is_partial: false,
-            }),
+            Ok((found, unlisted)) => Ok(Members { found, unlisted, is_partial: false }),
             Err(failure) => self.without_login().await.ok_or(failure),
         }
     }
@@ -77,15 +68,8 @@ impl<'a> Survey<'a> {
 
     /// Replaces the token if a member does not accept it any more: a call that needs one makes the client do that.
     pub async fn refresh_token(&self, endpoint: &str) {
-        let read = RangeRequest {
-            key: "health".into(),
-            serializable: true,
-            ..Default::default()
-        };
-        let client = self
-            .client
-            .as_ref()
-            .filter(|client| client.current_token().is_some());
+        let read = RangeRequest { key: "health".into(), serializable: true, ..Default::default() };
+        let client = self.client.as_ref().filter(|client| client.current_token().is_some());
         if let Some(Ok(client)) = client.map(|client| client.at(endpoint)) {
             let _ = client.range(read).await;
         }
@@ -97,10 +81,7 @@ impl<'a> Survey<'a> {
             return None;
         }
         let client = self.client.as_ref()?.at(&server.endpoint).ok()?;
-        let list = client
-            .member_list(MemberListRequest { linearizable: false })
-            .await
-            .ok()?;
+        let list = client.member_list(MemberListRequest { linearizable: false }).await.ok()?;
         Some(list.members.iter().map(|member| member.id).collect())
     }
 
@@ -108,19 +89,16 @@ impl<'a> Survey<'a> {
     pub async fn hash_of(&self, endpoint: &str, revision: i64) -> Option<Result<KeyHash, client::Error>> {
         let client = self.client.as_ref()?.at(endpoint).ok()?;
         let response = client.hash_kv(HashKvRequest { revision }).await;
-        Some(response.map(|response| KeyHash {
-            hash: response.hash,
-            compact_revision: response.compact_revision,
-        }))
+        Some(
+            response
+                .map(|response| KeyHash { hash: response.hash, compact_revision: response.compact_revision }),
+        )
     }
 
     /// The revision of a linearizable read at a member.
     pub async fn revision_of(&self, endpoint: &str) -> Option<i64> {
         let client = self.client.as_ref()?.at(endpoint).ok()?;
-        let read = RangeRequest {
-            key: "health".into(),
-            ..Default::default()
-        };
+        let read = RangeRequest { key: "health".into(), ..Default::default() };
         Some(client.range(read).await.ok()?.header?.revision)
     }
 
@@ -137,21 +115,10 @@ impl<'a> Survey<'a> {
         let endpoints = self.context.endpoints().await.ok()?;
         let mut found = join_all(endpoints.iter().map(|endpoint| describe(self.context, endpoint))).await;
         let mut ids = HashSet::new();
-        found.retain(|member| {
-            member
-                .found
-                .as_ref()
-                .map_or(true, |member| ids.insert(member.id()))
-        });
-        let leaderless = members::responding(&found)
-            .filter(|member| member.status.leader == 0)
-            .count();
+        found.retain(|member| member.found.as_ref().map_or(true, |member| ids.insert(member.id())));
+        let leaderless = members::responding(&found).filter(|member| member.status.leader == 0).count();
         self.is_leaderless = leaderless > 0 && leaderless == ids.len();
-        (leaderless > 0).then_some(Members {
-            found,
-            unlisted: Vec::new(),
-            is_partial: true,
-        })
+        (leaderless > 0).then_some(Members { found, unlisted: Vec::new(), is_partial: true })
     }
 }
 
@@ -166,10 +133,7 @@ async fn describe(context: &Context, endpoint: &str) -> FoundMember {
     let url = without_user(endpoint);
     let member = Member {
         id: found.as_ref().map_or(0, Responding::id),
-        name: url
-            .split_once("://")
-            .map_or(&*url, |(_, address)| address)
-            .to_owned(),
+        name: url.split_once("://").map_or(&*url, |(_, address)| address).to_owned(),
         is_learner: found.as_ref().is_ok_and(|member| member.status.is_learner),
         ..Member::default()
     };
@@ -194,9 +158,7 @@ fn status(metrics: &Metrics) -> Option<StatusResponse> {
             revision: number("etcd_debugging_mvcc_current_revision") as i64,
             ..ResponseHeader::default()
         }),
-        version: version
-            .map_or("", |sample| sample.label("server_version"))
-            .to_owned(),
+        version: version.map_or("", |sample| sample.label("server_version")).to_owned(),
         leader: match metrics.value("etcd_server_has_leader")? > 0.0 {
             true if number("etcd_server_is_leader") > 0.0 => id,
             true => SOME_LEADER,

@@ -36,10 +36,7 @@ const PIPE_WIDTH: usize = 110;
 pub async fn run(context: &Context, arguments: &Top) -> Result<(), Failure> {
     no_arguments(&arguments.words, "top takes no arguments")?;
     if !matches!(context.style.format, Format::Simple | Format::Json) {
-        return Err(Failure::new(
-            Status::Feature,
-            "top has only the output formats simple and json",
-        ));
+        return Err(Failure::new(Status::Feature, "top has only the output formats simple and json"));
     }
     let sort = Sort::parse(&arguments.sort)
         .ok_or_else(|| unknown_value("sort", format!("unknown sort key {}", arguments.sort)))?;
@@ -77,16 +74,9 @@ fn printed(context: &Context, report: &Report) -> Result<String, Failure> {
         return Ok(json + "\n");
     }
     let (is_terminal, has_color) = (terminal::is_interactive(), terminal::has_color());
-    let width = if is_terminal {
-        terminal::size().0
-    } else {
-        PIPE_WIDTH
-    };
+    let width = if is_terminal { terminal::size().0 } else { PIPE_WIDTH };
     let lines = view::text(report, width);
-    Ok(lines
-        .iter()
-        .map(|line| format!("{}\n", line.render(width, has_color).trim_end()))
-        .collect())
+    Ok(lines.iter().map(|line| format!("{}\n", line.render(width, has_color).trim_end())).collect())
 }
 
 /// Draws reports on the terminal until the user quits.
@@ -94,11 +84,7 @@ async fn draw(sampler: Sampler<'_>, sort: Sort, filter: &str) -> Result<(), Fail
     // Every signal that would end the process only ends this function, which restores the terminal.
     let mut ends = pin!(end_signal()?);
     let mut resized = signal(SignalKind::window_change())?;
-    let mut view = View {
-        sort,
-        filter: filter.to_owned(),
-        ..Default::default()
-    };
+    let mut view = View { sort, filter: filter.to_owned(), ..Default::default() };
     let (mut report, mut failure) = (Report::default(), Some("waiting for the first report".to_owned()));
     let mut screen = FullScreen::open()?;
     let mut keys = read_input();

@@ -49,9 +49,7 @@ fn paragraph<T>(
     let mut all = Vec::new();
     loop {
         let mut line = Vec::new();
-        input
-            .read_until(b'\n', &mut line)
-            .map_err(|error| invalid(error.to_string()))?;
+        input.read_until(b'\n', &mut line).map_err(|error| invalid(error.to_string()))?;
         if !line.ends_with(b"\n") {
             return Err(invalid("EOF".into()).advice(
                 "A transaction has three paragraphs, each followed by an empty line; see etcdctl txn --help.",
@@ -83,16 +81,12 @@ fn operation(bytes: &[u8]) -> Result<RequestOp, Failure> {
     let request = match operation {
         Operation::Put(put) => Request::RequestPut(keys::put_request(&put, || None)?),
         Operation::Get(get) if get.past.is_given() => {
-            return Err(Failure::arguments(
-                "a transaction cannot read with --at or --from",
-            ));
+            return Err(Failure::arguments("a transaction cannot read with --at or --from"));
         }
         Operation::Get(get) => Request::RequestRange(keys::get_request(&get)?),
         Operation::Del(delete) => Request::RequestDeleteRange(keys::delete_request(&delete)?),
     };
-    Ok(RequestOp {
-        request: Some(request),
-    })
+    Ok(RequestOp { request: Some(request) })
 }
 
 #[cfg(test)]
@@ -111,9 +105,7 @@ mod tests {
     #[test]
     fn txn_keeps_the_bytes_of_a_file_that_is_not_utf_8() {
         let operations = paragraph(&mut &b"put Zo\xeb \"Zo\xeb\"\r\n\r\n"[..], None, operation).unwrap();
-        let Some(Request::RequestPut(put)) = &operations[0].request else {
-            panic!("{operations:?}")
-        };
+        let Some(Request::RequestPut(put)) = &operations[0].request else { panic!("{operations:?}") };
         assert_eq!([&put.key, &put.value], [&b"Zo\xeb"[..]; 2]);
         assert_eq!(compare(b"mod(\"Zo\xeb\") > \"0\"").unwrap().key, put.key);
     }
@@ -121,20 +113,11 @@ mod tests {
     #[test]
     fn txn_operations_take_command_flags() {
         let request = operation(br#"get "a b" --limit=2 --keys-only"#).unwrap().request;
-        let Some(Request::RequestRange(range)) = request else {
-            panic!("{request:?}")
-        };
-        assert_eq!(
-            (&range.key[..], range.limit, range.keys_only),
-            (&b"a b"[..], 2, true)
-        );
-        for (line, status) in [
-            ("put", 3),
-            ("put a", 128),
-            ("watch a", 3),
-            ("get a --nope", 3),
-            ("get a --order=X", 4),
-        ] {
+        let Some(Request::RequestRange(range)) = request else { panic!("{request:?}") };
+        assert_eq!((&range.key[..], range.limit, range.keys_only), (&b"a b"[..], 2, true));
+        for (line, status) in
+            [("put", 3), ("put a", 128), ("watch a", 3), ("get a --nope", 3), ("get a --order=X", 4)]
+        {
             assert_eq!(operation(line.as_bytes()).unwrap_err().status, status, "{line}");
         }
     }

@@ -28,11 +28,7 @@ pub async fn run(context: &Context, undo: &Undo) -> Result<(), Failure> {
     };
     let (writes, selection) = (plan.summary.writes(), selection.as_ref());
     if undo.dry_run || writes == 0 || plan.is_refused {
-        let file = undo
-            .plan_file
-            .as_deref()
-            .map(|path| plan.save(Some(path)))
-            .transpose()?;
+        let file = undo.plan_file.as_deref().map(|path| plan.save(Some(path))).transpose()?;
         report.finish(&plan, selection, past::Progress::default(), file.as_ref())?;
         return match plan.summary.conflicts() {
             _ if undo.dry_run => Ok(()),
@@ -43,10 +39,7 @@ pub async fn run(context: &Context, undo: &Undo) -> Result<(), Failure> {
     }
     let file = plan.save(undo.plan_file.as_deref())?;
     // The terminal keeps this if the process is killed.
-    eprintln!(
-        "The plan, with the old and the new values, is kept in {}",
-        file.path().display()
-    );
+    eprintln!("The plan, with the old and the new values, is kept in {}", file.path().display());
     let (mut execution, mut reasons) = (plan.execute(&client, file.clone()), Vec::new());
     let done = interruptible(execute(&mut execution, writes, &mut report, &mut reasons)).await;
     let progress = execution.progress();
@@ -59,11 +52,7 @@ pub async fn run(context: &Context, undo: &Undo) -> Result<(), Failure> {
         } else {
             "Nothing was written. To try again"
         };
-        let advice = failure
-            .advice
-            .iter()
-            .cloned()
-            .chain([format!("{state}:"), continued]);
+        let advice = failure.advice.iter().cloned().chain([format!("{state}:"), continued]);
         let advice = Vec::from_iter(advice).join("\n  ");
         return Err(unfinished(failure).advice(advice));
     }
@@ -75,22 +64,12 @@ pub async fn run(context: &Context, undo: &Undo) -> Result<(), Failure> {
     if reasons.contains(&Reason::TooLarge) {
         advice.push("The server's --max-request-bytes limits a request, and so does etcdctl's if it is set. Raise it, and continue:".into());
         advice.push(continued);
-        advice.push(format!(
-            "--allow={} {}.",
-            Allow::Unguarded.name(),
-            Allow::Unguarded.text()
-        ));
+        advice.push(format!("--allow={} {}.", Allow::Unguarded.name(), Allow::Unguarded.text()));
     }
     if let Some(selection) = selection.filter(|_| reasons.iter().any(|it| *it != Reason::TooLarge)) {
-        advice.extend([
-            "For a new plan:".into(),
-            commands.repeated(selection, plan.statement().revision),
-        ]);
+        advice.extend(["For a new plan:".into(), commands.repeated(selection, plan.statement().revision)]);
     }
-    Err(Failure {
-        advice: (!advice.is_empty()).then(|| advice.join("\n  ")),
-        ..not_written(missing)
-    })
+    Err(Failure { advice: (!advice.is_empty()).then(|| advice.join("\n  ")), ..not_written(missing) })
 }
 
 pub fn refused_take_back() -> Failure {
@@ -107,10 +86,7 @@ fn not_written(keys: u64) -> Failure {
 /// Other commands end successfully when the reader closes their output, but an undo has work left.
 fn unfinished(failure: Failure) -> Failure {
     match failure.status {
-        0 => Failure::new(
-            Status::Interrupted,
-            "the undo has stopped because standard output is closed",
-        ),
+        0 => Failure::new(Status::Interrupted, "the undo has stopped because standard output is closed"),
         _ => failure,
     }
 }
@@ -123,11 +99,7 @@ async fn prepare(
     report: &mut Report<'_>,
 ) -> Result<(Client, Plan, Option<Selection>), Failure> {
     let has_file = undo.continued.is_some() || undo.take_back.is_some();
-    let selection = if has_file {
-        None
-    } else {
-        Some(checked_selection(undo, commands)?)
-    };
+    let selection = if has_file { None } else { Some(checked_selection(undo, commands)?) };
     if !(context.is_simple() || undo.dry_run || undo.yes) {
         return Err(Failure::arguments("this output format needs --dry-run or --yes"));
     }
@@ -152,21 +124,11 @@ fn checked_selection(undo: &Undo, commands: &Commands) -> Result<Selection, Fail
     if let Some(at) = &undo.past.at
         && let Some(split) = SplitTime::find("at", at, &keys.words, keys.need_words())
     {
-        let with_words = |words: &[_]| {
-            moments::selection(
-                "undo",
-                &Keys {
-                    words: words.to_vec(),
-                    ..keys.clone()
-                },
-            )
-        };
+        let with_words =
+            |words: &[_]| moments::selection("undo", &Keys { words: words.to_vec(), ..keys.clone() });
         let readings = [(&split.words, &split.time), (&keys.words, at)].map(|(words, time)| {
             let selection = with_words(words).ok()?;
-            Some(format!(
-                "For {selection}, as of {time:?}:\n    {}",
-                commands.at(&selection, time)
-            ))
+            Some(format!("For {selection}, as of {time:?}:\n    {}", commands.at(&selection, time)))
         });
         let readings = Vec::from_iter(readings.into_iter().flatten());
         let advice = [vec!["A time with a space needs quotes.".to_owned()], readings].concat();
@@ -175,19 +137,21 @@ fn checked_selection(undo: &Undo, commands: &Commands) -> Result<Selection, Fail
     let selection = moments::selection("undo", keys)?;
     moments::check_archive_flags(&undo.past, None)?;
     match &keys.words[..] {
-        [_, end] if (end == "true" || end == "false") && !undo.range => Err(Failure::arguments(format!(
-            "{end:?} would be the end of a range of keys"
-        ))
-        .advice("A switch takes its value after an equals sign, as in --yes=true.")),
+        [_, end] if (end == "true" || end == "false") && !undo.range => {
+            Err(Failure::arguments(format!("{end:?} would be the end of a range of keys"))
+                .advice("A switch takes its value after an equals sign, as in --yes=true."))
+        }
         words if undo.range && words.len() != 2 => Err(Failure::arguments("--range needs two arguments")),
         [key, ..] if key.is_empty() && undo.yes && !undo.dry_run => {
             Err(Failure::arguments("the key is empty, as after an unset variable")
                 .advice("To undo all keys without a question, use --match='*'."))
         }
-        _ if matches!(selection.form(), Form::Range(start, end) if end <= start) => Err(Failure::arguments(
-            format!("{selection} is empty, because its end is not after its start"),
-        )
-        .advice("Two arguments are the start and the end of a range. For two keys, undo one at a time.")),
+        _ if matches!(selection.form(), Form::Range(start, end) if end <= start) => {
+            Err(Failure::arguments(format!("{selection} is empty, because its end is not after its start"))
+                .advice(
+                    "Two arguments are the start and the end of a range. For two keys, undo one at a time.",
+                ))
+        }
         _ => Ok(selection),
     }
 }
@@ -205,11 +169,7 @@ async fn propose(
         _ => context.connect_for_any_size().await?,
     };
     let options = Options {
-        scope: if undo.deleted_only {
-            Scope::DeletedOnly
-        } else {
-            Scope::All
-        },
+        scope: if undo.deleted_only { Scope::DeletedOnly } else { Scope::All },
         allowed: undo.allow.clone(),
         kubernetes_prefix: Some(undo.keys.kubernetes_prefix.clone()),
         is_range_implied: undo.keys.words.len() == 2 && !undo.range,
@@ -241,9 +201,7 @@ async fn from_file(context: &Context, undo: &Undo) -> Result<(Client, Plan), Fai
         ));
     }
     if undo.continued.is_some() && (undo.take_back.is_some() || undo.plan_file.is_some()) {
-        return Err(Failure::arguments(
-            "--continue cannot be set with --take-back or --plan-file",
-        ));
+        return Err(Failure::arguments("--continue cannot be set with --take-back or --plan-file"));
     }
     moments::use_temp_dir(&undo.past);
     let client = context.connect_for_any_size().await?;
@@ -256,9 +214,7 @@ async fn from_file(context: &Context, undo: &Undo) -> Result<(Client, Plan), Fai
 
 /// Waits on another thread, so that this one keeps the connection alive.
 async fn is_confirmed() -> std::io::Result<bool> {
-    tasks::run_blocking(|| prompt::confirm("Continue?"))
-        .await
-        .unwrap_or(Ok(false))
+    tasks::run_blocking(|| prompt::confirm("Continue?")).await.unwrap_or(Ok(false))
 }
 
 /// `reasons` gets the reason of each write that fails. An object that its controller has created is no failure.

@@ -17,30 +17,17 @@ use crate::ranges::{self, Range};
 pub async fn auth(context: &Context, auth: Auth) -> Result<(), Failure> {
     match auth {
         Auth::Enable(arguments) => {
-            no_arguments(
-                &arguments.words,
-                "auth enable command does not accept any arguments",
-            )?;
+            no_arguments(&arguments.words, "auth enable command does not accept any arguments")?;
             enable(&context.connect().await?).await?;
             context::print(b"Authentication Enabled\n")
         }
         Auth::Disable(arguments) => {
-            no_arguments(
-                &arguments.words,
-                "auth disable command does not accept any arguments",
-            )?;
-            context
-                .connect()
-                .await?
-                .auth_disable(AuthDisableRequest {})
-                .await?;
+            no_arguments(&arguments.words, "auth disable command does not accept any arguments")?;
+            context.connect().await?.auth_disable(AuthDisableRequest {}).await?;
             context::print(b"Authentication Disabled\n")
         }
         Auth::Status(arguments) => {
-            no_arguments(
-                &arguments.words,
-                "auth status command does not accept any arguments",
-            )?;
+            no_arguments(&arguments.words, "auth status command does not accept any arguments")?;
             let client = context.connect_without_leader().await?;
             let status = client.auth_status(AuthStatusRequest {}).await?;
             context.show(&Output::AuthStatus(status))
@@ -54,10 +41,7 @@ async fn enable(client: &client::Client) -> Result<(), Failure> {
         Err(error) if error.kind() == Some(ErrorKind::RootRoleNotExist) => {
             let name = || "root".to_owned();
             client.role_add(AuthRoleAddRequest { name: name() }).await?;
-            let request = AuthUserGrantRoleRequest {
-                user: name(),
-                role: name(),
-            };
+            let request = AuthUserGrantRoleRequest { user: name(), role: name() };
             client.user_grant_role(request).await?;
             client.auth_enable(AuthEnableRequest {}).await?;
             Ok(())
@@ -68,12 +52,7 @@ async fn enable(client: &client::Client) -> Result<(), Failure> {
 
 pub async fn user(context: &Context, user: User) -> Result<(), Failure> {
     let (message, header) = match user {
-        User::Add {
-            words,
-            interactive,
-            new_user_password,
-            no_password,
-        } => {
+        User::Add { words, interactive, new_user_password, no_password } => {
             let word = name_argument(&words, "user", "add")?;
             let (name, password) = match word.split_once(':') {
                 _ if no_password => (word.clone(), String::new()),
@@ -118,25 +97,16 @@ pub async fn user(context: &Context, user: User) -> Result<(), Failure> {
         User::GrantRole(arguments) => {
             const NEEDS: &str = "user grant command requires user name and role name as its argument";
             let (user, role) = pair(&arguments.words, NEEDS)?;
-            let request = AuthUserGrantRoleRequest {
-                user: user.clone(),
-                role: role.clone(),
-            };
+            let request = AuthUserGrantRoleRequest { user: user.clone(), role: role.clone() };
             let response = context.connect().await?.user_grant_role(request).await?;
             (format!("Role {role} is granted to user {user}"), response.header)
         }
         User::RevokeRole(arguments) => {
             const NEEDS: &str = "user revoke-role requires user name and role name as its argument";
             let (user, role) = pair(&arguments.words, NEEDS)?;
-            let request = AuthUserRevokeRoleRequest {
-                name: user.clone(),
-                role: role.clone(),
-            };
+            let request = AuthUserRevokeRoleRequest { name: user.clone(), role: role.clone() };
             let response = context.connect().await?.user_revoke_role(request).await?;
-            (
-                format!("Role {role} is revoked from user {user}"),
-                response.header,
-            )
+            (format!("Role {role} is revoked from user {user}"), response.header)
         }
     };
     context.show(&Output::AuthChange(message, header))
@@ -198,19 +168,13 @@ pub async fn role(context: &Context, role: Role) -> Result<(), Failure> {
             let name = name_argument(&arguments.words, "role", "add")?;
             let request = AuthRoleAddRequest { name: name.clone() };
             let response = context.connect().await?.role_add(request).await?;
-            context.show(&Output::AuthChange(
-                format!("Role {name} created"),
-                response.header,
-            ))
+            context.show(&Output::AuthChange(format!("Role {name} created"), response.header))
         }
         Role::Delete(arguments) => {
             let role = name_argument(&arguments.words, "role", "delete")?;
             let request = AuthRoleDeleteRequest { role: role.clone() };
             let response = context.connect().await?.role_delete(request).await?;
-            context.show(&Output::AuthChange(
-                format!("Role {role} deleted"),
-                response.header,
-            ))
+            context.show(&Output::AuthChange(format!("Role {role} deleted"), response.header))
         }
         Role::Get(arguments) => {
             let role = name_argument(&arguments.words, "role", "get")?;
@@ -254,10 +218,7 @@ async fn grant(context: &Context, permission: &Permission) -> Result<(), Failure
         }),
     };
     let response = context.connect().await?.role_grant_permission(request).await?;
-    context.show(&Output::AuthChange(
-        format!("Role {role} updated"),
-        response.header,
-    ))
+    context.show(&Output::AuthChange(format!("Role {role} updated"), response.header))
 }
 
 async fn revoke(context: &Context, permission: &Permission) -> Result<(), Failure> {
@@ -273,12 +234,7 @@ async fn revoke(context: &Context, permission: &Permission) -> Result<(), Failur
         range_end: range.range_end.clone().into(),
     };
     let response = context.connect().await?.role_revoke_permission(request).await?;
-    context.show(&Output::RoleRevoke {
-        role,
-        key: bytes(&keys[0]),
-        range_end: range.range_end,
-        response,
-    })
+    context.show(&Output::RoleRevoke { role, key: bytes(&keys[0]), range_end: range.range_end, response })
 }
 
 /// The key range of a permission. An empty key becomes `\0`, the lowest one possible.
@@ -286,17 +242,13 @@ fn permission_range(words: &[OsString], flags: &Permission) -> Result<Range, Fai
     let (prefix, from_key) = (flags.prefix, flags.from_key);
     let key = bytes(&words[0]);
     match words.get(1) {
-        _ if prefix && from_key => Err(Failure::arguments(
-            "--from-key and --prefix flags are mutually exclusive",
-        )),
+        _ if prefix && from_key => {
+            Err(Failure::arguments("--from-key and --prefix flags are mutually exclusive"))
+        }
         _ if key.is_empty() && (prefix || from_key) => Ok(ranges::from(&key)),
         _ if key.is_empty() => Ok(ranges::between(vec![0], None)),
-        Some(_) if prefix => Err(Failure::arguments(
-            "unexpected endkey argument with --prefix flag",
-        )),
-        Some(_) if from_key => Err(Failure::arguments(
-            "unexpected endkey argument with --from-key flag",
-        )),
+        Some(_) if prefix => Err(Failure::arguments("unexpected endkey argument with --prefix flag")),
+        Some(_) if from_key => Err(Failure::arguments("unexpected endkey argument with --from-key flag")),
         None if prefix => Ok(ranges::under(&key)),
         None if from_key => Ok(ranges::from(&key)),
         end => Ok(ranges::between(key, end)),

@@ -26,16 +26,12 @@ pub async fn run(context: Context, watch: Watch) -> Result<(), Failure> {
         return interactive(context, default_words).await;
     }
     if watch.exec.is_empty() && std::env::args_os().next_back().is_some_and(|word| word == "--") {
-        return Err(Failure::arguments(format!(
-            "{WRONG_NUMBER} (found separator --, but no commands)"
-        )));
+        return Err(Failure::arguments(format!("{WRONG_NUMBER} (found separator --, but no commands)")));
     }
     let request = request(&watch, &default_words)?;
     let client = context.connect_for_long_job().await?.requiring_leader();
-    let mut watcher = client
-        .watch(request)
-        .await
-        .map_err(|error| report_end(&context, End::of(None, error)))?;
+    let mut watcher =
+        client.watch(request).await.map_err(|error| report_end(&context, End::of(None, error)))?;
     Err(follow(&context, &mut watcher, &watch.exec).await)
 }
 
@@ -55,9 +51,7 @@ fn from_variables(look: impl Fn(&str) -> Option<OsString>) -> Result<Vec<OsStrin
 fn request(watch: &Watch, default_words: &[OsString]) -> Result<WatchCreateRequest, Failure> {
     let words = match (watch.words.is_empty(), default_words.is_empty()) {
         (false, false) => {
-            return Err(Failure::arguments(format!(
-                "{WRONG_NUMBER} (found conflicting environment key)"
-            )));
+            return Err(Failure::arguments(format!("{WRONG_NUMBER} (found conflicting environment key)")));
         }
         (false, true) => &watch.words[..],
         (true, _) => default_words,
@@ -66,9 +60,7 @@ fn request(watch: &Watch, default_words: &[OsString]) -> Result<WatchCreateReque
         [key] if watch.prefix => ranges::under(&bytes(key)),
         [key] => ranges::between(bytes(key), None),
         [_, _] if watch.prefix => {
-            return Err(Failure::arguments(
-                "`range_end` and `--prefix` are mutually exclusive",
-            ));
+            return Err(Failure::arguments("`range_end` and `--prefix` are mutually exclusive"));
         }
         [key, end] => ranges::between(bytes(key), Some(end)),
         words => return Err(wrong_argument_count(words, 2, WRONG_NUMBER)),
@@ -107,10 +99,7 @@ impl End {
         let header = watcher.and_then(|watcher| watcher.created().header);
         let response = WatchResponse {
             // The response that ends a watch has no revision.
-            header: Some(ResponseHeader {
-                revision: 0,
-                ..header.unwrap_or_default()
-            }),
+            header: Some(ResponseHeader { revision: 0, ..header.unwrap_or_default() }),
             compact_revision: match error {
                 client::Error::Compacted { revision } => revision,
                 _ => 0,
@@ -168,10 +157,7 @@ async fn execute(exec: &[OsString], revision: i64, event: &Event) -> Result<(), 
     let status = Command::new(&exec[0])
         .args(&exec[1..])
         .env("ETCD_WATCH_REVISION", revision.to_string())
-        .env(
-            "ETCD_WATCH_EVENT_TYPE",
-            quoted(event.r#type().as_str_name().as_bytes()),
-        )
+        .env("ETCD_WATCH_EVENT_TYPE", quoted(event.r#type().as_str_name().as_bytes()))
         .env("ETCD_WATCH_KEY", quoted(&pair.key))
         .env("ETCD_WATCH_VALUE", quoted(&pair.value))
         .stdin(Stdio::null())
@@ -237,10 +223,7 @@ enum TypedLine {
 
 fn parse_typed_line(line: &str, default_words: &[OsString]) -> Result<TypedLine, String> {
     let words = line_parser::words(line.as_bytes())?;
-    if words
-        .first()
-        .is_none_or(|word| word != "watch" && word != "progress")
-    {
+    if words.first().is_none_or(|word| word != "watch" && word != "progress") {
         return Err("only support watch".into());
     }
     match parse::line(words)? {
@@ -296,18 +279,8 @@ mod tests {
         assert_eq!((&request.key[..], &request.range_end[..]), (&b"a"[..], &b"b"[..]));
         assert_eq!(request.start_revision, 3);
         assert_eq!(exec[..], ["echo", "b c"]);
-        assert!(matches!(
-            parse_typed_line("progress", &[]),
-            Ok(TypedLine::Progress)
-        ));
-        for wrong in [
-            "",
-            "watch",
-            "get a",
-            "watch a b c",
-            "watch a b --prefix",
-            "watch \"a",
-        ] {
+        assert!(matches!(parse_typed_line("progress", &[]), Ok(TypedLine::Progress)));
+        for wrong in ["", "watch", "get a", "watch a b c", "watch a b --prefix", "watch \"a"] {
             assert!(parse_typed_line(wrong, &[]).is_err(), "{wrong}");
         }
     }

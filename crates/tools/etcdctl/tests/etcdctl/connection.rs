@@ -64,10 +64,7 @@ fn commands_wait_for_a_leader_until_the_timeout() {
     // By default, the client ends a call after 100 attempts.
     read_until(&mut log, "attempt=101 ");
     let put = output(&endpoint, &["put", "a", "1", "--command-timeout=1s"]);
-    assert!(
-        String::from_utf8_lossy(&put.stderr).contains("context deadline exceeded"),
-        "{put:?}"
-    );
+    assert!(String::from_utf8_lossy(&put.stderr).contains("context deadline exceeded"), "{put:?}");
     other.spawn().unwrap();
     log.read_to_end(&mut Vec::new()).unwrap();
     assert!(child.wait().unwrap().success());
@@ -85,10 +82,7 @@ fn connection_failure_names_a_refusal_and_a_silent_server() {
     assert!(refused.contains("connection refused"), "{refused}");
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let silent = error(&listener.local_addr().unwrap().to_string());
-    assert!(
-        silent.contains("accepts connections") && !silent.contains("firewall"),
-        "{silent}"
-    );
+    assert!(silent.contains("accepts connections") && !silent.contains("firewall"), "{silent}");
 }
 
 #[test]

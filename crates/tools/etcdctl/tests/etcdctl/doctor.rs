@@ -81,10 +81,7 @@ fn doctor_compares_the_settings_that_are_in_effect() {
 #[test]
 fn doctor_ends_while_a_member_with_tls_hangs() {
     let [a, b] = pair(|[_, b]| {
-        let certificate = Authority::new("ca")
-            .unwrap()
-            .sign(&Template::new("b", 2))
-            .unwrap();
+        let certificate = Authority::new("ca").unwrap().sign(&Template::new("b", 2)).unwrap();
         certificate.write(b.directory(), "b").unwrap();
         let url = format!("https://127.0.0.1:{}", Ports::next());
         b.add_flag(format!("--listen-client-urls=http://{},{url}", b.endpoint()));
@@ -136,9 +133,6 @@ fn doctor_and_top_need_no_quorum_to_log_in() {
             assert!(text.contains(&format!("\"{id}\"")), "{text}");
         }
         let text = printed(etcdctl(&a, &[user, &dead, "top", "--once"]));
-        assert!(
-            text.contains("no leader") && text.contains("No login: only --endpoints"),
-            "{text}"
-        );
+        assert!(text.contains("no leader") && text.contains("No login: only --endpoints"), "{text}");
     }
 }

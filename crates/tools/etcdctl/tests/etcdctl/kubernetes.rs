@@ -9,35 +9,23 @@ use crate::undo::without_time;
 /// A protobuf message whose fields are strings or messages.
 fn message(fields: &[(u32, &[u8])]) -> Vec<u8> {
     let mut out = Vec::new();
-    fields
-        .iter()
-        .for_each(|(number, bytes)| encode(*number, &bytes.to_vec(), &mut out));
+    fields.iter().for_each(|(number, bytes)| encode(*number, &bytes.to_vec(), &mut out));
     out
 }
 
 /// `metadata` has further fields of ObjectMeta. The UID is the name.
 fn built_in(kind: &str, namespace: &str, name: &str, metadata: &[(u32, &[u8])], spec: &[u8]) -> Vec<u8> {
-    let names = [
-        (1, name.as_bytes()),
-        (3, namespace.as_bytes()),
-        (5, name.as_bytes()),
-    ];
+    let names = [(1, name.as_bytes()), (3, namespace.as_bytes()), (5, name.as_bytes())];
     let object = message(&[(1, &message(&[&names, metadata].concat())), (2, spec)]);
     let version = if kind == "Deployment" { "apps/v1" } else { "v1" };
     let type_meta = message(&[(1, version.as_bytes()), (2, kind.as_bytes())]);
-    [
-        &b"k8s\0"[..],
-        &message(&[(1, &type_meta), (2, &object), (3, b""), (4, b"")]),
-    ]
-    .concat()
+    [&b"k8s\0"[..], &message(&[(1, &type_meta), (2, &object), (3, b""), (4, b"")])].concat()
 }
 
 fn widget(name: &str, owner: &str) -> Vec<u8> {
     let metadata =
         json!({"name": name, "namespace": "shop", "uid": name, "ownerReferences": [{"uid": owner}]});
-    json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": metadata})
-        .to_string()
-        .into()
+    json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": metadata}).to_string().into()
 }
 
 /// Creates the namespaces `shop` and `other`, and deletes the former as its controller does.
@@ -50,60 +38,30 @@ fn delete_shop(cluster: &Cluster) {
         built_in(kind, "shop", name, &[(13, &reference)], b"")
     };
     let selector = message(&[(2, &message(&[(1, b"app"), (2, b"web")]))]);
-    let managed = message(&[
-        (1, b"endpoints.kubernetes.io/managed-by"),
-        (2, b"endpoint-controller"),
-    ]);
+    let managed = message(&[(1, b"endpoints.kubernetes.io/managed-by"), (2, b"endpoint-controller")]);
     let objects = [
-        (
-            "deployments/shop/web",
-            built_in("Deployment", "shop", "web", &[(5, b"deployment")], b""),
-        ),
-        (
-            "endpointslices/shop/web-x",
-            owned("EndpointSlice", "web-x", "Service", "web"),
-        ),
+        ("deployments/shop/web", built_in("Deployment", "shop", "web", &[(5, b"deployment")], b"")),
+        ("endpointslices/shop/web-x", owned("EndpointSlice", "web-x", "Service", "web")),
         ("events/shop/e", object("Event", "e")),
         ("example.com/widgets/shop/a", widget("a", "b")),
         ("example.com/widgets/shop/b", widget("b", "web-1")),
         ("pods/shop/alone", object("Pod", "alone")),
-        (
-            "pods/shop/web-1-a",
-            owned("Pod", "web-1-a", "ReplicaSet", "web-1"),
-        ),
-        (
-            "replicasets/shop/web-1",
-            owned("ReplicaSet", "web-1", "Deployment", "deployment"),
-        ),
+        ("pods/shop/web-1-a", owned("Pod", "web-1-a", "ReplicaSet", "web-1")),
+        ("replicasets/shop/web-1", owned("ReplicaSet", "web-1", "Deployment", "deployment")),
         ("secrets/shop/password", b"k8s:enc:aescbc:v1:key1:\xff".to_vec()),
-        (
-            "serviceaccounts/shop/default",
-            object("ServiceAccount", "default"),
-        ),
+        ("serviceaccounts/shop/default", object("ServiceAccount", "default")),
         ("services/endpoints/shop/manual", object("Endpoints", "manual")),
-        (
-            "services/endpoints/shop/web",
-            built_in("Endpoints", "shop", "web", &[(11, &managed)], b""),
-        ),
+        ("services/endpoints/shop/web", built_in("Endpoints", "shop", "web", &[(11, &managed)], b"")),
         ("services/specs/shop/manual", object("Service", "manual")),
-        (
-            "services/specs/shop/web",
-            built_in("Service", "shop", "web", &[], &selector),
-        ),
+        ("services/specs/shop/web", built_in("Service", "shop", "web", &[], &selector)),
         ("namespaces/shop", built_in("Namespace", "", "shop", &[], b"")),
     ];
     let objects = objects.map(|(path, value)| (format!("/registry/{path}"), value));
-    cluster.put(
-        "/registry/pods/other/shop",
-        built_in("Pod", "other", "shop", &[], b""),
-    );
+    cluster.put("/registry/pods/other/shop", built_in("Pod", "other", "shop", &[], b""));
     for (key, value) in objects.iter().rev() {
         cluster.put(key, value);
     }
-    cluster.put(
-        "/registry/namespaces/shop",
-        built_in("Namespace", "", "shop", &[(9, b"\x08\x01")], b""),
-    );
+    cluster.put("/registry/namespaces/shop", built_in("Namespace", "", "shop", &[(9, b"\x08\x01")], b""));
     for (key, _) in &objects {
         cluster.delete(key);
     }
@@ -144,11 +102,7 @@ fn kubernetes_namespace_comes_back_from_the_archive() {
     // Each widget follows an owner that has an owner itself.
     assert!(text.contains("Wrote 11 keys in 3 transactions"), "{text}");
     assert_eq!(cluster.stdout(&["ls", "/registry/"]).lines().count(), 11);
-    assert!(
-        cluster
-            .stdout(&undo)
-            .contains("Nothing to write to go back to revision 17")
-    );
+    assert!(cluster.stdout(&undo).contains("Nothing to write to go back to revision 17"));
 }
 
 #[test]
@@ -171,10 +125,7 @@ fn kubernetes_objects_are_named_in_history_and_compared_by_field() {
          +  deletionTimestamp: \"1970-01-01T00:00:01Z\"\n   name: shop\n   uid: shop\n spec: {}\n"
     );
     let missing = cluster.failure(1, &["undo", "--kubernetes-namespace=other"]);
-    assert!(
-        missing.contains("no deletion of the namespace other was found"),
-        "{missing}"
-    );
+    assert!(missing.contains("no deletion of the namespace other was found"), "{missing}");
 }
 
 /// Writes an object as JSON, and returns the revision. `path` is its key below the prefix, and `more` has
@@ -183,11 +134,7 @@ fn put(cluster: &Cluster, kind: &str, path: &str, metadata: Value, mut more: Val
     let (rest, name) = path.rsplit_once('/').unwrap();
     (more["kind"], more["metadata"]) = (kind.into(), metadata);
     more["metadata"]["name"] = name.into();
-    if let Some(namespace) = rest
-        .rsplit('/')
-        .next()
-        .filter(|it| ["shop", "other"].contains(it))
-    {
+    if let Some(namespace) = rest.rsplit('/').next().filter(|it| ["shop", "other"].contains(it)) {
         more["metadata"]["namespace"] = namespace.into();
     }
     cluster.put(&format!("/registry/{path}"), more.to_string())
@@ -199,9 +146,7 @@ fn put_plain(cluster: &Cluster, kind: &str, path: &str, uid: &str) -> i64 {
 
 /// The lines of a plan that are steps.
 fn steps(plan: &str) -> Vec<&str> {
-    plan.lines()
-        .take_while(|line| !line.starts_with("Selection:"))
-        .collect()
+    plan.lines().take_while(|line| !line.starts_with("Selection:")).collect()
 }
 
 const SHOP: [&str; 3] = ["undo", "--kubernetes-namespace=shop", "--yes"];
@@ -209,45 +154,19 @@ const SHOP: [&str; 3] = ["undo", "--kubernetes-namespace=shop", "--yes"];
 #[test]
 fn kubernetes_steps_that_can_do_new_harm_need_a_flag() {
     let cluster = Cluster::start(&[]);
-    let (finalized, deleted) = (
-        json!({"finalizers": ["x"]}),
-        json!({"deletionTimestamp": "2026-01-01T00:00:00Z"}),
-    );
+    let (finalized, deleted) =
+        (json!({"finalizers": ["x"]}), json!({"deletionTimestamp": "2026-01-01T00:00:00Z"}));
     put_plain(&cluster, "Lease", "leases/shop/lead", "old");
-    put_plain(
-        &cluster,
-        "PersistentVolumeClaim",
-        "persistentvolumeclaims/shop/replaced",
-        "old",
-    );
+    put_plain(&cluster, "PersistentVolumeClaim", "persistentvolumeclaims/shop/replaced", "old");
     let alive = put_plain(&cluster, "ConfigMap", "configmaps/shop/going", "");
-    let revision = format!(
-        "--rev={}",
-        put(&cluster, "ConfigMap", "configmaps/shop/going", deleted, json!({}))
-    );
+    let revision =
+        format!("--rev={}", put(&cluster, "ConfigMap", "configmaps/shop/going", deleted, json!({})));
     cluster.delete("/registry/configmaps/shop/going");
     put_plain(&cluster, "Lease", "leases/shop/lead", "new");
     put_plain(&cluster, "Namespace", "namespaces/shop", "new");
-    put_plain(
-        &cluster,
-        "PersistentVolumeClaim",
-        "persistentvolumeclaims/shop/replaced",
-        "new",
-    );
-    put(
-        &cluster,
-        "PersistentVolumeClaim",
-        "persistentvolumeclaims/shop/new",
-        finalized.clone(),
-        json!({}),
-    );
-    put(
-        &cluster,
-        "Widget",
-        "example.com/widgets/shop/new",
-        finalized,
-        json!({}),
-    );
+    put_plain(&cluster, "PersistentVolumeClaim", "persistentvolumeclaims/shop/replaced", "new");
+    put(&cluster, "PersistentVolumeClaim", "persistentvolumeclaims/shop/new", finalized.clone(), json!({}));
+    put(&cluster, "Widget", "example.com/widgets/shop/new", finalized, json!({}));
     put_plain(&cluster, "ConfigMap", "configmaps/shop/new", "");
     cluster.put("/registry/secrets/shop/new", "k8s:enc:aescbc:v1:k:x");
     let text = cluster.stdout(&[&SHOP[..], &[&revision]].concat());
@@ -264,23 +183,10 @@ fn kubernetes_steps_that_can_do_new_harm_need_a_flag() {
             "skip    Secret shop/new (its finalizers would not run)",
         ]
     );
-    assert!(
-        text.contains(&format!("undo --rev={alive} --kubernetes-namespace=shop\n")),
-        "{text}"
-    );
-    cluster.stdout(
-        &[
-            &SHOP[..],
-            &[&revision, "--allow=finalizers,kubernetes-leases,being-deleted"],
-        ]
-        .concat(),
-    );
+    assert!(text.contains(&format!("undo --rev={alive} --kubernetes-namespace=shop\n")), "{text}");
+    cluster.stdout(&[&SHOP[..], &[&revision, "--allow=finalizers,kubernetes-leases,being-deleted"]].concat());
     let text = cluster.stdout(&[&SHOP[..], &[&revision, "--allow=volumes"]].concat());
-    assert_eq!(
-        (steps(&text).len(), text.matches("its disk is destroyed").count()),
-        (2, 2),
-        "{text}"
-    );
+    assert_eq!((steps(&text).len(), text.matches("its disk is destroyed").count()), (2, 2), "{text}");
 }
 
 #[test]
@@ -289,13 +195,7 @@ fn kubernetes_owners_of_a_claim_are_not_deleted() {
     let owned = |uid, owner| json!({"uid": uid, "ownerReferences": [{"uid": owner}]});
     put_plain(&cluster, "Database", "example.com/databases/shop/empty", "empty");
     put_plain(&cluster, "Database", "example.com/databases/shop/used", "used");
-    put(
-        &cluster,
-        "StatefulSet",
-        "statefulsets/shop/db",
-        owned("set", "used"),
-        json!({}),
-    );
+    put(&cluster, "StatefulSet", "statefulsets/shop/db", owned("set", "used"), json!({}));
     put(
         &cluster,
         "PersistentVolumeClaim",
@@ -306,10 +206,7 @@ fn kubernetes_owners_of_a_claim_are_not_deleted() {
     let text = cluster.stdout(&["undo", "/registry/example.com/", "--prefix", "--rev=1", "--yes"]);
     assert_eq!(
         steps(&text),
-        [
-            "delete  Database shop/empty",
-            "skip    Database shop/used (its disk could be destroyed)"
-        ]
+        ["delete  Database shop/empty", "skip    Database shop/used (its disk could be destroyed)"]
     );
 }
 
@@ -324,17 +221,8 @@ fn kubernetes_owner_of_a_claim_may_have_no_namespace() {
         json!({"uid": "claim", "ownerReferences": [{"uid": "main"}]}),
         json!({}),
     );
-    let text = cluster.stdout(&[
-        "undo",
-        "/registry/example.com/",
-        "--prefix",
-        "--rev=1",
-        "--dry-run",
-    ]);
-    assert_eq!(
-        steps(&text),
-        ["skip    Database main (its disk could be destroyed)"]
-    );
+    let text = cluster.stdout(&["undo", "/registry/example.com/", "--prefix", "--rev=1", "--dry-run"]);
+    assert_eq!(steps(&text), ["skip    Database main (its disk could be destroyed)"]);
 }
 
 #[test]
@@ -342,41 +230,19 @@ fn kubernetes_objects_are_left_out_only_if_a_controller_creates_them() {
     let cluster = Cluster::start(&[]);
     let pod = |name, version, kind, controller| {
         let owner = json!({"apiVersion": version, "kind": kind, "uid": "owner", "controller": controller});
-        put(
-            &cluster,
-            "Pod",
-            &format!("pods/shop/{name}"),
-            json!({"ownerReferences": [owner]}),
-            json!({}),
-        )
+        put(&cluster, "Pod", &format!("pods/shop/{name}"), json!({"ownerReferences": [owner]}), json!({}))
     };
     pod("of-operator", "example.com/v1", "StatefulSet", true);
     pod("attached", "v1", "ConfigMap", false);
     pod("of-job", "batch/v1", "Job", true);
     put_plain(&cluster, "Endpoints", "services/endpoints/shop/state", "");
-    for path in [
-        "pods/shop/encrypted",
-        "services/endpoints/shop/ext",
-        "services/specs/shop/ext",
-    ] {
+    for path in ["pods/shop/encrypted", "services/endpoints/shop/ext", "services/specs/shop/ext"] {
         cluster.put(&format!("/registry/{path}"), "k8s:enc:aescbc:v1:k:x");
     }
     let claim = json!({"spec": {"volumeName": "disk"}});
-    put(
-        &cluster,
-        "PersistentVolumeClaim",
-        "persistentvolumeclaims/shop/data",
-        json!({}),
-        claim,
-    );
+    put(&cluster, "PersistentVolumeClaim", "persistentvolumeclaims/shop/data", json!({}), claim);
     let port = json!({"spec": {"ports": [{"nodePort": 30080}]}});
-    let revision = put(
-        &cluster,
-        "Service",
-        "services/specs/shop/web",
-        json!({}),
-        port.clone(),
-    );
+    let revision = put(&cluster, "Service", "services/specs/shop/web", json!({}), port.clone());
     cluster.stdout(&["del", "/registry/", "--prefix"]);
     put(&cluster, "Service", "services/specs/other/thief", json!({}), port);
     let text = cluster.stdout(&[&SHOP[..], &[&format!("--rev={revision}")]].concat());
@@ -410,10 +276,7 @@ fn kubernetes_set_that_deletes_its_claims_is_not_scaled_down() {
     scale("b", "Retain", 3);
     assert_eq!(
         steps(&cluster.stdout(&[&SHOP[..], &[&revision]].concat())),
-        [
-            "skip    StatefulSet shop/a (its disk could be destroyed)",
-            "update  StatefulSet shop/b"
-        ]
+        ["skip    StatefulSet shop/a (its disk could be destroyed)", "update  StatefulSet shop/b"]
     );
 }
 
@@ -428,13 +291,7 @@ fn kubernetes_set_keeps_its_claims_in_other_ways_too() {
     };
     let owned = |uid: &str, owner: &str| json!({"uid": uid, "ownerReferences": [{"uid": owner}]});
     let (claim, encrypted) = ("persistentvolumeclaims/shop/a", "/registry/statefulsets/shop/x");
-    put(
-        &cluster,
-        "PersistentVolumeClaim",
-        claim,
-        owned("c", "a"),
-        json!({}),
-    );
+    put(&cluster, "PersistentVolumeClaim", claim, owned("c", "a"), json!({}));
     put_plain(&cluster, "Pod", "pods/shop/orphaned-1", "p");
     cluster.put(encrypted, "k8s:enc:aescbc:v1:k:1");
     set("adopted", owned("a", "gone"), 0);
@@ -462,14 +319,9 @@ fn kubernetes_deletion_with_a_rival_is_refused() {
     };
     let offers = |why: &str, revisions: &[i64]| {
         let error = cluster.failure(1, &SHOP);
-        let offered = error
-            .split("--rev=")
-            .skip(1)
-            .map(|rest| rest.split(' ').next().unwrap().parse::<i64>().unwrap());
-        assert!(
-            error.contains(why) && offered.eq(revisions.iter().copied()),
-            "{revisions:?}: {error}"
-        );
+        let offered =
+            error.split("--rev=").skip(1).map(|rest| rest.split(' ').next().unwrap().parse::<i64>().unwrap());
+        assert!(error.contains(why) && offered.eq(revisions.iter().copied()), "{revisions:?}: {error}");
     };
     // An object that is back is no rival.
     create("first");
@@ -493,19 +345,10 @@ fn kubernetes_objects_are_yaml_and_secrets_are_masked() {
     let cluster = Cluster::start(&[]);
     let (deployment, secret) = ("/registry/deployments/shop/web", "/registry/secrets/shop/db");
     for (replicas, password) in [(3, "hunter2"), (0, "hunter3")] {
-        cluster.put(
-            deployment,
-            built_in("Deployment", "shop", "web", &[], &[8, replicas]),
-        );
+        cluster.put(deployment, built_in("Deployment", "shop", "web", &[], &[8, replicas]));
         let data = message(&[(1, b"pw"), (2, password.as_bytes())]);
         cluster.put(secret, built_in("Secret", "shop", "db", &[], &data));
-        put(
-            &cluster,
-            "Secret",
-            "secrets/shop/json",
-            json!({}),
-            json!({"data": {"pw": password}}),
-        );
+        put(&cluster, "Secret", "secrets/shop/json", json!({}), json!({"data": {"pw": password}}));
     }
     for command in [&["diff", "--rev=4"][..], &["history", "--diff"]] {
         let run = |more: &[&str]| cluster.stdout(&[command, more].concat());
@@ -515,28 +358,16 @@ fn kubernetes_objects_are_yaml_and_secrets_are_masked() {
             "{text}"
         );
         let all = text + &run(&["/registry/secrets/shop/json"]) + &run(&[secret, "--hex"]);
-        assert!(
-            ["hunter", "aHVudGVy", r"\x68\x75\x6e"]
-                .iter()
-                .all(|it| !all.contains(it)),
-            "{all}"
-        );
+        assert!(["hunter", "aHVudGVy", r"\x68\x75\x6e"].iter().all(|it| !all.contains(it)), "{all}");
         assert!(run(&[secret, "--show-secrets"]).contains("+  pw: aHVudGVyMw=="));
     }
     // A plan has no values in any format. The other formats of `history` are for scripts, which need the
     // stored bytes.
     for format in ["-w=simple", "-w=json", "-w=yaml"] {
         let plan = cluster.stdout(&["undo", secret, "--rev=4", "--dry-run", format]);
-        assert!(
-            plan.contains("update") && !plan.contains("hunter") && !plan.contains("azhz"),
-            "{plan}"
-        );
+        assert!(plan.contains("update") && !plan.contains("hunter") && !plan.contains("azhz"), "{plan}");
     }
-    assert!(
-        cluster
-            .stdout(&["history", secret, "-w=fields"])
-            .contains("hunter3")
-    );
+    assert!(cluster.stdout(&["history", secret, "-w=fields"]).contains("hunter3"));
     for command in ["history", "diff"] {
         let output =
             crate::servers::etcdctl(&cluster.endpoint, &[command, secret, "--rev=4", "-w=table"]).output();
@@ -554,34 +385,16 @@ fn kubernetes_status_stays_so_that_no_job_runs_again() {
     let cluster = Cluster::start(&[]);
     let write = |kind: &str, name: &str, spec: &str, status: Value| {
         let path = format!("{}s/shop/{name}", kind.to_lowercase());
-        put(
-            &cluster,
-            kind,
-            &path,
-            json!({"uid": name}),
-            json!({"spec": spec, "status": status}),
-        )
+        put(&cluster, kind, &path, json!({"uid": name}), json!({"spec": spec, "status": status}))
     };
-    let (active, complete) = (
-        json!({"active": 1}),
-        json!({"conditions": [{"type": "Complete", "status": "True"}]}),
-    );
+    let (active, complete) =
+        (json!({"active": 1}), json!({"conditions": [{"type": "Complete", "status": "True"}]}));
     write("Job", "finished", "", active.clone());
     write("Job", "gone", "", active);
     write("Job", "old", "", complete.clone());
-    let revision = write(
-        "CronJob",
-        "nightly",
-        "good",
-        json!({"lastScheduleTime": "monday"}),
-    );
+    let revision = write("CronJob", "nightly", "good", json!({"lastScheduleTime": "monday"}));
     write("Job", "finished", "", complete);
-    write(
-        "CronJob",
-        "nightly",
-        "bad",
-        json!({"lastScheduleTime": "tuesday"}),
-    );
+    write("CronJob", "nightly", "bad", json!({"lastScheduleTime": "tuesday"}));
     cluster.delete("/registry/jobs/shop/gone");
     cluster.delete("/registry/jobs/shop/old");
     assert_eq!(
@@ -594,10 +407,7 @@ fn kubernetes_status_stays_so_that_no_job_runs_again() {
         ]
     );
     let nightly = stored(&cluster, "cronjobs/shop/nightly");
-    assert_eq!(
-        [&nightly["spec"], &nightly["status"]["lastScheduleTime"]],
-        ["good", "tuesday"]
-    );
+    assert_eq!([&nightly["spec"], &nightly["status"]["lastScheduleTime"]], ["good", "tuesday"]);
 }
 
 #[test]
@@ -605,21 +415,12 @@ fn kubernetes_status_is_written_on_request() {
     let cluster = Cluster::start(&[]);
     let note = |id, generation| {
         let metadata = json!({"uid": "n", "generation": generation});
-        put(
-            &cluster,
-            "Note",
-            "x.io/notes/shop/n",
-            metadata,
-            json!({"status": {"id": id}}),
-        )
+        put(&cluster, "Note", "x.io/notes/shop/n", metadata, json!({"status": {"id": id}}))
     };
     let revision = format!("--rev={}", note("precious", 1));
     note("oops", 2);
     let text = cluster.stdout(&[&SHOP[..], &[&revision]].concat());
-    assert!(
-        text.contains("only its status differs") && text.contains("--allow=status"),
-        "{text}"
-    );
+    assert!(text.contains("only its status differs") && text.contains("--allow=status"), "{text}");
     cluster.stdout(&[&SHOP[..], &[&revision, "--allow=status"]].concat());
     assert_eq!(stored(&cluster, "x.io/notes/shop/n")["status"]["id"], "precious");
 }
@@ -628,13 +429,7 @@ fn kubernetes_status_is_written_on_request() {
 fn kubernetes_cron_job_that_comes_back_repeats_no_run() {
     let cluster = Cluster::start(&[]);
     let (path, then) = ("cronjobs/shop/pay", "1970-01-01T00:00:00Z");
-    let revision = put(
-        &cluster,
-        "CronJob",
-        path,
-        json!({}),
-        json!({"status": {"lastScheduleTime": then}}),
-    );
+    let revision = put(&cluster, "CronJob", path, json!({}), json!({"status": {"lastScheduleTime": then}}));
     cluster.delete("/registry/cronjobs/shop/pay");
     let text = cluster.stdout(&[&SHOP[..], &[&format!("--rev={revision}")]].concat());
     assert!(text.contains("CronJobs skip their runs up to now"), "{text}");
@@ -645,13 +440,7 @@ fn kubernetes_cron_job_that_comes_back_repeats_no_run() {
 fn put_owned(cluster: &Cluster, kind: &str, name: &str, owner: &str) -> i64 {
     let owners = Vec::from_iter((!owner.is_empty()).then(|| json!({"uid": owner})));
     let path = format!("{}s/shop/{name}", kind.to_lowercase());
-    put(
-        cluster,
-        kind,
-        &path,
-        json!({"uid": name, "ownerReferences": owners}),
-        json!({}),
-    )
+    put(cluster, kind, &path, json!({"uid": name, "ownerReferences": owners}), json!({}))
 }
 
 #[test]
@@ -716,34 +505,19 @@ fn kubernetes_owner_and_its_dependents_are_written_in_one_transaction() {
     for name in ["a", "b", "c"] {
         put_owned(&cluster, "ConfigMap", name, "");
         put_owned(&cluster, "Database", &format!("db-{name}"), "");
-        put_owned(
-            &cluster,
-            "Secret",
-            &format!("password-{name}"),
-            &format!("db-{name}"),
-        );
-        put_owned(
-            &cluster,
-            "PersistentVolumeClaim",
-            &format!("data-{name}"),
-            &format!("db-{name}"),
-        );
+        put_owned(&cluster, "Secret", &format!("password-{name}"), &format!("db-{name}"));
+        put_owned(&cluster, "PersistentVolumeClaim", &format!("data-{name}"), &format!("db-{name}"));
     }
     let revision = format!("--rev={}", cluster.put("other", ""));
     cluster.stdout(&["del", "/registry/", "--prefix"]);
     cluster.stdout(&[&SHOP[..], &[&revision]].concat());
     let written_at = |path: String| {
         let found = cluster.stdout(&["get", &format!("/registry/{path}"), "-w=json"]);
-        serde_json::from_str::<Value>(&found).unwrap()["kvs"][0]["mod_revision"]
-            .as_i64()
-            .unwrap()
+        serde_json::from_str::<Value>(&found).unwrap()["kvs"][0]["mod_revision"].as_i64().unwrap()
     };
     for name in ["a", "b", "c"] {
         let claim = format!("persistentvolumeclaims/shop/data-{name}");
-        assert_eq!(
-            stored(&cluster, &claim)["metadata"]["ownerReferences"][0]["uid"],
-            format!("db-{name}")
-        );
+        assert_eq!(stored(&cluster, &claim)["metadata"]["ownerReferences"][0]["uid"], format!("db-{name}"));
         let dependents = [claim, format!("secrets/shop/password-{name}")].map(written_at);
         assert_eq!(dependents, [written_at(format!("databases/shop/db-{name}")); 2]);
     }
@@ -760,16 +534,9 @@ fn kubernetes_object_that_its_controller_creates_during_a_pause_is_no_failure_un
         let path = cluster.server.directory().join("plan");
         let flag = |name| format!("--{name}={}", path.display());
         cluster.stdout(&[&SHOP[..], &[&revision, "--dry-run", &flag("plan-file")]].concat());
-        put_plain(
-            &cluster,
-            kind,
-            &format!("{}s/shop/last", kind.to_lowercase()),
-            "new",
-        );
+        put_plain(&cluster, kind, &format!("{}s/shop/last", kind.to_lowercase()), "new");
         let words = ["undo", "--yes", &flag("continue")];
-        let output = crate::servers::etcdctl(&cluster.endpoint, &words)
-            .output()
-            .unwrap();
+        let output = crate::servers::etcdctl(&cluster.endpoint, &words).output().unwrap();
         assert_eq!(output.status.code(), Some(status), "{output:?}");
     }
 }
@@ -810,16 +577,9 @@ fn kubernetes_value_in_an_unknown_encoding_counts_as_encrypted() {
     let cluster = Cluster::start(&[]);
     let revision = cluster.put("other", "");
     cluster.put("/registry/example.com/widgets/shop/cbor", b"\xd9\xd9\xf7\xa0");
-    cluster.put(
-        "/registry/secrets/shop/yaml",
-        "kind: Secret\ndata:\n  pw: hunter2\n",
-    );
+    cluster.put("/registry/secrets/shop/yaml", "kind: Secret\ndata:\n  pw: hunter2\n");
     let plan = cluster.stdout(&[&SHOP[..], &[&format!("--rev={revision}")]].concat());
-    assert_eq!(
-        plan.matches("(its finalizers would not run)").count(),
-        2,
-        "{plan}"
-    );
+    assert_eq!(plan.matches("(its finalizers would not run)").count(), 2, "{plan}");
     for command in [&["history"][..], &["history", "--diff"], &["diff", "--rev=2"]] {
         let text = cluster.stdout(&[command, &["/registry/secrets/", "--prefix"]].concat());
         assert!(text.contains("yaml") && !text.contains("hunter2"), "{text}");

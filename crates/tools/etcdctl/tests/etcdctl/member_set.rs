@@ -26,11 +26,8 @@ fn run(endpoints: &str, words: &[&str]) -> (String, String) {
 /// Writes keys until `is_done` is set, or the test has failed and dropped it. Returns the acknowledged keys.
 fn write_keys(endpoints: &str, is_done: &Arc<AtomicBool>) -> Vec<String> {
     let goes_on = |_: &u32| !is_done.load(Ordering::Relaxed) && Arc::strong_count(is_done) > 1;
-    let keys = (0..u32::MAX)
-        .take_while(goes_on)
-        .map(|number| format!("key{number}"));
-    keys.filter(|key| output(endpoints, &["put", key, "1"]).status.success())
-        .collect()
+    let keys = (0..u32::MAX).take_while(goes_on).map(|number| format!("key{number}"));
+    keys.filter(|key| output(endpoints, &["put", key, "1"]).status.success()).collect()
 }
 
 #[test]
@@ -59,9 +56,7 @@ fn member_set_removes_a_lost_voter_when_the_cluster_refuses_a_new_one() {
     let mut command = etcdctl(&endpoint, &["member", "set", &wanted, "--timeout=2m"]);
     let mut command = command.stderr(Stdio::piped()).spawn().unwrap();
     let lines = BufReader::new(command.stderr.take().unwrap()).lines();
-    let lines = lines
-        .map_while(Result::ok)
-        .filter(|line| !line.starts_with("Wait"));
+    let lines = lines.map_while(Result::ok).filter(|line| !line.starts_with("Wait"));
     let mut steps: Vec<_> = lines.take_while(|line| !line.starts_with("Promote")).collect();
     steps.dedup();
     command.kill().unwrap();
@@ -71,9 +66,7 @@ fn member_set_removes_a_lost_voter_when_the_cluster_refuses_a_new_one() {
 
 /// These members in the form of `--initial-cluster`.
 fn list(ports: &[Ports], members: &[usize]) -> String {
-    let pairs = members
-        .iter()
-        .map(|&at| format!("m{at}={}", ports[at].peer_url()));
+    let pairs = members.iter().map(|&at| format!("m{at}={}", ports[at].peer_url()));
     pairs.collect::<Vec<_>>().join(",")
 }
 
@@ -94,9 +87,7 @@ fn grow_and_shrink(binary: &Path) {
     let ports = [(); 5].map(|()| Ports::free());
     let list = |members: &[usize]| list(&ports, members);
     let endpoints = |members: &[usize]| {
-        let addresses = members
-            .iter()
-            .map(|&at| ports[at].at(ports[at].client).to_string());
+        let addresses = members.iter().map(|&at| ports[at].at(ports[at].client).to_string());
         format!("--endpoints={}", addresses.collect::<Vec<_>>().join(","))
     };
     let spawn = |at: usize, initial_cluster: &str| spawn(binary, &ports, at, initial_cluster);
@@ -121,11 +112,7 @@ fn grow_and_shrink(binary: &Path) {
     // Each new member is started as the command says, and the command is killed each time.
     for at in [3, 4] {
         let mut command = etcdctl(&founders, &["member", "set", &five, "--timeout=2m"]);
-        let mut command = command
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
+        let mut command = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(command.stderr.take().unwrap()).lines();
         let initial_cluster = lines.map_while(Result::ok).find_map(|line| {
             let (_, members) = line.split_once("--initial-cluster=")?;
@@ -148,10 +135,7 @@ fn grow_and_shrink(binary: &Path) {
         runtime.block_on(removed.wait_for_exit()).unwrap();
     }
     let remaining = endpoints(&[2, 3, 4]);
-    assert_eq!(
-        run(&remaining, &["member", "set", &three]),
-        (members, String::new())
-    );
+    assert_eq!(run(&remaining, &["member", "set", &three]), (members, String::new()));
 
     is_done.store(true, Ordering::Relaxed);
     let acknowledged = writer.join().unwrap();
@@ -169,14 +153,7 @@ fn grow_and_shrink(binary: &Path) {
         run(&endpoints(&[at]), &["--user=root:secret", "get", "key"]);
     }
     let two = list(&[2, 3]);
-    assert!(
-        !output(&remaining, &["member", "set", &two, "--timeout=2s"])
-            .status
-            .success()
-    );
-    let (members, _) = run(
-        &remaining,
-        &["--user=root:secret", "member", "set", &two, "--timeout=2m"],
-    );
+    assert!(!output(&remaining, &["member", "set", &two, "--timeout=2s"]).status.success());
+    let (members, _) = run(&remaining, &["--user=root:secret", "member", "set", &two, "--timeout=2m"]);
     assert_eq!(members.lines().count(), 2, "{members}");
 }

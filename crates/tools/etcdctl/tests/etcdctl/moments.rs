@@ -28,10 +28,7 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn start(flags: &[&str]) -> Cluster {
-        Cluster::with(
-            TempDir::new().unwrap(),
-            flags.iter().map(ToString::to_string).collect(),
-        )
+        Cluster::with(TempDir::new().unwrap(), flags.iter().map(ToString::to_string).collect())
     }
 
     pub fn with_archive() -> Cluster {
@@ -50,9 +47,7 @@ impl Cluster {
 
     fn of(runtime: Runtime, server: Server, archive: TempDir) -> Cluster {
         Cluster {
-            client: runtime
-                .block_on(Client::connect(Config::new([server.endpoint()])))
-                .unwrap(),
+            client: runtime.block_on(Client::connect(Config::new([server.endpoint()]))).unwrap(),
             endpoint: format!("--endpoints={}", server.endpoint()),
             server,
             runtime,
@@ -71,47 +66,26 @@ impl Cluster {
             value: value.as_ref().to_vec().into(),
             ..Default::default()
         };
-        self.runtime
-            .block_on(self.client.put(request))
-            .unwrap()
-            .header
-            .unwrap()
-            .revision
+        self.runtime.block_on(self.client.put(request)).unwrap().header.unwrap().revision
     }
 
     /// Returns the revision after the deletion.
     pub fn delete(&self, key: &str) -> i64 {
-        let request = DeleteRangeRequest {
-            key: key.to_owned().into(),
-            ..Default::default()
-        };
-        self.runtime
-            .block_on(self.client.delete_range(request))
-            .unwrap()
-            .header
-            .unwrap()
-            .revision
+        let request = DeleteRangeRequest { key: key.to_owned().into(), ..Default::default() };
+        self.runtime.block_on(self.client.delete_range(request)).unwrap().header.unwrap().revision
     }
 
     /// Compacts all earlier writes, and returns the compact revision.
     pub fn compact(&self) -> i64 {
         let revision = self.put("compacted", "");
-        let request = CompactionRequest {
-            revision,
-            physical: true,
-        };
+        let request = CompactionRequest { revision, physical: true };
         self.runtime.block_on(self.client.compact(request)).unwrap();
         revision
     }
 
     /// Compacts all earlier writes, and waits until they are archived.
     pub fn compact_into_archive(&self) {
-        self.wait_for(&[
-            "get",
-            "k",
-            &format!("--rev={}", self.compact()),
-            &self.archive_flag(),
-        ]);
+        self.wait_for(&["get", "k", &format!("--rev={}", self.compact()), &self.archive_flag()]);
     }
 
     /// Repeats a command until it succeeds.
@@ -121,11 +95,7 @@ impl Cluster {
             std::thread::sleep(std::time::Duration::from_millis(50));
             output(&self.endpoint, words).status.success()
         };
-        assert!(
-            (0..ATTEMPTS_MAX).any(succeeds),
-            "{:?}",
-            output(&self.endpoint, words)
-        );
+        assert!((0..ATTEMPTS_MAX).any(succeeds), "{:?}", output(&self.endpoint, words));
     }
 
     pub fn stdout(&self, words: &[&str]) -> String {
@@ -145,12 +115,7 @@ impl Cluster {
 
     /// Revisions 2 to 5 are the earlier state of the prefix `a/`, and 6 to 8 change it.
     pub fn write_example(&self) {
-        for (key, value) in [
-            ("a/1", "one\ntwo"),
-            ("a/2", "gone"),
-            ("a/3", "same"),
-            ("b", "other"),
-        ] {
+        for (key, value) in [("a/1", "one\ntwo"), ("a/2", "gone"), ("a/3", "same"), ("b", "other")] {
             self.put(key, value);
         }
         self.put("a/1", "one\n2");
@@ -190,16 +155,10 @@ fn columns(history: &str) -> Vec<String> {
 fn diff_shows_added_changed_and_deleted_keys() {
     let cluster = Cluster::start(&[]);
     cluster.write_example();
-    assert_eq!(
-        cluster.stdout(&["diff", "a/", "--prefix", "--rev=5"]),
-        EXAMPLE_DIFF
-    );
+    assert_eq!(cluster.stdout(&["diff", "a/", "--prefix", "--rev=5"]), EXAMPLE_DIFF);
     let keys = |words: &[&str]| cluster.stdout(&[&["diff", "--keys-only"], words].concat());
     assert_eq!(keys(&["--match=*/2", "--rev=5"]), "deleted a/2\n");
-    assert_eq!(
-        keys(&["a/2", "c", "--rev=3", "--to-rev=5"]),
-        "added   a/3\nadded   b\n"
-    );
+    assert_eq!(keys(&["a/2", "c", "--rev=3", "--to-rev=5"]), "added   a/3\nadded   b\n");
     assert_eq!(
         cluster.json(&["diff", "a/2", "--rev=5"]),
         json!({
@@ -232,10 +191,7 @@ fn past_commands_refuse_unclear_arguments() {
     ] {
         let output = output(NO_SERVER, &Vec::from_iter(line.split(' ')));
         let is_named = String::from_utf8_lossy(&output.stderr).contains(text);
-        assert!(
-            output.status.code() == Some(128) && is_named,
-            "{line}: {output:?}"
-        );
+        assert!(output.status.code() == Some(128) && is_named, "{line}: {output:?}");
     }
 }
 
@@ -247,45 +203,20 @@ fn from_reads_a_backup_and_a_data_directory_without_a_server() {
     std::fs::create_dir(&temporary).unwrap();
     cluster.stdout(&["snapshot", "save", backup.to_str().unwrap()]);
     let data_dir = format!("--from={}", cluster.server.data_dir().display());
-    assert!(
-        cluster
-            .failure(1, &["ls", &data_dir])
-            .contains("is used by a running member")
-    );
+    assert!(cluster.failure(1, &["ls", &data_dir]).contains("is used by a running member"));
     cluster.runtime.block_on(cluster.server.stop()).unwrap();
     for from in [format!("--from={}", backup.display()), data_dir] {
-        let run = |words: &[&str]| {
-            etcdctl(NO_SERVER, words)
-                .arg(&from)
-                .env("TMPDIR", &temporary)
-                .output()
-                .unwrap()
-        };
+        let run =
+            |words: &[&str]| etcdctl(NO_SERVER, words).arg(&from).env("TMPDIR", &temporary).output().unwrap();
         assert_eq!(stdout(run(&["get", "a/2", "--rev=5"])), "a/2\ngone\n");
-        let newest = [
-            "get",
-            "a/",
-            "--prefix",
-            "--sort-by=MODIFY",
-            "--order=DESCEND",
-            "--limit=1",
-        ];
+        let newest = ["get", "a/", "--prefix", "--sort-by=MODIFY", "--order=DESCEND", "--limit=1"];
         assert_eq!(stdout(run(&newest)), "a/4\nnew\n");
         assert_eq!(stdout(run(&["ls", "a/"])), "a/1\na/3\na/4\n");
         assert_eq!(stdout(run(&["tree", "a/", "--rev=2"])), "a/\n└── 1\n\n1 key\n");
-        assert_eq!(
-            columns(&stdout(run(&["history", "a/2"]))),
-            ["3 PUT v1 \"gone\"", "7 DELETE"]
-        );
-        assert_eq!(
-            stdout(run(&["diff", "a/", "--prefix", "--rev=5", "--to-rev=8"])),
-            EXAMPLE_DIFF
-        );
+        assert_eq!(columns(&stdout(run(&["history", "a/2"]))), ["3 PUT v1 \"gone\"", "7 DELETE"]);
+        assert_eq!(stdout(run(&["diff", "a/", "--prefix", "--rev=5", "--to-rev=8"])), EXAMPLE_DIFF);
         let future = String::from_utf8(run(&["ls", "--rev=9"]).stderr).unwrap();
-        assert!(
-            future.contains("has the revisions from 1 to 8, but not 9"),
-            "{future}"
-        );
+        assert!(future.contains("has the revisions from 1 to 8, but not 9"), "{future}");
     }
     assert_eq!(temporary.read_dir().unwrap().count(), 0);
     let mut bytes = std::fs::read(&backup).unwrap();
@@ -294,11 +225,7 @@ fn from_reads_a_backup_and_a_data_directory_without_a_server() {
     assert!(cut.contains("is damaged, or is not a backup"), "{cut}");
     bytes[20_000] ^= 1;
     std::fs::write(&backup, bytes).unwrap();
-    assert!(
-        cluster
-            .failure(1, &["ls", "--from", backup.to_str().unwrap()])
-            .contains("sha256")
-    );
+    assert!(cluster.failure(1, &["ls", "--from", backup.to_str().unwrap()]).contains("sha256"));
 }
 
 #[test]
@@ -306,26 +233,12 @@ fn history_selects_keys_and_reports_a_compaction() {
     let cluster = Cluster::start(&[]);
     cluster.write_example();
     let history = |words: &[&str]| columns(&cluster.stdout(&[&["history"], words].concat()));
-    assert_eq!(
-        history(&["a/", "--prefix", "--limit=2"]),
-        ["7 DELETE a/2", "8 PUT v1 a/4 \"new\""]
-    );
+    assert_eq!(history(&["a/", "--prefix", "--limit=2"]), ["7 DELETE a/2", "8 PUT v1 a/4 \"new\""]);
     assert_eq!(history(&["--match=?/2", "--rev=6"]), ["3 PUT v1 a/2 \"gone\""]);
     cluster.compact();
-    assert_eq!(
-        history(&["a/", "--prefix", "--limit=1"]),
-        ["8 PUT v1 a/4 \"new\""]
-    );
-    assert!(
-        cluster
-            .failure(0, &["history", "a/1"])
-            .contains("up to revision 9 are compacted")
-    );
-    for words in [
-        &["history", "a/2"][..],
-        &["get", "a/2", "--rev=5"],
-        &["diff", "a/2", "--rev=5"],
-    ] {
+    assert_eq!(history(&["a/", "--prefix", "--limit=1"]), ["8 PUT v1 a/4 \"new\""]);
+    assert!(cluster.failure(0, &["history", "a/1"]).contains("up to revision 9 are compacted"));
+    for words in [&["history", "a/2"][..], &["get", "a/2", "--rev=5"], &["diff", "a/2", "--rev=5"]] {
         let text = cluster.failure(1, words);
         assert!(text.contains("compacted") && text.contains("--from"), "{text}");
     }
@@ -338,34 +251,20 @@ fn history_prints_in_batches_and_shortens_values() {
         Vec::from_iter((0..12).map(|number| cluster.put(["b", "a"][number % 2], vec![b'v'; 1_000_000])));
     for _ in ["from the cluster", "from its archive"] {
         let lines = columns(&cluster.stdout(&["history", "a", "c"]));
-        assert_eq!(
-            lines[0],
-            format!("2 PUT v1 b \"{}\"... (1.0 MB)", "v".repeat(200))
-        );
+        assert_eq!(lines[0], format!("2 PUT v1 b \"{}\"... (1.0 MB)", "v".repeat(200)));
         let text = cluster.stdout(&["history", "a", "c", "-w=json"]);
         assert!(text.starts_with(r#"{"Header":{"cluster_id":"#));
         let events: Value = serde_json::from_str(&text).unwrap();
         let events = events["Events"].as_array().unwrap().iter();
-        assert_eq!(
-            Vec::from_iter(events.map(|it| it["kv"]["mod_revision"].as_i64().unwrap())),
-            revisions
-        );
-        assert_eq!(
-            columns(&cluster.stdout(&["history", "a", "c", "--limit=3"])),
-            lines[9..]
-        );
+        assert_eq!(Vec::from_iter(events.map(|it| it["kv"]["mod_revision"].as_i64().unwrap())), revisions);
+        assert_eq!(columns(&cluster.stdout(&["history", "a", "c", "--limit=3"])), lines[9..]);
         cluster.compact_into_archive();
     }
     for source in [cluster.archive_flag(), format!("--rev={}", revisions[10])] {
         let text = cluster.stdout(&["history", "a", "c", "-w=json", &source]);
         assert!(text.starts_with(r#"{"Header":{"#), "{source}");
     }
-    assert!(
-        cluster
-            .stdout(&["history", "a", "--limit=1", "--full-values"])
-            .len()
-            > 1_000_000
-    );
+    assert!(cluster.stdout(&["history", "a", "--limit=1", "--full-values"]).len() > 1_000_000);
     let yaml = cluster.stdout(&["history", "compacted", "-w", "yaml"]);
     assert!(
         yaml.starts_with("---\nHeader:\n")
@@ -383,21 +282,10 @@ fn history_ends_behind_a_proxy_that_ignores_progress_requests() {
     cluster.put("b", "newest");
     let address = format!("127.0.0.1:{}", testkit::ports::Ports::next());
     let mut proxy = tokio::process::Command::new(tools::etcd());
-    proxy.args([
-        "grpc-proxy",
-        "start",
-        &cluster.endpoint,
-        &format!("--listen-addr={address}"),
-    ]);
-    proxy
-        .arg(format!("--advertise-client-url={address}"))
-        .stderr(std::process::Stdio::null());
+    proxy.args(["grpc-proxy", "start", &cluster.endpoint, &format!("--listen-addr={address}")]);
+    proxy.arg(format!("--advertise-client-url={address}")).stderr(std::process::Stdio::null());
     let _runtime = cluster.runtime.enter();
-    let _proxy = proxy
-        .current_dir(cluster.server.directory())
-        .kill_on_drop(true)
-        .spawn()
-        .unwrap();
+    let _proxy = proxy.current_dir(cluster.server.directory()).kill_on_drop(true).spawn().unwrap();
     let behind = |words: &[&str]| output(&format!("--endpoints={address}"), words);
     let history = stdout(behind(&["history", "a/2", "--command-timeout=60s"]));
     assert_eq!(columns(&history), ["3 PUT v1 \"gone\"", "7 DELETE"]);
@@ -431,38 +319,15 @@ fn at_selects_the_state_before_the_time_that_history_shows() {
             Some((format!("old {round}\n"), time_of_put("new")?))
         })
         .unwrap();
-    assert!(
-        cluster
-            .stdout(&["history", "k"])
-            .ends_with(&format!("  {time}\n"))
-    );
-    assert_eq!(
-        cluster.stdout(&["get", "k", "--print-value-only", "--at", &time]),
-        before
-    );
-    assert_eq!(
-        cluster
-            .stdout(&["history", "k", "--since", &time])
-            .lines()
-            .count(),
-        1
-    );
-    assert!(
-        cluster
-            .stdout(&["history", "k", "--limit=1", "--at", &time])
-            .contains(before.trim())
-    );
+    assert!(cluster.stdout(&["history", "k"]).ends_with(&format!("  {time}\n")));
+    assert_eq!(cluster.stdout(&["get", "k", "--print-value-only", "--at", &time]), before);
+    assert_eq!(cluster.stdout(&["history", "k", "--since", &time]).lines().count(), 1);
+    assert!(cluster.stdout(&["history", "k", "--limit=1", "--at", &time]).contains(before.trim()));
     let from = format!("--from={}", cluster.server.data_dir().display());
     let unknown = cluster.failure(1, &["ls", "--at=2001-01-01 00:00"]);
-    assert!(
-        unknown.contains("is not known; the first known time is"),
-        "{unknown}"
-    );
+    assert!(unknown.contains("is not known; the first known time is"), "{unknown}");
     cluster.runtime.block_on(cluster.server.stop()).unwrap();
-    assert_eq!(
-        cluster.stdout(&["get", "k", "--print-value-only", "--at", &time, &from]),
-        before
-    );
+    assert_eq!(cluster.stdout(&["get", "k", "--print-value-only", "--at", &time, &from]), before);
 }
 
 #[test]
@@ -472,31 +337,16 @@ fn compacted_moments_are_read_from_the_archive() {
     cluster.compact_into_archive();
     cluster.put("a/2", "again");
     cluster.delete("a/2");
-    assert_eq!(
-        cluster.stdout(&["diff", "a/", "--prefix", "--rev=5"]),
-        EXAMPLE_DIFF
-    );
+    assert_eq!(cluster.stdout(&["diff", "a/", "--prefix", "--rev=5"]), EXAMPLE_DIFF);
     assert_eq!(
         columns(&cluster.stdout(&["history", "a/2"])),
-        [
-            "3 PUT v1 \"gone\"",
-            "7 DELETE",
-            "10 PUT v1 \"again\"",
-            "11 DELETE"
-        ]
+        ["3 PUT v1 \"gone\"", "7 DELETE", "10 PUT v1 \"again\"", "11 DELETE"]
     );
-    assert!(
-        cluster
-            .failure(1, &["get", "a/2", "--rev=5"])
-            .contains("has been compacted")
-    );
+    assert!(cluster.failure(1, &["get", "a/2", "--rev=5"]).contains("has been compacted"));
     cluster.stdout(&["undo", "--match=*/2", "--rev=5", "--yes"]);
     assert_eq!(cluster.stdout(&["get", "a/2"]), "a/2\ngone\n");
     cluster.runtime.block_on(cluster.server.stop()).unwrap();
-    assert_eq!(
-        cluster.stdout(&["ls", "a/", "--rev=5", &cluster.archive_flag()]),
-        "a/1\na/2\na/3\n"
-    );
+    assert_eq!(cluster.stdout(&["ls", "a/", "--rev=5", &cluster.archive_flag()]), "a/1\na/2\na/3\n");
 }
 
 #[test]
@@ -505,15 +355,10 @@ fn archive_is_found_at_another_member() {
     let prepare = |servers: &mut [Server; 2]| {
         servers[1].add_flag(format!("--archive-url=file://{}", archive.path().display()));
     };
-    let [server, _archiver] = runtime
-        .block_on(Server::start_pair(tools::ours(), prepare))
-        .unwrap();
+    let [server, _archiver] = runtime.block_on(Server::start_pair(tools::ours(), prepare)).unwrap();
     let cluster = Cluster::of(runtime, server, archive);
     cluster.wait_for(&["get", "k", &cluster.archive_flag()]);
     cluster.write_example();
     cluster.compact_into_archive();
-    assert_eq!(
-        cluster.stdout(&["diff", "a/", "--prefix", "--rev=5"]),
-        EXAMPLE_DIFF
-    );
+    assert_eq!(cluster.stdout(&["diff", "a/", "--prefix", "--rev=5"]), EXAMPLE_DIFF);
 }

@@ -29,10 +29,7 @@ fn start_at_prompt(controller: &mut File, tty: &File) -> Child {
 }
 
 fn has_echo(terminal: &File) -> bool {
-    tcgetattr(terminal)
-        .unwrap()
-        .local_modes
-        .contains(LocalModes::ECHO)
+    tcgetattr(terminal).unwrap().local_modes.contains(LocalModes::ECHO)
 }
 
 #[test]
@@ -70,8 +67,5 @@ fn password_prompt_does_not_echo() {
     // Reading fails when the other side of the terminal is closed.
     let _ = controller.read_to_end(&mut shown);
     let shown = String::from_utf8(shown).unwrap();
-    assert!(
-        shown.contains("refused the connection") && !shown.contains("secret"),
-        "{shown}"
-    );
+    assert!(shown.contains("refused the connection") && !shown.contains("secret"), "{shown}");
 }

@@ -72,11 +72,7 @@ fn del_prompts_only_with_confirm() {
     // Reading fails when the other side of the terminal is closed.
     let _ = controller.read_to_end(&mut shown);
     let shown = String::from_utf8(shown).unwrap();
-    assert_eq!(
-        shown.matches("This deletes 2 keys. Continue?").count(),
-        2,
-        "{shown}"
-    );
+    assert_eq!(shown.matches("This deletes 2 keys. Continue?").count(), 2, "{shown}");
 }
 
 #[test]
@@ -88,14 +84,8 @@ fn lock_reports_loss_while_command_runs() {
     let lost = output(&endpoint, &["lock", "l", "--", "sh", "-c", &revoke]);
     let text = String::from_utf8(lost.stderr).unwrap();
     assert_eq!(lost.status.code(), Some(1), "{text}");
-    assert!(
-        text.contains("Error: the lock was lost before it was released"),
-        "{text}"
-    );
-    let failed = output(
-        &endpoint,
-        &["lock", "l", "--", "sh", "-c", &format!("{revoke}; exit 7")],
-    );
+    assert!(text.contains("Error: the lock was lost before it was released"), "{text}");
+    let failed = output(&endpoint, &["lock", "l", "--", "sh", "-c", &format!("{revoke}; exit 7")]);
     assert_eq!(failed.status.code(), Some(7));
 }
 
@@ -120,17 +110,11 @@ fn password_is_read_once_for_all_endpoints() {
         assert!(output(&endpoint, words).status.success());
     }
     let two = format!("{endpoint},http://{}", server.endpoint());
-    for words in [
-        &["endpoint", "health"][..],
-        &["endpoint", "status", "--cluster"],
-        &["defrag"],
-    ] {
+    for words in [&["endpoint", "health"][..], &["endpoint", "status", "--cluster"], &["defrag"]] {
         let mut command = etcdctl(&two, words);
         command.args(["--user=root", "--dial-timeout=60s"]);
         let output = with_input(command, b"pw\n");
-        let prompts = String::from_utf8_lossy(&output.stdout)
-            .matches("Password:")
-            .count();
+        let prompts = String::from_utf8_lossy(&output.stdout).matches("Password:").count();
         assert!(output.status.success() && prompts == 1, "{output:?}");
     }
 }
@@ -150,10 +134,9 @@ fn password_file_is_read_like_the_servers() {
     };
     let accepted = put("--user=root", "\u{feff}pw\r\n");
     assert!(accepted.status.success(), "{accepted:?}");
-    for (user, text, reason) in [
-        ("--user=root", "\n", "contains no password"),
-        ("--user=root:pw", "pw", "another password"),
-    ] {
+    for (user, text, reason) in
+        [("--user=root", "\n", "contains no password"), ("--user=root:pw", "pw", "another password")]
+    {
         let refused = put(user, text);
         let error = String::from_utf8_lossy(&refused.stderr);
         assert!(!refused.status.success() && error.contains(reason), "{refused:?}");
@@ -163,13 +146,7 @@ fn password_file_is_read_like_the_servers() {
 #[test]
 fn empty_member_argument_changes_no_member() {
     let (_runtime, _server, endpoint) = server();
-    let add = [
-        "member",
-        "add",
-        "two",
-        "--learner",
-        "--peer-urls=http://127.0.0.1:1",
-    ];
+    let add = ["member", "add", "two", "--learner", "--peer-urls=http://127.0.0.1:1"];
     assert!(output(&endpoint, &add).status.success());
     let before = stdout(&endpoint, &["member", "list"]);
     for words in [
@@ -243,24 +220,16 @@ fn mirror_copies_to_a_destination_with_lower_limits() {
 #[ignore = "needs the real etcd: cargo xtask compare"]
 fn mirror_copies_txn_that_deletes_and_rewrites_a_range() {
     let ((_one, _from, from), (_other, to_server, to)) = (started(tools::etcd()), server());
-    let mirror = etcdctl(&from, &["make-mirror", &to_server.endpoint()])
-        .spawn()
-        .unwrap();
+    let mirror = etcdctl(&from, &["make-mirror", &to_server.endpoint()]).spawn().unwrap();
     let _mirror = Mirror(mirror);
     let all = |endpoint: &str| stdout(endpoint, &["get", "", "--prefix"]);
     let arrives = || (0..CHECKS_MAX).any(|_| all(&to) == all(&from));
     assert!(output(&from, &["put", "a/1", "old"]).status.success());
     assert!(output(&from, &["put", "a/2", "old"]).status.success());
     assert!(arrives());
-    let mut txn = etcdctl(&from, &["txn"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .spawn()
-        .unwrap();
+    let mut txn = etcdctl(&from, &["txn"]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     let mut lines = txn.stdin.take().unwrap();
-    lines
-        .write_all(b"\ndel a/ --from-key\nput a/1 new\n\n\n")
-        .unwrap();
+    lines.write_all(b"\ndel a/ --from-key\nput a/1 new\n\n\n").unwrap();
     assert!(txn.wait().unwrap().success());
     assert_eq!(all(&from), "a/1\nnew\n");
     assert!(arrives());
@@ -294,11 +263,7 @@ fn signal_ends_lock_and_elect_while_the_server_is_down() {
     let (_runtime, mut server, endpoint) = server();
     let holders = [&["lock", "a", "--ttl=600"][..], &["elect", "b", "value"]].map(|words| {
         let mut holder = etcdctl(&endpoint, words);
-        let mut holder = holder
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
+        let mut holder = holder.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         holder.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
         holder
     });

@@ -30,10 +30,7 @@ fn snapshot_save_writes_to_standard_output() {
 
         let file = server.directory().join("redirected");
         let status = save.stdout(fs::File::create(&file).unwrap()).status();
-        assert!(
-            status.unwrap().success() && is_backup(&fs::read(file).unwrap()),
-            "{path}"
-        );
+        assert!(status.unwrap().success() && is_backup(&fs::read(file).unwrap()), "{path}");
     }
 }
 
@@ -55,24 +52,13 @@ fn snapshot_save_writes_into_a_fifo() {
 #[test]
 fn backup_in_a_pipe_is_not_called_truncated() {
     let directory = tempfile::tempdir().unwrap();
-    for words in [
-        &["snapshot", "status"][..],
-        &["snapshot", "restore"],
-        &["hashkv"],
-        &["recover"],
-    ] {
-        for path in ["/dev/stdin", "-"]
-            .into_iter()
-            .filter(|path| *path != "-" || words == ["recover"])
-        {
+    for words in [&["snapshot", "status"][..], &["snapshot", "restore"], &["hashkv"], &["recover"]] {
+        for path in ["/dev/stdin", "-"].into_iter().filter(|path| *path != "-" || words == ["recover"]) {
             let mut etcdutl = Command::new(tools::ours().with_file_name("etcdutl"));
             etcdutl.args(words).arg(path).current_dir(&directory);
             let output = with_input(etcdutl, b"a backup");
             let text = String::from_utf8(output.stderr).unwrap();
-            assert!(
-                output.status.code() == Some(1) && text.contains("from a pipe"),
-                "{text}"
-            );
+            assert!(output.status.code() == Some(1) && text.contains("from a pipe"), "{text}");
         }
     }
 }
@@ -80,10 +66,7 @@ fn backup_in_a_pipe_is_not_called_truncated() {
 #[test]
 fn snapshot_restore_reads_standard_input_and_checks_its_hash() {
     let (_runtime, _server, endpoint) = server();
-    let backup = etcdctl(&endpoint, &["snapshot", "save", "-"])
-        .output()
-        .unwrap()
-        .stdout;
+    let backup = etcdctl(&endpoint, &["snapshot", "save", "-"]).output().unwrap().stdout;
     let directory = tempfile::tempdir().unwrap();
     for (input, is_whole) in [(&backup[..backup.len() - 512], false), (&backup[..], true)] {
         let mut etcdutl = Command::new(tools::ours().with_file_name("etcdutl"));
@@ -99,11 +82,7 @@ fn set_aside_renames_only_the_directory_of_a_stopped_member() {
     let data_dir = server.data_dir().to_owned();
     let set_aside = || {
         let mut etcdutl = Command::new(tools::ours().with_file_name("etcdutl"));
-        etcdutl
-            .args(["set-aside", "--data-dir"])
-            .arg(&data_dir)
-            .output()
-            .unwrap()
+        etcdutl.args(["set-aside", "--data-dir"]).arg(&data_dir).output().unwrap()
     };
     assert!(String::from_utf8_lossy(&set_aside().stderr).contains("another process is using"));
     server.kill();
@@ -119,10 +98,7 @@ fn commands_of_3_5_that_have_moved_run_with_a_warning() {
     let directory = server.directory().to_owned();
     let run = |line: &str| {
         let words: Vec<_> = line.split(' ').collect();
-        let output = etcdctl(&endpoint, &words)
-            .current_dir(&directory)
-            .output()
-            .unwrap();
+        let output = etcdctl(&endpoint, &words).current_dir(&directory).output().unwrap();
         assert!(output.status.success(), "{line}: {output:?}");
         [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap())
     };
@@ -133,10 +109,7 @@ fn commands_of_3_5_that_have_moved_run_with_a_warning() {
 
     let [status, warning] = run("snapshot status backup -w json");
     assert!(status.contains(r#""revision":2"#), "{status}");
-    assert!(
-        warning.starts_with("Deprecated: Use `etcdutl snapshot status`"),
-        "{warning}"
-    );
+    assert!(warning.starts_with("Deprecated: Use `etcdutl snapshot status`"), "{warning}");
     let (name, url) = (server.name(), server.peer_url());
     // Scripts pass their flags for connections to every command.
     run(&format!(
@@ -146,10 +119,7 @@ fn commands_of_3_5_that_have_moved_run_with_a_warning() {
     run("defrag --data-dir data");
     runtime.block_on(server.launch()).unwrap();
     let [read, _] = run("get k -w json");
-    assert!(
-        read.contains(r#""revision":12"#) && read.contains(r#""count":1"#),
-        "{read}"
-    );
+    assert!(read.contains(r#""revision":12"#) && read.contains(r#""count":1"#), "{read}");
 }
 
 #[test]
@@ -162,10 +132,7 @@ fn backup_of_etcdutl_3_5_makes_a_data_directory() {
     let mut etcdutl = Command::new(tools::ours().with_file_name("etcdutl"));
     etcdutl.args(["backup", "--data-dir", "old", "--backup-dir", "data", "--with-v3"]);
     let done = etcdutl.current_dir(server.directory()).output().unwrap();
-    assert!(
-        done.status.success() && done.stderr.starts_with(b"Deprecated"),
-        "{done:?}"
-    );
+    assert!(done.status.success() && done.stderr.starts_with(b"Deprecated"), "{done:?}");
     server.add_flag("--force-new-cluster".to_owned());
     runtime.block_on(server.launch()).unwrap();
     assert_eq!(output(&endpoint, &["get", "k"]).stdout, b"k\nv\n");
@@ -181,13 +148,7 @@ fn backup_of_etcdutl_3_5_needs_exactly_one_log() {
     fs::create_dir(directory.join("empty")).unwrap();
     let backup = |wal_dir: &str| {
         let mut etcdutl = Command::new(tools::ours().with_file_name("etcdutl"));
-        etcdutl.args([
-            "backup",
-            "--data-dir=old",
-            "--backup-dir=data",
-            "--wal-dir",
-            wal_dir,
-        ]);
+        etcdutl.args(["backup", "--data-dir=old", "--backup-dir=data", "--wal-dir", wal_dir]);
         etcdutl.current_dir(&directory).output().unwrap()
     };
     let assert_refused = |wal_dir: &str, cause: &str| {

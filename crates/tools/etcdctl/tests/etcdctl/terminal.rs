@@ -20,14 +20,7 @@ pub fn etcdctl(tty: &File, words: &[&str]) -> Child {
     let stdio = || tty.try_clone().unwrap();
     // If a script runs the tests in the background, they ignore SIGINT, and etcdctl would inherit that.
     let mut command = Command::new("env");
-    let command = command
-        .args(["--default-signal", "setsid", "--ctty"])
-        .arg(env!("CARGO_BIN_EXE_etcdctl"))
-        .args(words);
-    command
-        .stdin(stdio())
-        .stdout(stdio())
-        .stderr(stdio())
-        .spawn()
-        .unwrap()
+    let command =
+        command.args(["--default-signal", "setsid", "--ctty"]).arg(env!("CARGO_BIN_EXE_etcdctl")).args(words);
+    command.stdin(stdio()).stdout(stdio()).stderr(stdio()).spawn().unwrap()
 }

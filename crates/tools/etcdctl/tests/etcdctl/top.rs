@@ -37,12 +37,7 @@ fn read_until(controller: &mut File, text: &str) -> String {
 }
 
 fn resize(controller: &File, (columns, rows): (u16, u16)) {
-    let size = Winsize {
-        ws_col: columns,
-        ws_row: rows,
-        ws_xpixel: 0,
-        ws_ypixel: 0,
-    };
+    let size = Winsize { ws_col: columns, ws_row: rows, ws_xpixel: 0, ws_ypixel: 0 };
     tcsetwinsize(controller, size).unwrap();
 }
 
@@ -84,22 +79,12 @@ fn top_shows_keelsons_version() {
     let endpoint = format!("--endpoints={}", server.endpoint());
     let top = |format| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_etcdctl"));
-        let output = command
-            .args([&endpoint, "top", "--once", "-w", format])
-            .output()
-            .unwrap();
+        let output = command.args([&endpoint, "top", "--once", "-w", format]).output().unwrap();
         String::from_utf8(output.stdout).unwrap()
     };
     let (table, version) = (top("simple"), env!("CARGO_PKG_VERSION"));
-    let last_column = table
-        .lines()
-        .skip(1)
-        .filter_map(|line| line.split_whitespace().last());
-    assert_eq!(
-        last_column.take(2).collect::<Vec<_>>(),
-        ["KEELSON", version],
-        "{table}"
-    );
+    let last_column = table.lines().skip(1).filter_map(|line| line.split_whitespace().last());
+    assert_eq!(last_column.take(2).collect::<Vec<_>>(), ["KEELSON", version], "{table}");
     let json: serde_json::Value = serde_json::from_str(&top("json")).unwrap();
     assert_eq!(json["members"][0]["keelson_version"], version);
 }
@@ -124,11 +109,7 @@ fn top_follows_the_size_of_the_window() {
 fn top_takes_a_filter_from_the_keyboard() {
     let (_runtime, _server, endpoint) = crate::servers::server();
     for key in ["/queue/1", "/web/1"] {
-        assert!(
-            crate::servers::output(&endpoint, &["put", key, "1"])
-                .status
-                .success()
-        );
+        assert!(crate::servers::output(&endpoint, &["put", key, "1"]).status.success());
     }
     let (mut controller, tty) = terminal();
     resize(&controller, (100, 24));
@@ -140,8 +121,5 @@ fn top_takes_a_filter_from_the_keyboard() {
     assert!(child.wait().unwrap().success());
     let printed = crate::servers::output(&endpoint, &["top", "--once", "--filter=que"]).stdout;
     let printed = String::from_utf8(printed).unwrap();
-    assert!(
-        printed.contains("/queue/") && !printed.contains("/web/"),
-        "{printed}"
-    );
+    assert!(printed.contains("/queue/") && !printed.contains("/web/"), "{printed}");
 }

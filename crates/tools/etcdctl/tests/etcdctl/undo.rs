@@ -23,33 +23,17 @@ use crate::servers::{etcdctl, with_input};
 
 impl Cluster {
     fn contents(&self) -> BTreeMap<String, KeyValue> {
-        let request = RangeRequest {
-            key: "\0".into(),
-            range_end: "\0".into(),
-            ..Default::default()
-        };
-        let kvs = self
-            .runtime
-            .block_on(self.client.range(request))
-            .unwrap()
-            .kvs
-            .into_iter();
-        kvs.map(|kv| (String::from_utf8(kv.key.to_vec()).unwrap(), kv))
-            .collect()
+        let request = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
+        let kvs = self.runtime.block_on(self.client.range(request)).unwrap().kvs.into_iter();
+        kvs.map(|kv| (String::from_utf8(kv.key.to_vec()).unwrap(), kv)).collect()
     }
 
     fn values(&self) -> BTreeMap<String, Bytes> {
-        self.contents()
-            .into_iter()
-            .map(|(key, kv)| (key, kv.value))
-            .collect()
+        self.contents().into_iter().map(|(key, kv)| (key, kv.value)).collect()
     }
 
     fn plan(&self, selection: &Selection, revision: i64) -> Plan {
-        let (source, moment) = (
-            Source::Cluster(self.client.clone()),
-            Some(Moment::Revision(revision)),
-        );
+        let (source, moment) = (Source::Cluster(self.client.clone()), Some(Moment::Revision(revision)));
         let plan = self.runtime.block_on(past::propose(
             &self.client,
             &source,
@@ -65,27 +49,14 @@ impl Cluster {
         let path = self.server.directory().join("value");
         std::fs::write(&path, vec![b'x'; size]).unwrap();
         let mut put = etcdctl(&self.endpoint, &["--max-request-bytes=4000000", "put", key]);
-        put.stdin(std::fs::File::open(path).unwrap())
-            .output()
-            .unwrap()
-            .status
-            .success()
+        put.stdin(std::fs::File::open(path).unwrap()).output().unwrap().status.success()
     }
 
     /// Raises or clears the alarm of a full store.
     fn set_full(&self, is_full: bool) {
-        let header = self
-            .runtime
-            .block_on(self.client.member_list(Default::default()))
-            .unwrap()
-            .header;
+        let header = self.runtime.block_on(self.client.member_list(Default::default())).unwrap().header;
         let request = AlarmRequest {
-            action: if is_full {
-                AlarmAction::Activate
-            } else {
-                AlarmAction::Deactivate
-            }
-            .into(),
+            action: if is_full { AlarmAction::Activate } else { AlarmAction::Deactivate }.into(),
             member_id: header.unwrap().member_id,
             alarm: AlarmType::Nospace.into(),
         };
@@ -93,12 +64,7 @@ impl Cluster {
     }
 
     fn grant(&self) -> String {
-        self.stdout(&["lease", "grant", "3600"])
-            .split(' ')
-            .nth(1)
-            .unwrap()
-            .trim_start_matches('0')
-            .to_owned()
+        self.stdout(&["lease", "grant", "3600"]).split(' ').nth(1).unwrap().trim_start_matches('0').to_owned()
     }
 }
 
@@ -107,9 +73,7 @@ pub fn run_last_line(text: &str) -> String {
     let directory = Path::new(env!("CARGO_BIN_EXE_etcdctl")).parent().unwrap();
     let script = format!("PATH='{}'; {}", directory.display(), text.lines().last().unwrap());
     let mut shell = Command::new("sh");
-    shell
-        .args(["-c", &script])
-        .env("XDG_STATE_HOME", env!("CARGO_TARGET_TMPDIR"));
+    shell.args(["-c", &script]).env("XDG_STATE_HOME", env!("CARGO_TARGET_TMPDIR"));
     stdout(with_input(shell, b"y\n"))
 }
 
@@ -149,15 +113,8 @@ Back to revision 5: 1 to create, 1 to update, 1 to delete.
     let done = stdout(with_input(etcdctl(&cluster.endpoint, &undo), b"y\n"));
     assert!(done.contains("Wrote 3 keys in 1 transaction."), "{done}");
     let get = ["get", "a/", "--prefix"];
-    assert_eq!(
-        cluster.stdout(&get),
-        cluster.stdout(&[&get[..], &["--rev=5"]].concat())
-    );
-    assert!(
-        cluster
-            .stdout(&undo)
-            .contains("Nothing to write to go back to revision 5.\n")
-    );
+    assert_eq!(cluster.stdout(&get), cluster.stdout(&[&get[..], &["--rev=5"]].concat()));
+    assert!(cluster.stdout(&undo).contains("Nothing to write to go back to revision 5.\n"));
     cluster.put("a/later", "stays");
     cluster.compact();
     run_last_line(&done);
@@ -172,18 +129,10 @@ fn undo_can_bring_back_only_deleted_keys() {
     cluster.write_example();
     let (undo, get) = (["undo", "--match=a/*", "--rev=5"], ["get", "a/", "--prefix"]);
     let report = cluster.json(&[&undo[..], &["--deleted-only", "--yes"]].concat());
-    assert_eq!(
-        report["steps"],
-        serde_json::json!([{"action": "create", "key": "YS8y"}])
-    );
-    let file = Path::new(report["plan_file"].as_str().unwrap())
-        .metadata()
-        .unwrap();
+    assert_eq!(report["steps"], serde_json::json!([{"action": "create", "key": "YS8y"}]));
+    let file = Path::new(report["plan_file"].as_str().unwrap()).metadata().unwrap();
     assert_eq!(file.permissions().mode() & 0o777, 0o600);
-    assert_eq!(
-        cluster.stdout(&get),
-        "a/1\none\n2\na/2\ngone\na/3\nsame\na/4\nnew\n"
-    );
+    assert_eq!(cluster.stdout(&get), "a/1\none\n2\na/2\ngone\na/3\nsame\na/4\nnew\n");
     let command = |field: &str| report[field].as_str().unwrap();
     assert!(command("undo_command").ends_with(" undo --rev=8 --prefix a/"));
     run_last_line(command("take_back_command"));
@@ -198,32 +147,17 @@ fn undo_leaves_out_what_changes_after_the_plan() {
     cluster.stdout(&["put", "a/5", "leased", "--lease", &lease]);
     cluster.stdout(&["del", "a/", "--prefix"]);
     let mut undo = etcdctl(&cluster.endpoint, &["undo", "a/", "--prefix", "--rev=9"]);
-    let mut undo = undo
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
-    undo.stderr
-        .as_mut()
-        .unwrap()
-        .read_exact(&mut [0; "Continue?".len()])
-        .unwrap();
+    let mut undo = undo.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    undo.stderr.as_mut().unwrap().read_exact(&mut [0; "Continue?".len()]).unwrap();
     cluster.put("a/1", "meanwhile");
     cluster.stdout(&["lease", "revoke", &lease]);
     undo.stdin.take().unwrap().write_all(b"y\n").unwrap();
     let output = undo.wait_with_output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     assert_eq!(output.status.code(), Some(5), "{text}");
-    assert!(
-        text.contains("skip    a/1 (it has changed since the plan)\n"),
-        "{text}"
-    );
+    assert!(text.contains("skip    a/1 (it has changed since the plan)\n"), "{text}");
     assert!(text.contains("skip    a/5 (its lease has ended)\n"), "{text}");
-    assert_eq!(
-        cluster.stdout(&["get", "a/", "--prefix"]),
-        "a/1\nmeanwhile\na/3\nsame\na/4\nnew\n"
-    );
+    assert_eq!(cluster.stdout(&["get", "a/", "--prefix"]), "a/1\nmeanwhile\na/3\nsame\na/4\nnew\n");
     run_last_line(&String::from_utf8(output.stderr).unwrap());
     assert_eq!(cluster.stdout(&["get", "a/1"]), "a/1\none\n2\n");
 }
@@ -241,11 +175,7 @@ fn undo_brings_back_no_ended_lease_and_no_lock() {
     cluster.stdout(&["put", &held, "", "--lease", &alive]);
     let text = cluster.stdout(&["undo", "--match=*", "--rev=4", "--yes"]);
     assert!(text.contains("skip    ended (its lease has ended)\n"), "{text}");
-    assert_eq!(
-        text.matches("(it belongs to a lock or an election)").count(),
-        2,
-        "{text}"
-    );
+    assert_eq!(text.matches("(it belongs to a lock or an election)").count(), 2, "{text}");
     assert_eq!(cluster.stdout(&["ls"]), format!("alive\n{held}\n"));
     cluster.stdout(&["lease", "revoke", &alive]);
     assert_eq!(cluster.stdout(&["ls"]), "");
@@ -261,24 +191,14 @@ fn undo_takes_no_key_from_a_live_lease_unless_allowed() {
     for key in ["pg/leader", "pg/n2"] {
         cluster.stdout(&["put", key, "n2", "--lease", &second]);
     }
-    let (undo, get) = (
-        ["undo", "pg/", "--prefix", "--rev=3", "--yes"],
-        ["get", "pg/", "--prefix"],
-    );
+    let (undo, get) = (["undo", "pg/", "--prefix", "--rev=3", "--yes"], ["get", "pg/", "--prefix"]);
     let text = cluster.stdout(&undo);
     assert!(
         text.contains("skip    pg/leader (a live lease holds it)") && text.contains("--allow=held"),
         "{text}"
     );
-    assert_eq!(
-        cluster.stdout(&get),
-        "pg/config\ngood\npg/leader\nn2\npg/n2\nn2\n"
-    );
-    assert!(
-        cluster
-            .stdout(&undo)
-            .contains("Nothing to write to go back to revision 3, 2 skipped")
-    );
+    assert_eq!(cluster.stdout(&get), "pg/config\ngood\npg/leader\nn2\npg/n2\nn2\n");
+    assert!(cluster.stdout(&undo).contains("Nothing to write to go back to revision 3, 2 skipped"));
     cluster.stdout(&[&undo[..], &["--allow=held"]].concat());
     assert_eq!(cluster.stdout(&get), "pg/config\ngood\npg/leader\nn1\n");
 
@@ -302,11 +222,7 @@ fn undo_continued_names_a_lease_only_while_it_holds_the_key() {
     cluster.stdout(&hold);
     assert!(cluster.stdout(&continued).contains("(a live lease holds it)"));
     cluster.stdout(&["lease", "revoke", &lease]);
-    assert!(
-        cluster
-            .stdout(&continued)
-            .contains("(it has changed since the plan)")
-    );
+    assert!(cluster.stdout(&continued).contains("(it has changed since the plan)"));
 }
 
 #[test]
@@ -315,10 +231,7 @@ fn undo_on_a_full_store_continues_after_a_compaction() {
     cluster.write_example();
     assert!((0..20).any(|_| !cluster.put_of_size("junk", 500_000)));
     let error = cluster.failure(1, &["undo", "a/", "--prefix", "--rev=5", "--yes"]);
-    assert!(
-        error.contains("Nothing was written") && error.contains("snapshot save"),
-        "{error}"
-    );
+    assert!(error.contains("Nothing was written") && error.contains("snapshot save"), "{error}");
     cluster.stdout(&["compaction", "--physical", &cluster.delete("junk").to_string()]);
     cluster.stdout(&["defrag"]);
     cluster.stdout(&["alarm", "disarm"]);
@@ -334,29 +247,17 @@ fn undo_checks_the_file_of_a_plan() {
     cluster.write_example();
     let path = cluster.server.directory().join("plan");
     let flag = |name| format!("--{name}={}", path.display());
-    let undo = [
-        "undo",
-        "a/",
-        "--prefix",
-        "--rev=5",
-        "--dry-run",
-        &flag("plan-file"),
-    ];
+    let undo = ["undo", "a/", "--prefix", "--rev=5", "--dry-run", &flag("plan-file")];
     cluster.stdout(&undo);
     assert!(cluster.failure(1, &undo).contains("File exists"));
-    let (continued, taken_back) = (
-        ["undo", "--yes", &flag("continue")],
-        ["undo", "--yes", &flag("take-back")],
-    );
+    let (continued, taken_back) =
+        (["undo", "--yes", &flag("continue")], ["undo", "--yes", &flag("take-back")]);
     assert!(other.failure(1, &continued).contains("is not for this cluster"));
     let (whole, contents) = (std::fs::read(&path).unwrap(), cluster.contents());
     let mut flipped = whole.clone();
     flipped[whole.len() - 3] ^= 1;
-    for (bytes, why) in [
-        (&flipped[..], "damaged"),
-        (&whole[..whole.len() - 1], "cut off"),
-        (b"", "no plan"),
-    ] {
+    for (bytes, why) in [(&flipped[..], "damaged"), (&whole[..whole.len() - 1], "cut off"), (b"", "no plan")]
+    {
         std::fs::write(&path, bytes).unwrap();
         assert!(cluster.failure(1, &continued).contains(why), "{why}");
     }
@@ -388,16 +289,10 @@ fn undo_checks_the_file_of_a_plan() {
     let output = etcdctl(&cluster.endpoint, &taken_back).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     assert_eq!(output.status.code(), Some(5));
-    assert!(
-        text.contains("skip    a/1 (it has changed since the undo)"),
-        "{text}"
-    );
+    assert!(text.contains("skip    a/1 (it has changed since the undo)"), "{text}");
     assert_eq!(cluster.contents(), contents);
     cluster.stdout(&[&taken_back[..], &["--allow=changed"]].concat());
-    assert_eq!(
-        cluster.stdout(&["get", "a/", "--prefix"]),
-        "a/1\none\n2\na/3\nsame\na/4\nnew\n"
-    );
+    assert_eq!(cluster.stdout(&["get", "a/", "--prefix"]), "a/1\none\n2\na/3\nsame\na/4\nnew\n");
 }
 
 #[test]
@@ -472,21 +367,9 @@ fn undo_says_why_it_has_nothing_to_write() {
     let cluster = Cluster::start(&[]);
     cluster.write_example();
     for (words, note, command) in [
-        (
-            ["a/", "--rev=5"],
-            "No key is selected",
-            "undo --rev=5 --prefix a/\n",
-        ),
-        (
-            ["a/*", "--rev=5"],
-            "No key is selected",
-            "undo --rev=5 --prefix a/\n",
-        ),
-        (
-            ["a/2", "--rev=7"],
-            "Revision 7 is itself a change",
-            "undo --rev=6 a/2\n",
-        ),
+        (["a/", "--rev=5"], "No key is selected", "undo --rev=5 --prefix a/\n"),
+        (["a/*", "--rev=5"], "No key is selected", "undo --rev=5 --prefix a/\n"),
+        (["a/2", "--rev=7"], "Revision 7 is itself a change", "undo --rev=6 a/2\n"),
     ] {
         let text = cluster.stdout(&[&["undo"], &words[..]].concat());
         assert!(text.contains(note) && text.ends_with(command), "{text}");
@@ -509,11 +392,7 @@ fn undo_recognizes_a_source_of_another_cluster() {
     cluster.delete("a");
     for provenance in ["which is of this cluster", "the keys cannot confirm it"] {
         assert!(cluster.stdout(&undo(&own)).contains(provenance));
-        assert!(
-            cluster
-                .failure(1, &undo(&foreign))
-                .contains(r#"not from the past of this cluster: "b""#)
-        );
+        assert!(cluster.failure(1, &undo(&foreign)).contains(r#"not from the past of this cluster: "b""#));
         cluster.compact();
     }
     let allowed = cluster.stdout(&[&undo(&foreign)[..], &["--allow=other-cluster"]].concat());
@@ -530,11 +409,7 @@ fn undo_recognizes_a_source_of_another_cluster() {
 #[test]
 fn undo_refuses_the_backup_of_a_copy_after_a_compaction() {
     for has_archive in [false, true] {
-        let cluster = if has_archive {
-            Cluster::with_archive()
-        } else {
-            Cluster::start(&[])
-        };
+        let cluster = if has_archive { Cluster::with_archive() } else { Cluster::start(&[]) };
         let copy = Cluster::start(&[]);
         for it in [&cluster, &copy] {
             it.put("name", "shop");
@@ -594,16 +469,9 @@ fn undo_takes_no_stray_word_for_a_range() {
             ("/app/mdoe --allow held changed", " --prefix /app/mdoe\n"),
         ] {
             let error = cluster.failure(1, &undo(line));
-            assert!(
-                error.contains(reading) && error.contains(" --range -- "),
-                "{line}: {error}"
-            );
+            assert!(error.contains(reading) && error.contains(" --range -- "), "{line}: {error}");
         }
-        assert!(
-            cluster
-                .failure(128, &undo("users orders"))
-                .contains("its end is not after its start")
-        );
+        assert!(cluster.failure(128, &undo("users orders")).contains("its end is not after its start"));
         assert_eq!(cluster.contents(), contents);
         for (line, text) in [
             ("apple pear --dry-run", "update  orders\n"),
@@ -627,13 +495,7 @@ fn undo_continued_creates_no_key_that_was_deleted_since_the_plan() {
     cluster.stdout(&["del", "job/", "--prefix"]);
     let path = cluster.server.directory().join("plan");
     let flag = |name| format!("--{name}={}", path.display());
-    cluster.stdout(&[
-        "undo",
-        "--match=job/*",
-        &revision,
-        "--dry-run",
-        &flag("plan-file"),
-    ]);
+    cluster.stdout(&["undo", "--match=job/*", &revision, "--dry-run", &flag("plan-file")]);
     cluster.put("job/2", "ship");
     cluster.delete("job/2");
     cluster.failure(5, &["undo", "--yes", &flag("continue")]);
@@ -645,10 +507,7 @@ fn undo_to_now_keeps_the_last_write() {
     let cluster = Cluster::start(&[]);
     let revision = cluster.put("k", "new");
     let report = cluster.json(&["undo", "k", "--at=now", "--yes"]);
-    assert_eq!(
-        (&report["target_revision"], &report["written"]),
-        (&revision.into(), &0.into())
-    );
+    assert_eq!((&report["target_revision"], &report["written"]), (&revision.into(), &0.into()));
 }
 
 #[test]
@@ -661,10 +520,7 @@ fn undo_writes_every_value_that_a_put_has_written() {
         let undo = ["undo", "large", "--yes", &revision];
         if margin == 0 {
             let error = cluster.failure(5, &undo);
-            assert!(
-                error.contains("--max-request-bytes") && error.contains("--allow=unguarded"),
-                "{error}"
-            );
+            assert!(error.contains("--max-request-bytes") && error.contains("--allow=unguarded"), "{error}");
             cluster.stdout(&[&undo[..], &["--allow=unguarded"]].concat());
         } else {
             cluster.stdout(&undo);
@@ -682,28 +538,13 @@ fn undo_refuses_slips_that_would_delete_keys() {
     let contents = cluster.contents();
     for (words, cure) in [
         (&["undo", "a/1", "--rev=2", "--yes", "true"][..], "--yes=true"),
-        (
-            &["undo", "a/1", "--at", "2026-12-26", "14:05", "--yes"],
-            "undo --at='2026-12-26 14:05' a/1\n",
-        ),
-        (
-            &["undo", "a/1", "--at", "14:05", "UTC", "--yes"],
-            "undo --at=14:05 --range -- a/1 UTC\n",
-        ),
-        (
-            &["undo", "a/1", "--at=14:05", "--yes"],
-            "does not know the time zone \"Asia/Taipeh\"",
-        ),
+        (&["undo", "a/1", "--at", "2026-12-26", "14:05", "--yes"], "undo --at='2026-12-26 14:05' a/1\n"),
+        (&["undo", "a/1", "--at", "14:05", "UTC", "--yes"], "undo --at=14:05 --range -- a/1 UTC\n"),
+        (&["undo", "a/1", "--at=14:05", "--yes"], "does not know the time zone \"Asia/Taipeh\""),
         (&["undo", "", "--prefix", "--rev=2", "--yes"], "--match"),
-        (
-            &["undo", "a/", "--prefix", "--from", &empty, "--yes"],
-            "of this cluster",
-        ),
+        (&["undo", "a/", "--prefix", "--from", &empty, "--yes"], "of this cluster"),
     ] {
-        let output = etcdctl(&cluster.endpoint, words)
-            .env("TZ", "Asia/Taipeh")
-            .output()
-            .unwrap();
+        let output = etcdctl(&cluster.endpoint, words).env("TZ", "Asia/Taipeh").output().unwrap();
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success() && error.contains(cure), "{error}");
     }
@@ -726,33 +567,10 @@ fn undo_needs_only_permissions_for_its_keys() {
     ] {
         cluster.stdout(&Vec::from_iter(line.split(' ')));
     }
-    let undo = |prefix| {
-        [
-            "--user=app:secret",
-            "undo",
-            prefix,
-            "--prefix",
-            "--rev=4",
-            "--yes",
-        ]
-    };
+    let undo = |prefix| ["--user=app:secret", "undo", prefix, "--prefix", "--rev=4", "--yes"];
     assert!(cluster.failure(1, &undo("a")).contains("permission denied"));
-    let denied = cluster.failure(
-        1,
-        &[
-            "--user=app:secret",
-            "undo",
-            "--range",
-            "a/",
-            "c",
-            "--rev=5",
-            "--yes",
-        ],
-    );
-    assert!(
-        denied.contains(r#"may not write "b""#) && denied.contains("Nothing was written"),
-        "{denied}"
-    );
+    let denied = cluster.failure(1, &["--user=app:secret", "undo", "--range", "a/", "c", "--rev=5", "--yes"]);
+    assert!(denied.contains(r#"may not write "b""#) && denied.contains("Nothing was written"), "{denied}");
     let text = cluster.stdout(&undo("a/"));
     assert!(
         text.contains("Wrote 3 keys") && text.contains("--user=app undo") && !text.contains("secret"),
@@ -769,10 +587,7 @@ fn undo_needs_only_permissions_for_its_keys() {
 fn undo_skips_a_key_whose_lease_holds_one_that_the_user_may_not_write() {
     let cluster = Cluster::start(&["--bcrypt-cost=4"]);
     let lease = LeaseGrantRequest { id: 0xabc, ttl: 3600 };
-    cluster
-        .runtime
-        .block_on(cluster.client.lease_grant(lease))
-        .unwrap();
+    cluster.runtime.block_on(cluster.client.lease_grant(lease)).unwrap();
     for line in [
         "put a/leased v --lease=abc",
         "put outside v --lease=abc",
@@ -806,19 +621,13 @@ fn undo_fills_a_cluster_that_was_never_written_to_from_any_backup() {
     let undo = |selection| ["undo", selection, "--yes", "--from", &backup];
     cluster.stdout(&undo("--match=*"));
     assert_eq!(cluster.values(), origin.values());
-    assert!(
-        cluster
-            .failure(1, &undo("a/1"))
-            .contains("not from the past of this cluster")
-    );
+    assert!(cluster.failure(1, &undo("a/1")).contains("not from the past of this cluster"));
 }
 
 #[test]
 fn undo_from_a_backup_splits_transactions_to_fit_the_server() {
-    let (origin, cluster) = (
-        Cluster::start(&[]),
-        Cluster::start(&["--max-txn-ops=50", "--max-request-bytes=9000"]),
-    );
+    let (origin, cluster) =
+        (Cluster::start(&[]), Cluster::start(&["--max-txn-ops=50", "--max-request-bytes=9000"]));
     let put = |number: usize| RequestOp {
         request: Some(Request::RequestPut(PutRequest {
             key: format!("k/{number}").into(),
@@ -827,35 +636,20 @@ fn undo_from_a_backup_splits_transactions_to_fit_the_server() {
         })),
     };
     for start in [0, 100, 200] {
-        let request = TxnRequest {
-            success: (start..start + 100).map(put).collect(),
-            ..Default::default()
-        };
+        let request = TxnRequest { success: (start..start + 100).map(put).collect(), ..Default::default() };
         origin.runtime.block_on(origin.client.txn(request)).unwrap();
     }
     let expected = origin.values();
     origin.put("k/large", [0; 10_000]);
     let backup = origin.server.directory().join("backup.db");
     origin.stdout(&["snapshot", "save", backup.to_str().unwrap()]);
-    let mut undo = etcdctl(
-        &cluster.endpoint,
-        &[
-            "undo",
-            "k/",
-            "--prefix",
-            "--yes",
-            "--allow=other-cluster",
-            "--from",
-        ],
-    );
+    let mut undo =
+        etcdctl(&cluster.endpoint, &["undo", "k/", "--prefix", "--yes", "--allow=other-cluster", "--from"]);
     let output = undo.arg(backup).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
-    for part in [
-        "and 101 more",
-        "it is not atomic",
-        "k/large (it is too large for a request)",
-        "Wrote 300 keys",
-    ] {
+    for part in
+        ["and 101 more", "it is not atomic", "k/large (it is too large for a request)", "Wrote 300 keys"]
+    {
         assert!(text.contains(part), "{part}: {text}");
     }
     assert_eq!((output.status.code(), cluster.values()), (Some(5), expected));
@@ -871,12 +665,8 @@ fn undo_restores_random_histories_and_takes_back_only_its_own_writes() {
     let mut seen = BTreeSet::new();
     for seed in 0..seeds {
         let mut random = fastrand::Rng::with_seed(seed);
-        let grant = || {
-            runtime
-                .block_on(client.lease_grant(LeaseGrantRequest { ttl: 3600, id: 0 }))
-                .unwrap()
-                .id
-        };
+        let grant =
+            || runtime.block_on(client.lease_grant(LeaseGrantRequest { ttl: 3600, id: 0 })).unwrap().id;
         let (live, ended) = (grant(), grant());
         let write = |random: &mut fastrand::Rng, leases: &[i64]| {
             let key = format!("{}/{}", random.char('a'..='c'), random.u8(..24));
@@ -889,19 +679,12 @@ fn undo_restores_random_histories_and_takes_back_only_its_own_writes() {
             if random.u8(..3) == 0 {
                 return cluster.delete(&key);
             }
-            runtime
-                .block_on(client.put(put))
-                .unwrap()
-                .header
-                .unwrap()
-                .revision
+            runtime.block_on(client.put(put)).unwrap().header.unwrap().revision
         };
         let moment = (0..40).map(|_| write(&mut random, &[live, ended])).max().unwrap();
         let earlier = cluster.contents();
         (0..60).for_each(|_| _ = write(&mut random, &[live]));
-        runtime
-            .block_on(client.lease_revoke(LeaseRevokeRequest { id: ended }))
-            .unwrap();
+        runtime.block_on(client.lease_revoke(LeaseRevokeRequest { id: ended })).unwrap();
 
         // The model of each selection is independent of `Selection::contains`.
         let (selection, is_selected): (_, fn(&str) -> bool) = match seed % 3 {
@@ -928,15 +711,8 @@ fn undo_restores_random_histories_and_takes_back_only_its_own_writes() {
             let after = cluster.contents();
             for key in differing(&before, &after) {
                 let is_held = before.get(&key).is_some_and(|kv| kv.lease != 0);
-                assert!(
-                    is_selected(&key) && !is_held,
-                    "seed {seed}: {key} is not the undo's"
-                );
-                assert_eq!(
-                    before.get(&key),
-                    planned.get(&key),
-                    "seed {seed}: a later write is overwritten"
-                );
+                assert!(is_selected(&key) && !is_held, "seed {seed}: {key} is not the undo's");
+                assert_eq!(before.get(&key), planned.get(&key), "seed {seed}: a later write is overwritten");
                 written.insert(key.clone(), after.get(&key).cloned());
             }
             let cause = match next {
@@ -956,11 +732,7 @@ fn undo_restores_random_histories_and_takes_back_only_its_own_writes() {
         }
         let content = |kv: Option<&KeyValue>| kv.map(|kv| (kv.value.clone(), kv.lease));
         let done = cluster.contents();
-        for key in done
-            .keys()
-            .chain(earlier.keys())
-            .filter(|key| key.contains('/') && is_selected(key))
-        {
+        for key in done.keys().chain(earlier.keys()).filter(|key| key.contains('/') && is_selected(key)) {
             if planned.get(key).is_some_and(|kv| kv.lease != 0) {
                 seen.insert("held key");
             } else if earlier.get(key).is_some_and(|kv| kv.lease == ended) {
@@ -977,9 +749,7 @@ fn undo_restores_random_histories_and_takes_back_only_its_own_writes() {
         (0..8).for_each(|_| _ = write(&mut random, &[live]));
         cluster.compact();
         let before = cluster.contents();
-        let back = runtime
-            .block_on(PlanFile::taken_back(&path, client, &[]))
-            .unwrap();
+        let back = runtime.block_on(PlanFile::taken_back(&path, client, &[])).unwrap();
         let mut execution = back.execute(client, back.save(Some(&path.with_extension("back"))).unwrap());
         while runtime.block_on(execution.next()).unwrap().is_some() {}
         let after = cluster.contents();
@@ -993,11 +763,7 @@ fn undo_restores_random_histories_and_takes_back_only_its_own_writes() {
                     "seed {seed}: {key} is not taken back"
                 );
             } else {
-                assert_eq!(
-                    after.get(key),
-                    before.get(key),
-                    "seed {seed}: {key} is not the undo's"
-                );
+                assert_eq!(after.get(key), before.get(key), "seed {seed}: {key} is not the undo's");
             }
         }
     }

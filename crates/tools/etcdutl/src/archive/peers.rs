@@ -24,10 +24,7 @@ pub fn have_quorum(request: &Restore) -> bool {
 
 /// An accepted connection is no proof, because proxies accept them for members that are down.
 fn responds(url: &Url) -> bool {
-    let Some(Ok(addresses)) = url
-        .port()
-        .map(|port| dialer::blocking::addresses(url.host(), port))
-    else {
+    let Some(Ok(addresses)) = url.port().map(|port| dialer::blocking::addresses(url.host(), port)) else {
         return false;
     };
     let ask = |address| {

@@ -45,13 +45,8 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
     let lacking = lacking_flag(&flags.member, |name| std::env::var(name).unwrap_or_default());
     let mut request = restore_request(flags.member, PathBuf::new())?;
     let dir = DataDir::new(&request.data_dir, request.wal_dir.as_deref());
-    let skipped = |why: &str| {
-        Ok(report(
-            format,
-            json!({ "skipped": why }),
-            format!("Nothing was restored: {why}.\n"),
-        ))
-    };
+    let skipped =
+        |why: &str| Ok(report(format, json!({ "skipped": why }), format!("Nothing was restored: {why}.\n")));
     if flags.if_empty {
         if Storage::is_initialized(&RealDisk, &dir)? && !is_unfinished(&RealDisk, &dir) {
             return skipped("the data directory has a member's data");
@@ -82,13 +77,7 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
         return skipped(JOINS);
     }
     let scratch = workspace.scratch()?;
-    let restored = load(
-        &selection,
-        (target, flags.last_section),
-        &scratch,
-        true,
-        &mut progress,
-    )?;
+    let restored = load(&selection, (target, flags.last_section), &scratch, true, &mut progress)?;
     let revision = restored.reached.revision;
     let least = bump_above(revision, selection.highest_revision);
     let is_same_place = |fork: &Fork| (fork.parent, fork.revision) == (restored.history, revision);
@@ -96,11 +85,7 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
     if let (Some(sibling), None) = (sibling, request.bump_revision) {
         // A cluster may have served some revisions before its history began.
         let bump = sibling.first_revision.abs_diff(revision);
-        request.bump_revision = Some(if bump < BUMP_STEP {
-            bump
-        } else {
-            bump / BUMP_STEP * BUMP_STEP
-        });
+        request.bump_revision = Some(if bump < BUMP_STEP { bump } else { bump / BUMP_STEP * BUMP_STEP });
         let joining = command(source, target, &restored, &request, &request.name);
         request.bump_revision = None;
         if peers::have_quorum(&request) {
@@ -131,13 +116,8 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
         "Created {}. Revisions continue after {first}, and all before are compacted.\n",
         dir.path.display()
     );
-    let others = request
-        .initial_cluster
-        .keys()
-        .filter(|name| **name != request.name);
-    let commands: Vec<_> = others
-        .map(|name| command(source, target, &restored, &request, name))
-        .collect();
+    let others = request.initial_cluster.keys().filter(|name| **name != request.name);
+    let commands: Vec<_> = others.map(|name| command(source, target, &restored, &request, name)).collect();
     if !commands.is_empty() {
         done.text += &format!(
             "To give the other members the same state, run on their machines:\n  {}\n",
@@ -173,10 +153,7 @@ fn lacking_flag(
         !dir.is_empty() && absolute(dir) != absolute(&format!("{}.etcd", member.name))
     };
     let has_several = |cluster: &str| {
-        let names: BTreeSet<_> = cluster
-            .split(',')
-            .filter_map(|it| Some(it.split_once('=')?.0))
-            .collect();
+        let names: BTreeSet<_> = cluster.split(',').filter_map(|it| Some(it.split_once('=')?.0)).collect();
         names.len() > 1
     };
     if member.data_dir.is_empty() && is_other_dir(&variable("ETCD_DATA_DIR")) {
@@ -239,16 +216,10 @@ fn load(
 ) -> Result<Restored, Failure> {
     let dir = scratch.path().join("store");
     disk::create_dir(&RealDisk, &dir).map_err(disk::error_at(&dir))?;
-    let restore = archive::Restore {
-        target,
-        last_section,
-        disk: Arc::new(Unsynced(RealDisk)),
-        dir: &dir,
-        compacts,
-    };
-    let restored = selection.history.restore(&restore, &mut |done, total| {
-        progress.update("reading", done, total)
-    })?;
+    let restore =
+        archive::Restore { target, last_section, disk: Arc::new(Unsynced(RealDisk)), dir: &dir, compacts };
+    let restored =
+        selection.history.restore(&restore, &mut |done, total| progress.update("reading", done, total))?;
     for name in &selection.skipped {
         eprintln!("Warning: history {name} has no complete base, so its writes are not restored.");
     }
@@ -306,12 +277,7 @@ fn command(
 ) -> String {
     let path = |flag, path: &Path| format!("--{flag}={}", path.display());
     let mut words = vec![source.url.clone()];
-    words.extend(
-        source
-            .archive_key_file
-            .iter()
-            .map(|it| path("archive-key-file", it)),
-    );
+    words.extend(source.archive_key_file.iter().map(|it| path("archive-key-file", it)));
     words.push(format!("--history={}", restored.history));
     if let Target::Time(secs) = target {
         words.push(format!("--at={}", moment::format(secs)));
@@ -319,23 +285,10 @@ fn command(
         words.push(format!("--revision={}", restored.reached.revision));
         words.extend(restored.last_section.map(|it| format!("--last-section={it}")));
     }
-    words.extend(
-        request
-            .bump_revision
-            .map(|bump| format!("--bump-revision={bump}")),
-    );
-    words.push(format!(
-        "--initial-cluster={}",
-        show_cluster(&request.initial_cluster)
-    ));
+    words.extend(request.bump_revision.map(|bump| format!("--bump-revision={bump}")));
+    words.push(format!("--initial-cluster={}", show_cluster(&request.initial_cluster)));
     words.push(format!("--initial-cluster-token={}", request.token));
-    let urls: Vec<_> = request
-        .initial_cluster
-        .get(name)
-        .into_iter()
-        .flatten()
-        .map(Url::as_str)
-        .collect();
+    let urls: Vec<_> = request.initial_cluster.get(name).into_iter().flatten().map(Url::as_str).collect();
     words.push(format!("--name={name}"));
     words.push(format!("--initial-advertise-peer-urls={}", urls.join(",")));
     if request.data_dir != Path::new(&format!("{}.etcd", request.name)) {
@@ -348,10 +301,7 @@ fn command(
 
 /// A word as a shell reads it.
 fn quoted(word: &str) -> String {
-    if word
-        .chars()
-        .all(|it| it.is_ascii_alphanumeric() || "-_=+:/.,@%".contains(it))
-    {
+    if word.chars().all(|it| it.is_ascii_alphanumeric() || "-_=+:/.,@%".contains(it)) {
         return word.to_owned();
     }
     format!("'{}'", word.replace('\'', r"'\''"))
@@ -372,11 +322,7 @@ impl Interruptible {
             cli::signals::end_if(signal, is_interrupted.clone())?;
             signal_hook::flag::register(signal, is_interrupted.clone())?;
         }
-        Ok(Interruptible {
-            progress: Steps::default(),
-            is_interrupted,
-            _handled: cli::signals::handle(),
-        })
+        Ok(Interruptible { progress: Steps::default(), is_interrupted, _handled: cli::signals::handle() })
     }
 
     fn update(&mut self, step: &'static str, done: u64, total: u64) -> Result<(), Error> {
@@ -424,10 +370,7 @@ mod tests {
 
     #[test]
     fn printed_command_keeps_text_as_text() {
-        assert_eq!(
-            quoted("--at=2026-12-26T14:05:00+01:00"),
-            "--at=2026-12-26T14:05:00+01:00"
-        );
+        assert_eq!(quoted("--at=2026-12-26T14:05:00+01:00"), "--at=2026-12-26T14:05:00+01:00");
         assert_eq!(quoted("--name=a b'$(c)"), r"'--name=a b'\''$(c)'");
     }
 }

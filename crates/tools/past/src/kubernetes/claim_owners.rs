@@ -33,11 +33,8 @@ async fn read(client: &Client, prefix: &str, name: &str) -> Result<HashSet<Strin
         None => (String::new(), Selection::prefix(prefix.as_bytes())),
     };
     let claims = format!("{prefix}persistentvolumeclaims/{folder}");
-    let mut next: Vec<_> = owners(client, Selection::prefix(claims.as_bytes()))
-        .await?
-        .into_values()
-        .flatten()
-        .collect();
+    let mut next: Vec<_> =
+        owners(client, Selection::prefix(claims.as_bytes())).await?.into_values().flatten().collect();
     let mut found = HashSet::new();
     if !next.is_empty() {
         let mut above = owners(client, objects).await?;

@@ -56,22 +56,14 @@ impl Deletions {
             (Source::Path(_), _, true) | (Source::Archive(_), true, true) => life.deletions.clear(),
             (_, false, _) => {}
             _ => {
-                return Err(Error::NoDeletion {
-                    namespace: namespace.name.clone(),
-                    warning: life.warning,
-                });
+                return Err(Error::NoDeletion { namespace: namespace.name.clone(), warning: life.warning });
             }
         }
-        Ok(Deletions {
-            namespace: namespace.clone(),
-            all: life.deletions,
-        })
+        Ok(Deletions { namespace: namespace.clone(), all: life.deletions })
     }
 
     pub fn moment(&self) -> Moment {
-        self.all
-            .last()
-            .map_or(Moment::Latest, |last| Moment::Revision(last.revision - 1))
+        self.all.last().map_or(Moment::Latest, |last| Moment::Revision(last.revision - 1))
     }
 
     pub(crate) fn time(&self) -> Option<RangeInclusive<i64>> {
@@ -91,23 +83,16 @@ impl Deletions {
         };
         let before_objects =
             |kind, first: &Deletion| before(kind, format!("To before {} was deleted", first.object), first);
-        let latest = before(
-            "latest_deletion",
-            "To before the latest deletion of the namespace".into(),
-            last,
-        );
+        let latest = before("latest_deletion", "To before the latest deletion of the namespace".into(), last);
         let (mut whys, mut readings) = (Vec::new(), Vec::new());
 
         let key = Bytes::from(self.namespace.key());
         let now = cluster::current(client, key.clone()).await?;
-        if let Some(now) = now
-            .and_then(|kv| Object::stored(&key, &kv.value))
-            .filter(|it| !it.is_being_deleted)
+        if let Some(now) =
+            now.and_then(|kv| Object::stored(&key, &kv.value)).filter(|it| !it.is_being_deleted)
         {
             let since = Some(Moment::Revision(last.revision - 1));
-            let newer = self
-                .last_burst(&Source::Cluster(client.clone()), since, Moment::Latest)
-                .await?;
+            let newer = self.last_burst(&Source::Cluster(client.clone()), since, Moment::Latest).await?;
             if now.uid == last.uid || newer.is_some() {
                 whys.push("the namespace exists again since its latest deletion".to_owned());
                 readings.extend(newer.map(|(first, _)| before_objects("later_objects", &first)));
@@ -119,20 +104,13 @@ impl Deletions {
                 });
             }
         }
-        let of_others = earlier
-            .iter()
-            .rev()
-            .filter(|it| it.uid != last.uid && !last.is_established);
+        let of_others = earlier.iter().rev().filter(|it| it.uid != last.uid && !last.is_established);
         for (number, deletion) in of_others.take(EARLIER_MAX).enumerate() {
             whys.extend(
                 (number == 0)
                     .then(|| "the namespace was deleted, created anew, and deleted again".to_owned()),
             );
-            readings.push(before(
-                "earlier_deletion",
-                "To before an earlier deletion".into(),
-                deletion,
-            ));
+            readings.push(before("earlier_deletion", "To before an earlier deletion".into(), deletion));
         }
         let since = match &last.time {
             Some(time) => Moment::Time(time.start() - BURST_GAPS_MAX * BURST_GAP_SECS),
@@ -148,10 +126,7 @@ impl Deletions {
             return Ok(());
         }
         readings.push(latest);
-        Err(Error::Rivals {
-            why: whys.join("; "),
-            readings,
-        })
+        Err(Error::Rivals { why: whys.join("; "), readings })
     }
 
     /// Returns the first and the last deletion of the newest burst whose objects are still missing. A
@@ -178,9 +153,7 @@ impl Deletions {
                     _ = missing.remove(key)
                 }
                 _ if is_alive => {
-                    _ = missing
-                        .entry(key.clone())
-                        .or_insert_with(|| Deletion::new(&change, String::new()))
+                    _ = missing.entry(key.clone()).or_insert_with(|| Deletion::new(&change, String::new()))
                 }
                 _ => {}
             }
@@ -213,10 +186,7 @@ impl Deletion {
             let time = |name| moment::parse(metadata[name].as_str()?, std::time::UNIX_EPOCH).ok();
             Some(time("deletionTimestamp")? - time("creationTimestamp")?)
         };
-        let name = change
-            .object
-            .clone()
-            .unwrap_or_else(|| String::from_utf8_lossy(&change.kv.key).into());
+        let name = change.object.clone().unwrap_or_else(|| String::from_utf8_lossy(&change.kv.key).into());
         Deletion {
             revision: change.kv.mod_revision,
             time: change.time.clone(),
@@ -257,10 +227,8 @@ impl Life {
         let mut life = Life::default();
         for compacted in [Compacted::KeptPuts, Compacted::Archived] {
             life = Life::default();
-            let coverage = history::read(source, &selection, period, compacted, &mut |change| {
-                life.add(&change)
-            })
-            .await?;
+            let coverage =
+                history::read(source, &selection, period, compacted, &mut |change| life.add(&change)).await?;
             life.warning = coverage.warning;
             let has_more = coverage.compacted.is_some() && matches!(source, Source::Cluster(_));
             if !has_more || life.deletions.last().is_some_and(is_enough) {

@@ -13,10 +13,8 @@ impl Namespace {
     /// `prefix` is the API server's `--etcd-prefix`. Returns `None` if Kubernetes does not allow the name.
     pub fn new(prefix: &str, name: &str) -> Option<Self> {
         let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-        (!name.is_empty() && name.bytes().all(is_allowed)).then(|| Namespace {
-            prefix: with_slashes(prefix),
-            name: name.to_owned(),
-        })
+        (!name.is_empty() && name.bytes().all(is_allowed))
+            .then(|| Namespace { prefix: with_slashes(prefix), name: name.to_owned() })
     }
 
     /// The namespace whose Namespace object has this key.

@@ -97,9 +97,7 @@ impl Order {
     pub fn into_sorted(mut self) -> Vec<Place> {
         for _ in 0..OWNER_DEPTH_MAX {
             for (index, owners) in &self.dependents {
-                let owners = owners
-                    .iter()
-                    .filter_map(|uid| Some(self.places[*self.created.get(uid)?]));
+                let owners = owners.iter().filter_map(|uid| Some(self.places[*self.created.get(uid)?]));
                 if let Some(owner) = owners.max_by_key(|it| (it.depth, it.family)) {
                     let (place, round) = (&mut self.places[*index], owner.depth.min(OWNER_DEPTH_MAX));
                     (place.round, place.family, place.depth) = (round, owner.family, round + 1);

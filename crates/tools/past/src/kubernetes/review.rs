@@ -43,18 +43,14 @@ pub struct Review {
 
 impl Review {
     pub fn new(prefix: &str) -> Self {
-        Review {
-            prefix: prefix.to_owned(),
-            ..Review::default()
-        }
+        Review { prefix: prefix.to_owned(), ..Review::default() }
     }
 
     pub fn add(&mut self, step: &Step, versions: &Versions) {
         let (kind, name) = (versions.kind.as_str(), step.object().unwrap_or_default());
         if step.reason == Some(Reason::BeingDeleted) {
             let is_container = [NAMESPACE, DEFINITION].contains(&kind);
-            self.being_deleted
-                .insert((!is_container, step.key.clone()), name.clone());
+            self.being_deleted.insert((!is_container, step.key.clone()), name.clone());
         }
         if step.reason.is_some() {
             return;
@@ -74,12 +70,9 @@ impl Review {
         let path = Path::parse(&self.prefix, &step.key);
         match kind {
             "Service" => {
-                let (wanted, found) = (
-                    addresses(&fields_of(&step.wanted)),
-                    addresses(&fields_of(&step.found)),
-                );
-                self.addresses
-                    .extend(wanted.difference(&found).map(|it| (it.clone(), name.clone())));
+                let (wanted, found) =
+                    (addresses(&fields_of(&step.wanted)), addresses(&fields_of(&step.found)));
+                self.addresses.extend(wanted.difference(&found).map(|it| (it.clone(), name.clone())));
             }
             _ if !comes_back => {}
             CLAIM => {
@@ -89,15 +82,12 @@ impl Review {
                     self.claims.push((name, uid.to_owned(), volume.to_owned()));
                 }
             }
-            NAMESPACE | DEFINITION => self
-                .containers
-                .extend(self.objects_of(&step.key).map(|it| (name, it))),
+            NAMESPACE | DEFINITION => self.containers.extend(self.objects_of(&step.key).map(|it| (name, it))),
             _ => {
                 let custom = path
                     .and_then(|it| it.group.and(it.resource.split_once('/')))
                     .filter(|(group, _)| *group != "apiregistration.k8s.io");
-                self.definitions
-                    .extend(custom.map(|(group, plural)| format!("{plural}.{group}")));
+                self.definitions.extend(custom.map(|(group, plural)| format!("{plural}.{group}")));
             }
         }
     }
@@ -105,11 +95,7 @@ impl Review {
     pub fn add_orphan(&mut self, claim: &Step) {
         let text = "{} comes back without its owner, so that no empty claim takes its place. A StatefulSet \
                     adopts it again; for another owner, restore its ownerReferences.";
-        self.notes.push(Note::new(
-            "owner_dropped",
-            text,
-            &[&claim.object().unwrap_or_default()],
-        ));
+        self.notes.push(Note::new("owner_dropped", text, &[&claim.object().unwrap_or_default()]));
     }
 
     /// The objects that are deleted with a namespace or a definition.
@@ -117,13 +103,9 @@ impl Review {
         let of_definition = || {
             let path = Path::parse(&self.prefix, key).filter(|it| it.resource == DEFINITIONS)?;
             let (plural, group) = path.name.split_once('.')?;
-            Some(Selection::prefix(
-                format!("{}{group}/{plural}/", self.prefix).as_bytes(),
-            ))
+            Some(Selection::prefix(format!("{}{group}/{plural}/", self.prefix).as_bytes()))
         };
-        Namespace::of_key(&self.prefix, key)
-            .map(Selection::kubernetes)
-            .or_else(of_definition)
+        Namespace::of_key(&self.prefix, key).map(Selection::kubernetes).or_else(of_definition)
     }
 
     /// The notes on objects that are not selected, or need another moment.
@@ -147,12 +129,8 @@ impl Review {
             if !selection.contains(&example) {
                 let rest = Alternative::new("its_objects", "For them, afterwards", objects, target.revision);
                 notes.push(
-                    Note::new(
-                        "objects_not_selected",
-                        "The objects of {} are not selected.",
-                        &[name],
-                    )
-                    .or(Some(rest)),
+                    Note::new("objects_not_selected", "The objects of {} are not selected.", &[name])
+                        .or(Some(rest)),
                 );
             }
         }
@@ -164,26 +142,15 @@ impl Review {
         let mut notes = self.notes.clone();
         let text = "The plan does not create the owners of some objects, such as {}. If an owner is gone or has a \
                     new UID, the garbage collector deletes them at once; undo that owner with them.";
-        notes.extend(
-            self.stray
-                .iter()
-                .map(|name| Note::new("owner_not_created", text, &[name])),
-        );
+        notes.extend(self.stray.iter().map(|name| Note::new("owner_not_created", text, &[name])));
         // This returns `None` if the plan writes the key, or the user may not read it.
         let read = async |path: String| {
             let key = Bytes::from(format!("{}{path}", self.prefix));
-            if self.written.contains(&key) {
-                None
-            } else {
-                cluster::current(client, key).await.ok()
-            }
+            if self.written.contains(&key) { None } else { cluster::current(client, key).await.ok() }
         };
         for (claim, uid, volume) in &self.claims {
-            let is_of_other = |volume: Value| {
-                volume["spec"]["claimRef"]["uid"]
-                    .as_str()
-                    .is_some_and(|it| it != uid)
-            };
+            let is_of_other =
+                |volume: Value| volume["spec"]["claimRef"]["uid"].as_str().is_some_and(|it| it != uid);
             if let Some(found) = read(format!("persistentvolumes/{volume}")).await
                 && found.is_none_or(|kv| kube_object::fields(&kv.value).is_some_and(is_of_other))
             {
@@ -225,10 +192,7 @@ impl Review {
             let other = object_name(&kv.key, &kv.value).unwrap_or_default();
             for address in addresses(&kube_object::fields(&kv.value).unwrap_or_default()) {
                 let text = "{} gets {} back, which {} has now. Create one of them again.";
-                let service = self
-                    .addresses
-                    .get(&address)
-                    .filter(|_| !self.written.contains(&kv.key));
+                let service = self.addresses.get(&address).filter(|_| !self.written.contains(&kv.key));
                 notes.extend(service.map(|it| Note::new("address_taken", text, &[it, &address, &other])));
             }
         };
@@ -248,10 +212,6 @@ fn addresses(service: &Value) -> BTreeSet<String> {
         .chain([&spec["healthCheckNodePort"]])
         .filter_map(Value::as_u64)
         .map(|port| format!("{NODE_PORT} {port}"));
-    let ips = list("clusterIPs")
-        .chain([&spec["clusterIP"]])
-        .filter_map(Value::as_str);
-    ports
-        .chain(ips.filter(|ip| *ip != "None").map(|ip| format!("clusterIP {ip}")))
-        .collect()
+    let ips = list("clusterIPs").chain([&spec["clusterIP"]]).filter_map(Value::as_str);
+    ports.chain(ips.filter(|ip| *ip != "None").map(|ip| format!("clusterIP {ip}"))).collect()
 }

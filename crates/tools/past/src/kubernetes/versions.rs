@@ -38,9 +38,7 @@ impl Versions {
         let path = Path::parse(prefix, &step.key);
         let is_opaque = |content: &Option<Content>, object: &Option<Object>| {
             object.is_none()
-                && content
-                    .as_ref()
-                    .is_some_and(|it| path.is_some() || kube_object::is_encrypted(&it.value))
+                && content.as_ref().is_some_and(|it| path.is_some() || kube_object::is_encrypted(&it.value))
         };
         let is_unreadable = is_opaque(&step.wanted, &wanted) || is_opaque(&step.found, &found);
         let kind = match found.as_ref().or(wanted.as_ref()) {
@@ -100,20 +98,14 @@ impl Versions {
 
     /// The object that the step deletes, or replaces by another of the same name.
     pub fn removed(&self) -> Option<&Object> {
-        self.found
-            .as_ref()
-            .filter(|_| self.is_deleted || self.is_same() == Some(false))
+        self.found.as_ref().filter(|_| self.is_deleted || self.is_same() == Some(false))
     }
 
     /// Returns the object if the step gives it back an earlier owner. If that owner is gone, the garbage
     /// collector deletes the object.
     pub fn adopted(&self) -> Option<&Object> {
         let (wanted, found) = self.wanted.as_ref().zip(self.found.as_ref())?;
-        wanted
-            .owners
-            .iter()
-            .any(|owner| found.owners.iter().all(|it| it.uid != owner.uid))
-            .then_some(found)
+        wanted.owners.iter().any(|owner| found.owners.iter().all(|it| it.uid != owner.uid)).then_some(found)
     }
 
     /// Returns the key of the first pod that a restored StatefulSet would delete together with its claims.
@@ -137,25 +129,14 @@ impl Versions {
         let reasons = [
             (kind == "Lease", Reason::KubernetesLease),
             // An older version of a claim or volume may be unbound, or have the reclaim policy `Delete`.
-            (
-                is_storage && step.found.is_some() && !stops_deletion,
-                Reason::Volume,
-            ),
+            (is_storage && step.found.is_some() && !stops_deletion, Reason::Volume),
             (self.releases_claim || self.drops_claims, Reason::Volume),
             (is_unreadable_pod, Reason::EncryptedPod),
-            (
-                !self.keeps_status && !self.is_deleted && may_repeat_work(kind, step),
-                Reason::Job,
-            ),
+            (!self.keeps_status && !self.is_deleted && may_repeat_work(kind, step), Reason::Job),
             (skips_cleanup && !is_storage, Reason::Finalizer),
-            (
-                self.wanted.iter().any(|it| it.is_being_deleted) && !stops_deletion,
-                Reason::BeingDeleted,
-            ),
+            (self.wanted.iter().any(|it| it.is_being_deleted) && !stops_deletion, Reason::BeingDeleted),
         ];
-        reasons
-            .into_iter()
-            .filter_map(|(holds, reason)| holds.then_some(reason))
+        reasons.into_iter().filter_map(|(holds, reason)| holds.then_some(reason))
     }
 }
 
@@ -163,11 +144,7 @@ impl Versions {
 /// whether it has finished since.
 fn may_repeat_work(kind: &str, step: &Step) -> bool {
     let is_end = |it: &Value| it["status"] == "True" && (it["type"] == "Complete" || it["type"] == "Failed");
-    let conditions = || {
-        fields_of(&step.wanted)["status"]["conditions"]
-            .as_array()
-            .cloned()
-    };
+    let conditions = || fields_of(&step.wanted)["status"]["conditions"].as_array().cloned();
     match kind {
         "Job" => !conditions().iter().flatten().any(is_end),
         _ => kind == "CronJob" && step.found.is_some(),

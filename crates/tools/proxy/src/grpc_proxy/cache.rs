@@ -35,12 +35,7 @@ struct Entries {
 
 impl Default for Entries {
     fn default() -> Self {
-        Entries {
-            entries: LruCache::new(ENTRIES_MAX),
-            changes: 0,
-            hits: 0,
-            misses: 0,
-        }
+        Entries { entries: LruCache::new(ENTRIES_MAX), changes: 0, hits: 0, misses: 0 }
     }
 }
 
@@ -83,11 +78,8 @@ impl Cache {
         if entries.changes != changes || has_lease || response.encoded_len() > ENTRY_BYTES_MAX {
             return;
         }
-        let entry = Entry {
-            response: response.clone(),
-            key: request.key.clone(),
-            end: request.range_end.clone(),
-        };
+        let entry =
+            Entry { response: response.clone(), key: request.key.clone(), end: request.range_end.clone() };
         entries.entries.put(cache_key(token, request), entry);
     }
 
@@ -117,11 +109,7 @@ impl Cache {
 
     pub fn counts(&self) -> Counts {
         let entries = self.0.lock();
-        Counts {
-            keys: entries.entries.len(),
-            hits: entries.hits,
-            misses: entries.misses,
-        }
+        Counts { keys: entries.entries.len(), hits: entries.hits, misses: entries.misses }
     }
 }
 
@@ -137,10 +125,7 @@ impl<F: Fn()> Drop for OnDrop<F> {
 /// The key of a request in the cache. Linearizable and serializable requests have the same one, because a
 /// linearizable response is valid for both.
 fn cache_key(token: Option<&[u8]>, request: &RangeRequest) -> CacheKey {
-    let request = RangeRequest {
-        serializable: true,
-        ..request.clone()
-    };
+    let request = RangeRequest { serializable: true, ..request.clone() };
     (token.map(<[u8]>::to_vec), request.encode_to_vec())
 }
 
@@ -174,10 +159,7 @@ mod tests {
     }
 
     fn response(count: i64) -> RangeResponse {
-        RangeResponse {
-            count,
-            ..RangeResponse::default()
-        }
+        RangeResponse { count, ..RangeResponse::default() }
     }
 
     #[test]
@@ -214,13 +196,7 @@ mod tests {
     #[test]
     fn proxy_cache_skips_keys_with_a_lease() {
         let cache = Cache::default();
-        let leased = RangeResponse {
-            kvs: vec![KeyValue {
-                lease: 7,
-                ..KeyValue::default()
-            }],
-            ..response(1)
-        };
+        let leased = RangeResponse { kvs: vec![KeyValue { lease: 7, ..KeyValue::default() }], ..response(1) };
         cache.add(None, &request("a", ""), &leased, 0);
         assert!(cache.get(None, &request("a", "")).is_err());
     }

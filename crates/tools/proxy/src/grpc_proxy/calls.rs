@@ -8,11 +8,7 @@ pub fn for_call<T>(client: &Client, request: &Request<T>) -> Client {
     let metadata = request.metadata();
     let token = metadata.get("token").or_else(|| metadata.get("authorization"));
     let client = client.on_behalf_of(token.cloned());
-    if requires_leader(request) {
-        client.requiring_leader()
-    } else {
-        client
-    }
+    if requires_leader(request) { client.requiring_leader() } else { client }
 }
 
 /// Whether the caller prefers an error to waiting for a member that has no leader.

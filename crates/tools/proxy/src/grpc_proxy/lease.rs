@@ -25,11 +25,7 @@ pub struct LeaseService {
 #[tonic::async_trait]
 impl Lease for LeaseService {
     async fn lease_grant(&self, request: Request<LeaseGrantRequest>) -> Reply<LeaseGrantResponse> {
-        response(
-            for_call(&self.client, &request)
-                .lease_grant(request.into_inner())
-                .await,
-        )
+        response(for_call(&self.client, &request).lease_grant(request.into_inner()).await)
     }
 
     async fn lease_revoke(&self, request: Request<LeaseRevokeRequest>) -> Reply<LeaseRevokeResponse> {
@@ -44,19 +40,11 @@ impl Lease for LeaseService {
         &self,
         request: Request<LeaseTimeToLiveRequest>,
     ) -> Reply<LeaseTimeToLiveResponse> {
-        response(
-            for_call(&self.client, &request)
-                .lease_time_to_live(request.into_inner())
-                .await,
-        )
+        response(for_call(&self.client, &request).lease_time_to_live(request.into_inner()).await)
     }
 
     async fn lease_leases(&self, request: Request<LeaseLeasesRequest>) -> Reply<LeaseLeasesResponse> {
-        response(
-            for_call(&self.client, &request)
-                .lease_leases(request.into_inner())
-                .await,
-        )
+        response(for_call(&self.client, &request).lease_leases(request.into_inner()).await)
     }
 
     type LeaseKeepAliveStream = BoxStream<'static, Result<LeaseKeepAliveResponse, Status>>;
@@ -77,10 +65,9 @@ impl Lease for LeaseService {
 async fn renew(client: &Client, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
     match client.keep_alive_once(id).await {
         // The cluster responds in the same way, with a TTL of 0.
-        Err(Error::LeaseGone { .. }) => Ok(LeaseKeepAliveResponse {
-            id,
-            ..LeaseKeepAliveResponse::default()
-        }),
+        Err(Error::LeaseGone { .. }) => {
+            Ok(LeaseKeepAliveResponse { id, ..LeaseKeepAliveResponse::default() })
+        }
         renewed => renewed.map_err(status),
     }
 }

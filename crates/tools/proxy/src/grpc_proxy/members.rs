@@ -53,57 +53,31 @@ struct Meta {
 impl Cluster for ClusterService {
     async fn member_list(&self, request: Request<MemberListRequest>) -> Reply<MemberListResponse> {
         let Some(advertised) = &self.advertised else {
-            return response(
-                for_call(&self.client, &request)
-                    .member_list(request.into_inner())
-                    .await,
-            );
+            return response(for_call(&self.client, &request).member_list(request.into_inner()).await);
         };
         let registered = match &self.register {
             Some(register) => self.registered(register).await.map_err(super::calls::status)?,
             None => vec![],
         };
-        let members = if registered.is_empty() {
-            vec![member(host_name(), advertised.clone())]
-        } else {
-            registered
-        };
-        Ok(Response::new(MemberListResponse {
-            header: None,
-            members,
-        }))
+        let members =
+            if registered.is_empty() { vec![member(host_name(), advertised.clone())] } else { registered };
+        Ok(Response::new(MemberListResponse { header: None, members }))
     }
 
     async fn member_add(&self, request: Request<MemberAddRequest>) -> Reply<MemberAddResponse> {
-        response(
-            for_call(&self.client, &request)
-                .member_add(request.into_inner())
-                .await,
-        )
+        response(for_call(&self.client, &request).member_add(request.into_inner()).await)
     }
 
     async fn member_remove(&self, request: Request<MemberRemoveRequest>) -> Reply<MemberRemoveResponse> {
-        response(
-            for_call(&self.client, &request)
-                .member_remove(request.into_inner())
-                .await,
-        )
+        response(for_call(&self.client, &request).member_remove(request.into_inner()).await)
     }
 
     async fn member_update(&self, request: Request<MemberUpdateRequest>) -> Reply<MemberUpdateResponse> {
-        response(
-            for_call(&self.client, &request)
-                .member_update(request.into_inner())
-                .await,
-        )
+        response(for_call(&self.client, &request).member_update(request.into_inner()).await)
     }
 
     async fn member_promote(&self, request: Request<MemberPromoteRequest>) -> Reply<MemberPromoteResponse> {
-        response(
-            for_call(&self.client, &request)
-                .member_promote(request.into_inner())
-                .await,
-        )
+        response(for_call(&self.client, &request).member_promote(request.into_inner()).await)
     }
 }
 
@@ -117,30 +91,17 @@ impl ClusterService {
         };
         let found = self.client.range(range).await?;
         // Other clients may have written anything there.
-        let updates = found
-            .kvs
-            .iter()
-            .filter_map(|kv| serde_json::from_slice(&kv.value).ok());
-        Ok(updates
-            .map(|Update { addr, metadata, .. }| member(meta_name(&metadata), addr))
-            .collect())
+        let updates = found.kvs.iter().filter_map(|kv| serde_json::from_slice(&kv.value).ok());
+        Ok(updates.map(|Update { addr, metadata, .. }| member(meta_name(&metadata), addr)).collect())
     }
 }
 
 fn member(name: String, url: String) -> Member {
-    Member {
-        name,
-        client_ur_ls: vec![url],
-        ..Member::default()
-    }
+    Member { name, client_ur_ls: vec![url], ..Member::default() }
 }
 
 fn meta_name(metadata: &Value) -> String {
-    metadata
-        .as_str()
-        .and_then(|text| serde_json::from_str::<Meta>(text).ok())
-        .unwrap_or_default()
-        .name
+    metadata.as_str().and_then(|text| serde_json::from_str::<Meta>(text).ok()).unwrap_or_default().name
 }
 
 fn host_name() -> String {
@@ -152,11 +113,7 @@ pub async fn stay_registered(client: Client, register: Register, address: String
     loop {
         match register_once(&client, &register, &address).await {
             Ok(session) => {
-                info!(
-                    addr = address,
-                    "lease-ttl" = register.ttl_secs,
-                    "registered session with lease"
-                );
+                info!(addr = address, "lease-ttl" = register.ttl_secs, "registered session with lease");
                 let error = session.ended().await;
                 warn!(%error, "session expired; possible network partition or server restart");
             }
@@ -169,11 +126,7 @@ pub async fn stay_registered(client: Client, register: Register, address: String
 async fn register_once(client: &Client, register: &Register, address: &str) -> Result<Session, Error> {
     let session = Session::new(client, register.ttl_secs).await?;
     let meta = Meta { name: host_name() };
-    let update = Update {
-        op: 0,
-        addr: address.to_owned(),
-        metadata: Value::String(json(&meta)),
-    };
+    let update = Update { op: 0, addr: address.to_owned(), metadata: Value::String(json(&meta)) };
     let put = PutRequest {
         key: format!("{}/{address}", register.prefix).into(),
         value: json(&update).into(),

@@ -60,14 +60,8 @@ mod tests {
         let found = order.read_current(members.len(), || {
             let revision = members[reads.get() % members.len()];
             reads.set(reads.get() + 1);
-            let header = Some(ResponseHeader {
-                revision,
-                ..ResponseHeader::default()
-            });
-            std::future::ready(Ok(RangeResponse {
-                header,
-                ..RangeResponse::default()
-            }))
+            let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
+            std::future::ready(Ok(RangeResponse { header, ..RangeResponse::default() }))
         });
         let found = found.await.map(|found| found.header.unwrap().revision);
         (found.map_err(|refusal| refusal.message().to_owned()), reads.get())

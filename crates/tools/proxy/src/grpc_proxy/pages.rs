@@ -62,9 +62,7 @@ struct Health {
 impl Pages {
     pub async fn handle(&self, request: Parts, port: Port) -> HttpResponse {
         let path = request.uri.path();
-        let profile = path
-            .strip_prefix("/debug/pprof/")
-            .filter(|_| self.profiles && port == Port::Client);
+        let profile = path.strip_prefix("/debug/pprof/").filter(|_| self.profiles && port == Port::Client);
         if let Some(name) = profile {
             let query = request.uri.query().unwrap_or_default();
             return tokio::select! {
@@ -85,11 +83,7 @@ impl Pages {
     }
 
     fn show(&self, health: Result<(), String>) -> HttpResponse {
-        let counter = if health.is_ok() {
-            &self.health.success
-        } else {
-            &self.health.failures
-        };
+        let counter = if health.is_ok() { &self.health.success } else { &self.health.failures };
         counter.fetch_add(1, Relaxed);
         health_page(health)
     }
@@ -97,10 +91,7 @@ impl Pages {
     async fn own_health(&self) -> Result<(), String> {
         let own = self.own.as_ref().ok_or("no connection to proxy")?;
         read(own).await?;
-        let create = WatchCreateRequest {
-            key: Bytes::from_static(b"a"),
-            ..WatchCreateRequest::default()
-        };
+        let create = WatchCreateRequest { key: Bytes::from_static(b"a"), ..WatchCreateRequest::default() };
         match timeout(WATCH_TIMEOUT, own.watch(create)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(format!("WATCH ERROR:{error}")),
@@ -112,24 +103,14 @@ impl Pages {
     fn metrics(&self) -> String {
         let counts = self.cache.counts();
         let numbers = [
-            (
-                "etcd_grpc_proxy_cache_hits_total",
-                "gauge",
-                "Total number of cache hits",
-                counts.hits,
-            ),
+            ("etcd_grpc_proxy_cache_hits_total", "gauge", "Total number of cache hits", counts.hits),
             (
                 "etcd_grpc_proxy_cache_keys_total",
                 "gauge",
                 "Total number of keys/ranges cached",
                 counts.keys as u64,
             ),
-            (
-                "etcd_grpc_proxy_cache_misses_total",
-                "gauge",
-                "Total number of cache misses",
-                counts.misses,
-            ),
+            ("etcd_grpc_proxy_cache_misses_total", "gauge", "Total number of cache misses", counts.misses),
             (
                 "etcd_grpc_proxy_events_coalescing_total",
                 "counter",
@@ -168,11 +149,7 @@ impl Pages {
     async fn cluster_metrics(&self) -> HttpResponse {
         match timeout(SCRAPE_TIMEOUT, self.scrape()).await.ok().flatten() {
             Some(text) => typed(StatusCode::OK, METRICS_TYPE, without_prefixes(&text)),
-            None => typed(
-                StatusCode::INTERNAL_SERVER_ERROR,
-                PLAIN,
-                "Internal server error\n",
-            ),
+            None => typed(StatusCode::INTERNAL_SERVER_ERROR, PLAIN, "Internal server error\n"),
         }
     }
 
@@ -181,16 +158,9 @@ impl Pages {
         let endpoint = self.client.endpoints().into_iter().next()?;
         let mut target = Target::parse(&endpoint)?;
         target.is_secure |= !endpoint.contains("://") && self.tls.is_some();
-        let client = if target.is_secure {
-            Some(self.tls.clone()?)
-        } else {
-            None
-        };
+        let client = if target.is_secure { Some(self.tls.clone()?) } else { None };
         let server = probe::Server {
-            tls: client.map(|client| probe::Tls {
-                client,
-                server_name: target.host.clone(),
-            }),
+            tls: client.map(|client| probe::Tls { client, server_name: target.host.clone() }),
             host: target.host,
             port: target.port,
             connect_timeout: SCRAPE_TIMEOUT,
@@ -202,24 +172,15 @@ impl Pages {
 /// Removes the metrics by prefix. The member shows these parts of keys to the proxy, which has a certificate, but not
 /// to everybody who can reach the proxy's port for metrics.
 fn without_prefixes(metrics: &str) -> String {
-    metrics
-        .split_inclusive('\n')
-        .filter(|line| !line.starts_with("keelson_prefix_"))
-        .collect()
+    metrics.split_inclusive('\n').filter(|line| !line.starts_with("keelson_prefix_")).collect()
 }
 
 /// Checks that the cluster responds to a read. If the permission is denied, that is a response as well.
 async fn read(client: &Client) -> Result<(), String> {
-    let range = RangeRequest {
-        key: Bytes::from_static(b"a"),
-        ..RangeRequest::default()
-    };
+    let range = RangeRequest { key: Bytes::from_static(b"a"), ..RangeRequest::default() };
     match client.with_timeout(READ_TIMEOUT).range(range).await {
         Ok(_) => Ok(()),
-        Err(Error::Server {
-            code: Code::PermissionDenied,
-            ..
-        }) => Ok(()),
+        Err(Error::Server { code: Code::PermissionDenied, .. }) => Ok(()),
         Err(error) => Err(format!("GET ERROR:{error}")),
     }
 }

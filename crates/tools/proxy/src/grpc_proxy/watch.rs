@@ -43,10 +43,7 @@ const LAG_MAX: usize = 128;
 const UNREAD_RESPONSES_MAX: usize = 64;
 /// The limit for watchers on one stream.
 const WATCHERS_MAX: usize = 64 << 10;
-static WATCHERS: Limit = Limit::new(
-    "watchers of a stream",
-    "cancel unused watchers, or use several streams",
-);
+static WATCHERS: Limit = Limit::new("watchers of a stream", "cancel unused watchers, or use several streams");
 /// The limit for pending progress requests of one stream. Further ones are dropped, since clients repeat
 /// them.
 const PROGRESS_MAX: usize = 16;
@@ -205,9 +202,7 @@ impl Watchers {
             return Some(Ok(refused("etcdserver: too many requests".into())));
         }
         let Some(id) = self.id(create.watch_id) else {
-            return Some(Ok(refused(
-                "mvcc: duplicate watch ID provided on the WatchStream".into(),
-            )));
+            return Some(Ok(refused("mvcc: duplicate watch ID provided on the WatchStream".into())));
         };
         if create.key.is_empty() {
             create.key = Bytes::from_static(b"\0");
@@ -269,11 +264,7 @@ impl Watchers {
         };
         let mut header = self.client.range(read).await?.header.unwrap_or_default();
         let is_from_now = create.start_revision == 0;
-        let next = if is_from_now {
-            header.revision + 1
-        } else {
-            create.start_revision
-        };
+        let next = if is_from_now { header.revision + 1 } else { create.start_revision };
         let (reports, latest_progress) = watch::channel(Progress::default());
         let progress_requested = Arc::new(Notify::new());
         let mut follower = Follower {
@@ -317,11 +308,7 @@ impl Watchers {
             // This fails if the stream has ended.
             let _ = ended.send(id);
         });
-        let running = Running {
-            task,
-            latest_progress,
-            progress_requested,
-        };
+        let running = Running { task, latest_progress, progress_requested };
         Ok((header, running, begin))
     }
 
@@ -335,10 +322,7 @@ impl Watchers {
     /// future.
     fn report_progress(&mut self) {
         while self.progress.try_join_next().is_some() {}
-        let running = self
-            .watchers
-            .values()
-            .filter(|running| !running.task.is_finished());
+        let running = self.watchers.values().filter(|running| !running.task.is_finished());
         let progress_requested: Vec<_> = running
             .map(|running| {
                 running.progress_requested.notify_one();
@@ -405,29 +389,14 @@ impl Sources {
         let (sender, receiver) = broadcast::channel(LAG_MAX);
         let events = sender.downgrade();
         let (seen, progress_requested) = (Arc::new(Mutex::new(revision)), Arc::new(Notify::new()));
-        let feed = feed(
-            watcher,
-            sender,
-            seen.clone(),
-            progress_requested.clone(),
-            self.events.clone(),
-        );
+        let feed = feed(watcher, sender, seen.clone(), progress_requested.clone(), self.events.clone());
         let task = tasks::spawn(feed);
-        let source = Arc::new(Source {
-            seen,
-            events,
-            progress_requested,
-            task,
-        });
+        let source = Arc::new(Source { seen, events, progress_requested, task });
         let mut ranges = self.ranges.lock();
         sweep_if_full(&mut ranges, |source| source.strong_count() > 0);
         // If two sources were opened at the same time, new followers use the later one.
         ranges.insert(key, Arc::downgrade(&source));
-        Ok(Subscription {
-            source,
-            events: receiver,
-            seen: revision,
-        })
+        Ok(Subscription { source, events: receiver, seen: revision })
     }
 }
 
@@ -447,11 +416,7 @@ impl Source {
     fn follow(self: &Arc<Self>) -> Option<Subscription> {
         // The source sends no events while this is locked.
         let seen = self.seen.lock();
-        Some(Subscription {
-            events: self.events.upgrade()?.subscribe(),
-            seen: *seen,
-            source: self.clone(),
-        })
+        Some(Subscription { events: self.events.upgrade()?.subscribe(), seen: *seen, source: self.clone() })
     }
 }
 
@@ -628,11 +593,7 @@ impl Follower {
             self.is_progress_pending = false;
             self.latest_progress.send_modify(|latest_progress| {
                 latest_progress.reports += 1;
-                latest_progress.revision = if seen >= self.create.start_revision {
-                    seen
-                } else {
-                    0
-                };
+                latest_progress.revision = if seen >= self.create.start_revision { seen } else { 0 };
             });
         }
         Ok(())
@@ -642,10 +603,7 @@ impl Follower {
 /// A progress response for a whole stream, not for one watcher.
 fn progress(revision: i64) -> WatchResponse {
     WatchResponse {
-        header: Some(ResponseHeader {
-            revision,
-            ..ResponseHeader::default()
-        }),
+        header: Some(ResponseHeader { revision, ..ResponseHeader::default() }),
         watch_id: -1,
         ..WatchResponse::default()
     }
@@ -661,11 +619,7 @@ fn canceled(watch_id: i64) -> WatchResponse {
 }
 
 fn refused(cancel_reason: String) -> WatchResponse {
-    WatchResponse {
-        created: true,
-        cancel_reason,
-        ..canceled(-1)
-    }
+    WatchResponse { created: true, cancel_reason, ..canceled(-1) }
 }
 
 /// The last response of a watcher, or the error that ends its stream.
@@ -685,22 +639,14 @@ fn ended(id: i64, error: Error) -> Result<WatchResponse, Status> {
 /// Whether the token with which a stream was opened is not enough any more, for instance because the member
 /// has restarted. Only the client can log in again.
 fn needs_new_token(error: &Error) -> bool {
-    let kinds = [
-        ErrorKind::InvalidAuthToken,
-        ErrorKind::AuthOldRevision,
-        ErrorKind::UserEmpty,
-    ];
+    let kinds = [ErrorKind::InvalidAuthToken, ErrorKind::AuthOldRevision, ErrorKind::UserEmpty];
     error.kind().is_some_and(|kind| kinds.contains(&kind))
 }
 
 /// An error's text as etcd's servers write it into responses.
 fn reason(error: Error) -> String {
     let status = status(error);
-    format!(
-        "rpc error: code = {:?} desc = {}",
-        status.code(),
-        status.message()
-    )
+    format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
 
 #[cfg(test)]
@@ -711,9 +657,7 @@ mod tests {
     async fn full_stream() -> (Watchers, Vec<watch::Sender<Progress>>) {
         let silent_member = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let config = client::Config::new([silent_member.local_addr().unwrap().to_string()]);
-        let followers: Vec<_> = (0..WATCHERS_MAX)
-            .map(|_| watch::channel(Progress::default()).0)
-            .collect();
+        let followers: Vec<_> = (0..WATCHERS_MAX).map(|_| watch::channel(Progress::default()).0).collect();
         let running = followers.iter().map(|follower| Running {
             task: tasks::spawn(std::future::pending()),
             latest_progress: follower.subscribe(),
@@ -736,10 +680,7 @@ mod tests {
     async fn watcher_beyond_the_limit_is_refused_and_logged() {
         let (mut stream, _followers) = full_stream().await;
         let response = stream.create(WatchCreateRequest::default()).await;
-        assert_eq!(
-            response.unwrap().unwrap().cancel_reason,
-            "etcdserver: too many requests"
-        );
+        assert_eq!(response.unwrap().unwrap().cancel_reason, "etcdserver: too many requests");
         assert!(Limit::was_logged("watchers of a stream"));
     }
 
@@ -757,10 +698,7 @@ mod tests {
         for id in [5, 10, 11, 12] {
             stream.ended.0.send(id).unwrap();
         }
-        let duplicate = WatchCreateRequest {
-            watch_id: 5,
-            ..WatchCreateRequest::default()
-        };
+        let duplicate = WatchCreateRequest { watch_id: 5, ..WatchCreateRequest::default() };
         let response = stream.create(duplicate).await.unwrap().unwrap();
         assert!(response.cancel_reason.contains("duplicate watch ID"));
         assert_eq!(stream.watchers.len(), WATCHERS_MAX - 3);

@@ -22,16 +22,8 @@ impl RawClient {
     async fn connect(address: &str) -> Self {
         let mut socket = TcpStream::connect(address).await.unwrap();
         let settings = Head::bytes(0, kind::SETTINGS, 0, 0);
-        socket
-            .write_all(&[&PREFACE[..], &settings].concat())
-            .await
-            .unwrap();
-        RawClient {
-            socket,
-            encoder: Encoder::default(),
-            decoder: Decoder::default(),
-            stream: 1,
-        }
+        socket.write_all(&[&PREFACE[..], &settings].concat()).await.unwrap();
+        RawClient { socket, encoder: Encoder::default(), decoder: Decoder::default(), stream: 1 }
     }
 
     /// Makes a call with a header of `extra_bytes`. Returns its `grpc-status`, or `None` if it is not served. From the
@@ -58,16 +50,8 @@ impl RawClient {
         };
         let (mut frames, count) = (Vec::new(), bytes.len().div_ceil(PAYLOAD_MAX));
         for (number, payload) in (1..).zip(bytes.chunks(PAYLOAD_MAX)) {
-            let kind = if number == 1 {
-                kind::HEADERS
-            } else {
-                kind::CONTINUATION
-            };
-            frames.extend(frame(
-                kind,
-                if number == count { flag::END_HEADERS } else { 0 },
-                payload,
-            ));
+            let kind = if number == 1 { kind::HEADERS } else { kind::CONTINUATION };
+            frames.extend(frame(kind, if number == count { flag::END_HEADERS } else { 0 }, payload));
         }
         let body = [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat();
         frames.extend(frame(kind::DATA, flag::END_STREAM, &body));
@@ -112,19 +96,12 @@ async fn grpc_proxy_serves_clients_with_any_authority_and_large_headers() {
     let (put, status) = (put("k", "v").encode_to_vec(), StatusRequest {}.encode_to_vec());
     for authority in ["h:1", "", "#initially=[127.0.0.1:2379]", "services/etcd"] {
         let mut client = RawClient::connect(&proxy.endpoints()[0].replace("http://", "")).await;
-        for (path, message, extra_bytes) in [
-            (PUT, &put, 0),
-            (STATUS, &status, 0),
-            (PUT, &put, 60 << 10),
-            (PUT, &put, 0),
-        ] {
+        for (path, message, extra_bytes) in
+            [(PUT, &put, 0), (STATUS, &status, 0), (PUT, &put, 60 << 10), (PUT, &put, 0)]
+        {
             let code = client.call(authority, path, message, extra_bytes).await;
             assert_eq!(code.as_deref(), Some("0"), "{authority:?} {path} {extra_bytes}");
         }
-        assert_eq!(
-            client.call(authority, PUT, &put, 70 << 10).await,
-            None,
-            "{authority:?}"
-        );
+        assert_eq!(client.call(authority, PUT, &put, 70 << 10).await, None, "{authority:?}");
     }
 }

@@ -37,27 +37,16 @@ async fn gateway_skips_unreachable_members(program: &Path) {
     // One of the endpoints can't be reached, but every connection works.
     for _ in 0..4 {
         let client = Client::connect(Config::new([&*through])).await.unwrap();
-        let put = PutRequest {
-            key: "a".into(),
-            ..PutRequest::default()
-        };
+        let put = PutRequest { key: "a".into(), ..PutRequest::default() };
         client.put(put).await.unwrap();
     }
     let client = Client::connect(Config::new([&*through])).await.unwrap();
-    let range = RangeRequest {
-        key: "a".into(),
-        ..RangeRequest::default()
-    };
+    let range = RangeRequest { key: "a".into(), ..RangeRequest::default() };
     assert_eq!(client.range(range.clone()).await.unwrap().kvs[0].version, 4);
     // A member that could not be reached is used again after it has restarted.
     server.kill();
     let away = Client::connect(Config::new([&*through])).await.unwrap();
-    assert!(
-        away.with_timeout(Duration::from_millis(200))
-            .range(range.clone())
-            .await
-            .is_err()
-    );
+    assert!(away.with_timeout(Duration::from_millis(200)).range(range.clone()).await.is_err());
     server.launch().await.unwrap();
     assert_eq!(client.range(range).await.unwrap().kvs[0].version, 4);
 }

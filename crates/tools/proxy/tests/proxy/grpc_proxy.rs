@@ -58,25 +58,15 @@ pub async fn start(config: grpc_proxy::Config) -> Client {
 }
 
 pub fn put(key: &str, value: &str) -> PutRequest {
-    PutRequest {
-        key: key.to_owned().into(),
-        value: value.to_owned().into(),
-        ..PutRequest::default()
-    }
+    PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..PutRequest::default() }
 }
 
 fn get(key: &str) -> RangeRequest {
-    RangeRequest {
-        key: key.to_owned().into(),
-        ..RangeRequest::default()
-    }
+    RangeRequest { key: key.to_owned().into(), ..RangeRequest::default() }
 }
 
 pub fn watch(key: &str) -> WatchCreateRequest {
-    WatchCreateRequest {
-        key: key.to_owned().into(),
-        ..WatchCreateRequest::default()
-    }
+    WatchCreateRequest { key: key.to_owned().into(), ..WatchCreateRequest::default() }
 }
 
 async fn page(at: SocketAddr, path: &str) -> String {
@@ -97,19 +87,11 @@ fn describe_outcome<T: std::fmt::Debug>(outcome: Result<T, Error>, show: impl Fn
 async fn script(client: &Client) -> Vec<String> {
     let mut results = vec![];
     let mut all = client
-        .watch(WatchCreateRequest {
-            range_end: "z".into(),
-            prev_kv: true,
-            ..watch("a")
-        })
+        .watch(WatchCreateRequest { range_end: "z".into(), prev_kv: true, ..watch("a") })
         .await
         .unwrap();
     let mut deletions = client
-        .watch(WatchCreateRequest {
-            range_end: "z".into(),
-            filters: vec![0],
-            ..watch("a")
-        })
+        .watch(WatchCreateRequest { range_end: "z".into(), filters: vec![0], ..watch("a") })
         .await
         .unwrap();
     for value in ["1", "2"] {
@@ -117,38 +99,22 @@ async fn script(client: &Client) -> Vec<String> {
             format!("{:?}", response.prev_kv)
         }));
     }
-    results.push(describe_outcome(client.put(put("", "1")).await, |response| {
-        format!("{response:?}")
-    }));
-    results.push(describe_outcome(client.range(get("a")).await, |response| {
-        format!("{:?}", response.kvs)
-    }));
-    let old = RangeRequest {
-        revision: 99,
-        ..get("a")
-    };
-    results.push(describe_outcome(client.range(old).await, |response| {
-        format!("{response:?}")
-    }));
+    results.push(describe_outcome(client.put(put("", "1")).await, |response| format!("{response:?}")));
+    results.push(describe_outcome(client.range(get("a")).await, |response| format!("{:?}", response.kvs)));
+    let old = RangeRequest { revision: 99, ..get("a") };
+    results.push(describe_outcome(client.range(old).await, |response| format!("{response:?}")));
     let lease = LeaseGrantRequest { ttl: 60, id: 7 };
     results.push(describe_outcome(client.lease_grant(lease).await, |response| {
         format!("{} {}", response.id, response.ttl)
     }));
-    results.push(describe_outcome(client.lease_grant(lease).await, |response| {
-        format!("{response:?}")
-    }));
+    results.push(describe_outcome(client.lease_grant(lease).await, |response| format!("{response:?}")));
     results.push(describe_outcome(client.keep_alive_once(7).await, |response| {
         format!("{} {}", response.id, response.ttl)
     }));
-    results.push(describe_outcome(client.keep_alive_once(8).await, |response| {
-        format!("{response:?}")
-    }));
+    results.push(describe_outcome(client.keep_alive_once(8).await, |response| format!("{response:?}")));
     let txn = TxnRequest {
         success: vec![RequestOp {
-            request: Some(request_op::Request::RequestPut(PutRequest {
-                lease: 7,
-                ..put("b", "1")
-            })),
+            request: Some(request_op::Request::RequestPut(PutRequest { lease: 7, ..put("b", "1") })),
         }],
         ..TxnRequest::default()
     };
@@ -156,62 +122,35 @@ async fn script(client: &Client) -> Vec<String> {
         format!("{} {}", response.succeeded, response.responses.len())
     }));
     let keys = LeaseTimeToLiveRequest { id: 7, keys: true };
-    results.push(describe_outcome(
-        client.lease_time_to_live(keys).await,
-        |response| format!("{:?}", response.keys),
-    ));
-    results.push(describe_outcome(
-        client.lease_revoke(LeaseRevokeRequest { id: 7 }).await,
-        |_| "revoked".into(),
-    ));
-    let delete = DeleteRangeRequest {
-        key: "a".into(),
-        prev_kv: true,
-        ..DeleteRangeRequest::default()
-    };
+    results.push(describe_outcome(client.lease_time_to_live(keys).await, |response| {
+        format!("{:?}", response.keys)
+    }));
+    results.push(describe_outcome(client.lease_revoke(LeaseRevokeRequest { id: 7 }).await, |_| {
+        "revoked".into()
+    }));
+    let delete = DeleteRangeRequest { key: "a".into(), prev_kv: true, ..DeleteRangeRequest::default() };
     results.push(describe_outcome(client.delete_range(delete).await, |response| {
         format!("{:?}", response.prev_kvs)
     }));
-    let compaction = CompactionRequest {
-        revision: 4,
-        physical: true,
-    };
-    results.push(describe_outcome(client.compact(compaction).await, |_| {
-        "compacted".into()
-    }));
-    let lost = client
-        .watch(WatchCreateRequest {
-            start_revision: 2,
-            ..watch("a")
-        })
-        .await;
+    let compaction = CompactionRequest { revision: 4, physical: true };
+    results.push(describe_outcome(client.compact(compaction).await, |_| "compacted".into()));
+    let lost = client.watch(WatchCreateRequest { start_revision: 2, ..watch("a") }).await;
     results.push(match lost {
         Ok(mut lost) => format!("{:?}", lost.next().await),
         Err(error) => format!("{error:?}"),
     });
+    results.push(describe_outcome(client.auth_status(AuthStatusRequest {}).await, |response| {
+        format!("{}", response.enabled)
+    }));
     results.push(describe_outcome(
-        client.auth_status(AuthStatusRequest {}).await,
-        |response| format!("{}", response.enabled),
-    ));
-    results.push(describe_outcome(
-        client
-            .user_get(AuthUserGetRequest {
-                name: "nobody".into(),
-            })
-            .await,
+        client.user_get(AuthUserGetRequest { name: "nobody".into() }).await,
         |response| format!("{response:?}"),
     ));
-    results.push(describe_outcome(
-        client.alarm(AlarmRequest::default()).await,
-        |response| format!("{:?}", response.alarms),
-    ));
-    let lock = proto::v3lockpb::LockRequest {
-        name: "l".into(),
-        lease: 8,
-    };
-    results.push(describe_outcome(client.lock(lock).await, |response| {
-        format!("{response:?}")
+    results.push(describe_outcome(client.alarm(AlarmRequest::default()).await, |response| {
+        format!("{:?}", response.alarms)
     }));
+    let lock = proto::v3lockpb::LockRequest { name: "l".into(), lease: 8 };
+    results.push(describe_outcome(client.lock(lock).await, |response| format!("{response:?}")));
     results.extend(events(&mut all, 5).await);
     results.extend(events(&mut deletions, 2).await);
     results
@@ -290,10 +229,7 @@ async fn grpc_proxy_shares_one_watcher_among_many(program: &Path) {
     }
     let metrics = server.ports.at(server.ports.metrics);
     let metrics = page(metrics, "/metrics").await;
-    assert!(
-        metrics.contains("\netcd_debugging_mvcc_watcher_total 1\n"),
-        "{metrics}"
-    );
+    assert!(metrics.contains("\netcd_debugging_mvcc_watcher_total 1\n"), "{metrics}");
     for change in 0..3 {
         client.put(put("a", &change.to_string())).await.unwrap();
         let first = events(&mut watchers[0], 1).await;
@@ -313,10 +249,7 @@ async fn honest_client_renews_thousands_of_leases_at_once() {
     const RENEWALS: usize = 5000;
     let server = Server::start(ours(), &[]).await.unwrap();
     let client = start(config(&server)).await;
-    let (at, path) = (
-        client.endpoints()[0].parse().unwrap(),
-        "/etcdserverpb.Lease/LeaseKeepAlive",
-    );
+    let (at, path) = (client.endpoints()[0].parse().unwrap(), "/etcdserverpb.Lease/LeaseKeepAlive");
     let renewals = vec![raw_grpc::uncompressed(&LeaseKeepAliveRequest { id: 7 }); RENEWALS];
     let response = raw_grpc::call(at, path, &[], &renewals, true, RENEWALS).await;
     assert_eq!(response.unwrap().messages.len(), RENEWALS);
@@ -331,14 +264,9 @@ async fn grpc_proxy_does_not_forward_metrics_by_prefix() {
         let metrics = page(server.address(), "/metrics").await;
         metrics.contains("/canary/").then_some(()).ok_or(String::new())
     };
-    testkit::eventually("the prefix is counted", is_counted)
-        .await
-        .unwrap();
+    testkit::eventually("the prefix is counted", is_counted).await.unwrap();
     let metrics = page(client.endpoints()[0].parse().unwrap(), "/metrics").await;
-    assert!(
-        metrics.contains("\netcd_server_has_leader 1") && !metrics.contains("/canary/"),
-        "{metrics}"
-    );
+    assert!(metrics.contains("\netcd_server_has_leader 1") && !metrics.contains("/canary/"), "{metrics}");
 }
 
 #[tokio::test]
@@ -347,10 +275,8 @@ async fn grpc_proxy_slow_watcher_misses_no_events() {
     let server = Server::start(ours(), &[]).await.unwrap();
     let slow = start(config(&server)).await;
     let fast = Client::connect(Config::new(slow.endpoints())).await.unwrap();
-    let (mut behind, mut ahead) = (
-        slow.watch(watch("a")).await.unwrap(),
-        fast.watch(watch("a")).await.unwrap(),
-    );
+    let (mut behind, mut ahead) =
+        (slow.watch(watch("a")).await.unwrap(), fast.watch(watch("a")).await.unwrap());
     let writes = async {
         for change in 0..CHANGES {
             fast.put(put("a", &change.to_string())).await.unwrap();
@@ -365,10 +291,7 @@ async fn grpc_proxy_caches_serializable_reads_until_a_change(program: &Path) {
     let client = start(config(&server)).await;
     let direct = Client::connect(Config::new([server.endpoint()])).await.unwrap();
     let read = async || {
-        let range = RangeRequest {
-            serializable: true,
-            ..get("a")
-        };
+        let range = RangeRequest { serializable: true, ..get("a") };
         client.range(range).await.unwrap().kvs[0].value.clone()
     };
     client.put(put("a", "1")).await.unwrap();
@@ -379,10 +302,7 @@ async fn grpc_proxy_caches_serializable_reads_until_a_change(program: &Path) {
     assert_eq!(read().await, "3");
     let own = client.endpoints()[0].parse().unwrap();
     let metrics = page(own, "/proxy/metrics").await;
-    assert!(
-        metrics.contains("\netcd_grpc_proxy_cache_hits_total 1\n"),
-        "{metrics}"
-    );
+    assert!(metrics.contains("\netcd_grpc_proxy_cache_hits_total 1\n"), "{metrics}");
 }
 
 async fn grpc_proxy_does_not_cache_keys_of_revoked_leases(program: &Path) {
@@ -390,28 +310,16 @@ async fn grpc_proxy_does_not_cache_keys_of_revoked_leases(program: &Path) {
     let client = start(config(&server)).await;
     let lease = LeaseGrantRequest { ttl: 3600, id: 7 };
     client.lease_grant(lease).await.unwrap();
-    let leased = PutRequest {
-        lease: 7,
-        ..put("a", "1")
-    };
+    let leased = PutRequest { lease: 7, ..put("a", "1") };
     client.put(leased).await.unwrap();
     let reads = [
         get("a"),
-        RangeRequest {
-            keys_only: true,
-            ..get("a")
-        },
-        RangeRequest {
-            count_only: true,
-            ..get("a")
-        },
+        RangeRequest { keys_only: true, ..get("a") },
+        RangeRequest { count_only: true, ..get("a") },
     ];
     for count in [1, 0] {
         for read in &reads {
-            let read = RangeRequest {
-                serializable: true,
-                ..read.clone()
-            };
+            let read = RangeRequest { serializable: true, ..read.clone() };
             assert_eq!(client.range(read).await.unwrap().count, count);
         }
         // In the second round the lease doesn't exist any more.
@@ -429,9 +337,7 @@ pub async fn watch_stream(at: &Client) -> (mpsc::Sender<WatchRequest>, tonic::St
 }
 
 pub fn watch_request(union: RequestUnion) -> WatchRequest {
-    WatchRequest {
-        request_union: Some(union),
-    }
+    WatchRequest { request_union: Some(union) }
 }
 
 /// Requests the progress of a stream until it is at least `revision`, and returns it.
@@ -441,12 +347,7 @@ async fn progress(
     revision: i64,
 ) -> i64 {
     loop {
-        requests
-            .send(watch_request(RequestUnion::ProgressRequest(
-                WatchProgressRequest {},
-            )))
-            .await
-            .unwrap();
+        requests.send(watch_request(RequestUnion::ProgressRequest(WatchProgressRequest {}))).await.unwrap();
         // While a watcher is catching up, the cluster doesn't respond, so the request is repeated.
         let wait = Duration::from_millis(100);
         while let Ok(response) = tokio::time::timeout(wait, responses.message()).await {
@@ -467,17 +368,11 @@ async fn grpc_proxy_progress_covers_old_and_ignores_canceled_watchers() {
     for value in 0..5 {
         client.put(put("a", &value.to_string())).await.unwrap();
     }
-    let compaction = CompactionRequest {
-        revision: 4,
-        physical: true,
-    };
+    let compaction = CompactionRequest { revision: 4, physical: true };
     client.compact(compaction).await.unwrap();
     let (requests, mut responses) = watch_stream(&client).await;
     let from = |start_revision| {
-        watch_request(RequestUnion::CreateRequest(WatchCreateRequest {
-            start_revision,
-            ..watch("a")
-        }))
+        watch_request(RequestUnion::CreateRequest(WatchCreateRequest { start_revision, ..watch("a") }))
     };
     // The first watcher starts now, the second in the past, and the third is canceled by the compaction.
     for start in [0, 5, 2] {
@@ -511,20 +406,13 @@ async fn grpc_proxy_supports_deadlines_and_compression() {
     };
     let gzip = [("grpc-encoding", "gzip")];
     // The first call is handled by the proxy, the second one by the cluster.
-    let lock = proto::v3lockpb::LockRequest {
-        name: "l".into(),
-        lease: 0,
-    };
+    let lock = proto::v3lockpb::LockRequest { name: "l".into(), lease: 0 };
     for (path, message) in [
         ("/etcdserverpb.KV/Put", put("a", "1").encode_to_vec()),
         ("/v3lockpb.Lock/Lock", lock.encode_to_vec()),
     ] {
         let response = call(path, &gzip, pack(&message), false).await;
-        assert_eq!(
-            (response.grpc_status().0.as_str(), response.messages[0].0),
-            ("0", 1),
-            "{path}"
-        );
+        assert_eq!((response.grpc_status().0.as_str(), response.messages[0].0), ("0", 1), "{path}");
     }
     let bomb = call("/etcdserverpb.KV/Put", &gzip, pack(&vec![0; 64 << 20]), false).await;
     assert_eq!(bomb.grpc_status().0, "8");
@@ -572,25 +460,15 @@ async fn grpc_proxy_has_namespace_registration_and_health(program: &Path) {
     let mut config = config(&server);
     config.cluster.namespace = "app/".into();
     config.advertised = Some(config.listen.clone());
-    config.register = Some(Register {
-        prefix: "proxies".into(),
-        ttl_secs: 60,
-    });
+    config.register = Some(Register { prefix: "proxies".into(), ttl_secs: 60 });
     let listen = config.listen.clone();
     let client = start(config).await;
     let direct = Client::connect(Config::new([server.endpoint()])).await.unwrap();
     client.put(put("a", "1")).await.unwrap();
     assert_eq!(direct.range(get("app/a")).await.unwrap().kvs.len(), 1);
     let archived = client.archive_read(Default::default()).next().await.unwrap();
-    assert_eq!(
-        archived.unwrap_err().to_string(),
-        "a proxy with --namespace has no archive"
-    );
-    let members = client
-        .member_list(MemberListRequest::default())
-        .await
-        .unwrap()
-        .members;
+    assert_eq!(archived.unwrap_err().to_string(), "a proxy with --namespace has no archive");
+    let members = client.member_list(MemberListRequest::default()).await.unwrap().members;
     assert_eq!(members.len(), 1);
     assert_eq!(members[0].client_ur_ls, std::slice::from_ref(&listen));
     let registered = format!("app/proxies/{listen}");
@@ -633,10 +511,7 @@ pub async fn server_with_users(program: &Path, directory: &Path) -> Server {
     server.launch().await.unwrap();
 
     let client = Client::connect(Config::new([server.endpoint()])).await.unwrap();
-    client
-        .role_add(AuthRoleAddRequest { name: "keys".into() })
-        .await
-        .unwrap();
+    client.role_add(AuthRoleAddRequest { name: "keys".into() }).await.unwrap();
     let grant = AuthRoleGrantPermissionRequest {
         name: "keys".into(),
         perm: Some(Permission {
@@ -647,17 +522,11 @@ pub async fn server_with_users(program: &Path, directory: &Path) -> Server {
     };
     client.role_grant_permission(grant).await.unwrap();
     for (user, role) in [("root", "root"), ("keyed", "keys"), ("named", "keys")] {
-        let add = AuthUserAddRequest {
-            name: user.into(),
-            password: "pw".into(),
-            ..AuthUserAddRequest::default()
-        };
+        let add =
+            AuthUserAddRequest { name: user.into(), password: "pw".into(), ..AuthUserAddRequest::default() };
         client.user_add(add).await.unwrap();
         let (user, role) = (user.into(), role.into());
-        client
-            .user_grant_role(AuthUserGrantRoleRequest { user, role })
-            .await
-            .unwrap();
+        client.user_grant_role(AuthUserGrantRoleRequest { user, role }).await.unwrap();
     }
     client.auth_enable(AuthEnableRequest {}).await.unwrap();
     server
@@ -703,15 +572,10 @@ async fn grpc_proxy_uses_tls_on_both_sides_and_keeps_users_apart(program: &Path)
             identity: certificate.and_then(|name| settings(name).identity),
             ..settings("nameless")
         }),
-        user: user.map(|name| User::Password {
-            name: name.into(),
-            password: "pw".into(),
-        }),
+        user: user.map(|name| User::Password { name: name.into(), password: "pw".into() }),
         ..Config::new([&listen])
     };
-    let keyed = Client::connect(by(Some("nameless"), Some("keyed")))
-        .await
-        .unwrap();
+    let keyed = Client::connect(by(Some("nameless"), Some("keyed"))).await.unwrap();
     keyed.put(put("k", "1")).await.unwrap();
     assert_eq!(keyed.range(get("k")).await.unwrap().kvs[0].value, "1");
     // Without a token only the proxy's certificate counts, which contains no user name.
@@ -722,10 +586,7 @@ async fn grpc_proxy_uses_tls_on_both_sides_and_keeps_users_apart(program: &Path)
     }
     // A response that was cached for root is not sent to other users.
     let root = Client::connect(by(Some("nameless"), Some("root"))).await.unwrap();
-    let kept = RangeRequest {
-        serializable: true,
-        ..get("f")
-    };
+    let kept = RangeRequest { serializable: true, ..get("f") };
     for _ in 0..2 {
         root.range(kept.clone()).await.unwrap();
     }
@@ -743,10 +604,7 @@ async fn grpc_proxy_uses_tls_on_both_sides_and_keeps_users_apart(program: &Path)
 
 /// The metrics of a proxy after a few calls, as `name{labels} value`. Values that vary are removed.
 async fn counted(client: &Client) -> Vec<String> {
-    let range = RangeRequest {
-        serializable: true,
-        ..get("a")
-    };
+    let range = RangeRequest { serializable: true, ..get("a") };
     let watches = [client.watch(watch("a")).await, client.watch(watch("a")).await];
     client.put(put("a", "1")).await.unwrap();
     for watcher in watches {
@@ -756,21 +614,12 @@ async fn counted(client: &Client) -> Vec<String> {
         client.range(range.clone()).await.unwrap();
     }
     client.put(put("", "1")).await.unwrap_err();
-    client
-        .lease_grant(LeaseGrantRequest { ttl: 60, id: 7 })
-        .await
-        .unwrap();
+    client.lease_grant(LeaseGrantRequest { ttl: 60, id: 7 }).await.unwrap();
     client.keep_alive_once(7).await.unwrap();
     let at = client.endpoints()[0].parse().unwrap();
     page(at, "/health").await;
     let text = page(at, "/proxy/metrics").await;
-    let ours = [
-        "etcd_grpc_proxy_",
-        "grpc_server_",
-        "etcd_server_health_",
-        "process_",
-        "os_fd_",
-    ];
+    let ours = ["etcd_grpc_proxy_", "grpc_server_", "etcd_server_health_", "process_", "os_fd_"];
     let is_counted = |line: &&str| ours.iter().any(|prefix| line.starts_with(prefix));
     let mut lines: Vec<_> = text.lines().filter(is_counted).map(str::to_owned).collect();
     for line in &mut lines {
@@ -787,9 +636,7 @@ async fn counted(client: &Client) -> Vec<String> {
     // The end of streams is not counted at the same moment, and etcd's proxy has other codes for errors.
     lines.retain(|line| !(line.starts_with("grpc_server_handled") && line.contains("_stream\"")));
     for code in ["\"Unknown\"", "\"InvalidArgument\""] {
-        lines
-            .iter_mut()
-            .for_each(|line| *line = line.replace(code, "\"refused\""));
+        lines.iter_mut().for_each(|line| *line = line.replace(code, "\"refused\""));
     }
     lines.sort();
     lines
@@ -828,12 +675,9 @@ async fn grpc_proxy_serves_profiles_only_if_enabled() {
     let profile = ask(with, "GET", "/debug/pprof/profile?seconds=1").await;
     assert_eq!(profile.header("content-type"), Some("application/octet-stream"));
     assert!(profile.status == "200 OK" && !profile.body.is_empty());
-    for (path, status) in [
-        ("", "200 OK"),
-        ("cmdline", "200 OK"),
-        ("symbol", "200 OK"),
-        ("heap", "404 Not Found"),
-    ] {
+    for (path, status) in
+        [("", "200 OK"), ("cmdline", "200 OK"), ("symbol", "200 OK"), ("heap", "404 Not Found")]
+    {
         let page = ask(with, "GET", &format!("/debug/pprof/{path}")).await;
         assert_eq!(page.status, status, "{path}");
     }
@@ -844,10 +688,7 @@ async fn grpc_proxy_serves_profiles_only_if_enabled() {
     }
     for path in ["/health", "/proxy/health"] {
         let refusal = ask(metrics, "POST", path).await;
-        assert_eq!(
-            (&*refusal.status, refusal.header("allow")),
-            ("405 Method Not Allowed", Some("GET"))
-        );
+        assert_eq!((&*refusal.status, refusal.header("allow")), ("405 Method Not Allowed", Some("GET")));
     }
 }
 
@@ -864,15 +705,9 @@ async fn ping(at: SocketAddr, before: &[u8], count: usize) -> Result<(), String>
     let mut answered = 0;
     while answered < count {
         let mut head = [0; 9];
-        socket
-            .read_exact(&mut head)
-            .await
-            .map_err(|error| error.to_string())?;
+        socket.read_exact(&mut head).await.map_err(|error| error.to_string())?;
         let mut body = vec![0; usize::from(u16::from_be_bytes([head[1], head[2]]))];
-        socket
-            .read_exact(&mut body)
-            .await
-            .map_err(|error| error.to_string())?;
+        socket.read_exact(&mut body).await.map_err(|error| error.to_string())?;
         match head[3] {
             6 => answered += 1,
             // The reason comes after the last stream and the error code.
@@ -887,11 +722,9 @@ async fn ping(at: SocketAddr, before: &[u8], count: usize) -> Result<(), String>
 async fn grpc_proxy_limits_pings_if_configured() {
     let server = Server::start(ours(), &[]).await.unwrap();
     let patient = start(config(&server)).await;
-    let strict = start(grpc_proxy::Config {
-        ping_interval_min: Some(Duration::from_secs(60)),
-        ..config(&server)
-    })
-    .await;
+    let strict =
+        start(grpc_proxy::Config { ping_interval_min: Some(Duration::from_secs(60)), ..config(&server) })
+            .await;
     let at = |client: &Client| client.endpoints()[0].parse().unwrap();
     assert_eq!(ping(at(&patient), &[], 100).await, Ok(()));
     assert_eq!(ping(at(&strict), &[], 100).await, Err("too_many_pings".into()));
@@ -903,10 +736,7 @@ async fn grpc_proxy_limits_pings_if_configured() {
 async fn grpc_proxy_leasing_caches_stay_consistent(program: &Path) {
     const PREFIX: &str = "leasing/";
     let server = Server::start(program, &[]).await.unwrap();
-    let leasing = || grpc_proxy::Config {
-        leasing_prefix: Some(PREFIX.into()),
-        ..config(&server)
-    };
+    let leasing = || grpc_proxy::Config { leasing_prefix: Some(PREFIX.into()), ..config(&server) };
     let (one, two) = (start(leasing()).await, start(leasing()).await);
     let (_etcds, three) = if program == ours() {
         (None, start(leasing()).await)
@@ -930,10 +760,7 @@ async fn grpc_proxy_leasing_caches_stay_consistent(program: &Path) {
             }
         }
         let all_read = async |expected: Option<&str>| {
-            for (reader, key) in proxies
-                .iter()
-                .flat_map(|reader| keys.iter().map(move |key| (reader, key)))
-            {
+            for (reader, key) in proxies.iter().flat_map(|reader| keys.iter().map(move |key| (reader, key))) {
                 let found = read(reader, key).await;
                 assert_eq!(found.as_deref(), expected.map(str::as_bytes), "{turn} {key}");
             }
@@ -941,13 +768,10 @@ async fn grpc_proxy_leasing_caches_stay_consistent(program: &Path) {
         for (step, writer) in proxies.into_iter().enumerate() {
             let value = format!("{turn} {step}");
             writer.put(put(&keys[0], &value)).await.unwrap();
-            let puts = keys.each_ref().map(|key| RequestOp {
-                request: Some(request_op::Request::RequestPut(put(key, &value))),
-            });
-            let txn = TxnRequest {
-                success: puts.into(),
-                ..TxnRequest::default()
-            };
+            let puts = keys
+                .each_ref()
+                .map(|key| RequestOp { request: Some(request_op::Request::RequestPut(put(key, &value))) });
+            let txn = TxnRequest { success: puts.into(), ..TxnRequest::default() };
             writer.txn(txn).await.unwrap();
             all_read(Some(&value)).await;
             let delete = DeleteRangeRequest {
@@ -970,20 +794,13 @@ async fn grpc_proxy_and_the_one_of_etcd_list_each_other() {
         let (_etcds, theirs) = EtcdProxy::start(&server, &flags).await;
         let mut config = config(&server);
         config.advertised = Some(config.listen.clone());
-        config.register = Some(Register {
-            prefix: "proxies".into(),
-            ttl_secs: 60,
-        });
+        config.register = Some(Register { prefix: "proxies".into(), ttl_secs: 60 });
         let ours = start(config).await;
         let mut both = [ours.endpoints(), theirs.endpoints()].concat();
         both.sort();
         for client in [&ours, &theirs] {
             let listed = async || {
-                let list = client
-                    .member_list(MemberListRequest::default())
-                    .await
-                    .unwrap()
-                    .members;
+                let list = client.member_list(MemberListRequest::default()).await.unwrap().members;
                 let mut urls: Vec<_> = list.into_iter().flat_map(|member| member.client_ur_ls).collect();
                 urls.sort();
                 urls

@@ -80,10 +80,7 @@ async fn grpc_proxy_serves_honest_clients_near_its_limits() {
 #[tokio::test]
 async fn grpc_proxy_refuses_streams_above_its_limit() {
     with_proxy(Some(2), |[port, _]| third_stream_is_refused(port.address)).await;
-    with_proxy(Some(100), |[port, _]| {
-        assert_eq!(resets_of_streams(port.address, 5000), 4900)
-    })
-    .await;
+    with_proxy(Some(100), |[port, _]| assert_eq!(resets_of_streams(port.address, 5000), 4900)).await;
 }
 
 #[tokio::test]
@@ -126,11 +123,7 @@ async fn grpc_proxy_closes_a_connection_that_resets_served_streams() {
     with_changed_proxy(
         |_| (),
         |limits| {
-            limits.connection.frame_limits = FrameLimits {
-                burst: 100,
-                per_sec: 0,
-                ping_interval_min: None,
-            };
+            limits.connection.frame_limits = FrameLimits { burst: 100, per_sec: 0, ping_interval_min: None };
         },
         |[port, _]| port.resets_of_served_streams_close_the_connection(),
     )

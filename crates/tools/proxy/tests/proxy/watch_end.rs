@@ -34,10 +34,7 @@ async fn grpc_proxy_watch_ends_without_a_leader_only_if_it_requires_one() {
     continuing.push(patient.watch(watch("b")).await.unwrap());
 
     second.kill();
-    let no_leader = Error::Server {
-        code: Code::Unavailable,
-        message: "etcdserver: no leader".into(),
-    };
+    let no_leader = Error::Server { code: Code::Unavailable, message: "etcdserver: no leader".into() };
     for watcher in &mut ending {
         assert_eq!(heard(watcher.next()).await, Some(Err(no_leader.clone())));
     }
@@ -64,10 +61,7 @@ async fn grpc_proxy_watch_reports_a_compaction_during_a_restart() {
     for value in ["1", "2", "3"] {
         direct.put(put("a", value)).await.unwrap();
     }
-    let compaction = CompactionRequest {
-        revision: 4,
-        physical: true,
-    };
+    let compaction = CompactionRequest { revision: 4, physical: true };
     direct.compact(compaction).await.unwrap();
     server.kill();
     server.ports.client = usual;
@@ -84,10 +78,7 @@ async fn grpc_proxy_watch_continues_after_a_restart_has_invalidated_its_token() 
     let proxy = start(config(&server)).await;
     let login = |endpoint: &str, name: &str| {
         Client::connect(Config {
-            user: Some(User::Password {
-                name: name.into(),
-                password: "pw".into(),
-            }),
+            user: Some(User::Password { name: name.into(), password: "pw".into() }),
             ..Config::new([endpoint])
         })
     };
@@ -106,17 +97,11 @@ async fn watch_stream_ends_with_an_error_after_a_request_that_is_too_large() {
     let direct = Client::connect(Config::new([server.address().to_string()]));
     for client in [direct.await.unwrap(), start(config(&server)).await] {
         let (requests, mut responses) = watch_stream(&client).await;
-        let create = WatchCreateRequest {
-            key: vec![b'a'; 5 << 20].into(),
-            ..WatchCreateRequest::default()
-        };
+        let create = WatchCreateRequest { key: vec![b'a'; 5 << 20].into(), ..WatchCreateRequest::default() };
         let request = watch_request(RequestUnion::CreateRequest(create));
         requests.send(request).await.unwrap();
         let error = heard(responses.message()).await.unwrap_err();
-        assert!(
-            matches!(error.code(), Code::ResourceExhausted | Code::OutOfRange),
-            "{error}"
-        );
+        assert!(matches!(error.code(), Code::ResourceExhausted | Code::OutOfRange), "{error}");
     }
     // The proxy runs in this process.
     assert!(logging::Limit::was_logged("gRPC message"));
@@ -153,10 +138,7 @@ async fn grpc_proxy_watch_header_has_the_revision_of_the_last_event() {
     for _ in 2..=21 {
         client.put(put("a", &"v".repeat(10_000))).await.unwrap();
     }
-    let from_start = WatchCreateRequest {
-        start_revision: 2,
-        ..watch("a")
-    };
+    let from_start = WatchCreateRequest { start_revision: 2, ..watch("a") };
     let (mut watcher, mut seen) = (client.watch(from_start).await.unwrap(), 1);
     assert_eq!(watcher.created().header.unwrap().revision, 21);
     while seen < 21 {

@@ -54,10 +54,7 @@ pub const ROUTES: [(&str, &str); 48] = [
     ("etcdserverpb.Maintenance/Hash", "maintenance/hash"),
     ("etcdserverpb.Maintenance/HashKV", "maintenance/hashkv"),
     ("etcdserverpb.Maintenance/Snapshot", "maintenance/snapshot"),
-    (
-        "etcdserverpb.Maintenance/MoveLeader",
-        "maintenance/transfer-leadership",
-    ),
+    ("etcdserverpb.Maintenance/MoveLeader", "maintenance/transfer-leadership"),
     ("etcdserverpb.Maintenance/Downgrade", "maintenance/downgrade"),
     ("etcdserverpb.Auth/AuthEnable", "auth/enable"),
     ("etcdserverpb.Auth/AuthDisable", "auth/disable"),

@@ -5,32 +5,19 @@ use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::*;
 
 pub fn range(key: &'static str, range_end: &'static str) -> RangeRequest {
-    RangeRequest {
-        key: key.into(),
-        range_end: range_end.into(),
-        ..Default::default()
-    }
+    RangeRequest { key: key.into(), range_end: range_end.into(), ..Default::default() }
 }
 
 pub fn serializable(request: RangeRequest) -> RangeRequest {
-    RangeRequest {
-        serializable: true,
-        ..request
-    }
+    RangeRequest { serializable: true, ..request }
 }
 
 pub fn put(key: &'static str) -> PutRequest {
-    PutRequest {
-        key: key.into(),
-        ..Default::default()
-    }
+    PutRequest { key: key.into(), ..Default::default() }
 }
 
 pub fn with_prev_kv(request: PutRequest) -> PutRequest {
-    PutRequest {
-        prev_kv: true,
-        ..request
-    }
+    PutRequest { prev_kv: true, ..request }
 }
 
 pub fn with_lease(request: PutRequest, lease: i64) -> PutRequest {
@@ -38,18 +25,11 @@ pub fn with_lease(request: PutRequest, lease: i64) -> PutRequest {
 }
 
 pub fn delete(key: &'static str, range_end: &'static str) -> DeleteRangeRequest {
-    DeleteRangeRequest {
-        key: key.into(),
-        range_end: range_end.into(),
-        ..Default::default()
-    }
+    DeleteRangeRequest { key: key.into(), range_end: range_end.into(), ..Default::default() }
 }
 
 pub fn with_prev_kvs(request: DeleteRangeRequest) -> DeleteRangeRequest {
-    DeleteRangeRequest {
-        prev_kv: true,
-        ..request
-    }
+    DeleteRangeRequest { prev_kv: true, ..request }
 }
 
 pub fn watch(key: &'static str, range_end: &'static str) -> WatchRequest {
@@ -63,10 +43,7 @@ pub fn watch(key: &'static str, range_end: &'static str) -> WatchRequest {
 }
 
 pub fn txn<const C: usize, const S: usize>(compare: [&'static str; C], success: [Op; S]) -> TxnRequest {
-    let compare = compare.map(|key| Compare {
-        key: key.into(),
-        ..Default::default()
-    });
+    let compare = compare.map(|key| Compare { key: key.into(), ..Default::default() });
     TxnRequest {
         compare: compare.into(),
         success: success.map(|op| RequestOp { request: Some(op) }).into(),
@@ -85,9 +62,5 @@ pub fn nested(op: Op, branch: usize, depth: usize) -> [Op; 1] {
     };
     let ops = vec![RequestOp { request: Some(inner) }];
     let (success, failure) = if branch == 0 { (ops, vec![]) } else { (vec![], ops) };
-    [Op::RequestTxn(TxnRequest {
-        compare: vec![],
-        success,
-        failure,
-    })]
+    [Op::RequestTxn(TxnRequest { compare: vec![], success, failure })]
 }

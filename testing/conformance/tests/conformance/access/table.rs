@@ -53,13 +53,7 @@ impl Row {
 }
 
 fn row(call: &'static str, case: &'static str, request: impl Message, expected: &'static str) -> Row {
-    Row {
-        call,
-        case,
-        request: request.encode_to_vec(),
-        expected,
-        older: None,
-    }
+    Row { call, case, request: request.encode_to_vec(), expected, older: None }
 }
 
 pub const RANGE: &str = "etcdserverpb.KV/Range";
@@ -125,26 +119,11 @@ fn keys() -> Vec<Row> {
         row(RANGE, "a key to write only", range("w", ""), ROOT),
         row(RANGE, "a foreign key", range("f", ""), ROOT),
         row(RANGE, "a range", range("p", "pz"), KEYED),
-        row(
-            RANGE,
-            "a range that is not covered to its end",
-            range("p", "r"),
-            ROOT,
-        ),
+        row(RANGE, "a range that is not covered to its end", range("p", "r"), ROOT),
         row(RANGE, "everything from a key on", range("y", "\0"), KEYED),
-        row(
-            RANGE,
-            "everything from a key on that is too low",
-            range("k", "\0"),
-            ROOT,
-        ),
+        row(RANGE, "everything from a key on that is too low", range("k", "\0"), ROOT),
         row(RANGE, "everything", range("\0", "\0"), ROOT),
-        row(
-            RANGE,
-            "a foreign key, not linearizable",
-            serializable(range("f", "")),
-            ROOT,
-        ),
+        row(RANGE, "a foreign key, not linearizable", serializable(range("f", "")), ROOT),
         new_in_3_7(row(RANGE_STREAM, "a key", range("k", ""), KEYED)),
         new_in_3_7(row(RANGE_STREAM, "a foreign key", range("f", ""), ROOT)),
         new_in_3_7(row(RANGE_STREAM, "everything", range("\0", "\0"), ROOT)),
@@ -153,50 +132,17 @@ fn keys() -> Vec<Row> {
         row(PUT, "a key to read only", put("r"), ROOT),
         row(PUT, "a foreign key", put("f"), ROOT),
         row(PUT, "a key with the old value", with_prev_kv(put("k")), KEYED),
-        row(
-            PUT,
-            "a key to write only, with the old value",
-            with_prev_kv(put("w")),
-            ROOT,
-        ),
-        row(
-            PUT,
-            "a key, on a lease with own keys",
-            with_lease(put("k"), 8),
-            KEYED,
-        ),
-        row(
-            PUT,
-            "a key, on a lease with a foreign key",
-            with_lease(put("k"), 7),
-            ROOT,
-        ),
+        row(PUT, "a key to write only, with the old value", with_prev_kv(put("w")), ROOT),
+        row(PUT, "a key, on a lease with own keys", with_lease(put("k"), 8), KEYED),
+        row(PUT, "a key, on a lease with a foreign key", with_lease(put("k"), 7), ROOT),
         row(DELETE_RANGE, "a key", delete("k", ""), KEYED),
         row(DELETE_RANGE, "a key to write only", delete("w", ""), KEYED),
-        row(
-            DELETE_RANGE,
-            "a key to write only, with the old value",
-            with_prev_kvs(delete("w", "")),
-            ROOT,
-        ),
+        row(DELETE_RANGE, "a key to write only, with the old value", with_prev_kvs(delete("w", "")), ROOT),
         row(DELETE_RANGE, "a foreign key", delete("f", ""), ROOT),
-        row(
-            DELETE_RANGE,
-            "a range that is not covered to its end",
-            delete("p", "r"),
-            ROOT,
-        ),
+        row(DELETE_RANGE, "a range that is not covered to its end", delete("p", "r"), ROOT),
         row(DELETE_RANGE, "everything from a key on", delete("y", "\0"), KEYED),
         row(DELETE_RANGE, "everything", delete("\0", "\0"), ROOT),
-        row(
-            "etcdserverpb.KV/Compact",
-            "",
-            CompactionRequest {
-                revision: 1,
-                physical: false,
-            },
-            ROOT,
-        ),
+        row("etcdserverpb.KV/Compact", "", CompactionRequest { revision: 1, physical: false }, ROOT),
     ]
 }
 
@@ -205,32 +151,17 @@ fn transactions() -> Vec<Row> {
     vec![
         row(TXN, "nothing", txn([], []), NO_BAD_TOKEN),
         row(TXN, "a range", txn([], [Op::RequestRange(range("k", ""))]), KEYED),
-        row(
-            TXN,
-            "a foreign range",
-            txn([], [Op::RequestRange(range("f", ""))]),
-            ROOT,
-        ),
+        row(TXN, "a foreign range", txn([], [Op::RequestRange(range("f", ""))]), ROOT),
         row(TXN, "a compare", txn(["k"], []), KEYED),
         row(TXN, "a compare of a foreign key", txn(["f"], []), ROOT),
-        row(
-            TXN,
-            "a put with the old value",
-            txn([], [Op::RequestPut(with_prev_kv(put("k")))]),
-            KEYED,
-        ),
+        row(TXN, "a put with the old value", txn([], [Op::RequestPut(with_prev_kv(put("k")))]), KEYED),
         row(
             TXN,
             "a put of a key to write only, with the old value",
             txn([], [Op::RequestPut(with_prev_kv(put("w")))]),
             ROOT,
         ),
-        row(
-            TXN,
-            "a put on a lease with own keys",
-            txn([], [Op::RequestPut(with_lease(put("k"), 8))]),
-            KEYED,
-        ),
+        row(TXN, "a put on a lease with own keys", txn([], [Op::RequestPut(with_lease(put("k"), 8))]), KEYED),
         row(
             TXN,
             "a put on a lease with a foreign key",
@@ -243,12 +174,7 @@ fn transactions() -> Vec<Row> {
             txn([], [Op::RequestDeleteRange(with_prev_kvs(delete("w", "")))]),
             ROOT,
         ),
-        row(
-            TXN,
-            "a range three deep",
-            deep(Op::RequestRange(range("k", "")), 0),
-            KEYED,
-        ),
+        row(TXN, "a range three deep", deep(Op::RequestRange(range("k", "")), 0), KEYED),
         row(
             TXN,
             "a foreign range three deep where it succeeds",
@@ -262,18 +188,8 @@ fn transactions() -> Vec<Row> {
             ROOT,
         ),
         row(TXN, "a put three deep", deep(Op::RequestPut(put("k")), 0), KEYED),
-        row(
-            TXN,
-            "a foreign put three deep where it succeeds",
-            deep(Op::RequestPut(put("f")), 0),
-            ROOT,
-        ),
-        row(
-            TXN,
-            "a foreign put three deep where it fails",
-            deep(Op::RequestPut(put("f")), 1),
-            ROOT,
-        ),
+        row(TXN, "a foreign put three deep where it succeeds", deep(Op::RequestPut(put("f")), 0), ROOT),
+        row(TXN, "a foreign put three deep where it fails", deep(Op::RequestPut(put("f")), 1), ROOT),
         row(
             TXN,
             "a put three deep, on a lease with a foreign key",
@@ -286,12 +202,7 @@ fn transactions() -> Vec<Row> {
             deep(Op::RequestPut(with_prev_kv(put("w"))), 1),
             ROOT,
         ),
-        row(
-            TXN,
-            "a deletion three deep",
-            deep(Op::RequestDeleteRange(delete("k", "")), 1),
-            KEYED,
-        ),
+        row(TXN, "a deletion three deep", deep(Op::RequestDeleteRange(delete("k", "")), 1), KEYED),
         row(
             TXN,
             "a foreign deletion three deep where it succeeds",
@@ -319,16 +230,8 @@ fn watches() -> Vec<Row> {
         row("a range", "p", "q", KEYED),
         row("a range that is not covered to its end", "p", "r", ROOT),
         row("everything from a key on", "y", "\0", KEYED),
-        row(
-            "everything from a key on that may be watched alone",
-            "k",
-            "\0",
-            ROOT,
-        )
-        .before_3_7(
-            KEYED,
-            "CVE-2026-73499: the permission was asked for the key alone",
-        ),
+        row("everything from a key on that may be watched alone", "k", "\0", ROOT)
+            .before_3_7(KEYED, "CVE-2026-73499: the permission was asked for the key alone"),
         row("everything", "\0", "\0", ROOT),
     ]
 }
@@ -336,55 +239,15 @@ fn watches() -> Vec<Row> {
 fn leases() -> Vec<Row> {
     let time_to_live = |id, keys| LeaseTimeToLiveRequest { id, keys };
     vec![
-        row(
-            "etcdserverpb.Lease/LeaseGrant",
-            "",
-            LeaseGrantRequest { ttl: 1000, id: 0 },
-            USERS,
-        ),
+        row("etcdserverpb.Lease/LeaseGrant", "", LeaseGrantRequest { ttl: 1000, id: 0 }, USERS),
         row(LEASE_REVOKE, "of own keys", LeaseRevokeRequest { id: 8 }, KEYED),
-        row(
-            LEASE_REVOKE,
-            "of a foreign key",
-            LeaseRevokeRequest { id: 7 },
-            ROOT,
-        ),
-        row(
-            "etcdserverpb.Lease/LeaseKeepAlive",
-            "of own keys",
-            LeaseKeepAliveRequest { id: 8 },
-            KEYED,
-        ),
-        row(
-            "etcdserverpb.Lease/LeaseKeepAlive",
-            "of a foreign key",
-            LeaseKeepAliveRequest { id: 7 },
-            ROOT,
-        ),
-        row(
-            LEASE_TIME_TO_LIVE,
-            "of a foreign key, without naming it",
-            time_to_live(7, false),
-            USERS,
-        ),
-        row(
-            LEASE_TIME_TO_LIVE,
-            "of own keys, with their names",
-            time_to_live(8, true),
-            KEYED,
-        ),
-        row(
-            LEASE_TIME_TO_LIVE,
-            "of a foreign key, with its name",
-            time_to_live(7, true),
-            ROOT,
-        ),
-        row(
-            "etcdserverpb.Lease/LeaseLeases",
-            "some hold foreign keys",
-            LeaseLeasesRequest {},
-            ROOT,
-        ),
+        row(LEASE_REVOKE, "of a foreign key", LeaseRevokeRequest { id: 7 }, ROOT),
+        row("etcdserverpb.Lease/LeaseKeepAlive", "of own keys", LeaseKeepAliveRequest { id: 8 }, KEYED),
+        row("etcdserverpb.Lease/LeaseKeepAlive", "of a foreign key", LeaseKeepAliveRequest { id: 7 }, ROOT),
+        row(LEASE_TIME_TO_LIVE, "of a foreign key, without naming it", time_to_live(7, false), USERS),
+        row(LEASE_TIME_TO_LIVE, "of own keys, with their names", time_to_live(8, true), KEYED),
+        row(LEASE_TIME_TO_LIVE, "of a foreign key, with its name", time_to_live(7, true), ROOT),
+        row("etcdserverpb.Lease/LeaseLeases", "some hold foreign keys", LeaseLeasesRequest {}, ROOT),
     ]
 }
 
@@ -400,71 +263,35 @@ fn maintenance() -> Vec<Row> {
         member_id: 0,
         alarm: AlarmType::Nospace.into(),
     };
-    let downgrade = DowngradeRequest {
-        version: "3.4.0".into(),
-        ..Default::default()
-    };
+    let downgrade = DowngradeRequest { version: "3.4.0".into(), ..Default::default() };
     let add = MemberAddRequest {
         peer_ur_ls: vec!["http://127.0.0.1:1".into()],
         is_learner: true,
         ..Default::default()
     };
-    let update = MemberUpdateRequest {
-        id: 1,
-        peer_ur_ls: vec!["http://127.0.0.1:2".into()],
-    };
+    let update = MemberUpdateRequest { id: 1, peer_ur_ls: vec!["http://127.0.0.1:2".into()] };
     let list = |linearizable| MemberListRequest { linearizable };
     vec![
         row("etcdserverpb.Cluster/MemberAdd", "", add, ROOT),
-        row(
-            "etcdserverpb.Cluster/MemberRemove",
-            "",
-            MemberRemoveRequest { id: 1 },
-            ROOT,
-        ),
+        row("etcdserverpb.Cluster/MemberRemove", "", MemberRemoveRequest { id: 1 }, ROOT),
         row("etcdserverpb.Cluster/MemberUpdate", "", update, ROOT),
-        row(
-            "etcdserverpb.Cluster/MemberPromote",
-            "",
-            MemberPromoteRequest { id: 1 },
-            ROOT,
-        ),
+        row("etcdserverpb.Cluster/MemberPromote", "", MemberPromoteRequest { id: 1 }, ROOT),
         row("etcdserverpb.Cluster/MemberList", "", list(false), USERS),
-        row(
-            "etcdserverpb.Cluster/MemberList",
-            "linearizable",
-            list(true),
-            USERS,
-        ),
+        row("etcdserverpb.Cluster/MemberList", "linearizable", list(true), USERS),
         row(ALARM, "which there are", alarm(AlarmAction::Get), USERS),
         row(ALARM, "raised", alarm(AlarmAction::Activate), ROOT),
         row(ALARM, "taken back", alarm(AlarmAction::Deactivate), ROOT),
         row("etcdserverpb.Maintenance/Status", "", StatusRequest {}, USERS)
             .before_3_7(ROOT, "only root could ask"),
-        row(
-            "etcdserverpb.Maintenance/Defragment",
-            "",
-            DefragmentRequest {},
-            ROOT,
-        )
-        .before_3_7(MAINTENANCE, "other codes and texts"),
+        row("etcdserverpb.Maintenance/Defragment", "", DefragmentRequest {}, ROOT)
+            .before_3_7(MAINTENANCE, "other codes and texts"),
         row("etcdserverpb.Maintenance/Hash", "", HashRequest {}, ROOT)
             .before_3_7(MAINTENANCE, "other codes and texts"),
-        row(
-            "etcdserverpb.Maintenance/HashKV",
-            "",
-            HashKvRequest { revision: 0 },
-            ROOT,
-        )
-        .before_3_7(MAINTENANCE, "other codes and texts"),
+        row("etcdserverpb.Maintenance/HashKV", "", HashKvRequest { revision: 0 }, ROOT)
+            .before_3_7(MAINTENANCE, "other codes and texts"),
         row("etcdserverpb.Maintenance/Snapshot", "", SnapshotRequest {}, ROOT)
             .before_3_7(MAINTENANCE, "other codes and texts"),
-        row(
-            "etcdserverpb.Maintenance/MoveLeader",
-            "",
-            MoveLeaderRequest { target_id: 1 },
-            ROOT,
-        ),
+        row("etcdserverpb.Maintenance/MoveLeader", "", MoveLeaderRequest { target_id: 1 }, ROOT),
         row("etcdserverpb.Maintenance/Downgrade", "", downgrade, ROOT),
         progress(Job::Defragmentation),
         progress(Job::Compaction),
@@ -473,99 +300,40 @@ fn maintenance() -> Vec<Row> {
 
 fn users() -> Vec<Row> {
     let text = String::from;
-    let authenticate = AuthenticateRequest {
-        name: text("norole"),
-        password: text("pw"),
-    };
-    let add = AuthUserAddRequest {
-        name: text("new"),
-        password: text("pw"),
-        ..Default::default()
-    };
-    let change_password = AuthUserChangePasswordRequest {
-        name: text("ghost"),
-        password: text("pw"),
-        ..Default::default()
-    };
-    let grant_role = AuthUserGrantRoleRequest {
-        user: text("ghost"),
-        role: text("keys"),
-    };
-    let revoke_role = AuthUserRevokeRoleRequest {
-        name: text("ghost"),
-        role: text("keys"),
-    };
+    let authenticate = AuthenticateRequest { name: text("norole"), password: text("pw") };
+    let add = AuthUserAddRequest { name: text("new"), password: text("pw"), ..Default::default() };
+    let change_password =
+        AuthUserChangePasswordRequest { name: text("ghost"), password: text("pw"), ..Default::default() };
+    let grant_role = AuthUserGrantRoleRequest { user: text("ghost"), role: text("keys") };
+    let revoke_role = AuthUserRevokeRoleRequest { name: text("ghost"), role: text("keys") };
     let grant_permission = AuthRoleGrantPermissionRequest {
         name: text("none"),
-        perm: Some(Permission {
-            key: "k".into(),
-            ..Default::default()
-        }),
+        perm: Some(Permission { key: "k".into(), ..Default::default() }),
     };
-    let revoke_permission = AuthRoleRevokePermissionRequest {
-        role: text("none"),
-        key: "k".into(),
-        ..Default::default()
-    };
-    let get = |user: &str| AuthUserGetRequest {
-        name: user.to_owned(),
-    };
+    let revoke_permission =
+        AuthRoleRevokePermissionRequest { role: text("none"), key: "k".into(), ..Default::default() };
+    let get = |user: &str| AuthUserGetRequest { name: user.to_owned() };
     let role_get = |role: &str| AuthRoleGetRequest { role: role.into() };
     vec![
         row("etcdserverpb.Auth/AuthEnable", "", AuthEnableRequest {}, ROOT),
-        row(
-            "etcdserverpb.Auth/AuthStatus",
-            "",
-            AuthStatusRequest {},
-            NO_BAD_TOKEN,
-        )
-        .before_3_7(ROOT, "only root could ask"),
+        row("etcdserverpb.Auth/AuthStatus", "", AuthStatusRequest {}, NO_BAD_TOKEN)
+            .before_3_7(ROOT, "only root could ask"),
         row("etcdserverpb.Auth/Authenticate", "", authenticate, ANYONE),
         row("etcdserverpb.Auth/UserAdd", "", add, ROOT),
-        row(
-            "etcdserverpb.Auth/UserGet",
-            "of oneself",
-            get("keyed"),
-            "e t t d . . d",
-        ),
+        row("etcdserverpb.Auth/UserGet", "of oneself", get("keyed"), "e t t d . . d"),
         row("etcdserverpb.Auth/UserGet", "of another", get("root"), ROOT),
         row("etcdserverpb.Auth/UserList", "", AuthUserListRequest {}, ROOT),
-        row(
-            "etcdserverpb.Auth/UserDelete",
-            "",
-            AuthUserDeleteRequest { name: text("ghost") },
-            ROOT,
-        ),
+        row("etcdserverpb.Auth/UserDelete", "", AuthUserDeleteRequest { name: text("ghost") }, ROOT),
         row("etcdserverpb.Auth/UserChangePassword", "", change_password, ROOT),
         row("etcdserverpb.Auth/UserGrantRole", "", grant_role, ROOT),
         row("etcdserverpb.Auth/UserRevokeRole", "", revoke_role, ROOT),
-        row(
-            "etcdserverpb.Auth/RoleAdd",
-            "",
-            AuthRoleAddRequest { name: text("new") },
-            ROOT,
-        ),
+        row("etcdserverpb.Auth/RoleAdd", "", AuthRoleAddRequest { name: text("new") }, ROOT),
         row("etcdserverpb.Auth/RoleGet", "one's own", role_get("keys"), KEYED),
         row("etcdserverpb.Auth/RoleGet", "another", role_get("root"), ROOT),
         row("etcdserverpb.Auth/RoleList", "", AuthRoleListRequest {}, ROOT),
-        row(
-            "etcdserverpb.Auth/RoleDelete",
-            "",
-            AuthRoleDeleteRequest { role: text("none") },
-            ROOT,
-        ),
-        row(
-            "etcdserverpb.Auth/RoleGrantPermission",
-            "",
-            grant_permission,
-            ROOT,
-        ),
-        row(
-            "etcdserverpb.Auth/RoleRevokePermission",
-            "",
-            revoke_permission,
-            ROOT,
-        ),
+        row("etcdserverpb.Auth/RoleDelete", "", AuthRoleDeleteRequest { role: text("none") }, ROOT),
+        row("etcdserverpb.Auth/RoleGrantPermission", "", grant_permission, ROOT),
+        row("etcdserverpb.Auth/RoleRevokePermission", "", revoke_permission, ROOT),
         row(AUTH_DISABLE, "", AuthDisableRequest {}, ROOT),
     ]
 }
@@ -575,28 +343,14 @@ fn users() -> Vec<Row> {
 fn locks_and_elections() -> Vec<Row> {
     const KEYED: &str = "E T T D . . .";
     const ROOT: &str = "E T T D D . D";
-    let lock = |name: &'static str, lease| LockRequest {
-        name: name.into(),
-        lease,
-    };
+    let lock = |name: &'static str, lease| LockRequest { name: name.into(), lease };
     let unlock = |key: &'static str| UnlockRequest { key: key.into() };
     let leader = |name: &'static str, key: &'static str, lease| {
-        Some(LeaderKey {
-            name: name.into(),
-            key: key.into(),
-            rev: 1,
-            lease,
-        })
+        Some(LeaderKey { name: name.into(), key: key.into(), rev: 1, lease })
     };
-    let campaign = |name: &'static str, lease| CampaignRequest {
-        name: name.into(),
-        lease,
-        value: "v".into(),
-    };
-    let proclaim = |leader| ProclaimRequest {
-        leader,
-        value: "v".into(),
-    };
+    let campaign =
+        |name: &'static str, lease| CampaignRequest { name: name.into(), lease, value: "v".into() };
+    let proclaim = |leader| ProclaimRequest { leader, value: "v".into() };
     let leader_of = |name: &'static str| LeaderRequest { name: name.into() };
     let resign = |leader| ResignRequest { leader };
     let (own, foreign) = (leader("z", "z/8", 8), leader("f", "f/7", 7));
@@ -606,38 +360,13 @@ fn locks_and_elections() -> Vec<Row> {
         row("v3lockpb.Lock/Unlock", "own", unlock("y/8"), KEYED),
         row("v3lockpb.Lock/Unlock", "foreign", unlock("f/7"), ROOT),
         row("v3electionpb.Election/Campaign", "own", campaign("z", 8), KEYED),
-        row(
-            "v3electionpb.Election/Campaign",
-            "foreign",
-            campaign("f", 7),
-            ROOT,
-        ),
+        row("v3electionpb.Election/Campaign", "foreign", campaign("f", 7), ROOT),
         row("v3electionpb.Election/Leader", "own", leader_of("z"), KEYED),
         row("v3electionpb.Election/Leader", "foreign", leader_of("f"), ROOT),
-        row(
-            "v3electionpb.Election/Observe",
-            "own",
-            leader_of("z"),
-            "c c c c . . .",
-        ),
-        row(
-            "v3electionpb.Election/Observe",
-            "foreign",
-            leader_of("f"),
-            "c c c c c . c",
-        ),
-        row(
-            "v3electionpb.Election/Proclaim",
-            "own",
-            proclaim(own.clone()),
-            KEYED,
-        ),
-        row(
-            "v3electionpb.Election/Proclaim",
-            "foreign",
-            proclaim(foreign.clone()),
-            ROOT,
-        ),
+        row("v3electionpb.Election/Observe", "own", leader_of("z"), "c c c c . . ."),
+        row("v3electionpb.Election/Observe", "foreign", leader_of("f"), "c c c c c . c"),
+        row("v3electionpb.Election/Proclaim", "own", proclaim(own.clone()), KEYED),
+        row("v3electionpb.Election/Proclaim", "foreign", proclaim(foreign.clone()), ROOT),
         row("v3electionpb.Election/Resign", "own", resign(own), KEYED),
         row("v3electionpb.Election/Resign", "foreign", resign(foreign), ROOT),
     ]

@@ -36,18 +36,9 @@ pub async fn check(tools: &Tools, place: &Place, relay: Option<&Relay>) -> Resul
         relay.inspect(|relay| relay.set(MODES[round % MODES.len()]));
         writer.write(30).await?;
         writer.sample_and_compact(1).await?;
-        let has_uploaded = |number: &usize| {
-            cluster
-                .server(*number)
-                .log_end()
-                .contains("this member uploads the archive")
-        };
-        let victim = (0..3)
-            .cycle()
-            .skip(round)
-            .take(3)
-            .find(has_uploaded)
-            .unwrap_or(round % 3);
+        let has_uploaded =
+            |number: &usize| cluster.server(*number).log_end().contains("this member uploads the archive");
+        let victim = (0..3).cycle().skip(round).take(3).find(has_uploaded).unwrap_or(round % 3);
         cluster.kill(victim);
         writer.write(10).await?;
         cluster.launch(victim).await?;
@@ -55,9 +46,7 @@ pub async fn check(tools: &Tools, place: &Place, relay: Option<&Relay>) -> Resul
     relay.inspect(|relay| relay.set(Mode::Open));
     writer.check_restores(tools, place, &tools.ours).await?;
     if tools.reference_minor().is_ok() {
-        writer
-            .check_restores(&Tools::find()?, place, &tools.reference)
-            .await?;
+        writer.check_restores(&Tools::find()?, place, &tools.reference).await?;
     }
     place.etcdutl("verify", &[]).await.map(drop)
 }
@@ -74,9 +63,7 @@ pub struct Writer {
 
 impl Writer {
     pub fn new(cluster: &Cluster, voters: usize) -> Writer {
-        let members = (0..voters)
-            .map(|number| channel(cluster.address(number)))
-            .collect();
+        let members = (0..voters).map(|number| channel(cluster.address(number))).collect();
         Writer {
             members,
             calls: Cell::new(0),
@@ -97,16 +84,9 @@ impl Writer {
             // Large enough for segments to be sealed and rewritten.
             let mut value = vec![0; self.rng.random_range(0..40_000)];
             self.rng.fill(&mut value[..]);
-            let put = PutRequest {
-                key: key.clone().into(),
-                value: value.into(),
-                ..Default::default()
-            };
-            let delete = DeleteRangeRequest {
-                key: key.into(),
-                range_end: "key/3".into(),
-                ..Default::default()
-            };
+            let put = PutRequest { key: key.clone().into(), value: value.into(), ..Default::default() };
+            let delete =
+                DeleteRangeRequest { key: key.into(), range_end: "key/3".into(), ..Default::default() };
             let deletes = self.rng.random_ratio(1, 5);
             let header = eventually("a write succeeds", async || {
                 if deletes {
@@ -116,11 +96,7 @@ impl Writer {
                         .map(|it| it.into_inner().header)
                         .map_err(text)
                 } else {
-                    self.next_member()
-                        .put(put.clone())
-                        .await
-                        .map(|it| it.into_inner().header)
-                        .map_err(text)
+                    self.next_member().put(put.clone()).await.map(|it| it.into_inner().header).map_err(text)
                 }
             });
             self.revision = header.await?.unwrap_or_default().revision;
@@ -131,22 +107,15 @@ impl Writer {
     pub async fn sample_and_compact(&mut self, samples: usize) -> Result<(), String> {
         for _ in 0..samples {
             let revision = self.rng.random_range(self.compacted + 1..=self.revision);
-            let keys = eventually("a read succeeds", async || {
-                all_keys(self.next_member(), revision).await
-            })
-            .await?;
+            let keys =
+                eventually("a read succeeds", async || all_keys(self.next_member(), revision).await).await?;
             self.samples.push((revision, keys));
         }
         self.compacted = self.revision;
-        let request = CompactionRequest {
-            revision: self.revision,
-            physical: true,
-        };
-        eventually("the history is compacted", async || {
-            match self.next_member().compact(request).await {
-                Err(status) if !status.message().contains("has been compacted") => Err(text(status)),
-                _ => Ok(()),
-            }
+        let request = CompactionRequest { revision: self.revision, physical: true };
+        eventually("the history is compacted", async || match self.next_member().compact(request).await {
+            Err(status) if !status.message().contains("has been compacted") => Err(text(status)),
+            _ => Ok(()),
         })
         .await
     }
@@ -158,18 +127,10 @@ impl Writer {
         for (revision, expected) in &self.samples {
             let mut server = new_server(binary)?;
             let backup = server.directory().join("backup.db").display().to_string();
-            place
-                .etcdutl(
-                    "restore",
-                    &["--output", &backup, "--revision", &revision.to_string()],
-                )
-                .await?;
+            place.etcdutl("restore", &["--output", &backup, "--revision", &revision.to_string()]).await?;
             let flags = member_flags(&server);
-            let words = [
-                &["snapshot", "restore", &backup][..],
-                &flags.each_ref().map(String::as_str),
-            ]
-            .concat();
+            let words =
+                [&["snapshot", "restore", &backup][..], &flags.each_ref().map(String::as_str)].concat();
             run_on_thread(&tools.etcdutl, &words).await?;
             server.launch().await?;
             let found = all_keys(KvClient::new(channel(server.address())), 0).await?;
@@ -183,11 +144,6 @@ impl Writer {
 }
 
 async fn all_keys(mut member: KvClient<Channel>, revision: i64) -> Result<Vec<KeyValue>, String> {
-    let request = RangeRequest {
-        key: "\0".into(),
-        range_end: "\0".into(),
-        revision,
-        ..Default::default()
-    };
+    let request = RangeRequest { key: "\0".into(), range_end: "\0".into(), revision, ..Default::default() };
     Ok(member.range(request).await.map_err(text)?.into_inner().kvs)
 }

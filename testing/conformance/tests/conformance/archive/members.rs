@@ -21,9 +21,7 @@ pub async fn lose_the_volume(tools: &Tools) -> Result<(), String> {
     cluster.stop(0).await?;
     let (directory, volume) = (place.path("archive"), place.path("volume"));
     fs::rename(&directory, &volume).map_err(text)?;
-    cluster
-        .server_mut(0)
-        .add_flag("--archive-retention=90d".to_owned());
+    cluster.server_mut(0).add_flag("--archive-retention=90d".to_owned());
     cluster.spawn(0).await?;
     cluster.ready(0).await?;
     ctl(&["put", "key", "value"]).await?;
@@ -31,17 +29,11 @@ pub async fn lose_the_volume(tools: &Tools) -> Result<(), String> {
         let server = cluster.server(number);
         expect(server.has_logged(words), &server.log_end())
     };
-    eventually("the cause is logged", async || {
-        has_logged(&cluster, 0, "mount its volume")
-    })
-    .await?;
+    eventually("the cause is logged", async || has_logged(&cluster, 0, "mount its volume")).await?;
     expect(!Path::new(&directory).exists(), "the directory was created")?;
 
     let new = cluster.add(&tools.ours, true).await?;
-    eventually("the new member writes nothing", async || {
-        has_logged(&cluster, new, "has vanished")
-    })
-    .await?;
+    eventually("the new member writes nothing", async || has_logged(&cluster, new, "has vanished")).await?;
     expect(ctl(&["archive", "status"]).await.is_err(), "the status passes")?;
 
     // A confined member sees only a directory that was there at its start.
@@ -54,10 +46,7 @@ pub async fn lose_the_volume(tools: &Tools) -> Result<(), String> {
     expect(spans.len() == 1, "the archive has a gap")?;
     eventually("the new member shows the longest retention", async || {
         let status = etcdctl(tools, cluster.address(new), &["archive", "status"]).await?;
-        expect(
-            status.contains("the retention is 2160h") && status.contains("001-"),
-            &status,
-        )
+        expect(status.contains("the retention is 2160h") && status.contains("001-"), &status)
     })
     .await
 }

@@ -52,9 +52,7 @@ pub async fn three_members(tools: &Tools) -> Result<(), String> {
     let flags = command.ok_or(printed.clone())?.split(' ');
     let flags =
         flags.filter(|it| it.starts_with("--") && !it.starts_with("--data-dir") && !it.contains("key-file"));
-    place
-        .etcdutl("restore", &flags.chain([&*data_dir]).collect::<Vec<_>>())
-        .await?;
+    place.etcdutl("restore", &flags.chain([&*data_dir]).collect::<Vec<_>>()).await?;
 
     members.iter_mut().try_for_each(Server::spawn)?;
     for member in &mut members[1..] {
@@ -74,9 +72,7 @@ pub async fn three_members(tools: &Tools) -> Result<(), String> {
     expect(!printed.contains("Warning: another history"), &printed)?;
     let [data_dir, name, _, peer_url] = member_flags(&members[0]);
     let all = format!("--initial-cluster={cluster}");
-    let typed = place
-        .etcdutl("restore", &[&data_dir, &name, &peer_url, &all, "--revision=2"])
-        .await;
+    let typed = place.etcdutl("restore", &[&data_dir, &name, &peer_url, &all, "--revision=2"]).await;
     expect_error(typed.clone(), "restored from this place is running")?;
     expect_error(typed, "--bump-revision=1000000000 ")?;
     let skipped = restore(&members[0]).await?;
@@ -85,10 +81,7 @@ pub async fn three_members(tools: &Tools) -> Result<(), String> {
     for member in &members {
         let roles = etcdctl(tools, member.address(), &["role", "list"]).await?;
         let key = etcdctl(tools, member.address(), &["get", "key"]).await?;
-        expect(
-            !roles.contains("app") && key.contains("precious"),
-            &(roles + &key),
-        )?;
+        expect(!roles.contains("app") && key.contains("precious"), &(roles + &key))?;
     }
     Ok(())
 }
@@ -116,16 +109,10 @@ pub async fn after_a_kill(tools: &Tools) -> Result<(), String> {
 /// The defaults of the tool and of the server agree, unless the server has a variable.
 pub async fn with_variables(tools: &Tools) -> Result<(), String> {
     let mut place = Place::directory(tools)?;
-    expect_error(
-        place.etcdutl("restore", &["--if-empty"]).await,
-        "mount its volume",
-    )?;
+    expect_error(place.etcdutl("restore", &["--if-empty"]).await, "mount its volume")?;
     start_archived(tools, &place).await?.stop().await?;
     place.variables = vec![("ETCD_DATA_DIR", place.path("data"))];
-    expect_error(
-        place.etcdutl("restore", &["--if-empty"]).await,
-        "needs --data-dir",
-    )?;
+    expect_error(place.etcdutl("restore", &["--if-empty"]).await, "needs --data-dir")?;
     place.variables = vec![("ETCD_NAME", "only".to_owned())];
     let printed = place.etcdutl("restore", &["--if-empty"]).await?;
     expect(printed.contains("Created default.etcd"), &printed)

@@ -43,9 +43,7 @@ pub fn with_bucket(
     // The trials of one process have the same ports.
     static TURN: Mutex<()> = Mutex::new(());
     let _turn = TURN.lock();
-    Ok(Namespaces::run(|_| {
-        trial::runtime()?.block_on(serve(tools, work))
-    })?)
+    Ok(Namespaces::run(|_| trial::runtime()?.block_on(serve(tools, work)))?)
 }
 
 async fn serve(
@@ -65,8 +63,7 @@ async fn serve(
     weed.args(
         "server -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.volumeSizeLimitMB=64 -volume.max=100 -s3".split(' '),
     );
-    weed.args(["-master.peers=none", "-dir=.", "-s3.config=users.json"])
-        .current_dir(place.dir.path());
+    weed.args(["-master.peers=none", "-dir=.", "-s3.config=users.json"]).current_dir(place.dir.path());
     for (name, service) in [
         ("master", Service::Master),
         ("volume", Service::Volume),
@@ -75,16 +72,9 @@ async fn serve(
     ] {
         weed.arg(format!("-{name}.port={}", service.address().port()));
     }
-    let _weed = weed
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .kill_on_drop(true)
-        .spawn()
-        .map_err(text)?;
+    let _weed = weed.stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true).spawn().map_err(text)?;
     eventually("the bucket exists", async || {
-        http::request(Service::Filer.address(), "POST", "/buckets/bucket/", "")
-            .await
-            .map_err(text)?;
+        http::request(Service::Filer.address(), "POST", "/buckets/bucket/", "").await.map_err(text)?;
         let listed = place.etcdutl("list", &[]).await.err().unwrap_or_default();
         expect(listed.contains("there is no archive at this URL"), &listed)
     })
@@ -105,40 +95,23 @@ pub fn check_errors(tools: &Tools, place: &Place) -> Result<(), String> {
             Some("the variable AWS_ENDPOINT_URL must be a URL"),
         ),
         (vec![url], None, Some("would leave this machine unencrypted")),
-        (
-            vec!["--archive-url=s3://other/prefix", key],
-            None,
-            Some("the bucket does not exist"),
-        ),
+        (vec!["--archive-url=s3://other/prefix", key], None, Some("the bucket does not exist")),
         (
             vec![url, key],
             Some(("AWS_SECRET_ACCESS_KEY", "secret-that-is-wrong")),
             Some("the credentials are wrong"),
         ),
-        (
-            vec![url, key],
-            Some(("AWS_ACCESS_KEY_ID", "reader")),
-            Some("the permission is missing"),
-        ),
+        (vec![url, key], Some(("AWS_ACCESS_KEY_ID", "reader")), Some("the permission is missing")),
     ] {
         let mut command = Command::new(&tools.ours);
-        command
-            .arg("check-config")
-            .args(&flags)
-            .envs(place.variables.iter().cloned());
+        command.arg("check-config").args(&flags).envs(place.variables.iter().cloned());
         // The relay needs this thread.
-        command
-            .env("AWS_ENDPOINT_URL", format!("http://{}", Service::S3.address()))
-            .envs(variable);
+        command.env("AWS_ENDPOINT_URL", format!("http://{}", Service::S3.address())).envs(variable);
         let output = command.current_dir(place.dir.path()).output().map_err(text)?;
         let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        let is_right = expected.map_or(output.status.success(), |part| {
-            !output.status.success() && printed.contains(part)
-        });
-        expect(
-            is_right && !printed.contains("secret-"),
-            &format!("{flags:?}, {variable:?}: {printed}"),
-        )?;
+        let is_right = expected
+            .map_or(output.status.success(), |part| !output.status.success() && printed.contains(part));
+        expect(is_right && !printed.contains("secret-"), &format!("{flags:?}, {variable:?}: {printed}"))?;
     }
     Ok(())
 }

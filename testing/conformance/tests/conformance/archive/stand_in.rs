@@ -40,23 +40,14 @@ pub fn one_write_a_second(tools: &Tools) -> Result<(), TrialError> {
             return (status, Vec::new());
         }
         object = None;
-        (
-            200,
-            "<DeleteResult><Deleted><Key>probe</Key></Deleted></DeleteResult>".into(),
-        )
+        (200, "<DeleteResult><Deleted><Key>probe</Key></Deleted></DeleteResult>".into())
     };
     with_endpoint(tools, respond, |place| {
         let mut command = Command::new(&tools.ours);
-        command
-            .arg("check-config")
-            .args(place.flags())
-            .envs(place.variables.iter().cloned());
+        command.arg("check-config").args(place.flags()).envs(place.variables.iter().cloned());
         let output = command.current_dir(place.dir.path()).output().map_err(text)?;
         let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        expect(
-            output.status.success() && !printed.contains("cannot remove"),
-            &printed,
-        )
+        expect(output.status.success() && !printed.contains("cannot remove"), &printed)
     })
 }
 
@@ -70,10 +61,7 @@ fn with_endpoint(
     Ok(Namespaces::run(|_| {
         let listener = TcpListener::bind("127.0.0.1:0").map_err(text)?;
         let variables = vec![
-            (
-                "AWS_ENDPOINT_URL",
-                format!("http://{}", listener.local_addr().map_err(text)?),
-            ),
+            ("AWS_ENDPOINT_URL", format!("http://{}", listener.local_addr().map_err(text)?)),
             ("AWS_ACCESS_KEY_ID", "writer".to_owned()),
             ("AWS_SECRET_ACCESS_KEY", "secret".to_owned()),
             ("NO_PROXY", "*".to_owned()),
@@ -94,23 +82,13 @@ fn serve(
     let mut reader = BufReader::new(stream);
     let lines = reader.by_ref().lines().map_while(Result::ok);
     let head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
-    let length = head
-        .iter()
-        .find_map(|it| it.strip_prefix("content-length: ")?.parse().ok());
+    let length = head.iter().find_map(|it| it.strip_prefix("content-length: ")?.parse().ok());
     let mut body = vec![0; length.unwrap_or(0)];
     reader.read_exact(&mut body)?;
     let (status, body) = respond(head.first().map_or("", String::as_str), body);
     // A web server has no ETag for a write.
-    let tag = if body.starts_with(b"<html>") {
-        ""
-    } else {
-        "etag: \"1\"\r\n"
-    };
+    let tag = if body.starts_with(b"<html>") { "" } else { "etag: \"1\"\r\n" };
     let headers = format!("{tag}last-modified: Thu, 01 Jan 1970 00:00:00 GMT\r\nconnection: close");
-    write!(
-        stream,
-        "HTTP/1.1 {status} Status\r\n{headers}\r\ncontent-length: {}\r\n\r\n",
-        body.len()
-    )?;
+    write!(stream, "HTTP/1.1 {status} Status\r\n{headers}\r\ncontent-length: {}\r\n\r\n", body.len())?;
     stream.write_all(&body)
 }

@@ -21,9 +21,7 @@ async fn write_long_lines(server: &Server, count: usize) -> Result<(), String> {
     let twice = vec![Operation::RequestPut(put("k".repeat(1000))); 30];
     for _ in 0..count {
         let response = kv.txn(txn(true, twice.clone(), vec![])).await;
-        let is_refused = response
-            .as_ref()
-            .is_err_and(|error| error.message().contains("duplicate key"));
+        let is_refused = response.as_ref().is_err_and(|error| error.message().contains("duplicate key"));
         check(is_refused, "a refusal", response)?;
     }
     Ok(())
@@ -33,10 +31,7 @@ pub async fn rotated(tools: &Tools) -> Result<(), String> {
     let rotation = r#"--log-rotation-config-json={"maxsize": 1}"#;
     let mut server = server(tools, &["--confine-files", "--enable-log-rotation", rotation])?;
     let directory = tempfile::tempdir().map_err(text)?;
-    server.add_flag(format!(
-        "--audit-log={}/new/audit.log",
-        directory.path().display()
-    ));
+    server.add_flag(format!("--audit-log={}/new/audit.log", directory.path().display()));
     server.launch().await?;
     write_long_lines(&server, 80).await?;
     server.stop().await?;
@@ -45,18 +40,10 @@ pub async fn rotated(tools: &Tools) -> Result<(), String> {
         let path = entry.map_err(text)?.path();
         let file = path.metadata().map_err(text)?;
         let is_private = file.permissions().mode() & 0o777 == 0o600;
-        check(
-            file.len() <= 1 << 20 && is_private,
-            "a private file of at most 1 MiB",
-            file,
-        )?;
+        check(file.len() <= 1 << 20 && is_private, "a private file of at most 1 MiB", file)?;
         counts.push(lines_of(&path)?.len());
     }
-    check(
-        counts.len() == 3 && counts.iter().sum::<usize>() == 80,
-        "all lines in three files",
-        counts,
-    )
+    check(counts.len() == 3 && counts.iter().sum::<usize>() == 80, "all lines in three files", counts)
 }
 
 /// The member creates a removed file again. If its directory is gone too, `doctor` reports the lost lines.
@@ -79,11 +66,7 @@ pub async fn removed(tools: &Tools) -> Result<(), String> {
         let mut doctor = Command::new(&tools.with_our_tools().etcdctl);
         doctor.args(["doctor", &format!("--endpoints={}", server.address())]);
         let report = String::from_utf8(doctor.output().map_err(text)?.stdout).map_err(text)?;
-        check(
-            report.contains("dropped lines of its audit log"),
-            "a finding",
-            report,
-        )
+        check(report.contains("dropped lines of its audit log"), "a finding", report)
     })
     .await
 }
@@ -95,11 +78,7 @@ pub async fn stalled(tools: &Tools) -> Result<(), String> {
     let path = server.directory().join("pipe");
     Command::new("mkfifo").arg(&path).status().map_err(text)?;
     // Opening a pipe only for reading would wait for its writer.
-    let pipe = fs::File::options()
-        .read(true)
-        .write(true)
-        .open(&path)
-        .map_err(text)?;
+    let pipe = fs::File::options().read(true).write(true).open(&path).map_err(text)?;
     server.add_flag(format!("--audit-log={}", path.display()));
     server.launch().await?;
     write_long_lines(&server, CALLS).await?;
@@ -117,11 +96,7 @@ pub async fn stalled(tools: &Tools) -> Result<(), String> {
         }
     }
     let dropped = metric(&server, "keelson_audit_dropped_total").await?;
-    check(
-        reported as f64 == dropped,
-        "the gap in the file",
-        (reported, dropped),
-    )
+    check(reported as f64 == dropped, "the gap in the file", (reported, dropped))
 }
 
 pub async fn checked(tools: &Tools) -> Result<(), String> {
@@ -129,19 +104,13 @@ pub async fn checked(tools: &Tools) -> Result<(), String> {
     for (flags, problem) in [
         (&["--audit-log=audit.log"][..], None),
         (&["--audit-log=new/audit.log", "--enable-log-rotation"], None),
-        (
-            &["--audit-log=new/audit.log"],
-            Some("--audit-log: open new/audit.log"),
-        ),
+        (&["--audit-log=new/audit.log"], Some("--audit-log: open new/audit.log")),
         (&["--audit-log=."], Some("--audit-log: open .")),
         (&["--audit-log=./a", "--log-outputs=a"], Some("use two files")),
         (&["--audit-log=stderr"], Some("use two outputs")),
     ] {
         let mut command = Command::new(&tools.ours);
-        command
-            .arg("check-config")
-            .args(flags)
-            .current_dir(directory.path());
+        command.arg("check-config").args(flags).current_dir(directory.path());
         let output = command.output().map_err(text)?;
         let is_expected = match problem {
             None => output.status.success(),

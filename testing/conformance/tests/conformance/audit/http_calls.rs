@@ -22,14 +22,7 @@ async fn send(server: &Server, port: u16, request: &str, headers: &str, body: &s
 }
 
 async fn call(server: &Server, path: &str, headers: &str, body: Value) -> Result<Value, String> {
-    send(
-        server,
-        server.ports.client,
-        &format!("POST /v3/{path}"),
-        headers,
-        &body.to_string(),
-    )
-    .await
+    send(server, server.ports.client, &format!("POST /v3/{path}"), headers, &body.to_string()).await
 }
 
 /// Repeats a request until the member lists its user among the callers.
@@ -37,26 +30,13 @@ async fn is_listed_as_caller(
     server: &Server,
     request: impl AsyncFn() -> Result<Value, String>,
 ) -> Result<(), String> {
-    let root = call(
-        server,
-        "auth/authenticate",
-        "",
-        json!({"name": "root", "password": SECRET}),
-    )
-    .await?;
-    let root = format!(
-        "Authorization: {}\r\n",
-        root["token"].as_str().unwrap_or_default()
-    );
+    let root = call(server, "auth/authenticate", "", json!({"name": "root", "password": SECRET})).await?;
+    let root = format!("Authorization: {}\r\n", root["token"].as_str().unwrap_or_default());
     eventually("ann is a caller", async || {
         request().await?;
         let insight = send(server, server.ports.metrics, "GET /keelson/insight", &root, "").await?;
         let mut callers = insight["callers"].as_array().into_iter().flatten();
-        check(
-            callers.any(|caller| caller["user"] == "ann"),
-            "ann",
-            &insight["callers"],
-        )
+        check(callers.any(|caller| caller["user"] == "ann"), "ann", &insight["callers"])
     })
     .await
 }
@@ -67,57 +47,26 @@ pub async fn gateway(tools: &Tools) -> Result<(), String> {
     let ann = format!("Authorization: {token}\r\n");
     let put = json!({"key": KEY, "value": SECRET_BASE64});
     call(&server, "kv/put", &ann, put.clone()).await?;
-    let line = log
-        .has(json!({"via": "json", "user": "ann", "keys": puts(&["/app/1"]), "revision": 2}))
-        .await?;
-    check(
-        line["address"] == "127.0.0.1" && line["result"] == "OK",
-        "a success",
-        line,
-    )?;
+    let line =
+        log.has(json!({"via": "json", "user": "ann", "keys": puts(&["/app/1"]), "revision": 2})).await?;
+    check(line["address"] == "127.0.0.1" && line["result"] == "OK", "a success", line)?;
     // The error for the client quotes the value.
     call(&server, "kv/put", &ann, json!({"key": KEY, "value": "s3cr3t!"})).await?;
-    log.has(json!({"via": "json", "user": "ann", "method": "Put", "result": "InvalidArgument"}))
-        .await?;
-    call(
-        &server,
-        "kv/put",
-        &format!("{ann}Origin: http://other.example\r\n"),
-        put.clone(),
-    )
-    .await?;
-    log.has(json!({"via": "json", "method": "Put", "error": "HTTP 403 Forbidden"}))
-        .await?;
-    call(
-        &server,
-        "auth/user/changepw",
-        &ann,
-        json!({"name": "root", "password": SECRET}),
-    )
-    .await?;
-    log.has(json!({"method": "UserChangePassword", "name": "root", "result": "PermissionDenied"}))
-        .await?;
+    log.has(json!({"via": "json", "user": "ann", "method": "Put", "result": "InvalidArgument"})).await?;
+    call(&server, "kv/put", &format!("{ann}Origin: http://other.example\r\n"), put.clone()).await?;
+    log.has(json!({"via": "json", "method": "Put", "error": "HTTP 403 Forbidden"})).await?;
+    call(&server, "auth/user/changepw", &ann, json!({"name": "root", "password": SECRET})).await?;
+    log.has(json!({"method": "UserChangePassword", "name": "root", "result": "PermissionDenied"})).await?;
 
     for (message, fields) in [
-        (
-            put.to_string(),
-            json!({"via": "websocket", "user": "ann", "result": "OK", "revision": 3}),
-        ),
-        (
-            "[s3cr3t]".to_owned(),
-            json!({"via": "websocket", "user": "ann", "result": "InvalidArgument"}),
-        ),
+        (put.to_string(), json!({"via": "websocket", "user": "ann", "result": "OK", "revision": 3})),
+        ("[s3cr3t]".to_owned(), json!({"via": "websocket", "user": "ann", "result": "InvalidArgument"})),
     ] {
-        let mut request = format!("ws://{}/v3/kv/put", server.address())
-            .into_client_request()
-            .map_err(text)?;
-        request
-            .headers_mut()
-            .insert("cookie", format!("token={token}").parse().map_err(text)?);
+        let mut request =
+            format!("ws://{}/v3/kv/put", server.address()).into_client_request().map_err(text)?;
+        request.headers_mut().insert("cookie", format!("token={token}").parse().map_err(text)?);
         let socket = TcpStream::connect(server.address()).await.map_err(text)?;
-        let (mut socket, _) = tokio_tungstenite::client_async(request, socket)
-            .await
-            .map_err(text)?;
+        let (mut socket, _) = tokio_tungstenite::client_async(request, socket).await.map_err(text)?;
         socket.send(Message::text(message)).await.map_err(text)?;
         while let Some(Ok(_)) = socket.next().await {}
         log.has(fields).await?;
@@ -125,11 +74,7 @@ pub async fn gateway(tools: &Tools) -> Result<(), String> {
 
     send(&server, server.ports.peer, "POST /members/promote/255", &ann, "").await?;
     let promotion = json!({"via": "peer", "method": "MemberPromote", "member": "ff", "user": "ann"});
-    check(
-        log.has(promotion).await?["result"] == "PermissionDenied",
-        "a refusal",
-        log.lines(),
-    )?;
+    check(log.has(promotion).await?["result"] == "PermissionDenied", "a refusal", log.lines())?;
     is_listed_as_caller(&server, async || call(&server, "kv/put", &ann, put.clone()).await).await
 }
 
@@ -153,27 +98,15 @@ pub async fn locks(tools: &Tools) -> Result<(), String> {
     log.has(json!({"method": "Lock", "keys": puts(&["l/2"]), "result": "Canceled", "abandoned": true}))
         .await?;
     call(&server, "lock/unlock", "", json!({"key": locked["key"]})).await?;
-    log.has(json!({"method": "Unlock", "keys": [{"op": "delete", "key": "l/1"}], "revision": 5}))
-        .await?;
+    log.has(json!({"method": "Unlock", "keys": [{"op": "delete", "key": "l/1"}], "revision": 5})).await?;
 
     let campaign = json!({"name": "ZQ==", "lease": 1, "value": SECRET_BASE64});
     let leader = call(&server, "election/campaign", "", campaign).await?["leader"].take();
-    call(
-        &server,
-        "election/proclaim",
-        "",
-        json!({"leader": leader, "value": SECRET_BASE64}),
-    )
-    .await?;
+    call(&server, "election/proclaim", "", json!({"leader": leader, "value": SECRET_BASE64})).await?;
     call(&server, "election/resign", "", json!({"leader": leader})).await?;
-    for (method, op, revision) in [
-        ("Campaign", "put", 6),
-        ("Proclaim", "put", 7),
-        ("Resign", "delete", 8),
-    ] {
+    for (method, op, revision) in [("Campaign", "put", 6), ("Proclaim", "put", 7), ("Resign", "delete", 8)] {
         let keys = json!([{"op": op, "key": "e/1"}]);
-        log.has(json!({"method": method, "name": "e", "keys": keys, "revision": revision}))
-            .await?;
+        log.has(json!({"method": method, "name": "e", "keys": keys, "revision": revision})).await?;
     }
     server.stop().await?;
     check(log.lines()?.len() == 8, "no lines for single steps", log.lines())
@@ -201,38 +134,14 @@ pub async fn console(tools: &Tools) -> Result<(), String> {
     let token = login["token"].as_str().unwrap_or_default();
     let deletion = json!([{"op": "delete", "key": "/app/1"}]);
     for (method, revision, token, fields) in [
-        (
-            "PUT",
-            0,
-            token,
-            json!({"user": "ann", "keys": puts(&["/app/1"]), "revision": 2, "result": "OK"}),
-        ),
-        (
-            "DELETE",
-            2,
-            "forged.1",
-            json!({"user": "", "keys": deletion, "result": "Unauthenticated"}),
-        ),
-        (
-            "DELETE",
-            2,
-            token,
-            json!({"user": "ann", "keys": deletion, "revision": 3}),
-        ),
+        ("PUT", 0, token, json!({"user": "ann", "keys": puts(&["/app/1"]), "revision": 2, "result": "OK"})),
+        ("DELETE", 2, "forged.1", json!({"user": "", "keys": deletion, "result": "Unauthenticated"})),
+        ("DELETE", 2, token, json!({"user": "ann", "keys": deletion, "revision": 3})),
     ] {
         let body = if method == "PUT" { SECRET } else { "" };
-        console(
-            &format!("{method} /console/key?key={KEY}&revision={revision}"),
-            token,
-            body,
-        )
-        .await?;
+        console(&format!("{method} /console/key?key={KEY}&revision={revision}"), token, body).await?;
         let line = log.has(fields).await?;
-        check(
-            line["via"] == "console" && line["address"] == "127.0.0.1",
-            "the console",
-            line,
-        )?;
+        check(line["via"] == "console" && line["address"] == "127.0.0.1", "the console", line)?;
     }
     is_listed_as_caller(&server, async || console("GET /console/keys", token, "").await).await
 }

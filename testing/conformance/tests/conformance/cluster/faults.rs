@@ -183,11 +183,7 @@ async fn run_on(
     let binaries = tools.member_binaries(members.ours);
     let cluster = Cluster::start(network, &binaries, &flags()).await?;
     cluster.leader().await?;
-    let kept_data = if members.has_auth {
-        Some(KeptData::create(tools, &cluster).await?)
-    } else {
-        None
-    };
+    let kept_data = if members.has_auth { Some(KeptData::create(tools, &cluster).await?) } else { None };
     let load = Load::start(&cluster.addresses(), seed);
     let mut run = Run {
         tools,
@@ -301,10 +297,7 @@ impl Run<'_> {
 
     fn random_follower(&mut self, leader: usize) -> Result<usize, String> {
         let others = self.others(leader);
-        others
-            .choose(&mut self.random)
-            .copied()
-            .ok_or_else(|| "nobody follows".into())
+        others.choose(&mut self.random).copied().ok_or_else(|| "nobody follows".into())
     }
 
     /// Whether this is the last etcd member. Without one, the cluster version rises, and etcd members can no
@@ -407,10 +400,7 @@ impl Run<'_> {
     async fn replace_by_command(&mut self, number: usize) -> Result<(), String> {
         let other = self.others(number)[0];
         let endpoint = self.cluster.address(other);
-        let (tools, name) = (
-            self.tools.with_our_tools(),
-            self.cluster.server(number).name().to_owned(),
-        );
+        let (tools, name) = (self.tools.with_our_tools(), self.cluster.server(number).name().to_owned());
         let mut replace =
             tokio::spawn(async move { etcdctl(&tools, endpoint, &["member", "replace", &name]).await });
         let added = eventually("a learner is added", async || {

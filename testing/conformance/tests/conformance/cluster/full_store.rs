@@ -18,11 +18,8 @@ use tonic::Code;
 use crate::damage::expect;
 use crate::replacement::doctor_on_thread;
 
-const FLAGS: [&str; 3] = [
-    "--quota-backend-bytes=4000000",
-    "--auto-compaction-mode=periodic",
-    "--auto-compaction-retention=5s",
-];
+const FLAGS: [&str; 3] =
+    ["--quota-backend-bytes=4000000", "--auto-compaction-mode=periodic", "--auto-compaction-retention=5s"];
 /// Only our members know this flag.
 const CLEAR_DELAY: &str = "--nospace-clear-delay=1s";
 const VALUE_BYTES: usize = 100_000;
@@ -47,16 +44,10 @@ pub async fn fill_and_empty(tools: &Tools, binaries: [&Path; 3]) -> Result<(), S
         return Err(format!("the store is full after {keys} keys"));
     }
     delete_all(&cluster).await?;
-    let etcd_members: Vec<_> = (0..binaries.len())
-        .filter(|number| binaries[*number] != tools.ours)
-        .collect();
+    let etcd_members: Vec<_> = (0..binaries.len()).filter(|number| binaries[*number] != tools.ours).collect();
     if !etcd_members.is_empty() {
         eventually("the leader names the full member", async || {
-            if cluster.server(0).has_logged(BLOCKED) {
-                Ok(())
-            } else {
-                Err("not yet".to_owned())
-            }
+            if cluster.server(0).has_logged(BLOCKED) { Ok(()) } else { Err("not yet".to_owned()) }
         })
         .await?;
         if put(&cluster, "k").await != Err(Code::ResourceExhausted) {
@@ -66,10 +57,8 @@ pub async fn fill_and_empty(tools: &Tools, binaries: [&Path; 3]) -> Result<(), S
             defragment(&cluster, number).await?;
         }
     }
-    eventually("writes succeed again", async || {
-        put(&cluster, "k").await.map_err(|code| format!("{code:?}"))
-    })
-    .await?;
+    eventually("writes succeed again", async || put(&cluster, "k").await.map_err(|code| format!("{code:?}")))
+        .await?;
     cluster.wait_for_equal_hashes().await.map(drop)
 }
 
@@ -81,9 +70,7 @@ pub async fn fill_with_compressible_data(tools: &Tools) -> Result<(), String> {
     let mut cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path(); 5], &flags).await?;
     for lagging in [3, 4] {
         cluster.stop(lagging).await?;
-        cluster
-            .server_mut(lagging)
-            .add_flag("--snapshot-count=10000".to_owned());
+        cluster.server_mut(lagging).add_flag("--snapshot-count=10000".to_owned());
     }
     cluster.launch(4).await?;
     cluster.move_leader(0).await?;
@@ -93,17 +80,11 @@ pub async fn fill_with_compressible_data(tools: &Tools) -> Result<(), String> {
     }
     for number in 0..70 {
         eventually("the store has room for a put", async || {
-            let size = cluster
-                .status(0)
-                .await
-                .map_err(|status| status.to_string())?
-                .db_size;
+            let size = cluster.status(0).await.map_err(|status| status.to_string())?.db_size;
             let key = format!("/data/{number}");
             match size {
                 ..3_000_000 => put(&cluster, &key).await.map_err(|code| format!("{code:?}")),
-                _ => etcdctl(tools, cluster.address(0), &["put", "k", "v"])
-                    .await
-                    .and(Err(size.to_string())),
+                _ => etcdctl(tools, cluster.address(0), &["put", "k", "v"]).await.and(Err(size.to_string())),
             }
         })
         .await?;
@@ -120,20 +101,14 @@ pub async fn fill_with_compressible_data(tools: &Tools) -> Result<(), String> {
         expect(!server.has_logged("raising alarm NOSPACE"), &server.log_end())?;
     }
     eventually("the leader warns of the quota of etcd", async || {
-        expect(
-            cluster.server(0).has_logged("etcd does not compress"),
-            "it does not",
-        )
+        expect(cluster.server(0).has_logged("etcd does not compress"), "it does not")
     })
     .await?;
     let report = doctor_on_thread(tools, cluster.server(0)).await?;
     expect(report.contains("quota-for-etcd"), &report)?;
     cluster.stop(1).await?;
     let data_dir = format!("--data-dir={}", cluster.server(1).data_dir().display());
-    let output = run(
-        &tools.with_our_tools().etcdutl,
-        &["convert", &data_dir, "--to=bolt"],
-    )?;
+    let output = run(&tools.with_our_tools().etcdutl, &["convert", &data_dir, "--to=bolt"])?;
     let named = output.split_once(" is below ");
     let named = named.and_then(|(_, rest)| rest.split(',').next()?.parse::<usize>().ok());
     expect(named > Some(70 * VALUE_BYTES), &output)
@@ -141,20 +116,14 @@ pub async fn fill_with_compressible_data(tools: &Tools) -> Result<(), String> {
 
 /// Fills and empties the stores of two of our members, while the third is down.
 pub async fn fill_and_empty_while_a_member_is_down(tools: &Tools) -> Result<(), String> {
-    let flags: Vec<_> = FLAGS
-        .into_iter()
-        .chain([CLEAR_DELAY])
-        .map(str::to_owned)
-        .collect();
+    let flags: Vec<_> = FLAGS.into_iter().chain([CLEAR_DELAY]).map(str::to_owned).collect();
     let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
     cluster.move_leader(0).await?;
     cluster.stop(2).await?;
     fill(&cluster).await?;
     delete_all(&cluster).await?;
-    eventually("writes succeed again", async || {
-        put(&cluster, "k").await.map_err(|code| format!("{code:?}"))
-    })
-    .await
+    eventually("writes succeed again", async || put(&cluster, "k").await.map_err(|code| format!("{code:?}")))
+        .await
 }
 
 /// Writes until the store is full. Returns the number of keys.
@@ -175,21 +144,14 @@ async fn put(cluster: &Cluster, key: &str) -> Result<(), Code> {
         value: vec![b'x'; VALUE_BYTES].into(),
         ..Default::default()
     };
-    let put = cluster.call(0, request, async |at, request| {
-        KvClient::new(at).put(request).await
-    });
+    let put = cluster.call(0, request, async |at, request| KvClient::new(at).put(request).await);
     put.await.map(drop).map_err(|status| status.code())
 }
 
 async fn delete_all(cluster: &Cluster) -> Result<(), String> {
-    let request = DeleteRangeRequest {
-        key: "/data/".into(),
-        range_end: "/data0".into(),
-        ..Default::default()
-    };
-    let deleted = cluster.call(0, request, async |at, request| {
-        KvClient::new(at).delete_range(request).await
-    });
+    let request =
+        DeleteRangeRequest { key: "/data/".into(), range_end: "/data0".into(), ..Default::default() };
+    let deleted = cluster.call(0, request, async |at, request| KvClient::new(at).delete_range(request).await);
     deleted.await.map(drop).map_err(|status| status.to_string())
 }
 
@@ -199,16 +161,9 @@ async fn defragment(cluster: &Cluster, number: usize) -> Result<(), String> {
             MaintenanceClient::new(at).defragment(request).await
         });
         defragmented.await.map_err(|status| status.to_string())?;
-        let status = cluster
-            .status(number)
-            .await
-            .map_err(|status| status.to_string())?;
+        let status = cluster.status(number).await.map_err(|status| status.to_string())?;
         // It still contains the deleted keys until they are compacted.
-        if status.db_size < 1_000_000 {
-            Ok(())
-        } else {
-            Err(format!("{} bytes", status.db_size))
-        }
+        if status.db_size < 1_000_000 { Ok(()) } else { Err(format!("{} bytes", status.db_size)) }
     })
     .await
 }

@@ -15,10 +15,9 @@ use super::slow_disk::AdjustableDisk;
 
 pub fn trials() -> Vec<Trial> {
     vec![
-        Trial::new(
-            "restarted_member_serves_clients_only_when_it_has_caught_up",
-            |tools| trial::runtime()?.block_on(restart_lagging_member(tools)),
-        ),
+        Trial::new("restarted_member_serves_clients_only_when_it_has_caught_up", |tools| {
+            trial::runtime()?.block_on(restart_lagging_member(tools))
+        }),
         Trial::new("health_fails_while_the_log_of_a_single_member_hangs", |tools| {
             trial::runtime()?.block_on(hang_disks(tools, 0, 1))
         }),
@@ -40,11 +39,7 @@ async fn restart_lagging_member(tools: &Tools) -> Result<(), String> {
     cluster.delay(0, 2, Duration::from_millis(200))?;
     cluster.spawn(2).await?;
     let served = eventually("the member serves clients", async || {
-        let range = RangeRequest {
-            key: "key".into(),
-            serializable: true,
-            ..RangeRequest::default()
-        };
+        let range = RangeRequest { key: "key".into(), serializable: true, ..RangeRequest::default() };
         let found = cluster.call(2, range, async |at, range| KvClient::new(at).range(range).await);
         let found = found.await.map_err(|status| status.to_string())?;
         Ok(found.header.unwrap_or_default().revision)
@@ -72,25 +67,16 @@ async fn hang_disks(tools: &Tools, working: usize, hanging: usize) -> Result<(),
     })
     .await?;
     let (warning, reason) = match working {
-        0 => (
-            "a write to the raft log does not finish",
-            "the disk of this member",
-        ),
+        0 => ("a write to the raft log does not finish", "the disk of this member"),
         _ => ("no quorum writes the raft log", "no quorum of the members"),
     };
     eventually("the leader warns", async || {
-        if cluster.server(0).has_logged(warning) {
-            Ok(())
-        } else {
-            Err(cluster.server(0).log_end())
-        }
+        if cluster.server(0).has_logged(warning) { Ok(()) } else { Err(cluster.server(0).log_end()) }
     })
     .await?;
-    for (path, status, text) in [
-        ("/health", "503", reason),
-        ("/readyz", "503", reason),
-        ("/livez", "200", "ok"),
-    ] {
+    for (path, status, text) in
+        [("/health", "503", reason), ("/readyz", "503", reason), ("/livez", "200", "ok")]
+    {
         let response = http::request(cluster.address(0), "GET", path, "").await;
         let response = response.map_err(|error| error.to_string())?;
         let body = String::from_utf8_lossy(&response.body);
@@ -103,11 +89,7 @@ async fn hang_disks(tools: &Tools, working: usize, hanging: usize) -> Result<(),
 
 /// Writes a value of this length through the first member, and returns the revision.
 async fn put(cluster: &Cluster, len: usize) -> Result<i64, String> {
-    let put = PutRequest {
-        key: "key".into(),
-        value: vec![b'v'; len].into(),
-        ..PutRequest::default()
-    };
+    let put = PutRequest { key: "key".into(), value: vec![b'v'; len].into(), ..PutRequest::default() };
     let written = cluster.call(0, put, async |at, put| KvClient::new(at).put(put).await);
     let written = written.await.map_err(|status| status.to_string())?;
     Ok(written.header.unwrap_or_default().revision)

@@ -50,10 +50,7 @@ impl KeptData {
             let words: Vec<_> = words.split(' ').collect();
             etcdctl(tools, cluster.address(0), &words).await?;
         }
-        Ok(Self {
-            users: users(tools, cluster, 0).await?,
-            changes: 0,
-        })
+        Ok(Self { users: users(tools, cluster, 0).await?, changes: 0 })
     }
 
     /// Checks that member `number` has all data, and that all members refuse unauthorized calls.
@@ -100,29 +97,17 @@ fn user_commands() -> [String; 11] {
 }
 
 async fn create_lease(cluster: &Cluster) -> Result<(), Status> {
-    let grant = LeaseGrantRequest {
-        ttl: 100_000,
-        id: LEASE,
-    };
-    let granted = cluster.call(0, grant, async |at, request| {
-        LeaseClient::new(at).lease_grant(request).await
-    });
+    let grant = LeaseGrantRequest { ttl: 100_000, id: LEASE };
+    let granted = cluster.call(0, grant, async |at, request| LeaseClient::new(at).lease_grant(request).await);
     granted.await?;
-    let put = PutRequest {
-        key: LEASED.into(),
-        lease: LEASE,
-        ..PutRequest::default()
-    };
+    let put = PutRequest { key: LEASED.into(), lease: LEASE, ..PutRequest::default() };
     let put = cluster.call(0, put, async |at, request| KvClient::new(at).put(request).await);
     put.await.map(drop)
 }
 
 async fn check_lease(cluster: &Cluster, number: usize) -> Result<(), String> {
     eventually("the lease is there with its key", async || {
-        let request = LeaseTimeToLiveRequest {
-            id: LEASE,
-            keys: true,
-        };
+        let request = LeaseTimeToLiveRequest { id: LEASE, keys: true };
         let response = cluster.call(number, request, async |at, request| {
             LeaseClient::new(at).lease_time_to_live(request).await
         });
@@ -187,12 +172,7 @@ async fn check_permissions(at: &Channel, with_old_password: &User, reader: &User
         (reader, LEASED, Code::PermissionDenied),
         (&load::user(), READABLE, Code::PermissionDenied),
     ] {
-        for action in [
-            Action::Read(key),
-            Action::Watch(key),
-            Action::Put(key),
-            Action::Compact,
-        ] {
+        for action in [Action::Read(key), Action::Watch(key), Action::Put(key), Action::Compact] {
             check_action(at, user, action, Some(code)).await?;
         }
     }
@@ -217,9 +197,7 @@ async fn check_action(
     });
     match code.await? {
         code if code == refusal => Ok(()),
-        code => Err(format!(
-            "{action:?} by {user:?} is answered {code:?}, not {refusal:?}"
-        )),
+        code => Err(format!("{action:?} by {user:?} is answered {code:?}, not {refusal:?}")),
     }
 }
 
@@ -227,23 +205,13 @@ async fn attempt(at: Channel, user: &User, action: Action) -> Result<Response<()
     let done = match action {
         Action::LogIn => user.log_in(at).await,
         Action::Read(key) => {
-            let read = RangeRequest {
-                key: key.into(),
-                ..RangeRequest::default()
-            };
-            let read = user.call(at, read, async |at, request| {
-                KvClient::new(at).range(request).await
-            });
+            let read = RangeRequest { key: key.into(), ..RangeRequest::default() };
+            let read = user.call(at, read, async |at, request| KvClient::new(at).range(request).await);
             read.await.map(drop)
         }
         Action::Watch(key) => {
-            let create = WatchCreateRequest {
-                key: key.into(),
-                ..WatchCreateRequest::default()
-            };
-            let watch = WatchRequest {
-                request_union: Some(RequestUnion::CreateRequest(create)),
-            };
+            let create = WatchCreateRequest { key: key.into(), ..WatchCreateRequest::default() };
+            let watch = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
             let watch = user.call(at, watch, async |at, request| {
                 let requests = request.map(|create| stream::iter([create]).chain(stream::pending()));
                 let mut responses = WatchClient::new(at).watch(requests).await?.into_inner();
@@ -256,21 +224,14 @@ async fn attempt(at: Channel, user: &User, action: Action) -> Result<Response<()
             watch.await.map(drop)
         }
         Action::Put(key) => {
-            let put = PutRequest {
-                key: key.into(),
-                ..PutRequest::default()
-            };
+            let put = PutRequest { key: key.into(), ..PutRequest::default() };
             let put = user.call(at, put, async |at, request| KvClient::new(at).put(request).await);
             put.await.map(drop)
         }
         Action::Compact => {
-            let compact = CompactionRequest {
-                revision: 1,
-                ..CompactionRequest::default()
-            };
-            let compact = user.call(at, compact, async |at, request| {
-                KvClient::new(at).compact(request).await
-            });
+            let compact = CompactionRequest { revision: 1, ..CompactionRequest::default() };
+            let compact =
+                user.call(at, compact, async |at, request| KvClient::new(at).compact(request).await);
             compact.await.map(drop)
         }
     };
@@ -279,13 +240,7 @@ async fn attempt(at: Channel, user: &User, action: Action) -> Result<Response<()
 
 /// Converts the reason of a cancelled watch to a status. The text contains the code.
 fn cancelled_status(reason: String) -> Status {
-    let codes = [
-        Code::InvalidArgument,
-        Code::Unauthenticated,
-        Code::PermissionDenied,
-    ];
-    let code = codes
-        .into_iter()
-        .find(|code| reason.contains(&format!("code = {code:?} ")));
+    let codes = [Code::InvalidArgument, Code::Unauthenticated, Code::PermissionDenied];
+    let code = codes.into_iter().find(|code| reason.contains(&format!("code = {code:?} ")));
     Status::new(code.unwrap_or(Code::Unavailable), reason)
 }

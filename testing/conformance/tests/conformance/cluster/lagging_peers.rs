@@ -51,9 +51,8 @@ pub async fn receive_snapshot_from_replaying_leader(tools: &Tools) -> Result<(),
         put(&cluster, &format!("before/{number}")).await?;
     }
     // For this request, etcd writes everything applied so far to its database.
-    let stored = cluster.call(0, HashRequest {}, async |at, request| {
-        MaintenanceClient::new(at).hash(request).await
-    });
+    let stored =
+        cluster.call(0, HashRequest {}, async |at, request| MaintenanceClient::new(at).hash(request).await);
     stored.await.map_err(|status| status.to_string())?;
     cluster.kill(0);
     cluster.kill(1);
@@ -61,10 +60,7 @@ pub async fn receive_snapshot_from_replaying_leader(tools: &Tools) -> Result<(),
     cluster.spawn(0).await?;
     cluster.launch(OURS).await?;
     cluster.ready(0).await?;
-    if !cluster
-        .server(OURS)
-        .has_logged("the received database is newer than its snapshot")
-    {
+    if !cluster.server(OURS).has_logged("the received database is newer than its snapshot") {
         return Err(cluster.server(OURS).log_end());
     }
     put(&cluster, "after").await?;
@@ -99,15 +95,9 @@ async fn put(cluster: &Cluster, key: &str) -> Result<(), String> {
 }
 
 async fn put_value(cluster: &Cluster, key: &str, value: Vec<u8>) -> Result<(), String> {
-    let request = PutRequest {
-        key: key.to_owned().into(),
-        value: value.into(),
-        ..Default::default()
-    };
+    let request = PutRequest { key: key.to_owned().into(), value: value.into(), ..Default::default() };
     eventually("a key is written", async || {
-        let put = cluster.call(0, request.clone(), async |at, request| {
-            KvClient::new(at).put(request).await
-        });
+        let put = cluster.call(0, request.clone(), async |at, request| KvClient::new(at).put(request).await);
         put.await.map(drop).map_err(|status| status.to_string())
     })
     .await

@@ -42,11 +42,7 @@ impl LeaseHolder {
     /// Starts the client for a cluster with these members.
     pub fn start(addresses: Vec<SocketAddr>) -> Self {
         let stopping = watch::Sender::new(false);
-        let worker = Worker {
-            addresses,
-            turn: 0,
-            user: load::user(),
-        };
+        let worker = Worker { addresses, turn: 0, user: load::user() };
         let work = tokio::spawn(worker.work(stopping.subscribe()));
         Self { stopping, work }
     }
@@ -87,22 +83,12 @@ impl Worker {
             sleep(RENEWAL_PAUSE).await;
         }
         self.make(Call::Revoke { id }).await?;
-        let left = RangeRequest {
-            key: "lived/".into(),
-            range_end: "lived0".into(),
-            ..RangeRequest::default()
-        };
-        let left = self
-            .user
-            .call(channel(self.addresses[0]), left, async |at, request| {
-                KvClient::new(at).range(request).await
-            });
-        match left
-            .await
-            .map_err(|status| status.to_string())?
-            .into_inner()
-            .count
-        {
+        let left =
+            RangeRequest { key: "lived/".into(), range_end: "lived0".into(), ..RangeRequest::default() };
+        let left = self.user.call(channel(self.addresses[0]), left, async |at, request| {
+            KvClient::new(at).range(request).await
+        });
+        match left.await.map_err(|status| status.to_string())?.into_inner().count {
             0 => Ok(()),
             count => Err(format!("{count} keys have outlived their leases")),
         }
@@ -135,25 +121,20 @@ impl Worker {
         match call {
             Call::Grant { id, ttl } => {
                 let grant = LeaseGrantRequest { ttl, id };
-                let granted = user.call(at, grant, async |at, request| {
-                    LeaseClient::new(at).lease_grant(request).await
-                });
+                let granted =
+                    user.call(at, grant, async |at, request| LeaseClient::new(at).lease_grant(request).await);
                 with_timeout(granted).await.map(drop)
             }
             Call::Put { id } => {
-                let put = PutRequest {
-                    key: format!("lived/{id}").into(),
-                    lease: id,
-                    ..PutRequest::default()
-                };
+                let put =
+                    PutRequest { key: format!("lived/{id}").into(), lease: id, ..PutRequest::default() };
                 let put = user.call(at, put, async |at, request| KvClient::new(at).put(request).await);
                 with_timeout(put).await.map(drop)
             }
             Call::Revoke { id } => {
                 let revoke = LeaseRevokeRequest { id };
-                let revoked = user.call(at, revoke, async |at, request| {
-                    LeaseClient::new(at).lease_revoke(request).await
-                });
+                let revoked = user
+                    .call(at, revoke, async |at, request| LeaseClient::new(at).lease_revoke(request).await);
                 with_timeout(revoked).await.map(drop)
             }
             Call::Renew { id } => {

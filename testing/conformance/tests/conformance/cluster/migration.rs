@@ -67,20 +67,12 @@ pub async fn migrate_and_back(tools: &Tools, members: usize, seed: u64) -> Resul
 
 /// Downgrades the cluster from our version, one minor version at a time.
 async fn downgrade(cluster: &Cluster, target: &str) -> Result<(), String> {
-    for version in MINOR_VERSIONS
-        .into_iter()
-        .rev()
-        .skip(1)
-        .filter(|it| *it >= target)
-    {
+    for version in MINOR_VERSIONS.into_iter().rev().skip(1).filter(|it| *it >= target) {
         eventually("a downgrade begins", async || {
-            let request = DowngradeRequest {
-                action: DowngradeAction::Enable.into(),
-                version: version.into(),
-            };
-            let begun = cluster.call(0, request, async |at, request| {
-                MaintenanceClient::new(at).downgrade(request).await
-            });
+            let request =
+                DowngradeRequest { action: DowngradeAction::Enable.into(), version: version.into() };
+            let begun = cluster
+                .call(0, request, async |at, request| MaintenanceClient::new(at).downgrade(request).await);
             begun.await.map(drop).map_err(|status| status.to_string())
         })
         .await?;
@@ -113,13 +105,8 @@ async fn versions(cluster: &Cluster) -> Result<Vec<String>, String> {
 
 async fn compact(cluster: &Cluster, revision: i64) -> Result<(), String> {
     eventually("the history is compacted", async || {
-        let request = CompactionRequest {
-            revision,
-            physical: true,
-        };
-        let done = cluster.call(0, request, async |at, request| {
-            KvClient::new(at).compact(request).await
-        });
+        let request = CompactionRequest { revision, physical: true };
+        let done = cluster.call(0, request, async |at, request| KvClient::new(at).compact(request).await);
         match done.await {
             Ok(_) => Ok(()),
             // An earlier attempt has succeeded, but its response was lost.

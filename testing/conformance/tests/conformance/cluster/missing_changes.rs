@@ -49,10 +49,7 @@ pub async fn send_to_ours(tools: &Tools) -> Result<(), String> {
     cluster.wait_for_equal_hashes().await?;
 
     let others = cluster.running().into_iter().filter(|number| *number != stopped);
-    if progress >= 100
-        || others
-            .into_iter()
-            .any(|number| cluster.server(number).has_logged(SENDING_DATABASE))
+    if progress >= 100 || others.into_iter().any(|number| cluster.server(number).has_logged(SENDING_DATABASE))
     {
         return Err(format!("interrupted at {progress} %, or a database was sent"));
     }
@@ -84,9 +81,7 @@ pub async fn send_to_new(tools: &Tools) -> Result<(), String> {
         // Operators' tools would take the leader for unhealthy.
         assert_eq!(status.get_ref().errors, [""; 0]);
         let notices = status.metadata().get_all("keelson-notice").iter();
-        Ok::<_, String>(Vec::from_iter(
-            notices.map(|notice| notice.to_str().unwrap().to_owned()),
-        ))
+        Ok::<_, String>(Vec::from_iter(notices.map(|notice| notice.to_str().unwrap().to_owned())))
     };
     let progress = eventually("the leader reports the progress", async || {
         let notices = notices().await?;
@@ -107,10 +102,7 @@ pub async fn send_to_new(tools: &Tools) -> Result<(), String> {
     cluster.wait_for_equal_hashes().await?;
     eventually("the leader reports no transfer any more", async || {
         let notices = notices().await?;
-        notices
-            .is_empty()
-            .then_some(())
-            .ok_or_else(|| format!("{notices:?}"))
+        notices.is_empty().then_some(()).ok_or_else(|| format!("{notices:?}"))
     })
     .await
 }
@@ -131,16 +123,11 @@ pub async fn send_compressed(tools: &Tools) -> Result<(), String> {
     cluster.promote(added).await?;
     let status = cluster.status(added).await.map_err(|status| status.to_string())?;
     cluster.wait_for_equal_hashes().await?;
-    let (sent, stored) = (
-        sent_bytes(&cluster, added).await? as usize,
-        status.db_size as usize,
-    );
+    let (sent, stored) = (sent_bytes(&cluster, added).await? as usize, status.db_size as usize);
     if sent < bytes / 3 && stored < bytes / 3 {
         Ok(())
     } else {
-        Err(format!(
-            "of {bytes} bytes, {sent} were sent and {stored} are stored"
-        ))
+        Err(format!("of {bytes} bytes, {sent} were sent and {stored} are stored"))
     }
 }
 
@@ -155,10 +142,7 @@ pub async fn send_to_etcd(tools: &Tools) -> Result<(), String> {
     if leader.has_logged(SENDING_DATABASE) && !leader.has_logged(SENDING_CHANGES) {
         Ok(())
     } else {
-        Err(format!(
-            "no database was sent; the log ends with\n{}",
-            leader.log_end()
-        ))
+        Err(format!("no database was sent; the log ends with\n{}", leader.log_end()))
     }
 }
 
@@ -177,13 +161,8 @@ async fn stop_until_compacted(binaries: [&Path; 3], stopped: usize) -> Result<(C
         // Some values are replaced.
         revision = put(&cluster, SHARED / 2 + number).await?;
     }
-    let compaction = CompactionRequest {
-        revision: revision - 5,
-        physical: true,
-    };
-    let compacted = cluster.call(0, compaction, async |at, request| {
-        KvClient::new(at).compact(request).await
-    });
+    let compaction = CompactionRequest { revision: revision - 5, physical: true };
+    let compacted = cluster.call(0, compaction, async |at, request| KvClient::new(at).compact(request).await);
     compacted.await.map_err(|status| status.to_string())?;
     Ok((cluster, stopped))
 }
@@ -196,14 +175,9 @@ async fn put(cluster: &Cluster, number: usize) -> Result<i64, String> {
 }
 
 async fn put_value(cluster: &Cluster, number: usize, value: Vec<u8>) -> Result<i64, String> {
-    let request = PutRequest {
-        key: format!("key/{number:03}").into(),
-        value: value.into(),
-        ..Default::default()
-    };
-    let put = cluster.call(0, request, async |at, request| {
-        KvClient::new(at).put(request).await
-    });
+    let request =
+        PutRequest { key: format!("key/{number:03}").into(), value: value.into(), ..Default::default() };
+    let put = cluster.call(0, request, async |at, request| KvClient::new(at).put(request).await);
     let response = put.await.map_err(|status| status.to_string())?;
     Ok(response.header.unwrap_or_default().revision)
 }

@@ -34,10 +34,7 @@ pub fn trials() -> [Trial; 3] {
     };
     [
         across_leaders("pipelined_lease_renewals_keep_their_order_across_leaders", false),
-        across_leaders(
-            "pipelined_lease_renewals_keep_their_order_with_an_etcd_leader",
-            true,
-        ),
+        across_leaders("pipelined_lease_renewals_keep_their_order_with_an_etcd_leader", true),
         Trial::new("deposed_leader_confirms_no_batch_of_lease_renewals", |tools| {
             trial::runtime()?.block_on(renew_at_deposed_leader(&tools.ours))
         }),
@@ -57,11 +54,7 @@ pub fn trials_with_distant_members() -> [Trial; 2] {
 }
 
 fn binaries(tools: &Tools, is_leader_etcd: bool) -> [&Path; 3] {
-    let leader = if is_leader_etcd {
-        &tools.reference
-    } else {
-        &tools.ours
-    };
+    let leader = if is_leader_etcd { &tools.reference } else { &tools.ours };
     [leader, &tools.ours, &tools.ours]
 }
 
@@ -132,9 +125,7 @@ async fn keep_many_alive(binaries: [&Path; 3]) -> Result<(), String> {
             ids.extend(new);
             all_granted = Instant::now();
         }
-        let responses = renew(at.clone(), ids.clone())
-            .await
-            .map_err(|status| status.to_string())?;
+        let responses = renew(at.clone(), ids.clone()).await.map_err(|status| status.to_string())?;
         let alive = responses.iter().filter(|(_, ttl)| *ttl > 0).count();
         assert_eq!(alive, ids.len(), "leases have expired");
     }
@@ -158,21 +149,12 @@ async fn renew_all(cluster: &Cluster) -> Result<(), String> {
 /// Returns the lease and the TTL of each response.
 async fn renew(at: Channel, ids: Vec<i64>) -> Result<Vec<(i64, i64)>, Status> {
     let requests = stream::iter(ids).map(|id| LeaseKeepAliveRequest { id });
-    let responses = LeaseClient::new(at)
-        .lease_keep_alive(requests)
-        .await?
-        .into_inner();
-    responses
-        .map_ok(|response| (response.id, response.ttl))
-        .try_collect()
-        .await
+    let responses = LeaseClient::new(at).lease_keep_alive(requests).await?.into_inner();
+    responses.map_ok(|response| (response.id, response.ttl)).try_collect().await
 }
 
 async fn grant(at: Channel, id: i64, ttl: i64) -> Result<(), String> {
-    match LeaseClient::new(at)
-        .lease_grant(LeaseGrantRequest { ttl, id })
-        .await
-    {
+    match LeaseClient::new(at).lease_grant(LeaseGrantRequest { ttl, id }).await {
         // With this code, an earlier attempt has succeeded.
         Err(status) if status.code() != Code::FailedPrecondition => Err(status.to_string()),
         _ => Ok(()),

@@ -49,25 +49,17 @@ pub async fn hand_over(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String
         ..RangeRequest::default()
     };
     let found = cluster.call(1, all, async |at, range| KvClient::new(at).range(range).await);
-    let (found, written) = (
-        found.await.map_err(|status| status.to_string())?.count,
-        written.get(),
-    );
+    let (found, written) = (found.await.map_err(|status| status.to_string())?.count, written.get());
     if found == written {
         Ok(())
     } else {
-        Err(format!(
-            "{written} keys were written, and the cluster has {found}"
-        ))
+        Err(format!("{written} keys were written, and the cluster has {found}"))
     }
 }
 
 /// Writes a key. While the leader changes, this may have to be repeated.
 async fn put(cluster: &Cluster, number: i64) -> Result<(), String> {
-    let put = PutRequest {
-        key: format!("key{number}").into(),
-        ..PutRequest::default()
-    };
+    let put = PutRequest { key: format!("key{number}").into(), ..PutRequest::default() };
     eventually("a write succeeds", async || {
         let written = cluster.call(1, put.clone(), async |at, put| KvClient::new(at).put(put).await);
         written.await.map(drop).map_err(|status| status.to_string())
@@ -87,11 +79,7 @@ impl AdjustableDisk {
         let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
         let (binary, pipe) = (directory.path().join("etcd"), directory.path().join("delays"));
         mknodat(CWD, &pipe, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).map_err(|error| error.to_string())?;
-        let command = format!(
-            "exec '{}' demo-member \"$@\" <'{}'",
-            tools.ours.display(),
-            pipe.display()
-        );
+        let command = format!("exec '{}' demo-member \"$@\" <'{}'", tools.ours.display(), pipe.display());
         write_script(&binary, &command)?;
         // For writing and reading, so that neither this nor the member waits for the other.
         let delays = File::options().read(true).write(true).open(&pipe);

@@ -45,18 +45,10 @@ pub async fn change_at_all_members(tools: &Tools, binaries: [&Path; 3]) -> Resul
     }
 
     // The leader revokes an expired lease without any user.
-    etcdctl_at(
-        tools,
-        &cluster,
-        1,
-        &format!("{ROOT} put --lease={} leased x", lease(tools, &cluster).await?),
-    )
-    .await?;
+    etcdctl_at(tools, &cluster, 1, &format!("{ROOT} put --lease={} leased x", lease(tools, &cluster).await?))
+        .await?;
     eventually("the lease has ended", async || {
-        match etcdctl_at(tools, &cluster, 2, &format!("{ROOT} get leased"))
-            .await?
-            .as_str()
-        {
+        match etcdctl_at(tools, &cluster, 2, &format!("{ROOT} get leased")).await?.as_str() {
             "" => Ok(()),
             there => Err(there.to_owned()),
         }
@@ -78,10 +70,8 @@ pub async fn change_at_all_members(tools: &Tools, binaries: [&Path; 3]) -> Resul
         }
         let user = log_in_at(&cluster, 2).await?;
         // Etcd members refuse a new token until they have applied it.
-        eventually("the token is known", async || {
-            check_put_at_all(&cluster, "k2", &user, None).await
-        })
-        .await?;
+        eventually("the token is known", async || check_put_at_all(&cluster, "k2", &user, None).await)
+            .await?;
     }
     etcdctl_at(tools, &cluster, 1, &format!("{ROOT} auth disable")).await?;
     cluster.wait_for_equal_hashes().await.map(drop)
@@ -133,10 +123,7 @@ pub async fn change_during_snapshots(
     etcdctl_at(tools, &cluster, joined, "--user=u0:pw0 put k0 joined").await?;
     let mut revisions = Vec::new();
     for number in 0..cluster.len() {
-        if etcdctl_at(tools, &cluster, number, "--user=u0:pw0 put x0 1")
-            .await
-            .is_ok()
-        {
+        if etcdctl_at(tools, &cluster, number, "--user=u0:pw0 put x0 1").await.is_ok() {
             return Err(format!("m{} permits what was taken back", number + 1));
         }
         etcdctl_at(tools, &cluster, number, "--user=u0:pw0 put k0 x").await?;
@@ -186,17 +173,11 @@ async fn check_put_at_all(
     refusal: Option<Code>,
 ) -> Result<(), String> {
     for number in 0..3 {
-        let put = user.request(PutRequest {
-            key: key.to_owned().into(),
-            ..PutRequest::default()
-        });
+        let put = user.request(PutRequest { key: key.to_owned().into(), ..PutRequest::default() });
         let response = KvClient::new(channel(cluster.address(number))).put(put).await;
         let code = response.as_ref().err().map(tonic::Status::code);
         if code != refusal {
-            return Err(format!(
-                "m{}: a put of {key}: {response:?}, not {refusal:?}",
-                number + 1
-            ));
+            return Err(format!("m{}: a put of {key}: {response:?}, not {refusal:?}", number + 1));
         }
     }
     Ok(())

@@ -79,12 +79,7 @@ async fn browse(tools: &Tools, browser: &Browser, server: &Server) -> Result<(),
     let link = browser.run("return location.hash").await?;
     // The list follows the cluster, and keeps the focus.
     for command in [&["put", "odd/new", "1"][..], &["del", "odd/"]] {
-        etcdctl(
-            tools,
-            server.address(),
-            &[&["--user=root:rootpw"], command].concat(),
-        )
-        .await?;
+        etcdctl(tools, server.address(), &[&["--user=root:rootpw"], command].concat()).await?;
     }
     browser.wait_for(&lists(&[HTML, "new", binary])).await?;
     browser.wait_for(&has_focus(binary)).await?;

@@ -20,10 +20,7 @@ pub fn certificate_and_disk(tools: &Tools) -> Result<(), TrialError> {
         let browser = Browser::start().await?;
         let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
         let (directory, text) = (directory.path(), |path: PathBuf| path.display().to_string());
-        let expired = Template {
-            years: (2020, 2021),
-            ..Template::new("etcd", 1)
-        };
+        let expired = Template { years: (2020, 2021), ..Template::new("etcd", 1) };
         self_signed(&expired)?.write(directory, "peer")?;
         let mut disks = SmallDisks::new()?;
         let binary = disks.command(&tools.ours, "")?;
@@ -34,10 +31,8 @@ pub fn certificate_and_disk(tools: &Tools) -> Result<(), TrialError> {
         ];
         let ports = testkit::ports::Ports::free();
         let peer_url = ports.peer_url().replace("http:", "https:");
-        let urls = [
-            format!("--listen-peer-urls={peer_url}"),
-            format!("--initial-advertise-peer-urls={peer_url}"),
-        ];
+        let urls =
+            [format!("--listen-peer-urls={peer_url}"), format!("--initial-advertise-peer-urls={peer_url}")];
         let member = testkit::server::MemberConfig {
             initial_cluster: ports.initial_cluster().replace("http:", "https:"),
             ..testkit::server::MemberConfig::alone(ports)

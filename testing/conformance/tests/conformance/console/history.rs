@@ -26,9 +26,7 @@ async fn expect_keys(tools: &Tools, server: &Server, expected: &str) -> Result<(
 
 /// Fails if a key or a value has become HTML.
 async fn expect_only_text(browser: &Browser) -> Result<(), String> {
-    browser
-        .wait_for("!document.querySelector('main img, dialog img')")
-        .await
+    browser.wait_for("!document.querySelector('main img, dialog img')").await
 }
 
 pub fn diff_and_undo(tools: &Tools) -> Result<(), TrialError> {
@@ -59,14 +57,10 @@ pub fn diff_and_undo(tools: &Tools) -> Result<(), TrialError> {
 
         // Enter on the plan cancels it.
         click(&browser, "#history-result button", "Undo all from here…").await?;
-        browser
-            .wait_for(&shows("2 to bring back, 0 to change, 1 to delete"))
-            .await?;
+        browser.wait_for(&shows("2 to bring back, 0 to change, 1 to delete")).await?;
         browser.wait_for(&shows("its lease has ended")).await?;
         browser.press(&ENTER.to_string()).await?;
-        browser
-            .wait_for("!document.getElementById('undo-dialog').open")
-            .await?;
+        browser.wait_for("!document.getElementById('undo-dialog').open").await?;
         expect_keys(tools, &server, "/app/new\n1\n/other\nstays\n").await?;
 
         // A key that is written after the plan is left alone.
@@ -78,12 +72,7 @@ pub fn diff_and_undo(tools: &Tools) -> Result<(), TrialError> {
         click(&browser, "#undo-dialog button.danger", "Delete 1 key and write 2").await?;
         browser.wait_for(&shows("it has changed since the plan")).await?;
         browser.wait_for(&shows("2 of 3 keys written")).await?;
-        expect_keys(
-            tools,
-            &server,
-            &format!("{odd}\n{HTML}\n/app/config\nnewer\n/other\nstays\n"),
-        )
-        .await?;
+        expect_keys(tools, &server, &format!("{odd}\n{HTML}\n/app/config\nnewer\n/other\nstays\n")).await?;
 
         click(&browser, "#undo-dialog button", "Take it back…").await?;
         click(&browser, "#undo-dialog button", "Delete 1 key and write 1").await?;
@@ -91,15 +80,9 @@ pub fn diff_and_undo(tools: &Tools) -> Result<(), TrialError> {
         expect_keys(tools, &server, "/app/config\nnewer\n/app/new\n1\n/other\nstays\n").await?;
         click(&browser, "#undo-dialog button", "Close").await?;
 
-        browser
-            .run("document.getElementById('history-form').elements.since.value = '3'")
-            .await?;
+        browser.run("document.getElementById('history-form').elements.since.value = '3'").await?;
         click(&browser, "#history-form button", "Compare").await?;
-        for text in [
-            "3 keys differ between revisions 3 and",
-            "+newer",
-            &format!("-{HTML}"),
-        ] {
+        for text in ["3 keys differ between revisions 3 and", "+newer", &format!("-{HTML}")] {
             browser.wait_for(&shows(text)).await?;
         }
         Ok(expect_only_text(&browser).await?)
@@ -121,26 +104,20 @@ pub fn from_the_archive(tools: &Tools) -> Result<(), TrialError> {
             let state = local.request("GET", "state").await?;
             let has_archive =
                 state.contains(r#""last_revision":"#) && !state.contains(r#""last_revision":0"#);
-            (has_archive && changes.contains(r#""time":["#))
-                .then_some(())
-                .ok_or(changes + &state)
+            (has_archive && changes.contains(r#""time":["#)).then_some(()).ok_or(changes + &state)
         };
         eventually("a change is archived with its time", is_archived_with_time).await?;
         run_all(tools, &server, &[&["del", "/a"]]).await?;
         let put = etcdctl(tools, server.address(), &["put", "other", "1", "-w=json"]).await?;
         let put: serde_json::Value = serde_json::from_str(&put).map_err(|error| error.to_string())?;
         let revision = put["header"]["revision"].to_string();
-        local
-            .wait_for("state", &format!(r#""last_revision":{revision},"#))
-            .await?;
+        local.wait_for("state", &format!(r#""last_revision":{revision},"#)).await?;
         run_all(tools, &server, &[&["compact", &revision]]).await?;
 
         browser.open(&local.url).await?;
         browser.wait_for(&shows("Restores from")).await?;
         click(&browser, ".views a", "History").await?;
-        browser
-            .wait_for(r"/\d\d:\d\d:\d\d/.test(document.querySelector('.timeline')?.innerText)")
-            .await?;
+        browser.wait_for(r"/\d\d:\d\d:\d\d/.test(document.querySelector('.timeline')?.innerText)").await?;
         click(&browser, ".timeline button", "deleted/a").await?;
         browser.wait_for(&shows("-kept")).await?;
         click(&browser, "#history-result button", "Undo for this key…").await?;
@@ -170,10 +147,7 @@ pub fn guards(tools: &Tools) -> Result<(), TrialError> {
         if !(1..everything.matches("revision").count()).contains(&listed.matches("revision").count()) {
             return Err(format!("ann must see some of {everything}, but sees {listed}").into());
         }
-        expect(
-            &ann.request("GET", "past?kind=prefix&text=eg%3D%3D").await?,
-            "permission denied",
-        )?;
+        expect(&ann.request("GET", "past?kind=prefix&text=eg%3D%3D").await?, "permission denied")?;
         ann.request("POST", "undo?plan=1").await?;
         ann.wait_for("undo", "permission denied").await?;
         for (request, error) in [
@@ -191,8 +165,7 @@ pub fn guards(tools: &Tools) -> Result<(), TrialError> {
         expect(&root.request("GET", plan).await?, r#""delete":1"#)?;
         expect(&root.request("POST", "undo?plan=1").await?, "plan again")?;
         root.request("POST", "undo?plan=2").await?;
-        root.wait_for("undo", r#""is_running":false,"planned":1,"written":1"#)
-            .await?;
+        root.wait_for("undo", r#""is_running":false,"planned":1,"written":1"#).await?;
         expect(&root.request("POST", "undo?plan=2").await?, "plan again")
     })
 }

@@ -32,21 +32,12 @@ impl LocalConsole {
             .args([&format!("--endpoints={endpoint}"), "console"])
             .args(flags)
             .envs([("TZ", "UTC"), ("XDG_STATE_HOME", env!("CARGO_TARGET_TMPDIR"))]);
-        command
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .kill_on_drop(true);
+        command.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         let mut process = command.spawn().map_err(|error| error.to_string())?;
         let output = BufReader::new(process.stdout.take().ok_or("no output")?);
         match output.lines().next_line().await {
-            Ok(Some(url)) => Ok(LocalConsole {
-                _process: process,
-                url,
-            }),
-            _ => Err(format!(
-                "etcdctl console has ended: {:?}",
-                process.wait_with_output().await
-            )),
+            Ok(Some(url)) => Ok(LocalConsole { _process: process, url }),
+            _ => Err(format!("etcdctl console has ended: {:?}", process.wait_with_output().await)),
         }
     }
 
@@ -74,24 +65,14 @@ impl LocalConsole {
 }
 
 async fn send(address: SocketAddr, method: &str, path: &str, headers: &str) -> Result<String, String> {
-    let stream = TcpStream::connect(address)
-        .await
-        .map_err(|error| error.to_string())?;
+    let stream = TcpStream::connect(address).await.map_err(|error| error.to_string())?;
     let response = http::exchange(stream, address, method, path, headers, "").await;
     let response = response.map_err(|error| error.to_string())?;
-    Ok(format!(
-        "{} {}",
-        response.status,
-        String::from_utf8_lossy(&response.body)
-    ))
+    Ok(format!("{} {}", response.status, String::from_utf8_lossy(&response.body)))
 }
 
 pub fn expect(text: &str, part: &str) -> Result<(), TrialError> {
-    if text.contains(part) {
-        Ok(())
-    } else {
-        Err(format!("{text:?} lacks {part:?}").into())
-    }
+    if text.contains(part) { Ok(()) } else { Err(format!("{text:?} lacks {part:?}").into()) }
 }
 
 /// As for Kubernetes: clients have certificates, and there are no users. Later the names in certificates become users.
@@ -103,18 +84,13 @@ pub fn certificate(tools: &Tools) -> Result<(), TrialError> {
         let authority = Authority::new("ours")?;
         certificates::write(&directory.path().join("ca.pem"), authority.pem())?;
         for (serial, name) in (2..).zip(["server", "root", "ann"]) {
-            authority
-                .sign(&Template::new(name, serial))?
-                .write(directory.path(), name)?;
+            authority.sign(&Template::new(name, serial))?.write(directory.path(), name)?;
         }
         // The port without TLS is for the preparations.
         let ports = Ports::free();
         let secure = ports.at(Ports::next());
         let flags = [
-            format!(
-                "--listen-client-urls=http://{},https://{secure}",
-                ports.at(ports.client)
-            ),
+            format!("--listen-client-urls=http://{},https://{secure}", ports.at(ports.client)),
             format!("--advertise-client-urls=https://{secure}"),
             file("cert-file", "server.pem"),
             file("key-file", "server.key"),
@@ -124,17 +100,9 @@ pub fn certificate(tools: &Tools) -> Result<(), TrialError> {
         ];
         let mut server = Server::new(&tools.ours, &flags, ports, MemberConfig::alone(ports))?;
         server.launch().await?;
-        etcdctl(
-            tools,
-            server.address(),
-            &["put", "/registry/pods/shop/web", "a pod"],
-        )
-        .await?;
+        etcdctl(tools, server.address(), &["put", "/registry/pods/shop/web", "a pod"]).await?;
         let start = async |name: &str| {
-            let (cert, key) = (
-                file("cert", &format!("{name}.pem")),
-                file("key", &format!("{name}.key")),
-            );
+            let (cert, key) = (file("cert", &format!("{name}.pem")), file("key", &format!("{name}.key")));
             LocalConsole::start(tools, secure, &[&cert, &key, &file("cacert", "ca.pem")]).await
         };
         let (root, ann) = (start("root").await?, start("ann").await?);
@@ -165,35 +133,18 @@ pub fn permissions(tools: &Tools) -> Result<(), TrialError> {
         expect(&wrong.err().unwrap_or_default(), "authentication failed")?;
         let ann = LocalConsole::start(tools, server.address(), &["--user=ann:annpw"]).await?;
         browser.open(&ann.url).await?;
-        browser
-            .wait_for(&shows("only to users with the role root"))
-            .await?;
-        browser
-            .wait_for("document.querySelector('[data-member=m1][data-role=leader]')")
-            .await?;
+        browser.wait_for(&shows("only to users with the role root")).await?;
+        browser.wait_for("document.querySelector('[data-member=m1][data-role=leader]')").await?;
         click(&browser, ".views a", "Keys").await?;
-        browser
-            .wait_for("document.querySelector('.entries').innerText === '/app/'")
-            .await?;
+        browser.wait_for("document.querySelector('.entries').innerText === '/app/'").await?;
         for key in ["/other/2", "/app/2"] {
-            etcdctl(
-                tools,
-                server.address(),
-                &["--user=root:rootpw", "put", key, "new"],
-            )
-            .await?;
+            etcdctl(tools, server.address(), &["--user=root:rootpw", "put", key, "new"]).await?;
         }
         browser.wait_for(&shows("written /app/2")).await?;
         browser.wait_for(&format!("!{}", shows("/other/"))).await?;
         // These are `/other/1`, and `/app/2`, which ann may only read.
-        expect(
-            &ann.request("GET", "key?key=L290aGVyLzE%3D").await?,
-            "permission denied",
-        )?;
-        expect(
-            &ann.request("DELETE", "key?key=L2FwcC8y").await?,
-            "permission denied",
-        )?;
+        expect(&ann.request("GET", "key?key=L290aGVyLzE%3D").await?, "permission denied")?;
+        expect(&ann.request("DELETE", "key?key=L2FwcC8y").await?, "permission denied")?;
         Ok(())
     })
 }
@@ -220,26 +171,14 @@ pub fn other_callers(tools: &Tools) -> Result<(), TrialError> {
             (path, "Origin: null\r\n"),
         ] {
             for (method, name) in [("GET", ""), ("GET", "state"), ("PUT", create)] {
-                expect(
-                    &send(address, method, &format!("{path}{name}"), headers).await?,
-                    "403 Forbidden",
-                )?;
+                expect(&send(address, method, &format!("{path}{name}"), headers).await?, "403 Forbidden")?;
             }
         }
-        expect(
-            &read_only.request("PUT", create).await?,
-            "started with --read-only",
-        )?;
+        expect(&read_only.request("PUT", create).await?, "started with --read-only")?;
         expect(&read_only.request("GET", "keys").await?, r#""count":0"#)?;
-        expect(
-            &send(address, "GET", path.trim_end_matches('/'), "").await?,
-            "302 Found",
-        )?;
+        expect(&send(address, "GET", path.trim_end_matches('/'), "").await?, "302 Found")?;
         // A tunnel has another port.
-        expect(
-            &send(address, "GET", path, "Host: localhost:8000\r\n").await?,
-            "200 OK",
-        )?;
+        expect(&send(address, "GET", path, "Host: localhost:8000\r\n").await?, "200 OK")?;
         let created = send(address, "PUT", &format!("{path}{create}"), &own_origin).await?;
         expect(&created, r#""is_written":true"#)?;
         expect(&local.request("PUT", create).await?, r#""is_written":false"#)?;
@@ -266,9 +205,7 @@ pub fn members_in_go(tools: &Tools) -> Result<(), TrialError> {
         cluster.leader().await?;
         let local = LocalConsole::start(tools, cluster.address(1), &[]).await?;
         browser.open(&local.url).await?;
-        browser
-            .wait_for(&shows("need a member that runs Keelson"))
-            .await?;
+        browser.wait_for(&shows("need a member that runs Keelson")).await?;
         browser.wait_for(&row("m1", "Not reachable")).await?;
         browser.run("location.hash = '#keys?key=key'").await?;
         browser.wait_for(&shows("first-value")).await?;

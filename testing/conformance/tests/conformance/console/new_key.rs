@@ -19,21 +19,12 @@ pub fn created_by_keyboard(tools: &Tools) -> Result<(), TrialError> {
         log_in(&browser, "root", "rootpw").await?;
         click(&browser, ".entries button", "/app/").await?;
         browser.wait_for(&shows("config/")).await?;
-        for (name, question) in [
-            ("new/1", "Create /app/new/1?"),
-            ("config/1", "Create /app/config/1?"),
-        ] {
-            browser
-                .run("document.querySelector('.above > button').focus()")
-                .await?;
+        for (name, question) in [("new/1", "Create /app/new/1?"), ("config/1", "Create /app/config/1?")] {
+            browser.run("document.querySelector('.above > button').focus()").await?;
             browser.press(&ENTER.to_string()).await?;
-            browser
-                .wait_for("document.activeElement.value?.endsWith('/')")
-                .await?;
+            browser.wait_for("document.activeElement.value?.endsWith('/')").await?;
             // From the value, past the button for cancelling, to the one for creating.
-            browser
-                .press(&format!("{name}{TAB}a value{TAB}{TAB}{ENTER}"))
-                .await?;
+            browser.press(&format!("{name}{TAB}a value{TAB}{TAB}{ENTER}")).await?;
             browser.wait_for(&shows(question)).await?;
             browser.press(&format!("{TAB}{ENTER}")).await?;
             let result = match name {
@@ -43,13 +34,7 @@ pub fn created_by_keyboard(tools: &Tools) -> Result<(), TrialError> {
             browser.wait_for(&result).await?;
             click(&browser, ".path button", "/app/").await?;
         }
-        let get = [
-            "--user=root:rootpw",
-            "get",
-            "/app/",
-            "--prefix",
-            "--print-value-only",
-        ];
+        let get = ["--user=root:rootpw", "get", "/app/", "--prefix", "--print-value-only"];
         let values = etcdctl(tools, server.address(), &get).await?;
         match values.as_str() {
             "permitted-value\na value\n" => Ok(()),

@@ -54,13 +54,7 @@ pub fn details(tools: &Tools) -> Result<(), TrialError> {
         }
         // A token from a log entry that this member does not have.
         let token = "abcdefghijklmnop.1000000";
-        expect(
-            cluster.server(0),
-            "/console/state",
-            token,
-            r#""details":"needs_login""#,
-        )
-        .await?;
+        expect(cluster.server(0), "/console/state", token, r#""details":"needs_login""#).await?;
         Ok(())
     })
 }

@@ -21,17 +21,10 @@ pub fn events(tools: &Tools) -> Result<(), TrialError> {
         browser.resize(1200, 900).await?;
         browser.open(&url(console(cluster.server(leader)))).await?;
         click(&browser, "#members a", &own).await?;
-        let (id, address) = (
-            format!("{:x}", cluster.id(leader)),
-            cluster.address(leader).to_string(),
-        );
-        for text in [
-            &format!("Last hour on {own}"),
-            &format!("{own} has started"),
-            &id,
-            &address,
-            "% of 2.1 GB",
-        ] {
+        let (id, address) = (format!("{:x}", cluster.id(leader)), cluster.address(leader).to_string());
+        for text in
+            [&format!("Last hour on {own}"), &format!("{own} has started"), &id, &address, "% of 2.1 GB"]
+        {
             browser.wait_for(&shows(text)).await?;
         }
         cluster.kill(leader);
@@ -39,23 +32,15 @@ pub fn events(tools: &Tools) -> Result<(), TrialError> {
             browser.wait_for(&shows(text)).await?;
         }
         let row = has_role(&cluster, leader, "unreachable");
-        browser
-            .wait_for(&format!(r"/since .*\d\d:\d\d:\d\d/.test({row}?.innerText)"))
-            .await?;
-        browser
-            .wait_for("document.querySelector('#status.bad')?.textContent === 'Member down'")
-            .await?;
-        browser
-            .wait_for("document.querySelector('.plot .mark.bad')")
-            .await?;
+        browser.wait_for(&format!(r"/since .*\d\d:\d\d:\d\d/.test({row}?.innerText)")).await?;
+        browser.wait_for("document.querySelector('#status.bad')?.textContent === 'Member down'").await?;
+        browser.wait_for("document.querySelector('.plot .mark.bad')").await?;
         cluster.spawn(leader).await?;
         browser.wait_for(&shows(&format!("{lost} is back after"))).await?;
         for command in [&["put", "a", "1"][..], &["compact", "2"]] {
             etcdctl(tools, cluster.address(follower), command).await?;
         }
-        browser
-            .wait_for(&shows("before revision 2 was compacted"))
-            .await?;
+        browser.wait_for(&shows("before revision 2 was compacted")).await?;
 
         let local = LocalConsole::start(tools, cluster.address(follower), &[]).await?;
         browser.open(&local.url).await?;
@@ -89,29 +74,16 @@ pub fn peak_and_archive(tools: &Tools) -> Result<(), TrialError> {
         let server = Server::start(&tools.ours, &[]).await?;
         browser.resize(1200, 900).await?;
         browser.open(&url(console(&server))).await?;
-        browser
-            .wait_for(&format!("{} && !{}", shows("Last hour"), shows("Archive")))
-            .await?;
+        browser.wait_for(&format!("{} && !{}", shows("Last hour"), shows("Archive"))).await?;
         browser.run(ALTER_STATE).await?;
-        for text in [
-            "Peak 6.8 s at",
-            "8 s\n4 s\n0",
-            "time unknown\nrevision 7",
-            "2 minutes",
-            "2 kB",
-            "Failed",
-        ] {
+        for text in
+            ["Peak 6.8 s at", "8 s\n4 s\n0", "time unknown\nrevision 7", "2 minutes", "2 kB", "Failed"]
+        {
             browser.wait_for(&shows(text)).await?;
         }
         let latency = "document.querySelectorAll('figure')[1]";
-        browser
-            .wait_for(&format!(
-                "{latency}.querySelector('.dots.second').getAttribute('d')"
-            ))
-            .await?;
-        browser
-            .wait_for(&format!("{latency}.querySelectorAll('.axis span').length >= 3"))
-            .await?;
+        browser.wait_for(&format!("{latency}.querySelector('.dots.second').getAttribute('d')")).await?;
+        browser.wait_for(&format!("{latency}.querySelectorAll('.axis span').length >= 3")).await?;
         Ok(())
     })
 }
@@ -123,16 +95,8 @@ pub fn found(tools: &Tools) -> Result<(), TrialError> {
         let response = response.map_err(|error| error.to_string())?;
         expect(response.header("location").unwrap_or_default(), "/console/")?;
         let without = Server::start(&tools.ours, &["--console=false".to_owned()]).await?;
-        for (server, text) in [
-            (&server, url(console(&server))),
-            (&without, "etcdctl console".into()),
-        ] {
-            let has_logged = async || {
-                server
-                    .has_logged(&text)
-                    .then_some(())
-                    .ok_or_else(|| server.log_end())
-            };
+        for (server, text) in [(&server, url(console(&server))), (&without, "etcdctl console".into())] {
+            let has_logged = async || server.has_logged(&text).then_some(()).ok_or_else(|| server.log_end());
             eventually("the log leads to the console", has_logged).await?;
         }
         Ok(())

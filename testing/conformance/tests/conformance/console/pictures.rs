@@ -21,14 +21,10 @@ const PICTURE_POINTS: usize = 8;
 
 fn directory() -> Result<PathBuf, TrialError> {
     let Some(directory) = std::env::var_os("KEELSON_PICTURES").map(PathBuf::from) else {
-        return Err(TrialError::Unsupported(
-            "KEELSON_PICTURES names no directory for them".into(),
-        ));
+        return Err(TrialError::Unsupported("KEELSON_PICTURES names no directory for them".into()));
     };
     // Relative to the root of the repository, where cargo was started.
-    Ok(Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../..")
-        .join(directory))
+    Ok(Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(directory))
 }
 
 pub fn of_the_overview(tools: &Tools) -> Result<(), TrialError> {
@@ -45,18 +41,15 @@ pub fn of_the_overview(tools: &Tools) -> Result<(), TrialError> {
         load_until(&browser, &cluster, leader, PICTURE_POINTS + 2).await?;
         cluster.spawn(follower).await?;
         load_until(&browser, &cluster, leader, 2 * PICTURE_POINTS).await?;
-        for (name, width, height, theme, language) in [
-            ("console.png", 1200, 1090, "dark", "en"),
-            ("console-phone.png", 390, 844, "light", "zh-Hant"),
-        ] {
+        for (name, width, height, theme, language) in
+            [("console.png", 1200, 1090, "dark", "en"), ("console-phone.png", 390, 844, "light", "zh-Hant")]
+        {
             browser.resize(width, height).await?;
             let setup = format!(
                 "localStorage.theme = {theme:?}; localStorage.language = {language:?}; location.reload()"
             );
             browser.run(&setup).await?;
-            browser
-                .wait_for("document.querySelectorAll('#members tbody tr').length === 3")
-                .await?;
+            browser.wait_for("document.querySelectorAll('#members tbody tr').length === 3").await?;
             browser.save_picture(&directory.join(name)).await?;
         }
         Ok(())
@@ -88,14 +81,10 @@ pub fn of_the_history(tools: &Tools) -> Result<(), TrialError> {
         }
         let local = LocalConsole::start(tools, server.address(), &[]).await?;
         browser.resize(1200, 820).await?;
-        browser
-            .open(&format!("{}#history?text=/shop/", local.url))
-            .await?;
+        browser.open(&format!("{}#history?text=/shop/", local.url)).await?;
         click(&browser, ".timeline button", "changed/shop/config").await?;
         browser.wait_for(&shows("+  host: db2")).await?;
-        browser
-            .save_picture(&directory.join("console-history.png"))
-            .await?;
+        browser.save_picture(&directory.join("console-history.png")).await?;
         click(&browser, "#history-result button", "Undo all from here…").await?;
         click(&browser, "#undo-dialog summary", "change/shop/config").await?;
         browser.wait_for(&shows("+  host: db1")).await?;
@@ -120,13 +109,7 @@ async fn load_until(
 
 /// Writes and reads keys as Kubernetes names them, until an error occurs.
 async fn load(cluster: &Cluster, leader: usize) -> Result<(), String> {
-    let kinds = [
-        ("pods", 900),
-        ("events", 400),
-        ("secrets", 2000),
-        ("configmaps", 1200),
-        ("leases", 80),
-    ];
+    let kinds = [("pods", 900), ("events", 400), ("secrets", 2000), ("configmaps", 1200), ("leases", 80)];
     let mut round = 0_usize;
     loop {
         round += 1;
@@ -134,23 +117,15 @@ async fn load(cluster: &Cluster, leader: usize) -> Result<(), String> {
             let value = "x".repeat(bytes + round * 7 % 300);
             for _ in 0..=(round / 40 + number) % 4 {
                 let key = format!("/registry/{kind}/default/{:04}", round * 31 % 700);
-                let put = PutRequest {
-                    key: key.clone().into(),
-                    value: value.clone().into(),
-                    ..Default::default()
-                };
+                let put =
+                    PutRequest { key: key.clone().into(), value: value.clone().into(), ..Default::default() };
                 cluster
                     .call(leader, put, async |at, put| KvClient::new(at).put(put).await)
                     .await
                     .map_err(|status| status.to_string())?;
-                let range = RangeRequest {
-                    key: key.into(),
-                    ..Default::default()
-                };
+                let range = RangeRequest { key: key.into(), ..Default::default() };
                 cluster
-                    .call(leader, range, async |at, range| {
-                        KvClient::new(at).range(range).await
-                    })
+                    .call(leader, range, async |at, range| KvClient::new(at).range(range).await)
                     .await
                     .map_err(|status| status.to_string())?;
             }

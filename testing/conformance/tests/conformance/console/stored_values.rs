@@ -29,22 +29,13 @@ async fn open(tools: &Tools, keys: &[(&str, &str)]) -> Result<(Browser, Server),
 }
 
 async fn as_root(tools: &Tools, server: &Server, words: &[&str]) -> Result<String, String> {
-    etcdctl(
-        tools,
-        server.address(),
-        &[&["--user=root:rootpw"], words].concat(),
-    )
-    .await
+    etcdctl(tools, server.address(), &[&["--user=root:rootpw"], words].concat()).await
 }
 
 /// Selects a key at the top, and waits for its value.
 async fn select(browser: &Browser, key: &str) -> Result<(), String> {
     click(browser, ".entries button", key).await?;
-    browser
-        .wait_for(&format!(
-            "document.querySelector('.detail h3')?.textContent === {key:?}"
-        ))
-        .await
+    browser.wait_for(&format!("document.querySelector('.detail h3')?.textContent === {key:?}")).await
 }
 
 pub fn many_changes(tools: &Tools) -> Result<(), TrialError> {
@@ -55,12 +46,7 @@ pub fn many_changes(tools: &Tools) -> Result<(), TrialError> {
         select(&browser, "k000").await?;
         as_root(tools, &server, &["del", "k", "--prefix"]).await?;
         as_root(tools, &server, &["put", "afterwards", "1"]).await?;
-        for text in [
-            "written afterwards",
-            "deleted k249",
-            "Not all changes are listed",
-            "Select a key",
-        ] {
+        for text in ["written afterwards", "deleted k249", "Not all changes are listed", "Select a key"] {
             browser.wait_for(&shows(text)).await?;
         }
         // A request fails, and the history is compacted before the next one.
@@ -71,12 +57,7 @@ pub fn many_changes(tools: &Tools) -> Result<(), TrialError> {
         as_root(tools, &server, &["put", "missed", "1"]).await?;
         let put = as_root(tools, &server, &["put", "missed", "2", "-w=json"]).await?;
         let put: serde_json::Value = serde_json::from_str(&put).map_err(|error| error.to_string())?;
-        as_root(
-            tools,
-            &server,
-            &["compact", &put["header"]["revision"].to_string()],
-        )
-        .await?;
+        as_root(tools, &server, &["compact", &put["header"]["revision"].to_string()]).await?;
         browser.run("window.fetch = window.online").await?;
         browser.wait_for(&format!("!{}", shows("offline"))).await?;
         as_root(tools, &server, &["put", "again", "1"]).await?;
@@ -101,14 +82,8 @@ pub fn exact_json(tools: &Tools) -> Result<(), TrialError> {
 }"#;
         let (browser, _server) = open(tools, &[("json", stored)]).await?;
         select(&browser, "json").await?;
-        let shown = browser
-            .run("return document.querySelector('.detail pre').textContent")
-            .await?;
-        if shown == indented {
-            Ok(())
-        } else {
-            Err(format!("the page shows {shown}").into())
-        }
+        let shown = browser.run("return document.querySelector('.detail pre').textContent").await?;
+        if shown == indented { Ok(()) } else { Err(format!("the page shows {shown}").into()) }
     })
 }
 
@@ -126,9 +101,7 @@ pub fn line_ends(tools: &Tools) -> Result<(), TrialError> {
         for (key, _, expected) in edited {
             select(&browser, key).await?;
             click(&browser, ".detail button", "Edit").await?;
-            browser
-                .run(r"document.querySelector('textarea').value += 'c\n'")
-                .await?;
+            browser.run(r"document.querySelector('textarea').value += 'c\n'").await?;
             click(&browser, ".detail button", "Save").await?;
             click(&browser, "#confirm-dialog button", "Change it").await?;
             browser.wait_for("document.querySelector('.detail pre')").await?;
@@ -139,32 +112,23 @@ pub fn line_ends(tools: &Tools) -> Result<(), TrialError> {
         }
         select(&browser, "mixed").await?;
         browser.wait_for(&shows("its lines have different ends")).await?;
-        browser
-            .wait_for("document.querySelector('.detail .buttons button').hidden")
-            .await?;
+        browser.wait_for("document.querySelector('.detail .buttons button').hidden").await?;
         Ok(())
     })
 }
 
 pub fn logout(tools: &Tools) -> Result<(), TrialError> {
     trial::runtime()?.block_on(async {
-        let (browser, server) = open(
-            tools,
-            &[("classified", "classified-value"), ("/classified/1", "")],
-        )
-        .await?;
+        let (browser, server) =
+            open(tools, &[("classified", "classified-value"), ("/classified/1", "")]).await?;
         select(&browser, "classified").await?;
         as_root(tools, &server, &["put", "classified-change", "1"]).await?;
         browser.wait_for(&shows("written classified-change")).await?;
-        browser
-            .wait_for("document.getElementById('prefixes').textContent.includes('/classified/')")
-            .await?;
+        browser.wait_for("document.getElementById('prefixes').textContent.includes('/classified/')").await?;
         click(&browser, ".detail button", "Delete").await?;
         // Hidden parts of the page count too.
         let remains = "return document.body.textContent.match(/.{0,40}classified.{0,40}/)?.[0] ?? null";
-        let at_once = browser
-            .run(&format!("document.getElementById('login').click(); {remains}"))
-            .await?;
+        let at_once = browser.run(&format!("document.getElementById('login').click(); {remains}")).await?;
         log_in(&browser, "ann", "annpw").await?;
         click(&browser, ".entries button", "/app/").await?;
         match (at_once, browser.run(remains).await?) {

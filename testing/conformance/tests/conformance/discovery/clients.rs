@@ -47,21 +47,14 @@ const INSECURE: &str = "--insecure-discovery";
 
 const CASES: [Case; 6] = [
     // The domain has records for both. Without `--insecure-discovery`, only the one for TLS is used.
-    Case {
-        flags: &["--discovery-srv=cluster.test"],
-        outcome: Outcome::Secure,
-    },
+    Case { flags: &["--discovery-srv=cluster.test"], outcome: Outcome::Secure },
     // With a suffix for the service name, there is only one record.
     Case {
         flags: &["--discovery-srv=cluster.test", "--discovery-srv-name=secure"],
         outcome: Outcome::Secure,
     },
     Case {
-        flags: &[
-            "--discovery-srv=cluster.test",
-            "--discovery-srv-name=plain",
-            INSECURE,
-        ],
+        flags: &["--discovery-srv=cluster.test", "--discovery-srv-name=plain", INSECURE],
         outcome: Outcome::Plain,
     },
     Case {
@@ -151,15 +144,10 @@ impl TestCluster {
             ..Template::new("member", 2)
         };
         authority.sign(&template)?.write(&directory, "member")?;
-        authority
-            .sign(&Template::new("", 3))?
-            .write(&directory, "nameless")?;
+        authority.sign(&Template::new("", 3))?.write(&directory, "nameless")?;
         let (ports, tls_port, unused_port) = (Ports::free(), Ports::next(), Ports::next());
         let flags = [
-            format!(
-                "--listen-client-urls=http://127.0.0.1:{},https://127.0.0.1:{tls_port}",
-                ports.client
-            ),
+            format!("--listen-client-urls=http://127.0.0.1:{},https://127.0.0.1:{tls_port}", ports.client),
             format!("--cert-file={}", directory.join("member.pem").display()),
             format!("--key-file={}", directory.join("member.key").display()),
         ];
@@ -169,12 +157,7 @@ impl TestCluster {
         let dns = dns.map_err(|error| format!("no DNS server: {error}"))?;
         let resolv = format!("search test\nnameserver {}\n", dns.address.ip());
         certificates::write(&directory.join("resolv.conf"), resolv)?;
-        Ok(TestCluster {
-            server,
-            unused_port,
-            _dns: dns,
-            directory,
-        })
+        Ok(TestCluster { server, unused_port, _dns: dns, directory })
     }
 
     fn authorities(&self, flag: &str) -> String {
@@ -197,9 +180,7 @@ impl TestCluster {
             .args(case.flags.iter().filter(|flag| **flag != INSECURE))
             .args(PUT);
         let output = timeout(TIMEOUT, command.kill_on_drop(true).output()).await;
-        let output = output
-            .map_err(|_| "etcdctl does not end")?
-            .map_err(|error| error.to_string())?;
+        let output = output.map_err(|_| "etcdctl does not end")?.map_err(|error| error.to_string())?;
         let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         let expected = match case.outcome {
             Outcome::Nothing => "dns lookup errors: lookup _etcd-client-ssl-nobody._tcp.cluster.test",
@@ -214,11 +195,7 @@ impl TestCluster {
         let is_expected = printed.contains(expected)
             && printed.replace(".:", ":").contains(&ignored) == ignores
             && output.status.success() != (case.outcome == Outcome::Nothing);
-        if is_expected {
-            Ok(())
-        } else {
-            Err(format!("{} {:?}: {printed}", etcdctl.display(), case.flags))
-        }
+        if is_expected { Ok(()) } else { Err(format!("{} {:?}: {printed}", etcdctl.display(), case.flags)) }
     }
 
     /// SRV records can be forged, so the certificate has to be for the domain. The real etcdctl intends this
@@ -250,10 +227,8 @@ impl TestCluster {
         etcdctl: &Path,
     ) -> Result<(), String> {
         let listen = format!("127.0.0.1:{}", Ports::next());
-        let flags = [
-            format!("--listen-addr={listen}"),
-            format!("--endpoints=http://{}", self.server.endpoint()),
-        ];
+        let flags =
+            [format!("--listen-addr={listen}"), format!("--endpoints=http://{}", self.server.endpoint())];
         let file = |name: &str| self.directory.join(name).display().to_string();
         let credentials = match (kind, case.outcome) {
             // With authorities, the real proxy uses TLS for all members.
@@ -284,11 +259,7 @@ impl TestCluster {
                 return Err(failure(format!("it ends with {status}: {text}")));
             }
         };
-        let scheme = if case.outcome == Outcome::Secure && kind.forwards_tls() {
-            "https"
-        } else {
-            "http"
-        };
+        let scheme = if case.outcome == Outcome::Secure && kind.forwards_tls() { "https" } else { "http" };
         let mut command = Command::new(etcdctl);
         if scheme == "https" {
             command.arg(self.authorities("--cacert"));

@@ -22,14 +22,9 @@ impl TlsClient {
     pub async fn request_version(&self, at: SocketAddr) -> io::Result<Vec<u8>> {
         let socket = TcpStream::connect(at).await?;
         let mut stream = self.0.connect(&at.ip().to_string(), socket).await?;
-        let certificates = stream
-            .get_ref()
-            .1
-            .peer_certificates()
-            .and_then(|certificates| certificates.first());
-        let certificates = certificates
-            .map(|certificates| certificates.to_vec())
-            .unwrap_or_default();
+        let certificates =
+            stream.get_ref().1.peer_certificates().and_then(|certificates| certificates.first());
+        let certificates = certificates.map(|certificates| certificates.to_vec()).unwrap_or_default();
         let request = format!("GET /version HTTP/1.1\r\nHost: {at}\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
         let mut begin = [0; 12];

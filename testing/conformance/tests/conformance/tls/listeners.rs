@@ -60,10 +60,9 @@ impl Variant {
     fn flags(self) -> &'static [&'static str] {
         match self {
             Variant::Standard => &[],
-            Variant::AllowedNames => &[
-                "--client-cert-allowed-hostname=good.example",
-                "--peer-cert-allowed-cn=member",
-            ],
+            Variant::AllowedNames => {
+                &["--client-cert-allowed-hostname=good.example", "--peer-cert-allowed-cn=member"]
+            }
             Variant::MinVersion => &["--tls-min-version=TLS1.3"],
             Variant::MaxVersion => &["--tls-max-version=TLS1.2"],
             Variant::CipherSuite => &["--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"],
@@ -110,117 +109,37 @@ use ClientKind::{Certificate, OtherAuthority, Version, WithoutTls};
 use Variant::{AllowedNames, CipherSuite, MaxVersion, MinVersion, Standard};
 
 const TABLE: &[Row] = &[
-    Row(
-        Standard,
-        "a certificate of the authority",
-        Certificate("member"),
-        ALL,
-    ),
+    Row(Standard, "a certificate of the authority", Certificate("member"), ALL),
     Row(Standard, "no certificate", Certificate(""), NONE),
-    Row(
-        Standard,
-        "a certificate of another authority",
-        Certificate("stranger"),
-        NONE,
-    ),
+    Row(Standard, "a certificate of another authority", Certificate("stranger"), NONE),
     Row(Standard, "a certificate of its own", Certificate("itself"), NONE),
     Row(Standard, "a revoked certificate", Certificate("revoked"), NONE),
     Row(Standard, "an expired certificate", Certificate("expired"), NONE),
-    Row(
-        Standard,
-        "a certificate that is not valid yet",
-        Certificate("early"),
-        NONE,
-    ),
-    Row(
-        Standard,
-        "a certificate for servers only",
-        Certificate("for-servers"),
-        NONE,
-    ),
-    Row(
-        Standard,
-        "a certificate for clients only",
-        Certificate("for-clients"),
-        ALL,
-    ),
-    Row(
-        Standard,
-        "one vouched for by another",
-        Certificate("vouched"),
-        ALL,
-    ),
-    Row(
-        Standard,
-        "one vouched for by a revoked one",
-        Certificate("vouched-badly"),
-        NONE,
-    ),
-    Row(
-        Standard,
-        "a certificate without a host",
-        Certificate("hostless"),
-        ALL,
-    ),
-    Row(
-        Standard,
-        "a certificate for another address",
-        Certificate("elsewhere"),
-        &[Client, Grpc, Http],
-    ),
+    Row(Standard, "a certificate that is not valid yet", Certificate("early"), NONE),
+    Row(Standard, "a certificate for servers only", Certificate("for-servers"), NONE),
+    Row(Standard, "a certificate for clients only", Certificate("for-clients"), ALL),
+    Row(Standard, "one vouched for by another", Certificate("vouched"), ALL),
+    Row(Standard, "one vouched for by a revoked one", Certificate("vouched-badly"), NONE),
+    Row(Standard, "a certificate without a host", Certificate("hostless"), ALL),
+    Row(Standard, "a certificate for another address", Certificate("elsewhere"), &[Client, Grpc, Http]),
     Row(Standard, "trust in another authority", OtherAuthority, NONE),
     Row(Standard, "TLS 1.1", Version(Tls::V1_1), NONE),
     Row(Standard, "TLS 1.2", Version(Tls::V1_2), ALL),
     Row(Standard, "TLS 1.3", Version(Tls::V1_3), ALL),
-    Row(
-        Standard,
-        "a suite without forward secrecy",
-        ClientKind::Suite("AES128-GCM-SHA256"),
-        NONE,
-    ),
+    Row(Standard, "a suite without forward secrecy", ClientKind::Suite("AES128-GCM-SHA256"), NONE),
     Row(Standard, "no TLS", WithoutTls, &[Plain]),
     Row(AllowedNames, "the right names", Certificate("named"), ALL),
-    Row(
-        AllowedNames,
-        "the right common name",
-        Certificate("member"),
-        &[Peer],
-    ),
-    Row(
-        AllowedNames,
-        "the right host name",
-        Certificate("misnamed"),
-        CLIENT_LISTENERS,
-    ),
+    Row(AllowedNames, "the right common name", Certificate("member"), &[Peer]),
+    Row(AllowedNames, "the right host name", Certificate("misnamed"), CLIENT_LISTENERS),
     Row(AllowedNames, "no certificate", Certificate(""), NONE),
-    Row(
-        AllowedNames,
-        "names of another authority",
-        Certificate("stranger"),
-        NONE,
-    ),
+    Row(AllowedNames, "names of another authority", Certificate("stranger"), NONE),
     Row(MinVersion, "TLS 1.2", Version(Tls::V1_2), NONE),
     Row(MinVersion, "TLS 1.3", Version(Tls::V1_3), ALL),
     Row(MaxVersion, "TLS 1.2", Version(Tls::V1_2), ALL),
     Row(MaxVersion, "TLS 1.3", Version(Tls::V1_3), NONE),
-    Row(
-        CipherSuite,
-        "the suite",
-        ClientKind::Suite("ECDHE-ECDSA-AES128-GCM-SHA256"),
-        ALL,
-    ),
-    Row(
-        CipherSuite,
-        "another suite",
-        ClientKind::Suite("ECDHE-ECDSA-AES256-GCM-SHA384"),
-        NONE,
-    ),
-    Row(
-        CipherSuite,
-        "TLS 1.3, whose suites are not for choice",
-        Version(Tls::V1_3),
-        ALL,
-    ),
+    Row(CipherSuite, "the suite", ClientKind::Suite("ECDHE-ECDSA-AES128-GCM-SHA256"), ALL),
+    Row(CipherSuite, "another suite", ClientKind::Suite("ECDHE-ECDSA-AES256-GCM-SHA384"), NONE),
+    Row(CipherSuite, "TLS 1.3, whose suites are not for choice", Version(Tls::V1_3), ALL),
 ];
 
 /// Listeners of the real etcd before 3.7 that deviate from the table, with the reason.
@@ -235,13 +154,7 @@ const GRPC_ONLY: &str = "GHSA-3wh4: a port for gRPC alone does not look at the l
 /// Starts servers with this configuration, and connects as each client.
 pub fn check(tools: &Tools, binary: &Path, variant: Variant) -> Result<(), TrialError> {
     for tool in ["curl", "openssl"] {
-        if Command::new(tool)
-            .arg("--help")
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .status()
-            .is_err()
-        {
+        if Command::new(tool).arg("--help").stdout(Stdio::null()).stderr(Stdio::null()).status().is_err() {
             return Err(TrialError::Unsupported(format!("there is no {tool} here")));
         }
     }
@@ -253,11 +166,7 @@ pub fn check(tools: &Tools, binary: &Path, variant: Variant) -> Result<(), Trial
     for row in TABLE.iter().filter(|row| row.0 == variant) {
         servers.check_row(dir.path(), row, real, &mut report);
     }
-    if report.is_empty() {
-        Ok(())
-    } else {
-        Err(report.into())
-    }
+    if report.is_empty() { Ok(()) } else { Err(report.into()) }
 }
 
 /// Two servers, because the port for clients serves either gRPC and HTTP, or only gRPC.
@@ -279,21 +188,13 @@ impl Servers {
         ];
         let split = vec![
             format!("--listen-client-urls={}", tls(grpc)),
-            format!(
-                "--listen-client-http-urls={},{}",
-                url("http", two.client),
-                tls(http)
-            ),
+            format!("--listen-client-http-urls={},{}", url("http", two.client), tls(http)),
             format!("--advertise-client-urls={}", tls(grpc)),
         ];
         let mut servers = Vec::new();
         for (ports, more) in [(one, combined), (two, split)] {
             let flags = [flags(dir, ports), more].concat();
-            let flags = [
-                flags,
-                variant.flags().iter().map(|flag| flag.to_string()).collect(),
-            ]
-            .concat();
+            let flags = [flags, variant.flags().iter().map(|flag| flag.to_string()).collect()].concat();
             let member = MemberConfig {
                 initial_cluster: format!("{MEMBER_NAME}={}", tls(ports.peer)),
                 ..MemberConfig::alone(ports)
@@ -311,11 +212,7 @@ impl Servers {
             (Peer, one.peer),
             (Plain, one.client),
         ];
-        Ok(Self {
-            combined,
-            split,
-            ports,
-        })
+        Ok(Self { combined, split, ports })
     }
 
     /// Checks a row, and appends deviations to the report.
@@ -352,10 +249,7 @@ impl Servers {
         if !matches!(client, WithoutTls) {
             results.push(("openssl", s_client(dir, at, port, client)?));
         }
-        if [&self.combined, &self.split]
-            .iter()
-            .all(|server| server.pid().is_some())
-        {
+        if [&self.combined, &self.split].iter().all(|server| server.pid().is_some()) {
             Ok(results)
         } else {
             Err("a server has ended".into())
@@ -372,20 +266,11 @@ fn flags(dir: &Path, ports: Ports) -> Vec<String> {
         "--client-cert-auth".into(),
         "--peer-client-cert-auth".into(),
     ];
-    let files = [
-        ("cert-file", "named.pem"),
-        ("key-file", "named.key"),
-        ("trusted-ca-file", "ca.pem"),
-    ];
-    let files = files
-        .into_iter()
-        .flat_map(|(flag, file)| [(flag.to_owned(), file), (format!("peer-{flag}"), file)]);
+    let files = [("cert-file", "named.pem"), ("key-file", "named.key"), ("trusted-ca-file", "ca.pem")];
+    let files =
+        files.into_iter().flat_map(|(flag, file)| [(flag.to_owned(), file), (format!("peer-{flag}"), file)]);
     let lists = ["client-crl-file", "peer-crl-file"].map(|flag| (flag.to_owned(), "crl"));
-    flags.extend(
-        files
-            .chain(lists)
-            .map(|(flag, file)| format!("--{flag}={}", dir.join(file).display())),
-    );
+    flags.extend(files.chain(lists).map(|(flag, file)| format!("--{flag}={}", dir.join(file).display())));
     flags
 }
 
@@ -397,83 +282,27 @@ fn certificates(dir: &Path) -> Result<(), String> {
     let (ours, theirs) = (Authority::new("ours")?, Authority::new("theirs")?);
     write(&dir.join("ca.pem"), ours.pem())?;
     write(&dir.join("other.pem"), theirs.pem())?;
-    write(
-        &dir.join("crl"),
-        ours.revocation_list(&[REVOKED, REVOKED_AUTHORITY])?,
-    )?;
+    write(&dir.join("crl"), ours.revocation_list(&[REVOKED, REVOKED_AUTHORITY])?)?;
     let named = ["127.0.0.1", "good.example"].map(str::to_owned).to_vec();
     let template = |serial| Template::new("member", serial);
     for (file, template) in [
         ("member", template(2)),
-        (
-            "named",
-            Template {
-                hosts: named.clone(),
-                ..template(3)
-            },
-        ),
-        (
-            "misnamed",
-            Template {
-                hosts: named.clone(),
-                ..Template::new("other", 4)
-            },
-        ),
+        ("named", Template { hosts: named.clone(), ..template(3) }),
+        ("misnamed", Template { hosts: named.clone(), ..Template::new("other", 4) }),
         ("revoked", template(REVOKED)),
-        (
-            "expired",
-            Template {
-                years: (2000, 2001),
-                ..template(5)
-            },
-        ),
-        (
-            "early",
-            Template {
-                years: (2110, 2120),
-                ..template(6)
-            },
-        ),
-        (
-            "for-servers",
-            Template {
-                purposes: vec![ExtendedKeyUsagePurpose::ServerAuth],
-                ..template(7)
-            },
-        ),
-        (
-            "for-clients",
-            Template {
-                purposes: vec![ExtendedKeyUsagePurpose::ClientAuth],
-                ..template(8)
-            },
-        ),
-        (
-            "hostless",
-            Template {
-                hosts: vec![],
-                ..template(9)
-            },
-        ),
-        (
-            "elsewhere",
-            Template {
-                hosts: vec!["10.1.2.3".into()],
-                ..template(10)
-            },
-        ),
+        ("expired", Template { years: (2000, 2001), ..template(5) }),
+        ("early", Template { years: (2110, 2120), ..template(6) }),
+        ("for-servers", Template { purposes: vec![ExtendedKeyUsagePurpose::ServerAuth], ..template(7) }),
+        ("for-clients", Template { purposes: vec![ExtendedKeyUsagePurpose::ClientAuth], ..template(8) }),
+        ("hostless", Template { hosts: vec![], ..template(9) }),
+        ("elsewhere", Template { hosts: vec!["10.1.2.3".into()], ..template(10) }),
     ] {
         ours.sign(&template)?.write(dir, file)?;
     }
-    let stranger = Template {
-        hosts: named,
-        ..template(2)
-    };
+    let stranger = Template { hosts: named, ..template(2) };
     theirs.sign(&stranger)?.write(dir, "stranger")?;
     self_signed(&template(11))?.write(dir, "itself")?;
-    ours.intermediate("between", 12)?
-        .sign(&template(13))?
-        .write(dir, "vouched")?;
+    ours.intermediate("between", 12)?.sign(&template(13))?.write(dir, "vouched")?;
     let revoked = ours.intermediate("revoked", REVOKED_AUTHORITY)?;
     revoked.sign(&template(14))?.write(dir, "vouched-badly")
 }
@@ -515,11 +344,7 @@ fn curl(dir: &Path, at: Listener, port: u16, client: ClientKind) -> Result<bool,
             let request = dir.join("request");
             // An empty message in its frame.
             write(&request, [0; 5])?;
-            command.args([
-                "--http2-prior-knowledge",
-                "--header",
-                "content-type: application/grpc",
-            ]);
+            command.args(["--http2-prior-knowledge", "--header", "content-type: application/grpc"]);
             command
                 .args(["--header", "te: trailers", "--data-binary"])
                 .arg(format!("@{}", request.display()));
@@ -569,13 +394,7 @@ fn s_client(dir: &Path, at: Listener, port: u16, client: ClientKind) -> Result<b
     let (authority, pair) = files(dir, client);
     command.arg("-CAfile").arg(authority);
     if let Some([cert, key]) = pair {
-        command
-            .arg("-cert_chain")
-            .arg(&cert)
-            .arg("-cert")
-            .arg(cert)
-            .arg("-key")
-            .arg(key);
+        command.arg("-cert_chain").arg(&cert).arg("-cert").arg(cert).arg("-key").arg(key);
     }
     match client {
         Version(version) => {
@@ -592,16 +411,11 @@ fn s_client(dir: &Path, at: Listener, port: u16, client: ClientKind) -> Result<b
             command.args(["-alpn", "h2"]);
             HTTP2.to_vec()
         }
-        _ => format!(
-            "GET {} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n",
-            path(at)
-        )
-        .into_bytes(),
+        _ => {
+            format!("GET {} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n", path(at)).into_bytes()
+        }
     };
-    command
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(|error| error.to_string())?;
     let mut input = child.stdin.take();
     if let Some(input) = &mut input {
@@ -609,10 +423,7 @@ fn s_client(dir: &Path, at: Listener, port: u16, client: ClientKind) -> Result<b
         let _ = input.write_all(&request);
     }
     let mut first = [0];
-    let read = child
-        .stdout
-        .as_mut()
-        .map_or(Ok(0), |output| output.read(&mut first));
+    let read = child.stdout.as_mut().map_or(Ok(0), |output| output.read(&mut first));
     let accepted = read.map_err(|error| error.to_string())? == 1;
     // Only the first byte of the response matters.
     let _ = child.kill();
@@ -627,8 +438,5 @@ fn s_client(dir: &Path, at: Listener, port: u16, client: ClientKind) -> Result<b
 
 fn unexpected_end(tool: &str, at: Listener, client: ClientKind, output: &Output) -> String {
     let stderr = String::from_utf8_lossy(&output.stderr);
-    format!(
-        "{tool} at {at:?} as {client:?} ends with {}: {stderr}",
-        output.status
-    )
+    format!("{tool} at {at:?} as {client:?} ends with {}: {stderr}", output.status)
 }

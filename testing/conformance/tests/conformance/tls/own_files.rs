@@ -96,10 +96,7 @@ async fn use_files(tools: &Tools, server: &Server, dir: &Path) -> Result<(), Str
         let response = with_timeout(client.put(request)).await.map_err(text)?;
         revision = response.header.unwrap_or_default().revision;
     }
-    let compaction = CompactionRequest {
-        revision,
-        physical: true,
-    };
+    let compaction = CompactionRequest { revision, physical: true };
     with_timeout(client.compact(compaction)).await.map_err(text)?;
     let backup = dir.join("backup").display().to_string();
     etcdctl(tools, server, &["defrag"])?;
@@ -107,18 +104,14 @@ async fn use_files(tools: &Tools, server: &Server, dir: &Path) -> Result<(), Str
     run(&tools.etcdutl, &["snapshot", "status", &backup])?;
     let count = |directory: &str, end: &str| -> Result<usize, String> {
         let files = files(&server.data_dir().join(directory))?;
-        Ok(files
-            .iter()
-            .filter(|file| file.to_string_lossy().ends_with(end))
-            .count())
+        Ok(files.iter().filter(|file| file.to_string_lossy().ends_with(end)).count())
     };
-    eventually(
-        "the log has a second segment, and a snapshot is taken",
-        async || match (count("member/wal", ".wal")?, count("member/snap", ".snap")?) {
+    eventually("the log has a second segment, and a snapshot is taken", async || {
+        match (count("member/wal", ".wal")?, count("member/snap", ".snap")?) {
             (2.., 1..) => Ok(()),
             other => Err(format!("{other:?}")),
-        },
-    )
+        }
+    })
     .await
 }
 
@@ -132,11 +125,8 @@ struct Secret {
 
 impl Secret {
     fn new(root: &Path) -> Result<Self, String> {
-        let mut secret = Self {
-            root: root.to_owned(),
-            authority: Authority::new("ours")?,
-            certificates_written: 0,
-        };
+        let mut secret =
+            Self { root: root.to_owned(), authority: Authority::new("ours")?, certificates_written: 0 };
         certificates::write(&root.join("ca.pem"), secret.authority.pem())?;
         fs::create_dir(secret.directory()).map_err(text)?;
         secret.replace_certificate()?;
@@ -172,8 +162,7 @@ impl Secret {
         self.certificates_written += 1;
         let (directory, pair) = (
             self.directory().join(to),
-            self.authority
-                .sign(&Template::new("server", self.certificates_written))?,
+            self.authority.sign(&Template::new("server", self.certificates_written))?,
         );
         certificates::write(&directory.join("tls.crt"), pair.cert)?;
         certificates::write(&directory.join("tls.key"), pair.key)?;
@@ -184,14 +173,8 @@ impl Secret {
 
     /// Checks that the server uses the newest certificate.
     async fn check_server_certificate(&self, at: std::net::SocketAddr) -> Result<(), String> {
-        let settings = Settings {
-            trust: Trust::Authorities(self.root.join("ca.pem")),
-            ..Default::default()
-        };
-        let certificate = TlsClient::new(&settings)?
-            .request_version(at)
-            .await
-            .map_err(text)?;
+        let settings = Settings { trust: Trust::Authorities(self.root.join("ca.pem")), ..Default::default() };
+        let certificate = TlsClient::new(&settings)?.request_version(at).await.map_err(text)?;
         let newest = fs::read_to_string(self.directory().join("tls.crt")).map_err(text)?;
         if certificate == certificates::first_der(&newest) {
             Ok(())
@@ -216,11 +199,7 @@ fn check_file_modes(data: &Path) -> Result<(), String> {
             errors.push(format!("there is no {needed}"));
         }
     }
-    if errors.is_empty() {
-        Ok(())
-    } else {
-        Err(errors.join("\n"))
-    }
+    if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
 }
 
 /// All files and directories below a directory.

@@ -65,16 +65,11 @@ pub async fn check_server_rotation(tools: &Tools) -> Result<(), String> {
     clients.begin_stage(&first);
     for (name, _, _, valid_stages) in certificates {
         let tls_client = TlsClient::new(&settings(dir, "both.pem", name))?;
-        addresses
-            .iter()
-            .for_each(|at| clients.start(name, *at, &tls_client, valid_stages.clone()));
+        addresses.iter().for_each(|at| clients.start(name, *at, &tls_client, valid_stages.clone()));
     }
     clients.wait_for_connections().await?;
 
-    let [second, third] = [
-        old.sign(&Template::new("server", 6))?,
-        new.sign(&Template::new("server", 7))?,
-    ];
+    let [second, third] = [old.sign(&Template::new("server", 6))?, new.sign(&Template::new("server", 7))?];
     let parts = |content: &str| {
         [0, 1, content.len() / 2, content.len() - 2, content.len()].map(|end| content[..end].to_owned())
     };
@@ -131,16 +126,11 @@ async fn start_server(tools: &Tools, dir: &Path) -> Result<(Server, [SocketAddr;
         format!("--initial-advertise-peer-urls=https://{peer}"),
         format!("--initial-cluster={MEMBER_NAME}=https://{peer}"),
     ];
-    for (flag, file) in [
-        ("cert-file", "server.pem"),
-        ("key-file", "server.key"),
-        ("trusted-ca-file", "ca.pem"),
-    ] {
+    for (flag, file) in
+        [("cert-file", "server.pem"), ("key-file", "server.key"), ("trusted-ca-file", "ca.pem")]
+    {
         let file = dir.join(file);
-        flags.extend([
-            format!("--{flag}={}", file.display()),
-            format!("--peer-{flag}={}", file.display()),
-        ]);
+        flags.extend([format!("--{flag}={}", file.display()), format!("--peer-{flag}={}", file.display())]);
     }
     let list = dir.join("crl");
     flags.extend(["client", "peer"].map(|kind| format!("--{kind}-crl-file={}", list.display())));
@@ -152,10 +142,7 @@ async fn start_server(tools: &Tools, dir: &Path) -> Result<(Server, [SocketAddr;
 fn settings(dir: &Path, trust: &str, name: &str) -> Settings {
     let file = |end: &str| -> PathBuf { dir.join(format!("{name}.{end}")) };
     Settings {
-        identity: Some(Identity {
-            cert: file("pem"),
-            key: file("key"),
-        }),
+        identity: Some(Identity { cert: file("pem"), key: file("key") }),
         trust: Trust::Authorities(dir.join(trust)),
         ..Default::default()
     }
@@ -182,11 +169,7 @@ struct Shared {
 impl Clients {
     /// Begins the next stage, in which the server has this certificate.
     fn begin_stage(&mut self, server: &Pair) {
-        let mut all = self
-            .shared
-            .server_certificates
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.shared.server_certificates.lock().unwrap_or_else(PoisonError::into_inner);
         all.push(certificates::first_der(&server.cert));
         self.shared.now.store(2 * (all.len() - 1), SeqCst);
     }
@@ -205,13 +188,8 @@ impl Clients {
     ) {
         let (count, counter) = watch::channel(0);
         self.connections.push(counter);
-        let client = Client {
-            shared: self.shared.clone(),
-            name,
-            at,
-            tls_client: tls_client.clone(),
-            valid_stages,
-        };
+        let client =
+            Client { shared: self.shared.clone(), name, at, tls_client: tls_client.clone(), valid_stages };
         self.clients.spawn(client.connect_repeatedly(count));
     }
 
@@ -234,11 +212,7 @@ impl Clients {
         if errors.is_empty() {
             Ok(())
         } else {
-            Err(format!(
-                "{} times: {}",
-                errors.len(),
-                errors[..errors.len().min(10)].join("\n")
-            ))
+            Err(format!("{} times: {}", errors.len(), errors[..errors.len().min(10)].join("\n")))
         }
     }
 }
@@ -261,10 +235,7 @@ impl Client {
             let ended = self.shared.now.load(SeqCst);
             if let Some(error) = self.check(begun, ended, result) {
                 let mut errors = self.shared.errors.lock().unwrap_or_else(PoisonError::into_inner);
-                errors.push(format!(
-                    "{} at {}, from {begun} to {ended}: {error}",
-                    self.name, self.at
-                ));
+                errors.push(format!("{} at {}, from {begun} to {ended}: {error}", self.name, self.at));
             }
             count.send_modify(|count| *count += 1);
         }
@@ -283,11 +254,7 @@ impl Client {
             Err(error) if is_valid => Some(error),
             Ok(_) if is_invalid => Some("it is let in".into()),
             Ok(certificate) if is_one_stage => {
-                let all = self
-                    .shared
-                    .server_certificates
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner);
+                let all = self.shared.server_certificates.lock().unwrap_or_else(PoisonError::into_inner);
                 (certificate != all[begun / 2]).then(|| "it is shown another certificate".into())
             }
             _ => None,
@@ -304,14 +271,9 @@ pub async fn check_cluster_rotation(tools: &Tools, seed: u64) -> Result<(), Stri
     let (old, new) = (Authority::new("old")?, Authority::new("new")?);
     let both = old.pem() + &new.pem();
     let pairs = |authority: &Authority| -> Result<[(&str, Pair); 2], String> {
-        let [server, client] = [(2, ServerAuth), (3, ClientAuth)].map(|(serial, purpose)| Template {
-            purposes: vec![purpose],
-            ..Template::new("member", serial)
-        });
-        Ok([
-            ("server", authority.sign(&server)?),
-            ("client", authority.sign(&client)?),
-        ])
+        let [server, client] = [(2, ServerAuth), (3, ClientAuth)]
+            .map(|(serial, purpose)| Template { purposes: vec![purpose], ..Template::new("member", serial) });
+        Ok([("server", authority.sign(&server)?), ("client", authority.sign(&client)?)])
     };
     write(&dir.join("ca.pem"), old.pem())?;
     write(&dir.join("both.pem"), &both)?;
@@ -363,16 +325,11 @@ async fn wait_for_equal_hashes(members: &[SocketAddr]) -> Result<(), String> {
         let mut hashes = Vec::new();
         for at in members {
             let request = HashKvRequest { revision: 0 };
-            let response = with_timeout(MaintenanceClient::new(channel(*at)).hash_kv(request))
-                .await
-                .map_err(text)?;
+            let response =
+                with_timeout(MaintenanceClient::new(channel(*at)).hash_kv(request)).await.map_err(text)?;
             hashes.push((response.header.unwrap_or_default().revision, response.hash));
         }
-        if hashes.iter().all(|hash| *hash == hashes[0]) {
-            Ok(())
-        } else {
-            Err(format!("{hashes:?}"))
-        }
+        if hashes.iter().all(|hash| *hash == hashes[0]) { Ok(()) } else { Err(format!("{hashes:?}")) }
     })
     .await
 }
@@ -380,11 +337,8 @@ async fn wait_for_equal_hashes(members: &[SocketAddr]) -> Result<(), String> {
 async fn members(tools: &Tools, dir: &Path) -> Result<Vec<Server>, String> {
     let ports = [Ports::free(), Ports::free(), Ports::free()];
     let url = |ports: &Ports| format!("https://{}", ports.at(ports.peer));
-    let cluster: Vec<_> = ports
-        .iter()
-        .enumerate()
-        .map(|(number, ports)| format!("m{number}={}", url(ports)))
-        .collect();
+    let cluster: Vec<_> =
+        ports.iter().enumerate().map(|(number, ports)| format!("m{number}={}", url(ports))).collect();
     let mut members = Vec::new();
     for (number, ports) in ports.into_iter().enumerate() {
         let mut flags = vec![
@@ -429,9 +383,7 @@ pub async fn check_handshake_log(tools: &Tools) -> Result<(), String> {
     let authority = Authority::new("ours")?;
     write(&dir.path().join("ca.pem"), authority.pem())?;
     write(&dir.path().join("crl"), authority.revocation_list(&[])?)?;
-    authority
-        .sign(&Template::new("server", 2))?
-        .write(dir.path(), "server")?;
+    authority.sign(&Template::new("server", 2))?.write(dir.path(), "server")?;
     let (server, [client, _]) = start_server(tools, dir.path()).await?;
     let mut handshakes = JoinSet::new();
     for turn in 0..HANDSHAKES {
@@ -449,9 +401,7 @@ pub async fn check_handshake_log(tools: &Tools) -> Result<(), String> {
         let (lines, suppressed, most) = rejections(&server)?;
         match (lines + suppressed == sent, most <= LINES_MAX) {
             (true, true) => Ok(()),
-            _ => Err(format!(
-                "{sent} are {lines} lines, up to {most} a second, and {suppressed} left out"
-            )),
+            _ => Err(format!("{sent} are {lines} lines, up to {most} a second, and {suppressed} left out")),
         }
     })
     .await
@@ -467,23 +417,15 @@ async fn fail_handshake(at: SocketAddr) {
 fn rejections(server: &Server) -> Result<(usize, usize, usize), String> {
     let mut seconds = std::collections::BTreeMap::<String, usize>::new();
     let mut suppressed = 0;
-    for line in server
-        .log_lines()
-        .iter()
-        .filter(|line| line.contains("rejected connection on client endpoint"))
+    for line in
+        server.log_lines().iter().filter(|line| line.contains("rejected connection on client endpoint"))
     {
         let line: serde_json::Value = serde_json::from_str(line).map_err(text)?;
         let time = line["ts"].as_str().unwrap_or_default();
-        *seconds
-            .entry(time.split('.').next().unwrap_or_default().to_owned())
-            .or_default() += 1;
+        *seconds.entry(time.split('.').next().unwrap_or_default().to_owned()).or_default() += 1;
         suppressed += line["left-out"].as_u64().unwrap_or(0) as usize;
     }
-    Ok((
-        seconds.values().sum(),
-        suppressed,
-        seconds.values().copied().max().unwrap_or(0),
-    ))
+    Ok((seconds.values().sum(), suppressed, seconds.values().copied().max().unwrap_or(0)))
 }
 
 fn text(error: impl ToString) -> String {

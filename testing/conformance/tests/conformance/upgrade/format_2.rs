@@ -46,10 +46,7 @@ pub async fn continue_archive(tools: &Tools) -> Result<(), String> {
     let [url, key] = archive_of(&server);
     // The sample gets older, and must not expire.
     let settings = ["--archive-interval=50ms", "--archive-retention=36500d"].map(str::to_owned);
-    for flag in [format!("--archive-url={url}"), key.clone()]
-        .into_iter()
-        .chain(settings)
-    {
+    for flag in [format!("--archive-url={url}"), key.clone()].into_iter().chain(settings) {
         server.add_flag(flag);
     }
     server.launch().await?;
@@ -64,10 +61,7 @@ pub async fn continue_archive(tools: &Tools) -> Result<(), String> {
     })
     .await?;
     let restored = restore(tools, &server, &[]).await?;
-    expect_equal(
-        &[digest(tools, &restored, &[]).await?],
-        &[digest(tools, &server, &[]).await?],
-    )
+    expect_equal(&[digest(tools, &restored, &[]).await?], &[digest(tools, &server, &[]).await?])
 }
 
 /// A stopped member with the files of a sample.
@@ -85,10 +79,7 @@ fn new_server(tools: &Tools) -> Result<Server, String> {
 /// The URL of a sample's archive, and the flag for its key.
 fn archive_of(sample: &Server) -> [String; 2] {
     let directory = sample.directory().display();
-    [
-        format!("file://{directory}/archive"),
-        format!("--archive-key-file={directory}/archive.key"),
-    ]
+    [format!("file://{directory}/archive"), format!("--archive-key-file={directory}/archive.key")]
 }
 
 /// Starts a new member from a sample's archive.
@@ -124,10 +115,7 @@ async fn tables(tools: &Tools, server: &Server) -> Result<Vec<String>, String> {
     let leases = as_root(tools, server, &["lease", "list"]).await?;
     let users = as_root(tools, server, &["user", "list"]).await?;
     let role = as_root(tools, server, &["role", "get", "reader"]).await?;
-    let lines = sorted(&leases)
-        .into_iter()
-        .chain(users.lines())
-        .chain(role.lines());
+    let lines = sorted(&leases).into_iter().chain(users.lines()).chain(role.lines());
     Ok(lines.map(str::to_owned).collect())
 }
 
@@ -138,10 +126,7 @@ async fn digest(tools: &Tools, server: &Server, flags: &[&str]) -> Result<String
     pairs.sort_all_objects();
     // Keys and values are in Base64, so these characters are only separators.
     let json = pairs.to_string().replace(',', ", ").replace(':', ": ");
-    let hash: String = Sha256::digest(json)
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
+    let hash: String = Sha256::digest(json).iter().map(|byte| format!("{byte:02x}")).collect();
     Ok(format!("{} {hash}", pairs.as_array().map_or(0, Vec::len)))
 }
 
@@ -150,9 +135,5 @@ fn parse(json: &str) -> Result<Value, String> {
 }
 
 fn expect_equal(found: &[String], expected: &[String]) -> Result<(), String> {
-    if found == expected {
-        Ok(())
-    } else {
-        Err(format!("- {expected:?}\n+ {found:?}"))
-    }
+    if found == expected { Ok(()) } else { Err(format!("- {expected:?}\n+ {found:?}")) }
 }

@@ -46,10 +46,8 @@ fn fill_and_restore(programs: &Programs, mut members: Vec<Member>, key_path: &st
         member.env.insert(KEY_FILE.into(), "archive.key".into());
         member.env.insert("ETCD_ARCHIVE_URL".into(), URL.into());
     }
-    let prelude = format!(
-        "mkdir archive && etcdutl archive keygen archive.key >/dev/null\n{}",
-        start(&members)
-    );
+    let prelude =
+        format!("mkdir archive && etcdutl archive keygen archive.key >/dev/null\n{}", start(&members));
     let script = format!(
         "export ETCDCTL_ENDPOINTS=http://{}:2379 ETCDCTL_USER=root:secret\n\
          until etcdctl put archived 1; do sleep 0.2; done\n\

@@ -68,11 +68,7 @@ impl Project {
     pub fn with_command(mut self, command: &str) -> Self {
         for service in &mut self.services {
             let own = |word: &str| {
-                let name = if word.contains(',') {
-                    "etcd1"
-                } else {
-                    &service.name
-                };
+                let name = if word.contains(',') { "etcd1" } else { &service.name };
                 word.replace("etcd1", name)
             };
             service.spec["source"]["command"] = command.split_whitespace().map(own).collect();
@@ -84,9 +80,7 @@ impl Project {
     pub fn forwarded_ports(&self) -> Vec<String> {
         let of_service = |service: &Service| -> Vec<String> {
             let ports = service.forwarded_ports();
-            ports
-                .map(|port| format!("{}:{}", service.name, port["port"]))
-                .collect()
+            ports.map(|port| format!("{}:{}", service.name, port["port"])).collect()
         };
         self.services.iter().flat_map(of_service).collect()
     }
@@ -131,19 +125,14 @@ impl Project {
         for volume in items(&service.spec["volumes"]) {
             let kept = format!("\"$HERE/work/volumes/{}/{}\"", service.name, text(&volume["id"]));
             let path = text(&volume["dir"]);
-            lines.push(format!(
-                "mkdir -p {kept} \"$(dirname .{path})\"; ln -s {kept} .{path}"
-            ));
+            lines.push(format!("mkdir -p {kept} \"$(dirname .{path})\"; ln -s {kept} .{path}"));
         }
         for config in items(&service.spec["configs"]) {
             let (path, mut content) = (text(&config["path"]), text(&config["template"]));
             if config["envsubst"] == true {
                 content = self.substitute(service, &content, 0)?;
             }
-            lines.push(format!(
-                "mkdir -p \"$(dirname .{path})\"; printf %s {} >.{path}",
-                quoted(&content)
-            ));
+            lines.push(format!("mkdir -p \"$(dirname .{path})\"; printf %s {} >.{path}", quoted(&content)));
         }
         let mut arguments = Vec::new();
         for name in service.variables.keys() {
@@ -197,8 +186,7 @@ impl Service {
     /// Forwarding is on by default, and covers all ports but those of type HTTP, which need a domain.
     fn forwarded_ports(&self) -> impl Iterator<Item = &Value> {
         let is_enabled = self.spec["portForwarding"]["enabled"] != false;
-        self.ports()
-            .filter(move |port| is_enabled && port["type"] != "HTTP")
+        self.ports().filter(move |port| is_enabled && port["type"] != "HTTP")
     }
 
     fn special_variable(&self, name: &str) -> Option<String> {
@@ -218,10 +206,7 @@ impl Service {
     fn check(&self) -> Result<String, String> {
         let (check, address) = (&self.spec["healthCheck"], &self.address);
         let port = self.ports().find(|port| port["id"] == check["port"]);
-        let port = &port.ok_or(format!(
-            "the health check of {} names no declared port",
-            self.name
-        ))?["port"];
+        let port = &port.ok_or(format!("the health check of {} names no declared port", self.name))?["port"];
         Ok(match check["type"].as_str() {
             Some("HTTP") => format!("probe -f http://{address}:{port}{}", text(&check["http"]["path"])),
             _ => format!("accepts {address} {port}"),

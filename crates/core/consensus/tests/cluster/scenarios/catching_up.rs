@@ -16,12 +16,8 @@ impl Transfer {
     fn begin() -> Transfer {
         let mut cluster = Cluster::new(3, 0, 1);
         let leader = cluster.elect();
-        let mut transfer = Transfer {
-            cluster,
-            leader,
-            follower: leader % 3 + 1,
-            snapshot: Message::default(),
-        };
+        let mut transfer =
+            Transfer { cluster, leader, follower: leader % 3 + 1, snapshot: Message::default() };
         transfer.write_and_compact(CATCH_UP);
         transfer.snapshot = transfer.reconnect().expect("the follower needs a snapshot");
         transfer
@@ -64,14 +60,9 @@ impl Transfer {
     /// Delivers the snapshot. The follower's acknowledgement is lost.
     fn arrive(&mut self) {
         let (cluster, follower) = (&mut self.cluster, self.follower);
-        cluster
-            .raft(follower)
-            .step(self.snapshot.clone())
-            .expect("a snapshot");
+        cluster.raft(follower).step(self.snapshot.clone()).expect("a snapshot");
         cluster.settle();
-        cluster
-            .raft(self.leader)
-            .report_snapshot(MemberId(follower), true);
+        cluster.raft(self.leader).report_snapshot(MemberId(follower), true);
     }
 
     fn assert_catches_up_from_the_log(&mut self) {
@@ -118,9 +109,7 @@ fn failed_snapshot_keeps_no_entries() {
 fn long_transfer_that_ends_with_a_newer_state_needs_no_second_snapshot() {
     let mut transfer = Transfer::begin();
     assert_eq!(transfer.write_and_compact(0), 0);
-    transfer.snapshot = transfer
-        .cluster
-        .snapshot_message(transfer.leader, transfer.follower);
+    transfer.snapshot = transfer.cluster.snapshot_message(transfer.leader, transfer.follower);
     transfer.write_and_compact(CATCH_UP);
     transfer.arrive();
     transfer.assert_catches_up_from_the_log();
@@ -144,10 +133,7 @@ fn log_in_memory_is_trimmed_without_a_saved_snapshot() {
 
     // A snapshot that was saved meanwhile is older than the last trim.
     let status = cluster.raft(id).status();
-    let saved = proto::raftpb::SnapshotMetadata {
-        index: status.first + 5,
-        ..Default::default()
-    };
+    let saved = proto::raftpb::SnapshotMetadata { index: status.first + 5, ..Default::default() };
     cluster.raft(id).compact(saved, 0);
     assert_eq!(cluster.raft(id).status().first, status.first + 6);
     cluster.raft(id).check();

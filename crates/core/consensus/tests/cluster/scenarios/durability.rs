@@ -114,13 +114,8 @@ fn acknowledgements_are_reduced_to_the_last_one() {
 fn leader_sends_nothing_until_its_term_is_durable() {
     let mut cluster = Cluster::new(1, 1, 1);
     let leader = cluster.elect();
-    cluster.change(
-        leader,
-        &conf_change(ConfChangeType::ConfChangeAddLearnerNode, 2, b""),
-    );
-    cluster.run_until("the learner learns", |cluster| {
-        cluster.node(2).machine.applied >= 3
-    });
+    cluster.change(leader, &conf_change(ConfChangeType::ConfChangeAddLearnerNode, 2, b""));
+    cluster.run_until("the learner learns", |cluster| cluster.node(2).machine.applied >= 3);
     cluster.flush(leader);
     cluster.crash(leader);
     cluster.start(leader);
@@ -229,8 +224,5 @@ fn commit_index_of_a_configuration_change_is_written_at_once() {
     cluster.persist(id);
     let effects = cluster.raft(id).take_effects();
     let written = effects.append.and_then(|append| append.hard_state);
-    assert_eq!(
-        written.map(|state| state.commit),
-        Some(effects.committed[0].index)
-    );
+    assert_eq!(written.map(|state| state.commit), Some(effects.committed[0].index));
 }

@@ -23,11 +23,7 @@ fn pre_vote_fails_while_others_still_reach_the_leader() {
     let leader = cluster.elect();
     cluster.settle();
     let term = cluster.raft(leader).status().leadership.term;
-    let other = cluster
-        .ids()
-        .into_iter()
-        .find(|id| *id != leader)
-        .expect("there are three");
+    let other = cluster.ids().into_iter().find(|id| *id != leader).expect("there are three");
     cluster.raft(other).leader_lost(MemberId(leader));
     cluster.settle();
     assert_eq!(cluster.leader(), Some(leader));
@@ -42,10 +38,7 @@ fn leadership_transfer_elects_the_chosen_member() {
         let successor = leader % 3 + 1;
         cluster.propose(leader);
         cluster.raft(leader).transfer_leader(MemberId(successor));
-        assert_eq!(
-            cluster.raft(leader).can_propose(),
-            Err(ProposeError::Transferring)
-        );
+        assert_eq!(cluster.raft(leader).can_propose(), Err(ProposeError::Transferring));
         cluster.settle();
         assert_eq!(cluster.leader(), Some(successor));
     }
@@ -120,8 +113,5 @@ fn election_timeouts_are_determined_by_the_seed() {
     assert_eq!(ticks, ticks_to_campaign(7));
     assert_ne!(ticks, ticks_to_campaign(8));
     assert!(ticks.iter().all(|ticks| (10..20).contains(ticks)), "{ticks:?}");
-    assert!(
-        ticks.iter().max().unwrap() - ticks.iter().min().unwrap() >= 5,
-        "{ticks:?}"
-    );
+    assert!(ticks.iter().max().unwrap() - ticks.iter().min().unwrap() >= 5, "{ticks:?}");
 }

@@ -13,10 +13,7 @@ fn messages_of_unknown_or_local_types_are_refused() {
             term: before.leadership.term + 1,
             ..Message::default()
         };
-        assert_eq!(
-            cluster.raft(leader).step(message),
-            Err(StepError::UnexpectedType(kind))
-        );
+        assert_eq!(cluster.raft(leader).step(message), Err(StepError::UnexpectedType(kind)));
     }
     assert_eq!(cluster.raft(leader).status(), before);
     assert!(!cluster.raft(leader).has_effects());
@@ -53,20 +50,13 @@ fn malformed_messages_are_refused() {
         term: before.leadership.term,
         ..Message::default()
     };
-    let beyond = Message {
-        index: before.last + 1,
-        ..message(MessageType::MsgAppResp)
-    };
+    let beyond = Message { index: before.last + 1, ..message(MessageType::MsgAppResp) };
     let garbage = Entry {
         r#type: EntryType::EntryConfChange as i32,
         data: Some(Bytes::from_static(b"\xff")),
         ..Entry::default()
     };
-    let proposal = Message {
-        term: 0,
-        entries: vec![garbage],
-        ..message(MessageType::MsgProp)
-    };
+    let proposal = Message { term: 0, entries: vec![garbage], ..message(MessageType::MsgProp) };
     let metadata = SnapshotMetadata {
         index: before.committed,
         term: before.leadership.term + 1,
@@ -74,24 +64,12 @@ fn malformed_messages_are_refused() {
     };
     let contradiction = Message {
         term: before.leadership.term + 1,
-        snapshot: Some(proto::raftpb::Snapshot {
-            data: None,
-            metadata: Some(metadata),
-        }),
+        snapshot: Some(proto::raftpb::Snapshot { data: None, metadata: Some(metadata) }),
         ..message(MessageType::MsgSnap)
     };
     let refused = cluster.raft(leader).step(beyond);
-    assert_eq!(
-        refused,
-        Err(StepError::BeyondLog {
-            index: before.last + 1,
-            last: before.last
-        })
-    );
-    assert!(matches!(
-        cluster.raft(leader).step(proposal),
-        Err(StepError::Malformed(_))
-    ));
+    assert_eq!(refused, Err(StepError::BeyondLog { index: before.last + 1, last: before.last }));
+    assert!(matches!(cluster.raft(leader).step(proposal), Err(StepError::Malformed(_))));
     assert_eq!(
         cluster.raft(leader).step(contradiction),
         Err(StepError::Contradiction {
@@ -121,31 +99,19 @@ fn follower_that_acknowledged_more_than_the_log_stays_refused_when_the_log_grows
     let refused = raft.step(response(diverged));
     assert!(matches!(refused, Err(StepError::BeyondLog { .. })));
 
-    raft.propose(vec![Bytes::from_static(b"entry")])
-        .expect("a leader");
+    raft.propose(vec![Bytes::from_static(b"entry")]).expect("a leader");
     assert_eq!(raft.step(response(diverged)), refused);
     assert_eq!(raft.step(response(other)), Ok(()));
 }
 
 /// Member 1 of three with a log of entries 1 to `last` of term 1, of which three are committed.
 fn follower(last: u64) -> Consensus {
-    let entry = |index| Entry {
-        index,
-        term: 1,
-        ..Entry::default()
-    };
+    let entry = |index| Entry { index, term: 1, ..Entry::default() };
     let restored = Restored {
-        hard_state: HardState {
-            term: 2,
-            vote: 0,
-            commit: 3,
-        },
+        hard_state: HardState { term: 2, vote: 0, commit: 3 },
         entries: (1..=last).map(entry).collect(),
         applied: 3,
-        conf_state: ConfState {
-            voters: vec![1, 2, 3],
-            ..ConfState::default()
-        },
+        conf_state: ConfState { voters: vec![1, 2, 3], ..ConfState::default() },
         ..Restored::default()
     };
     Consensus::new(Config::new(MemberId(1), 10, 1), restored).expect("a log")
@@ -163,14 +129,7 @@ fn append_that_contradicts_a_committed_entry_is_refused() {
         term: 3,
         index,
         log_term,
-        entries: next
-            .map(|term| Entry {
-                index: index + 1,
-                term,
-                ..Entry::default()
-            })
-            .into_iter()
-            .collect(),
+        entries: next.map(|term| Entry { index: index + 1, term, ..Entry::default() }).into_iter().collect(),
         ..Message::default()
     };
     let (index, ours, theirs) = (3, 1, 2);
@@ -195,20 +154,13 @@ fn member_takes_no_append_and_does_not_campaign_after_a_term_has_had_two_leaders
         term,
         index,
         log_term,
-        entries: vec![Entry {
-            index: index + 1,
-            term,
-            ..Entry::default()
-        }],
+        entries: vec![Entry { index: index + 1, term, ..Entry::default() }],
         ..Message::default()
     };
     raft.step(append(3, 4, 1)).expect("the first leader of term 3");
     let (index, ours, theirs) = (3, 1, 3);
     for message in [append(3, 2, 1), append(4, 5, 3)] {
-        assert_eq!(
-            raft.step(message),
-            Err(StepError::Contradiction { index, ours, theirs })
-        );
+        assert_eq!(raft.step(message), Err(StepError::Contradiction { index, ours, theirs }));
     }
     assert_eq!(raft.status().last, 5);
     if let Some(append) = raft.take_effects().append {
@@ -246,21 +198,10 @@ fn read_index_of_a_leader_that_contradicts_a_committed_entry_is_refused() {
 fn append_that_contradicts_a_compacted_entry_is_refused() {
     let (index, ours) = (10, 2);
     let restored = Restored {
-        hard_state: HardState {
-            term: 2,
-            vote: 0,
-            commit: index,
-        },
-        snapshot: SnapshotMetadata {
-            index,
-            term: ours,
-            ..SnapshotMetadata::default()
-        },
+        hard_state: HardState { term: 2, vote: 0, commit: index },
+        snapshot: SnapshotMetadata { index, term: ours, ..SnapshotMetadata::default() },
         applied: index,
-        conf_state: ConfState {
-            voters: vec![1, 2, 3],
-            ..ConfState::default()
-        },
+        conf_state: ConfState { voters: vec![1, 2, 3], ..ConfState::default() },
         ..Restored::default()
     };
     let mut raft = Consensus::new(Config::new(MemberId(1), 10, 1), restored).expect("a log");
@@ -293,25 +234,14 @@ fn member_with_lost_entries_votes_only_for_those_who_may_have_them() {
         log_term: 1,
         ..Message::default()
     };
-    let beat = Message {
-        commit: 5,
-        term: 2,
-        ..message(MessageType::MsgHeartbeat, 0)
-    };
+    let beat = Message { commit: 5, term: 2, ..message(MessageType::MsgHeartbeat, 0) };
     assert_eq!(raft.step(beat), Err(StepError::BeyondLog { index: 5, last: 3 }));
     for kind in [MessageType::MsgPreVote, MessageType::MsgVote] {
         let refused = raft.step(message(kind, 4));
-        assert_eq!(
-            refused,
-            Err(StepError::NoVote {
-                index: 4,
-                acknowledged: 5
-            })
-        );
+        assert_eq!(refused, Err(StepError::NoVote { index: 4, acknowledged: 5 }));
     }
     (0..100).for_each(|_| raft.tick());
     assert_eq!(raft.status().leadership.role, Role::Follower);
-    raft.step(message(MessageType::MsgVote, 5))
-        .expect("a log with all entries gets the vote");
+    raft.step(message(MessageType::MsgVote, 5)).expect("a log with all entries gets the vote");
     assert_eq!(raft.status().vote, Some(MemberId(2)));
 }

@@ -21,19 +21,9 @@ fn conf_changes_forwarded_by_followers_keep_bytes_and_meaning() {
     use ConfChangeType::*;
     let steps: [(_, &'static [u8], &[u64], &[u64]); 5] = [
         (ConfChangeAddLearnerNode, b"{\"name\":\"new\"}", &[1, 2, 3], &[4]),
-        (
-            ConfChangeUpdateNode,
-            b"{\"peerURLs\":[\"http://a\"]}",
-            &[1, 2, 3],
-            &[4],
-        ),
+        (ConfChangeUpdateNode, b"{\"peerURLs\":[\"http://a\"]}", &[1, 2, 3], &[4]),
         (ConfChangeAddNode, b"{\"isPromote\":true}", &[1, 2, 3, 4], &[]),
-        (
-            ConfChangeUpdateNode,
-            b"{\"peerURLs\":[\"http://b\"]}",
-            &[1, 2, 3, 4],
-            &[],
-        ),
+        (ConfChangeUpdateNode, b"{\"peerURLs\":[\"http://b\"]}", &[1, 2, 3, 4], &[]),
         (ConfChangeRemoveNode, b"", &[1, 2, 3], &[]),
     ];
     for (kind, context, voters, learners) in steps {
@@ -50,11 +40,7 @@ fn conf_changes_forwarded_by_followers_keep_bytes_and_meaning() {
         let decoded = change_of(&entry).expect("a change").expect("a valid one");
         assert_eq!(decoded.context.unwrap_or_default(), context);
         assert_eq!(decoded.changes[0].r#type, kind as i32);
-        let expected = ConfState {
-            voters: voters.into(),
-            learners: learners.into(),
-            ..ConfState::default()
-        };
+        let expected = ConfState { voters: voters.into(), learners: learners.into(), ..ConfState::default() };
         for id in [1, 2, 3] {
             assert_eq!(cluster.raft(id).conf_state(), expected, "{kind:?} at {id}");
             assert_eq!(cluster.node(id).machine.conf, expected);
@@ -98,10 +84,7 @@ fn conf_change_waits_until_a_new_leader_has_applied_its_log() {
         cluster.step_with_stopped_machine(new);
     }
     assert_eq!(cluster.leader(), Some(new));
-    cluster.change(
-        new,
-        &conf_change(ConfChangeType::ConfChangeAddLearnerNode, 4, b""),
-    );
+    cluster.change(new, &conf_change(ConfChangeType::ConfChangeAddLearnerNode, 4, b""));
     for _ in 0..20 {
         cluster.step_with_stopped_machine(new);
     }
@@ -114,16 +97,11 @@ fn conf_change_waits_until_a_new_leader_has_applied_its_log() {
 fn removed_leader_steps_down_and_the_cluster_continues() {
     let mut cluster = Cluster::new(3, 0, 1);
     let leader = cluster.elect();
-    cluster.change(
-        leader,
-        &conf_change(ConfChangeType::ConfChangeRemoveNode, leader, b""),
-    );
+    cluster.change(leader, &conf_change(ConfChangeType::ConfChangeRemoveNode, leader, b""));
     // More of its entries are on their way when it applies its removal.
     cluster.propose(leader);
     cluster.propose(leader);
-    cluster.run_until("another leader", |cluster| {
-        cluster.leader().is_some_and(|id| id != leader)
-    });
+    cluster.run_until("another leader", |cluster| cluster.leader().is_some_and(|id| id != leader));
     assert!(!cluster.raft(leader).is_voter());
     assert_eq!(cluster.raft(leader).can_propose(), Err(ProposeError::NoLeader));
     cluster.recover();
@@ -135,10 +113,7 @@ fn follower_sends_nothing_until_a_committed_conf_change_is_applied() {
     let leader = cluster.elect();
     let follower = leader % 3 + 1;
     cluster.propose(leader);
-    cluster.change(
-        leader,
-        &conf_change(ConfChangeType::ConfChangeAddLearnerNode, 4, b""),
-    );
+    cluster.change(leader, &conf_change(ConfChangeType::ConfChangeAddLearnerNode, 4, b""));
     for _ in 0..10 {
         cluster.step_with_stopped_machine(follower);
     }
@@ -171,17 +146,11 @@ fn conf_change_before_an_installed_snapshot_is_ignored() {
     let leader = cluster.elect();
     let slow = leader % 3 + 1;
     let before = cluster.committed().len() as u64;
-    cluster.change(
-        leader,
-        &conf_change(ConfChangeType::ConfChangeAddLearnerNode, 4, b""),
-    );
+    cluster.change(leader, &conf_change(ConfChangeType::ConfChangeAddLearnerNode, 4, b""));
     for _ in 0..10 {
         cluster.step_with_stopped_machine(slow);
     }
-    assert!(
-        cluster.committed().len() as u64 > before,
-        "the change is work for the machines now"
-    );
+    assert!(cluster.committed().len() as u64 > before, "the change is work for the machines now");
     cluster.node(slow).paused = true;
     cluster.change(leader, &conf_change(ConfChangeType::ConfChangeAddNode, 4, b""));
     cluster.run_until("the learner is promoted", |cluster| {
@@ -204,10 +173,7 @@ fn conf_change_before_an_installed_snapshot_is_ignored() {
 fn joint_configuration_is_entered_and_left_for_several_changes() {
     let mut cluster = Cluster::new(3, 2, 1);
     let leader = cluster.elect();
-    let single = |kind: ConfChangeType, node_id| ConfChangeSingle {
-        r#type: kind as i32,
-        node_id,
-    };
+    let single = |kind: ConfChangeType, node_id| ConfChangeSingle { r#type: kind as i32, node_id };
     let gone = leader % 3 + 1;
     let change = ConfChange::V2(ConfChangeV2 {
         transition: ConfChangeTransition::Auto as i32,

@@ -2,10 +2,7 @@ use super::*;
 
 fn read_index_of(cluster: &mut Cluster, id: u64, read_id: u64) -> Option<u64> {
     let read_states = &cluster.node(id).read_states;
-    read_states
-        .iter()
-        .find(|(id, _)| *id == read_id)
-        .map(|(_, index)| *index)
+    read_states.iter().find(|(id, _)| *id == read_id).map(|(_, index)| *index)
 }
 
 #[test]
@@ -80,14 +77,10 @@ fn read_index_is_never_stale_after_the_leader_was_paused() {
         cluster.take(old);
         deliver_all(&mut cluster, MessageType::MsgHeartbeat);
         cluster.ids().into_iter().for_each(|id| cluster.take(id));
-        let (late, rest) = std::mem::take(&mut cluster.network)
-            .into_iter()
-            .partition(|it| it.to == old);
+        let (late, rest) = std::mem::take(&mut cluster.network).into_iter().partition(|it| it.to == old);
         cluster.network = rest;
         cluster.node(old).paused = true;
-        cluster.run_until("another leader", |cluster| {
-            cluster.leader().is_some_and(|id| id != old)
-        });
+        cluster.run_until("another leader", |cluster| cluster.leader().is_some_and(|id| id != old));
         let leader = cluster.leader().expect("there is one");
         cluster.propose(leader);
         cluster.settle();
@@ -122,36 +115,23 @@ fn read_index_requests_with_equal_ids_are_confirmed_separately() {
             r#type: MessageType::MsgReadIndex as i32,
             to: leader,
             from: follower,
-            entries: vec![Entry {
-                data: Some(own_id.clone()),
-                ..Entry::default()
-            }],
+            entries: vec![Entry { data: Some(own_id.clone()), ..Entry::default() }],
             ..Message::default()
         };
         cluster.raft(leader).step(request).expect("a request");
     }
     cluster.take(leader);
-    let request_ids: std::collections::BTreeSet<_> = cluster
-        .network
-        .iter()
-        .filter_map(|message| message.context.clone())
-        .collect();
+    let request_ids: std::collections::BTreeSet<_> =
+        cluster.network.iter().filter_map(|message| message.context.clone()).collect();
     assert_eq!(request_ids.len(), 2, "each request has an ID of its own");
     assert!(request_ids.iter().all(|it| *it != own_id));
     deliver_all(&mut cluster, MessageType::MsgHeartbeat);
     cluster.take(follower);
     deliver_all(&mut cluster, MessageType::MsgHeartbeatResp);
     cluster.take(leader);
-    let responses = cluster
-        .network
-        .iter()
-        .filter(|it| it.r#type() == MessageType::MsgReadIndexResp);
+    let responses = cluster.network.iter().filter(|it| it.r#type() == MessageType::MsgReadIndexResp);
     let given: Vec<_> = responses.map(|it| it.entries[0].data.clone()).collect();
-    assert_eq!(
-        given,
-        [Some(own_id.clone()), Some(own_id)],
-        "the responses have the follower's ID"
-    );
+    assert_eq!(given, [Some(own_id.clone()), Some(own_id)], "the responses have the follower's ID");
 }
 
 #[test]
@@ -193,10 +173,7 @@ fn reaction_to_read(cluster: &mut Cluster, follower: u64, edit: impl Fn(&mut Mes
     cluster.network.iter_mut().for_each(edit);
     deliver_all(cluster, MessageType::MsgReadIndex);
     cluster.take(leader);
-    (
-        sent(cluster, MessageType::MsgReadIndexResp),
-        sent(cluster, MessageType::MsgHeartbeat),
-    )
+    (sent(cluster, MessageType::MsgReadIndexResp), sent(cluster, MessageType::MsgHeartbeat))
 }
 
 #[test]
@@ -212,25 +189,14 @@ fn read_index_needs_no_heartbeats_if_follower_and_leader_are_a_majority() {
 fn read_index_of_a_learner_needs_heartbeats() {
     let mut cluster = Cluster::new(3, 1, 1);
     let leader = cluster.elect();
-    cluster.change(
-        leader,
-        &conf_change(ConfChangeType::ConfChangeAddLearnerNode, 4, b""),
-    );
-    cluster.run_until("the learner follows", |cluster| {
-        cluster.raft(4).conf_state().learners == [4]
-    });
+    cluster.change(leader, &conf_change(ConfChangeType::ConfChangeAddLearnerNode, 4, b""));
+    cluster.run_until("the learner follows", |cluster| cluster.raft(4).conf_state().learners == [4]);
     assert_eq!(reaction_to_read(&mut cluster, 4, |_| {}), (0, 3));
 }
 
 #[test]
 fn read_index_with_an_id_of_go_or_of_another_term_needs_heartbeats() {
-    let ids = |term: u64| {
-        [
-            vec![],
-            (term - 1).to_be_bytes().to_vec(),
-            (term + 1).to_be_bytes().to_vec(),
-        ]
-    };
+    let ids = |term: u64| [vec![], (term - 1).to_be_bytes().to_vec(), (term + 1).to_be_bytes().to_vec()];
     let mut cluster = Cluster::new(3, 0, 1);
     let leader = cluster.elect();
     for end in ids(cluster.raft(leader).status().leadership.term) {

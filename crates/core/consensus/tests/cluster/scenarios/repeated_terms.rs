@@ -16,34 +16,19 @@ fn entry(index: u64, term: u64, data: &'static str) -> Entry {
         MEMBER_CHANGE => EntryType::EntryConfChange,
         _ => EntryType::EntryNormal,
     };
-    Entry {
-        r#type: kind as i32,
-        index,
-        term,
-        data: Some(data.into()),
-    }
+    Entry { r#type: kind as i32, index, term, data: Some(data.into()) }
 }
 
 /// A member that has applied its whole log. The follower is a learner, so the leader needs no votes.
 fn member(id: u64, log: &Entries) -> Consensus {
-    let conf_state = ConfState {
-        voters: vec![LEADER],
-        learners: vec![FOLLOWER],
-        ..ConfState::default()
-    };
+    let conf_state = ConfState { voters: vec![LEADER], learners: vec![FOLLOWER], ..ConfState::default() };
     member_of(conf_state, id, log)
 }
 
 fn member_of(conf_state: ConfState, id: u64, log: &Entries) -> Consensus {
     let restored = Restored {
-        hard_state: HardState {
-            term: 9,
-            ..HardState::default()
-        },
-        entries: (1..)
-            .zip(log)
-            .map(|(index, (term, data))| entry(index, *term, data))
-            .collect(),
+        hard_state: HardState { term: 9, ..HardState::default() },
+        entries: (1..).zip(log).map(|(index, (term, data))| entry(index, *term, data)).collect(),
         applied: log.len() as u64,
         conf_state,
         ..Restored::default()
@@ -116,10 +101,7 @@ fn candidate_is_not_elected_by_a_member_whose_committed_entries_it_lacks() {
         (&[(4, "x")], false),
     ];
     for (log, is_elected) in logs {
-        let conf_state = ConfState {
-            voters: vec![FOLLOWER, LEADER],
-            ..ConfState::default()
-        };
+        let conf_state = ConfState { voters: vec![FOLLOWER, LEADER], ..ConfState::default() };
         let mut candidate = member_of(conf_state.clone(), LEADER, log);
         let mut voter = member_of(conf_state, FOLLOWER, &[(2, "a"), (3, "b")]);
         candidate.campaign();
@@ -131,11 +113,7 @@ fn candidate_is_not_elected_by_a_member_whose_committed_entries_it_lacks() {
                 assert_eq!(candidate.step(response).is_ok(), is_elected, "{log:?}");
             }
         }
-        assert_eq!(
-            candidate.status().leadership.role == Role::Leader,
-            is_elected,
-            "{log:?}"
-        );
+        assert_eq!(candidate.status().leadership.role == Role::Leader, is_elected, "{log:?}");
     }
 }
 
@@ -156,10 +134,8 @@ fn log_that_is_a_prefix_of_the_leaders_is_continued() {
 #[test]
 fn leader_without_fingerprints_is_followed() {
     let log = [(2, "a"), (2, "b")];
-    let alterations: [fn(&mut Message); 2] = [
-        |message| message.context = None,
-        |message| message.context = Some("of a later release".into()),
-    ];
+    let alterations: [fn(&mut Message); 2] =
+        [|message| message.context = None, |message| message.context = Some("of a later release".into())];
     for alter in alterations {
         assert_eq!(replicate(&log, &log[..1], alter), (Ok(()), 3));
     }
@@ -196,25 +172,14 @@ fn append_has_no_fingerprint_of_entries_that_have_replaced_its_own() {
         index: 2,
         ..Message::default()
     };
-    leader
-        .step(to_leader(MessageType::MsgAppResp, 10))
-        .expect("valid");
+    leader.step(to_leader(MessageType::MsgAppResp, 10)).expect("valid");
     for request in ["b", "c"] {
         leader.propose(vec![request.into()]).expect("it leads");
     }
-    let replacing = Message {
-        log_term: 10,
-        entries: vec![entry(3, 11, "x")],
-        ..to_leader(MessageType::MsgApp, 11)
-    };
+    let replacing =
+        Message { log_term: 10, entries: vec![entry(3, 11, "x")], ..to_leader(MessageType::MsgApp, 11) };
     leader.step(replacing).expect("a new leader");
     let sent = messages(&mut leader);
     let follows_replaced = |it: &&Message| it.r#type() == MessageType::MsgApp && it.index == 3;
-    assert_eq!(
-        sent.iter()
-            .find(follows_replaced)
-            .expect("the append of c")
-            .context,
-        None
-    );
+    assert_eq!(sent.iter().find(follows_replaced).expect("the append of c").context, None);
 }

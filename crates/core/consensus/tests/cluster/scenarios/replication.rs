@@ -80,17 +80,10 @@ fn replication_limits_unacknowledged_bytes_per_follower() {
     let block = Bytes::from(vec![0; 1 << 20]);
     let mut under_way = 0;
     for _ in 0..200 {
-        cluster
-            .raft(leader)
-            .propose(vec![block.clone()])
-            .expect("it leads");
+        cluster.raft(leader).propose(vec![block.clone()]).expect("it leads");
         cluster.take(leader);
-        under_way += cluster
-            .network
-            .iter()
-            .filter(|it| it.to == silent)
-            .map(|it| it.entries.len())
-            .sum::<usize>();
+        under_way +=
+            cluster.network.iter().filter(|it| it.to == silent).map(|it| it.entries.len()).sum::<usize>();
         cluster.network.clear();
         cluster.trace.clear();
     }
@@ -103,16 +96,10 @@ fn replication_limits_unacknowledged_bytes_per_follower() {
             cluster.persist(id);
             cluster.persist(id);
         }
-        let bytes: usize = cluster
-            .network
-            .iter()
-            .filter(|it| it.to == silent)
-            .map(|it| it.entries.len())
-            .sum();
+        let bytes: usize =
+            cluster.network.iter().filter(|it| it.to == silent).map(|it| it.entries.len()).sum();
         assert!(bytes <= 66, "{bytes} MiB at once");
-        cluster
-            .network
-            .retain(|it| [it.from, it.to].iter().all(|id| [leader, silent].contains(id)));
+        cluster.network.retain(|it| [it.from, it.to].iter().all(|id| [leader, silent].contains(id)));
         cluster.deliver_in_order();
         if cluster.raft(silent).status().last == cluster.raft(leader).status().last {
             return;
@@ -127,10 +114,7 @@ fn forwarded_proposals_are_split_into_messages_of_limited_size() {
     let leader = cluster.elect();
     let follower = leader % 3 + 1;
     let block = Bytes::from(vec![0; 300 << 10]);
-    cluster
-        .raft(follower)
-        .propose(vec![block; 10])
-        .expect("there is a leader");
+    cluster.raft(follower).propose(vec![block; 10]).expect("there is a leader");
     cluster.take(follower);
     assert_eq!(sent(&cluster, MessageType::MsgProp), 4);
     let before = committed(&mut cluster, leader);
@@ -152,10 +136,7 @@ fn catch_up_from_older_copy(is_noticed: bool) {
     let leader = cluster.elect();
     let member = leader % 3 + 1;
     cluster.flush(member);
-    let older = (
-        cluster.node(member).disk.clone(),
-        cluster.node(member).flushed.clone(),
-    );
+    let older = (cluster.node(member).disk.clone(), cluster.node(member).flushed.clone());
     for _ in 0..5 {
         cluster.propose(leader);
         cluster.settle();
@@ -166,9 +147,7 @@ fn catch_up_from_older_copy(is_noticed: bool) {
         cluster.raft(leader).report_unreachable(MemberId(member));
     }
     assert!(cluster.raft(member).status().last < last);
-    cluster.run_until("the member has all entries", |cluster| {
-        cluster.node(member).machine.applied == last
-    });
+    cluster.run_until("the member has all entries", |cluster| cluster.node(member).machine.applied == last);
 }
 
 /// etcd 3.6 and later react to a rejection by sending the same message again at once.
@@ -192,10 +171,7 @@ fn member_with_lost_entries_responds_only_to_heartbeats_of_the_same_leader() {
         log_term: status.leadership.term,
         ..heartbeat.clone()
     };
-    let beyond = Err(StepError::BeyondLog {
-        index: status.last + 5,
-        last: status.last,
-    });
+    let beyond = Err(StepError::BeyondLog { index: status.last + 5, last: status.last });
     let raft = cluster.raft(member);
     assert_eq!(raft.step(heartbeat), beyond);
     let response = raft.take_effects().send.pop().expect("a response");
@@ -206,10 +182,7 @@ fn member_with_lost_entries_responds_only_to_heartbeats_of_the_same_leader() {
     // The next leader has no acknowledgements, and has to find out where this log ends.
     let term = status.leadership.term + 1;
     raft.step(Message { term, ..append }).expect("a new leader");
-    let response = raft
-        .take_effects()
-        .append
-        .and_then(|append| append.send_after.into_iter().next());
+    let response = raft.take_effects().append.and_then(|append| append.send_after.into_iter().next());
     assert!(response.is_some_and(|response| response.reject && response.reject_hint == status.last));
 }
 

@@ -13,10 +13,7 @@ fn add(queue: &mut Queue, caller: &'static str, kind: &'static str, count: usize
 
 /// Releases one unit of a caller at a time, and returns the names of the requests that get them.
 fn turns(queue: &mut Queue, holders: &[&'static str]) -> Vec<String> {
-    holders
-        .iter()
-        .flat_map(|holder| queue.release(holder, 1))
-        .collect()
+    holders.iter().flat_map(|holder| queue.release(holder, 1)).collect()
 }
 
 #[test]
@@ -27,12 +24,7 @@ fn fair_queue_delays_another_caller_by_one_request_and_not_by_a_thousand() {
     add(&mut queue, "b", "list", 2);
     add(&mut queue, "c", "list", 1);
     let order = turns(&mut queue, &["a", "b", "c", "a", "b", "a"]);
-    assert_eq!(
-        order,
-        [
-            "b list 0", "c list 0", "a list 1", "b list 1", "a list 2", "a list 3"
-        ]
-    );
+    assert_eq!(order, ["b list 0", "c list 0", "a list 1", "b list 1", "a list 2", "a list 3"]);
 }
 
 #[test]
@@ -45,11 +37,7 @@ fn fair_queue_divides_cost_and_not_the_number_of_requests() {
     let (mut holder, mut costs) = ("large", [10_u64, 0]);
     for _ in 0..11 {
         let granted = queue.release(&holder, 1);
-        holder = if granted[0].starts_with("large") {
-            "large"
-        } else {
-            "small"
-        };
+        holder = if granted[0].starts_with("large") { "large" } else { "small" };
         costs[usize::from(holder == "small")] += if holder == "large" { 10 } else { 2 };
         assert!(costs[0].abs_diff(costs[1]) <= 10, "{costs:?}");
     }
@@ -61,10 +49,7 @@ fn fair_queue_lets_the_kinds_of_a_caller_take_turns() {
     add(&mut queue, "a", "list", 1000);
     add(&mut queue, "a", "write", 2);
     add(&mut queue, "a", "txn", 1);
-    assert_eq!(
-        turns(&mut queue, &["a"; 5]),
-        ["a txn 0", "a write 0", "a list 1", "a write 1", "a list 2"]
-    );
+    assert_eq!(turns(&mut queue, &["a"; 5]), ["a txn 0", "a write 0", "a list 1", "a write 1", "a list 2"]);
 }
 
 #[test]
@@ -129,9 +114,7 @@ fn fair_queue_keeps_its_invariants_in_any_order_of_events() {
     const CALLERS: [&str; 4] = ["a", "b", "c", "d"];
     let mut state = 1_u64;
     let mut random = |below: u64| {
-        state = state
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (state >> 33) % below
     };
     for _ in 0..300 {
@@ -166,14 +149,8 @@ fn fair_queue_keeps_its_invariants_in_any_order_of_events() {
             assert_eq!(queue.free() + held.iter().map(|held| held.1).sum::<u64>(), units);
             assert_eq!(queue.waiting(), waiting.len());
             assert!(queue.waiting() <= places);
-            assert!(
-                queue.next_caller().is_none(),
-                "nothing waits that could be granted"
-            );
-            assert!(
-                !held.is_empty() || waiting.is_empty(),
-                "requests wait only for others"
-            );
+            assert!(queue.next_caller().is_none(), "nothing waits that could be granted");
+            assert!(!held.is_empty() || waiting.is_empty(), "requests wait only for others");
         }
         assert!(waiting.is_empty() && queue.callers.is_empty() && queue.turns.is_empty());
     }

@@ -11,11 +11,8 @@ use sim_disk::{Keep, SimDisk, crash_everywhere};
 use super::super::*;
 use crate::Storage;
 
-const STATE: StateOptions = StateOptions {
-    election_timeout_ms: 1000,
-    request_timeout_ms: 7000,
-    learners_max: 1,
-};
+const STATE: StateOptions =
+    StateOptions { election_timeout_ms: 1000, request_timeout_ms: 7000, learners_max: 1 };
 
 /// Each entry from 2 to this one puts a key. Snapshots follow entries 30 and `LAST`.
 const LAST: u64 = 60;
@@ -25,10 +22,7 @@ fn dir() -> DataDir {
 }
 
 fn open(disk: &SimDisk, bootstrap: Option<&Bootstrap>) -> Result<Storage, StorageError> {
-    let options = Options {
-        wal_files_max: Some(3),
-        ..Options::default()
-    };
+    let options = Options { wal_files_max: Some(3), ..Options::default() };
     Storage::open(Arc::new(disk.clone()), &dir(), options, bootstrap, UNIX_EPOCH)
 }
 
@@ -41,12 +35,7 @@ fn put(index: u64) -> Entry {
         }),
         ..InternalRaftRequest::default()
     };
-    Entry {
-        index,
-        term: 2,
-        data: Some(request.encode_to_vec().into()),
-        ..Entry::default()
-    }
+    Entry { index, term: 2, data: Some(request.encode_to_vec().into()), ..Entry::default() }
 }
 
 /// The only member of a cluster. `end` is the last thing that it does.
@@ -54,32 +43,17 @@ fn member(end: impl FnOnce(&mut Storage)) -> SimDisk {
     let disk = SimDisk::new();
     let cluster = parse_initial_cluster("a=http://a:1").unwrap();
     drop(open(&disk, Some(&Bootstrap::of_new_cluster("a", &cluster, ""))));
-    let lineage = Lineage {
-        id: 7,
-        founded_secs: 0,
-        origin: Origin::Nothing,
-    };
-    LineageFiles::new(Arc::new(disk.clone()), &dir())
-        .save(&lineage)
-        .unwrap();
+    let lineage = Lineage { id: 7, founded_secs: 0, origin: Origin::Nothing };
+    LineageFiles::new(Arc::new(disk.clone()), &dir()).save(&lineage).unwrap();
     for indexes in [2..=30, 31..=LAST] {
         let mut storage = open(&disk, None).unwrap();
         for commit in indexes {
-            let state = HardState {
-                term: 2,
-                vote: 0,
-                commit,
-            };
+            let state = HardState { term: 2, vote: 0, commit };
             storage.wal.append(&[put(commit)], Some(&state));
             storage.wal.sync().unwrap();
         }
         drop(storage);
-        let Storage {
-            store,
-            recovered,
-            restored,
-            ..
-        } = open(&disk, None).unwrap();
+        let Storage { store, recovered, restored, .. } = open(&disk, None).unwrap();
         apply_entries(STATE, &store, recovered, &restored.entries, |_| {}).unwrap();
         drop(store);
         open(&disk, None).unwrap().begin_log_after_store().unwrap();
@@ -142,11 +116,7 @@ fn rebuild_changes_nothing_if_the_log_lacks_entries() {
     let record = |index, term| {
         move |storage: &mut Storage| {
             let conf_state = Some(storage.restored.conf_state.clone());
-            storage.wal.save_snapshot(&walpb::Snapshot {
-                index,
-                term,
-                conf_state,
-            });
+            storage.wal.save_snapshot(&walpb::Snapshot { index, term, conf_state });
             storage.wal.sync().unwrap();
             close(storage);
         }

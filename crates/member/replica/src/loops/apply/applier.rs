@@ -96,27 +96,13 @@ impl Applier {
         let began = Instant::now();
         let index = snapshot.metadata.as_ref().map_or(0, |metadata| metadata.index);
         // If the installation fails, this gauge need not be reset, because the member stops.
-        self.replica
-            .metrics
-            .server_snapshot_apply_in_progress_total
-            .set(1);
+        self.replica.metrics.server_snapshot_apply_in_progress_total.set(1);
         failpoint::hit("raftBeforeApplySnap");
         failpoint::hit("applyBeforeOpenSnapshot");
-        self.replica
-            .peers
-            .reconnect(&self.replica.lineages.skip_entries());
-        let LoadedState {
-            machine,
-            lessor,
-            commit,
-        } = self
+        self.replica.peers.reconnect(&self.replica.lineages.skip_entries());
+        let LoadedState { machine, lessor, commit } = self
             .installer
-            .install(
-                snapshot,
-                &self.replica.store,
-                self.head.mvcc(),
-                &self.replica.lessor,
-            )
+            .install(snapshot, &self.replica.store, self.head.mvcc(), &self.replica.lessor)
             .map_err(|error| error.to_string())?;
         tracing::info!("snapshot-index" = index, "applySnapshot: opened snapshot backend");
         failpoint::hit("applyAfterOpenSnapshot");
@@ -135,21 +121,14 @@ impl Applier {
         self.publish_replicated();
         // It is not known which tokens became invalid in the meantime.
         self.publish_auth_change(TokenEffect::RevokeAll);
-        self.replica
-            .watches
-            .store_replaced(commit.revision, commit.compact_revision);
+        self.replica.watches.store_replaced(commit.revision, commit.compact_revision);
         self.replica.compactions.finish(commit.compact_revision);
         self.replica.status.set_applied(index);
         self.replica.end_backlog();
         self.replica.comparisons.make_due();
-        self.replica
-            .metrics
-            .server_snapshot_apply_in_progress_total
-            .set(0);
+        self.replica.metrics.server_snapshot_apply_in_progress_total.set(0);
         let removed = self.machine.membership().removed().collect();
-        self.replica
-            .raft
-            .send_via_clock(Input::Installed { index, removed }.into());
+        self.replica.raft.send_via_clock(Input::Installed { index, removed }.into());
         tracing::info!(
             "snapshot-index" = index,
             "current-revision" = commit.revision,
@@ -162,10 +141,8 @@ impl Applier {
     /// Applies as many of the entries as fit into one batch, and returns their number.
     fn apply_batch(&mut self, entries: &[Entry]) -> Result<usize, String> {
         let entries = &entries[..entries.len().min(BATCH_ENTRIES_MAX)];
-        let (mut results, mut digests) = (
-            Vec::with_capacity(entries.len()),
-            Vec::with_capacity(entries.len()),
-        );
+        let (mut results, mut digests) =
+            (Vec::with_capacity(entries.len()), Vec::with_capacity(entries.len()));
         let mut effects = Vec::new();
         let version = self.machine.cluster().version();
         let (mut count, mut is_compared) = (0, false);
@@ -219,21 +196,14 @@ impl Applier {
         // The results are returned before raft learns that the entries are applied. If one of them is the
         // first entry of a new leader, raft reports all earlier proposals that still have no result as lost.
         let returned_at = Instant::now();
-        let done = |outcome, revision| Done {
-            outcome,
-            revision,
-            returned_at,
-        };
+        let done = |outcome, revision| Done { outcome, revision, returned_at };
         let results = results
             .into_iter()
             .map(|(id, outcome, revision)| (id, outcome.map(|outcome| done(outcome, revision))));
         self.replica.pending.complete(results);
         // The index and the membership changes go in one command, because raft must never count an entry as
         // applied while it still has the earlier configuration.
-        let applied = Input::Applied {
-            index: last.index,
-            conf_changes,
-        };
+        let applied = Input::Applied { index: last.index, conf_changes };
         if is_urgent {
             self.replica.raft.send_via_clock(applied.into())
         } else {
@@ -274,10 +244,8 @@ impl Applier {
         let now_ms = (now - self.replica.started).as_millis() as u64;
         let changes = self.head.pending_changes();
         // With a memory limit, values are read only for the responses that a caller of this member awaits.
-        let (pending, has_memory_limit) = (
-            &self.replica.pending,
-            self.replica.config.memory_limit.0.is_some(),
-        );
+        let (pending, has_memory_limit) =
+            (&self.replica.pending, self.replica.config.memory_limit.0.is_some());
         let is_awaited = |id: u64| !has_memory_limit || pending.is_awaited(id);
         let mut applied = self
             .machine
@@ -294,9 +262,7 @@ impl Applier {
             Effect::ClusterVersion => self.publish_auth(),
             Effect::Published(_) => {
                 if let Some(lineage) = entry.data.clone().and_then(lineage::of_entry) {
-                    self.replica
-                        .peers
-                        .reconnect(&self.replica.lineages.apply_entry(lineage));
+                    self.replica.peers.reconnect(&self.replica.lineages.apply_entry(lineage));
                 }
             }
             _ => {}

@@ -13,15 +13,10 @@ impl Applier {
     pub(super) fn record_duration(&mut self, entry: &Entry, applied: &Applied, took: Duration) {
         let Some(kind) = applied.kind else { return };
         let metrics = &self.replica.metrics;
-        let durations = self
-            .durations
-            .entry((kind, applied.outcome.is_ok()))
-            .or_insert_with(|| {
-                let success = applied.outcome.is_ok().to_string();
-                metrics
-                    .server_apply_duration_seconds
-                    .with(&["v3", kind, &success])
-            });
+        let durations = self.durations.entry((kind, applied.outcome.is_ok())).or_insert_with(|| {
+            let success = applied.outcome.is_ok().to_string();
+            metrics.server_apply_duration_seconds.with(&["v3", kind, &success])
+        });
         durations.observe_duration(took);
         match &applied.outcome {
             Ok(Outcome::LeaseGrant(lease)) => {
@@ -76,9 +71,7 @@ impl Applier {
                 metrics.debugging_mvcc_keys_total.add(-1);
             } else {
                 metrics.mvcc_put_total.inc();
-                metrics
-                    .debugging_mvcc_keys_total
-                    .add((kv.fields.version == 1).into());
+                metrics.debugging_mvcc_keys_total.add((kv.fields.version == 1).into());
                 let size = kv.key().len() + kv.value().len();
                 metrics.debugging_mvcc_total_put_size_in_bytes.add(size as i64);
             }

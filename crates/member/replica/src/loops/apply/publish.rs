@@ -48,10 +48,7 @@ impl Applier {
 
     pub(super) fn publish_auth(&self) {
         let auth = self.machine.auth().clone();
-        self.replica
-            .metrics
-            .debugging_auth_revision
-            .set(auth.revision() as i64);
+        self.replica.metrics.debugging_auth_revision.set(auth.revision() as i64);
         self.replica.status.set_auth(auth);
     }
 
@@ -60,20 +57,13 @@ impl Applier {
         let alarms = self.machine.alarms().list(AlarmType::None);
         self.replica.metrics.set_alarms(&alarms);
         if let Some(version) = cluster.version() {
-            self.replica
-                .metrics
-                .set_cluster_version(&version.minor_version().to_string());
+            self.replica.metrics.set_cluster_version(&version.minor_version().to_string());
         }
         let membership = self.machine.membership();
         self.replica.metrics.set_members(self.replica.id, membership);
         self.replica.peers.update_members(membership);
         let before = self.replica.status.replicated();
-        member_log::log_changes(
-            self.replica.cluster_id,
-            self.replica.id,
-            &before.membership,
-            membership,
-        );
+        member_log::log_changes(self.replica.cluster_id, self.replica.id, &before.membership, membership);
         version_log::log_change(&before, cluster);
         self.replica.status.set_replicated(Replicated {
             membership: membership.clone(),
@@ -98,8 +88,7 @@ impl Applier {
                 failpoint::hit("compactBeforeCommitScheduledCompact");
                 failpoint::hit("compactAfterCommitScheduledCompact");
                 self.replica.watches.send(Request::Compacted(revision));
-                self.maintenance
-                    .push_unbounded(MaintenanceTask::Compact(revision));
+                self.maintenance.push_unbounded(MaintenanceTask::Compact(revision));
             }
             Effect::Published(_) => {
                 self.publish_replicated();
@@ -115,10 +104,7 @@ impl Applier {
 }
 
 fn apply_to_tokens(tokens: &mut Tokens, effect: TokenEffect, now_ms: u64) {
-    static TOKENS: Limit = Limit::new(
-        "tokens",
-        "have clients keep their tokens, or lower --auth-token-ttl",
-    );
+    static TOKENS: Limit = Limit::new("tokens", "have clients keep their tokens, or lower --auth-token-ttl");
     tokens.apply(effect, now_ms);
     if tokens.is_full() {
         TOKENS.reached(None);

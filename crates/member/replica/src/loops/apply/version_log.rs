@@ -9,16 +9,9 @@ use crate::shared_status::Replicated;
 pub fn log_change(before: &Replicated, now: &ClusterVersion) {
     let (old, new) = (before.versions.version(), now.version());
     match (old, new) {
-        (None, Some(to)) => info!(
-            "cluster-version" = to.major_minor(),
-            "set initial cluster version"
-        ),
+        (None, Some(to)) => info!("cluster-version" = to.major_minor(), "set initial cluster version"),
         (Some(from), Some(to)) if from != to => {
-            info!(
-                from = from.major_minor(),
-                to = to.major_minor(),
-                "updated cluster version"
-            );
+            info!(from = from.major_minor(), to = to.major_minor(), "updated cluster version");
         }
         _ => {}
     }

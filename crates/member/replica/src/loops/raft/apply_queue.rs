@@ -25,11 +25,7 @@ pub struct ApplyQueue {
 
 impl ApplyQueue {
     pub fn new(queue: Arc<Queue<Committed>>, budget_bytes: u64) -> Self {
-        ApplyQueue {
-            queue,
-            allowance_max: AFTER_SNAPSHOT_BYTES.min(budget_bytes) as usize,
-            allowance: 0,
-        }
+        ApplyQueue { queue, allowance_max: AFTER_SNAPSHOT_BYTES.min(budget_bytes) as usize, allowance: 0 }
     }
 
     /// Queues a snapshot, without waking the apply loop.
@@ -62,10 +58,7 @@ mod tests {
     fn entries_after_a_snapshot_do_not_wait_up_to_a_limit() {
         let queue = Arc::new(Queue::new(1));
         let mut sender = ApplyQueue::new(queue.clone(), u64::MAX);
-        let entry = Entry {
-            data: Some(vec![0; 1 << 20].into()),
-            ..Entry::default()
-        };
+        let entry = Entry { data: Some(vec![0; 1 << 20].into()), ..Entry::default() };
         sender.push_snapshot(Snapshot::default());
         queue.close();
         (0..600).for_each(|_| sender.push_entries(vec![entry.clone()]));

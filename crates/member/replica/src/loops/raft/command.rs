@@ -16,14 +16,9 @@ pub enum Command {
     /// The deadline for gathering proposals has passed. It only causes a round.
     GatheringEnded,
     /// Transfer the leadership to another member.
-    Transfer {
-        to: MemberId,
-        reply: oneshot::Sender<Result<(), ErrorKind>>,
-    },
+    Transfer { to: MemberId, reply: oneshot::Sender<Result<(), ErrorKind>> },
     /// Return the state of raft and the replication progress of every member if this one leads.
-    Status {
-        reply: oneshot::Sender<(consensus::Status, BTreeMap<MemberId, Progress>)>,
-    },
+    Status { reply: oneshot::Sender<(consensus::Status, BTreeMap<MemberId, Progress>)> },
     /// Return the read index for a linearizable read.
     ReadIndex {
         /// If false, the index is returned as soon as a quorum has confirmed the leader.

@@ -113,10 +113,7 @@ impl Driver {
         let is_learner = node.conf_state().learners.contains(&id.0);
         Ok(Driver {
             node,
-            apply_queue: ApplyQueue::new(
-                outputs.committed.clone(),
-                config.memory_limit.transfer_log_bytes(),
-            ),
+            apply_queue: ApplyQueue::new(outputs.committed.clone(), config.memory_limit.transfer_log_bytes()),
             outputs,
             id,
             started,
@@ -165,17 +162,11 @@ impl Driver {
                     // The receiver may be gone.
                     drop(reply.send((raft.status(), raft.progress())));
                 }
-                Command::ReadIndex {
-                    waits_for_apply,
-                    reply,
-                } => {
+                Command::ReadIndex { waits_for_apply, reply } => {
                     let id = ReadId(self.next_id());
                     self.pending_reads.insert(id, reply);
-                    let input = if waits_for_apply {
-                        Input::ReadIndex { id }
-                    } else {
-                        Input::ConfirmLeader { id }
-                    };
+                    let input =
+                        if waits_for_apply { Input::ReadIndex { id } } else { Input::ConfirmLeader { id } };
                     self.node.step(now_ms, input);
                 }
                 Command::Transfer { to, reply } => {
@@ -208,11 +199,7 @@ impl Driver {
         }
         while self.node.has_effects() {
             let effects = self.node.take_effects();
-            if effects
-                .append
-                .as_ref()
-                .is_some_and(|append| !append.entries.is_empty())
-            {
+            if effects.append.as_ref().is_some_and(|append| !append.entries.is_empty()) {
                 group_commit.lock().appended(!effects.status.lone_leader);
             }
             self.carry_out(now_ms, effects);
@@ -276,20 +263,11 @@ impl Driver {
             }
         }
         if !effects.refused.is_empty() {
-            if effects
-                .refused
-                .iter()
-                .any(|(_, error)| *error == ErrorKind::TooManyRequests)
-            {
+            if effects.refused.iter().any(|(_, error)| *error == ErrorKind::TooManyRequests) {
                 BACKLOG.reached(None);
             }
-            self.outputs
-                .metrics
-                .server_proposals_failed_total
-                .add(effects.refused.len() as u64);
-            self.outputs
-                .pending
-                .complete(effects.refused.into_iter().map(|(id, error)| (id, Err(error))));
+            self.outputs.metrics.server_proposals_failed_total.add(effects.refused.len() as u64);
+            self.outputs.pending.complete(effects.refused.into_iter().map(|(id, error)| (id, Err(error))));
         }
         if let Some(lost) = effects.lost.filter(|_| self.fails_lost_writes_early) {
             self.fail_lost(&lost);
@@ -299,10 +277,7 @@ impl Driver {
         }
         match effects.lessor {
             Some(LessorRole::Promote) => {
-                self.outputs
-                    .lessor
-                    .lock()
-                    .promote(now_ms, self.election_timeout_ms);
+                self.outputs.lessor.lock().promote(now_ms, self.election_timeout_ms);
                 // Wakes the handlers of lease requests that wait until the lessor is primary.
                 self.outputs.status.wake_waiters_for_applied();
             }
@@ -314,10 +289,10 @@ impl Driver {
     /// Fails the requests that were lost with an earlier leader. Clients understand the error as an unknown
     /// outcome.
     fn fail_lost(&self, lost: &LostProposals) {
-        let count = self.outputs.pending.fail(|id, began_ms| {
-            lost.contains(id, began_ms)
-                .then_some(ErrorKind::TimeoutDueToLeaderFail)
-        });
+        let count = self
+            .outputs
+            .pending
+            .fail(|id, began_ms| lost.contains(id, began_ms).then_some(ErrorKind::TimeoutDueToLeaderFail));
         if count > 0 {
             self.outputs.metrics.server_proposals_failed_total.add(count);
             warn!(count, "requests were lost when the leader changed");
@@ -378,10 +353,9 @@ impl Driver {
             leads,
             lone_leader: status.lone_leader,
             learner: self.is_learner,
-            contradicted: status.leader.is_some_and(|leader| {
-                self.contradictions
-                    .includes(leader, status.term, status.committed)
-            }),
+            contradicted: status
+                .leader
+                .is_some_and(|leader| self.contradictions.includes(leader, status.term, status.committed)),
             leader_since_ms: status.leader_since_ms,
         });
         if status.stall != self.status.stall {
@@ -389,9 +363,7 @@ impl Driver {
             log_stall(self.id, status.stall);
         }
         let metrics = &self.outputs.metrics;
-        metrics
-            .server_proposals_committed_total
-            .set(status.committed as i64);
+        metrics.server_proposals_committed_total.set(status.committed as i64);
         metrics.server_proposals_applied_total.set(status.applied as i64);
         metrics.server_is_learner.set(self.is_learner.into());
         if (status.term, status.leader, status.role)

@@ -71,11 +71,7 @@ impl GroupCommit {
 
     fn wait(&self, group: u32) -> Duration {
         let wait = WAIT_MAX.min(WAIT_PER_PROPOSAL * group);
-        if self.is_replicated {
-            wait.max(REPLICATED_WAIT_PER_PROPOSAL * group)
-        } else {
-            wait
-        }
+        if self.is_replicated { wait.max(REPLICATED_WAIT_PER_PROPOSAL * group) } else { wait }
     }
 
     /// Ends the gathering if its deadline has passed. Returns whether it goes on.

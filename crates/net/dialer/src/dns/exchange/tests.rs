@@ -70,9 +70,7 @@ async fn server_with(flags: u16, answers: Vec<Record>) -> SocketAddr {
 
 async fn find(dns: &Dns) -> Result<Vec<IpAddr>, Problem> {
     let found = dns.addresses("m.example", 1).await;
-    found
-        .map(|found| found.iter().map(SocketAddr::ip).collect())
-        .map_err(|error| error.problem)
+    found.map(|found| found.iter().map(SocketAddr::ip).collect()).map_err(|error| error.problem)
 }
 
 fn says(server: SocketAddr, says: &str) -> Result<Vec<IpAddr>, Problem> {
@@ -149,17 +147,11 @@ async fn response_must_come_from_the_queried_server() {
 
 #[tokio::test]
 async fn aliases_lead_to_the_addresses_in_the_same_response() {
-    let chain = vec![
-        alias("m.example.", "a.example."),
-        alias("a.example.", "b.example."),
-        host("b.example.", HERE),
-    ];
+    let chain =
+        vec![alias("m.example.", "a.example."), alias("a.example.", "b.example."), host("b.example.", HERE)];
     let server = server_with(RESPONSE, chain).await;
     assert_eq!(find(&Dns::at(server)).await, Ok(vec![HERE]));
-    let circle = vec![
-        alias("m.example.", "a.example."),
-        alias("a.example.", "m.example."),
-    ];
+    let circle = vec![alias("m.example.", "a.example."), alias("a.example.", "m.example.")];
     let server = server_with(RESPONSE, circle).await;
     assert_eq!(find(&Dns::at(server)).await, Err(Problem::NoSuchHost));
 }
@@ -177,10 +169,7 @@ async fn response_code_decides_whether_the_next_server_is_queried() {
         (9, Some("DNS error: error response: response code 9")),
     ] {
         let server = server_with(RESPONSE | code, vec![]).await;
-        let both = Dns {
-            servers: vec![server, next],
-            ..Dns::at(server)
-        };
+        let both = Dns { servers: vec![server, next], ..Dns::at(server) };
         let (alone, with_next) = match text {
             Some(text) => (says(server, text), Ok(vec![HERE])),
             // The name is known to have no address.
@@ -196,10 +185,7 @@ async fn server_that_does_not_recurse_is_skipped() {
     let referring = server_with(0x8100, vec![]).await;
     assert_eq!(find(&Dns::at(referring)).await, says(referring, "lame referral"));
     let both = Dns {
-        servers: vec![
-            referring,
-            server_with(RESPONSE, vec![host("m.example.", HERE)]).await,
-        ],
+        servers: vec![referring, server_with(RESPONSE, vec![host("m.example.", HERE)]).await],
         ..Dns::at(referring)
     };
     assert_eq!(find(&both).await, Ok(vec![HERE]));
@@ -228,23 +214,14 @@ async fn slow_first_server_is_believed_rather_than_a_later_one_without_the_name(
 #[tokio::test]
 async fn option_use_vc_sends_all_queries_by_tcp() {
     let server = name_server(|client, query| {
-        let address = if matches!(client, Client::Tcp) {
-            HERE
-        } else {
-            ip(66)
-        };
+        let address = if matches!(client, Client::Tcp) { HERE } else { ip(66) };
         vec![response(query, RESPONSE, &[host("m.example.", address)]).unwrap()]
     });
     let servers = vec![server.await];
-    for (options, expected) in [
-        ("use-vc", HERE),
-        ("edns0 tcp single-request", HERE),
-        ("edns0 # use-vc", ip(66)),
-    ] {
-        let dns = Dns {
-            servers: servers.clone(),
-            ..Dns::new(String::new(), &format!("options {options}"))
-        };
+    for (options, expected) in
+        [("use-vc", HERE), ("edns0 tcp single-request", HERE), ("edns0 # use-vc", ip(66))]
+    {
+        let dns = Dns { servers: servers.clone(), ..Dns::new(String::new(), &format!("options {options}")) };
         assert_eq!(find(&dns).await, Ok(vec![expected]), "{options}");
     }
 }
@@ -264,10 +241,7 @@ async fn malformed_response_is_an_error_of_the_server() {
     };
     for malformed in [looping as fn(&[u8]) -> Vec<u8>, cut] {
         let server = name_server(move |_, query| vec![malformed(query)]).await;
-        assert_eq!(
-            find(&Dns::at(server)).await,
-            says(server, "the response is malformed")
-        );
+        assert_eq!(find(&Dns::at(server)).await, says(server, "the response is malformed"));
     }
     // By TCP, nothing else can follow.
     let server = name_server(|client, query| {
@@ -277,32 +251,22 @@ async fn malformed_response_is_an_error_of_the_server() {
         }]
     });
     let server = server.await;
-    assert_eq!(
-        find(&Dns::at(server)).await,
-        says(server, "the response is malformed")
-    );
+    assert_eq!(find(&Dns::at(server)).await, says(server, "the response is malformed"));
 }
 
 /// A lookup that waits for one response before it sends the other query would find one address.
 #[tokio::test]
 async fn ipv4_and_ipv6_are_queried_at_the_same_time() {
     let server = UdpSocket::bind((HERE, 0)).await.unwrap();
-    let dns = Dns {
-        attempts: 1,
-        ..Dns::at(server.local_addr().unwrap())
-    };
+    let dns = Dns { attempts: 1, ..Dns::at(server.local_addr().unwrap()) };
     tokio::spawn(async move {
         let (mut first, mut second) = ([0; 512], [0; 512]);
         let (first_length, first_client) = server.recv_from(&mut first).await.unwrap();
         let (second_length, second_client) = server.recv_from(&mut second).await.unwrap();
-        for (query, client) in [
-            (&first[..first_length], first_client),
-            (&second[..second_length], second_client),
-        ] {
-            let both = [
-                host("m.example.", HERE),
-                host("m.example.", "::1".parse().unwrap()),
-            ];
+        for (query, client) in
+            [(&first[..first_length], first_client), (&second[..second_length], second_client)]
+        {
+            let both = [host("m.example.", HERE), host("m.example.", "::1".parse().unwrap())];
             let message = response(query, RESPONSE, &both).unwrap();
             server.send_to(&message, client).await.unwrap();
         }

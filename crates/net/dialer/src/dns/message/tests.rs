@@ -23,28 +23,12 @@ fn query_requests_recursion_and_long_responses() {
 fn name_has_valid_labels_and_at_most_255_bytes() {
     let label = "a".repeat(63);
     let longest = format!("{label}.{label}.{label}.{}.", "a".repeat(61));
-    for valid in [
-        "m.",
-        "_etcd-client._tcp.example.com.",
-        "1.0.0.127.in-addr.arpa.",
-        &longest,
-    ] {
+    for valid in ["m.", "_etcd-client._tcp.example.com.", "1.0.0.127.in-addr.arpa.", &longest] {
         assert!(Name::parse(valid).is_some(), "{valid}");
     }
     let long_label = format!("a{label}.");
     let long = format!("a{longest}");
-    for invalid in [
-        "",
-        ".",
-        "m",
-        "a..b.",
-        ".m.",
-        "ü.",
-        "a b.",
-        "a\\.b.",
-        &long_label,
-        &long,
-    ] {
+    for invalid in ["", ".", "m", "a..b.", ".m.", "ü.", "a b.", "a\\.b.", &long_label, &long] {
         assert!(Name::parse(invalid).is_none(), "{invalid}");
     }
 }
@@ -99,10 +83,8 @@ impl Writer {
 fn response(record_type: RecordType, records: &[(String, Record)]) -> Vec<u8> {
     let counts = [1, records.len() as u16, 0, 0];
     let header = [&[ID, IS_RESPONSE | RECURSION_AVAILABLE], &counts[..]].concat();
-    let mut writer = Writer {
-        message: header.into_iter().flat_map(u16::to_be_bytes).collect(),
-        names: HashMap::new(),
-    };
+    let mut writer =
+        Writer { message: header.into_iter().flat_map(u16::to_be_bytes).collect(), names: HashMap::new() };
     writer.name("m.example.");
     writer.message.extend([0, record_type as u8, 0, 1]);
     for (owner, record) in records {
@@ -123,12 +105,7 @@ fn record_type(record: &Record) -> RecordType {
 fn any_record() -> impl Strategy<Value = (String, Record)> {
     // Few different labels, so that names have common ends.
     let name = || "[ab]{1,2}(\\.[ab]){0,3}";
-    let service = |(priority, weight, port, host)| Service {
-        priority,
-        host,
-        port,
-        weight,
-    };
+    let service = |(priority, weight, port, host)| Service { priority, host, port, weight };
     let record = prop_oneof![
         any::<Ipv4Addr>().prop_map(|v4| Record::Address(v4.into())),
         any::<Ipv6Addr>().prop_map(|v6| Record::Address(v6.into())),

@@ -46,11 +46,7 @@ impl Entrance {
             return Err(WRONG_HOST);
         }
         let own_origin = format!("http://{authority}");
-        if request
-            .headers
-            .get(ORIGIN)
-            .is_some_and(|origin| *origin != own_origin)
-        {
+        if request.headers.get(ORIGIN).is_some_and(|origin| *origin != own_origin) {
             return Err(WRONG_ORIGIN);
         }
         let mut parts = request.uri.path().splitn(3, '/').skip(1);

@@ -35,9 +35,7 @@ const LINE_CHARACTERS_MAX: usize = 2000;
 const DEFAULT_PERIOD_SECS: i64 = 3600;
 
 pub fn selection(query: &Query, kubernetes_prefix: &str) -> Result<Selection, Failure> {
-    let text = query
-        .bytes("text")
-        .map_err(|_| Failure::arguments("the selection is not in Base64"))?;
+    let text = query.bytes("text").map_err(|_| Failure::arguments("the selection is not in Base64"))?;
     Ok(match query.text("kind").as_str() {
         "key" => Selection::range(text, ""),
         "pattern" => Selection::matching(&text),
@@ -64,11 +62,7 @@ pub async fn readable_parts(
     if ranges.is_empty() {
         return Err(Failure::error(ErrorKind::PermissionDenied.text()));
     }
-    Ok(ranges
-        .iter()
-        .map(on_wire)
-        .map(|range| Selection::range(range.key, range.range_end))
-        .collect())
+    Ok(ranges.iter().map(on_wire).map(|range| Selection::range(range.key, range.range_end)).collect())
 }
 
 pub fn zone(query: &Query) -> Result<Zone, Failure> {
@@ -94,9 +88,8 @@ pub async fn moment_in(
         _ if text.trim().is_empty() => return Ok(None),
         Ok(..=0) => return Err(Failure::arguments("the first revision is 1")),
         Ok(number) => {
-            let newest = State::open(&Source::Cluster(client.clone()), selection, Moment::Latest)
-                .await?
-                .revision;
+            let newest =
+                State::open(&Source::Cluster(client.clone()), selection, Moment::Latest).await?.revision;
             match time {
                 _ if number <= newest => Moment::Revision(number),
                 Ok(secs) => Moment::Time(secs),
@@ -117,24 +110,13 @@ pub async fn in_period<T>(
     let since = moment_in(client, selection, query, "since").await?;
     let until = moment_in(client, selection, query, "until").await?;
     if since.is_none() && until.is_none() {
-        let since = Some(Moment::Time(
-            moment::secs(SystemTime::now()) - DEFAULT_PERIOD_SECS,
-        ));
-        match read(Period {
-            since,
-            until: Moment::Latest,
-        })
-        .await
-        {
+        let since = Some(Moment::Time(moment::secs(SystemTime::now()) - DEFAULT_PERIOD_SECS));
+        match read(Period { since, until: Moment::Latest }).await {
             Err(past::Error::ClusterWithoutTimes) => {}
             found => return Ok(found?),
         }
     }
-    Ok(read(Period {
-        since,
-        until: until.unwrap_or_default(),
-    })
-    .await?)
+    Ok(read(Period { since, until: until.unwrap_or_default() }).await?)
 }
 
 pub async fn changes(
@@ -206,11 +188,7 @@ pub async fn differences(client: &Client, selection: &Selection, query: &Query) 
         }
     }
     let time = |moment| {
-        if let Some(Moment::Time(secs)) = moment {
-            Some(secs)
-        } else {
-            None
-        }
+        if let Some(Moment::Time(secs)) = moment { Some(secs) } else { None }
     };
     Ok(json!({
         "differences": differences,
@@ -232,12 +210,10 @@ pub fn difference(key: &[u8], values: [Option<&[u8]>; 2], query: &Query) -> Valu
     let secrets = Secrets::shown_if(query.text("secrets") == "shown");
     let [old, new] = values.map(Option::unwrap_or_default);
     let text = unified_diff(key, old, new, secrets);
-    let mut lines = text
-        .lines()
-        .map(|line| match line.char_indices().nth(LINE_CHARACTERS_MAX) {
-            Some((end, _)) => format!("{}…", &line[..end]),
-            None => line.to_owned(),
-        });
+    let mut lines = text.lines().map(|line| match line.char_indices().nth(LINE_CHARACTERS_MAX) {
+        Some((end, _)) => format!("{}…", &line[..end]),
+        None => line.to_owned(),
+    });
     json!({
         "key": base64(key),
         "kind": kind,

@@ -49,11 +49,7 @@ pub async fn list(client: &Client, user: Option<&str>, query: &Query) -> Result<
     let mut listing = Listing::new(query, &readable).map_err(refused)?;
     let (mut count, mut revision) = (0, 0);
     for range in listing.ranges() {
-        let request = RangeRequest {
-            count_only: true,
-            revision,
-            ..on_wire(range).into()
-        };
+        let request = RangeRequest { count_only: true, revision, ..on_wire(range).into() };
         let response = client.range(request).await?;
         count += response.count;
         if revision == 0 {
@@ -63,11 +59,7 @@ pub async fn list(client: &Client, user: Option<&str>, query: &Query) -> Result<
     while let Some(range) = listing.wanted() {
         let request = RangeRequest {
             keys_only: true,
-            limit: if listing.is_search() {
-                SEARCH_BATCH_KEYS
-            } else {
-                LIST_BATCH_KEYS
-            },
+            limit: if listing.is_search() { SEARCH_BATCH_KEYS } else { LIST_BATCH_KEYS },
             revision,
             ..on_wire(&range).into()
         };
@@ -95,10 +87,7 @@ pub async fn value(client: &Client, query: &Query) -> Result<Value, Failure> {
 }
 
 pub async fn versions(client: &Client, query: &Query) -> Result<Vec<Version>, Failure> {
-    let mut request = RangeRequest {
-        keys_only: true,
-        ..read_key(query)?
-    };
+    let mut request = RangeRequest { keys_only: true, ..read_key(query)? };
     let mut versions = Vec::new();
     while versions.len() < VERSIONS_MAX {
         let pair = match client.range(request.clone()).await {
@@ -106,10 +95,7 @@ pub async fn versions(client: &Client, query: &Query) -> Result<Vec<Version>, Fa
             response => response?.kvs.pop(),
         };
         let Some(pair) = pair else { break };
-        versions.push(Version {
-            revision: pair.mod_revision,
-            version: pair.version,
-        });
+        versions.push(Version { revision: pair.mod_revision, version: pair.version });
         request.revision = pair.mod_revision - 1;
     }
     Ok(versions)
@@ -121,11 +107,8 @@ pub async fn changes(client: &Client, user: Option<&str>, query: &Query) -> Resu
     let Some(first) = ranges.first() else {
         return Ok(Changes::up_to(since));
     };
-    let request = RangeRequest {
-        key: first.start().to_vec().into(),
-        count_only: true,
-        ..RangeRequest::default()
-    };
+    let request =
+        RangeRequest { key: first.start().to_vec().into(), count_only: true, ..RangeRequest::default() };
     let now = revision_of(&client.range(request).await?);
     let mut changes = Changes::up_to(now);
     if since <= 0 || since >= now {
@@ -150,10 +133,7 @@ async fn add_changes(
     start: i64,
     changes: &mut Changes,
 ) -> Result<(), client::Error> {
-    let request = WatchCreateRequest {
-        start_revision: start,
-        ..on_wire(range).into()
-    };
+    let request = WatchCreateRequest { start_revision: start, ..on_wire(range).into() };
     let mut watcher = client.watch(request).await?;
     let mut progress_interval = tokio::time::interval(PROGRESS_INTERVAL);
     loop {
@@ -166,9 +146,7 @@ async fn add_changes(
             }
         };
         if response.events.is_empty()
-            && response
-                .header
-                .is_some_and(|header| header.revision >= changes.revision)
+            && response.header.is_some_and(|header| header.revision >= changes.revision)
         {
             return Ok(());
         }
@@ -185,10 +163,6 @@ async fn add_changes(
 /// Writes a value, or deletes the key if there is none.
 pub async fn write(client: &Client, query: &Query, value: Option<Bytes>) -> Result<Written, Failure> {
     let key = query.bytes("key").map_err(refused)?;
-    let response = client
-        .txn(guarded_write(key, query.number("revision"), value))
-        .await?;
-    Ok(Written {
-        is_written: response.succeeded,
-    })
+    let response = client.txn(guarded_write(key, query.number("revision"), value)).await?;
+    Ok(Written { is_written: response.succeeded })
 }

@@ -75,23 +75,10 @@ struct Missing<'a> {
 
 impl<'a> Missing<'a> {
     fn new(kubernetes_prefix: &'a str) -> Self {
-        Missing {
-            kubernetes_prefix,
-            keys: BTreeMap::new(),
-            leased: HashSet::new(),
-        }
+        Missing { kubernetes_prefix, keys: BTreeMap::new(), leased: HashSet::new() }
     }
 
-    fn add(
-        &mut self,
-        Change {
-            kv,
-            is_deletion,
-            time,
-            object,
-            ..
-        }: Change,
-    ) {
+    fn add(&mut self, Change { kv, is_deletion, time, object, .. }: Change) {
         if kubernetes::is_short_lived(self.kubernetes_prefix, &kv.key) {
             return;
         }
@@ -105,14 +92,7 @@ impl<'a> Missing<'a> {
         let has_room =
             self.keys.len() < KEYS_MAX || Namespace::of_key(self.kubernetes_prefix, &kv.key).is_some();
         if is_deletion && !was_leased && has_room {
-            self.keys.insert(
-                kv.key,
-                Deletion {
-                    revision: kv.mod_revision,
-                    time,
-                    object,
-                },
-            );
+            self.keys.insert(kv.key, Deletion { revision: kv.mod_revision, time, object });
         } else if kv.lease != 0 && self.leased.len() < KEYS_MAX {
             self.leased.insert(kv.key);
         }
@@ -130,12 +110,7 @@ impl<'a> Missing<'a> {
             let before = self.keys.len();
             self.keys.retain(|key, _| !namespace.contains(key));
             let (text, count) = (namespace.name().into(), before - self.keys.len());
-            losses.push(Loss {
-                kind: "namespace",
-                text,
-                count,
-                first,
-            });
+            losses.push(Loss { kind: "namespace", text, count, first });
         }
         let mut by_revision: BTreeMap<i64, Vec<&Bytes>> = BTreeMap::new();
         for (key, it) in &self.keys {
@@ -164,10 +139,7 @@ impl<'a> Missing<'a> {
 /// The longest prefix of both keys that is empty or ends with a slash.
 fn common_directory<'a>(first: &'a [u8], last: &[u8]) -> &'a [u8] {
     let common = first.iter().zip(last).take_while(|(a, b)| a == b).count();
-    &first[..first[..common]
-        .iter()
-        .rposition(|byte| *byte == b'/')
-        .map_or(0, |slash| slash + 1)]
+    &first[..first[..common].iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1)]
 }
 
 #[cfg(test)]
@@ -194,37 +166,14 @@ mod tests {
             (11, "/jobs/1", deleted),
             (12, "/jobs/2", deleted),
         ] {
-            let kv = KeyValue {
-                key: key.into(),
-                mod_revision,
-                lease,
-                ..Default::default()
-            };
-            missing.add(Change {
-                header: Default::default(),
-                kv,
-                is_deletion,
-                time: None,
-                object: None,
-            });
+            let kv = KeyValue { key: key.into(), mod_revision, lease, ..Default::default() };
+            missing.add(Change { header: Default::default(), kv, is_deletion, time: None, object: None });
         }
-        let line = |it: Loss| {
-            format!(
-                "{} {} {} {}",
-                it.kind,
-                it.text.escape_ascii(),
-                it.count,
-                it.first.revision
-            )
-        };
+        let line =
+            |it: Loss| format!("{} {} {} {}", it.kind, it.text.escape_ascii(), it.count, it.first.revision);
         assert_eq!(
             Vec::from_iter(missing.into_losses().into_iter().map(line)),
-            [
-                "namespace shop 2 3",
-                "prefix /jobs/ 2 11",
-                "key /one/1 1 5",
-                "prefix /app/ 2 4"
-            ]
+            ["namespace shop 2 3", "prefix /jobs/ 2 11", "key /one/1 1 5", "prefix /app/ 2 4"]
         );
     }
 }

@@ -46,28 +46,16 @@ impl<'a> Overview<'a> {
     pub async fn connect(context: &'a Context) -> Result<Self, Failure> {
         let mut survey = Survey::new(context);
         survey.members().await?;
-        Ok(Overview {
-            context,
-            survey,
-            wanted: String::new(),
-            source: None,
-            expires: None,
-        })
+        Ok(Overview { context, survey, wanted: String::new(), source: None, expires: None })
     }
 
     /// The state as JSON: from the member that the query names if possible, or else from another.
     pub async fn state(&mut self, query: &Query) -> Result<String, Failure> {
-        let (path, wanted) = (
-            format!("{PATH}?since={}", query.number("since")),
-            query.text("member"),
-        );
+        let (path, wanted) = (format!("{PATH}?since={}", query.number("since")), query.text("member"));
         let is_valid = wanted == self.wanted && self.expires.is_none_or(|expires| Instant::now() < expires);
         match self.source.as_ref().filter(|_| is_valid) {
             Some(Source::Facts(state)) => return Ok(state.clone()),
-            Some(Source::Member {
-                endpoint,
-                authorization,
-            }) => {
+            Some(Source::Member { endpoint, authorization }) => {
                 let response = http::get(self.context, endpoint, &path, authorization.as_deref()).await;
                 if let Some(response) = response.ok().filter(|response| response.status.is_success()) {
                     return Ok(response.body);
@@ -98,10 +86,7 @@ impl<'a> Overview<'a> {
                 Ok(response) if response.status.is_success() => {
                     let is_wanted = self.wanted.is_empty() || format!("{:x}", member.id()) == self.wanted;
                     self.expires = (!is_wanted).then(|| Instant::now() + SUBSTITUTE_AGE_MAX);
-                    self.source = Some(Source::Member {
-                        endpoint,
-                        authorization,
-                    });
+                    self.source = Some(Source::Member { endpoint, authorization });
                     return Ok(response.body);
                 }
                 Ok(response)
@@ -123,9 +108,7 @@ impl<'a> Overview<'a> {
 /// `reason` says why the rest is missing.
 fn state_from(facts: &Facts, reason: &str) -> Value {
     let statuses = || facts.members.iter().filter_map(|member| member.status.as_ref());
-    let leader = statuses()
-        .filter(|status| status.leader != 0)
-        .max_by_key(|status| status.term);
+    let leader = statuses().filter(|status| status.leader != 0).max_by_key(|status| status.term);
     let cluster_id = statuses().find_map(|status| status.cluster_id);
     let findings = doctor::examine(facts);
     json!({

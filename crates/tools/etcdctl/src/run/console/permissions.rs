@@ -43,11 +43,7 @@ pub async fn readable(client: &Client, user: Option<&str>, prefix: &[u8]) -> Res
     let request = AuthUserGetRequest { name: name.into() };
     let mut readable = Vec::new();
     for role in client.user_get(request).await.map_err(|_| denied)?.roles {
-        let permissions = client
-            .role_get(AuthRoleGetRequest { role })
-            .await?
-            .perm
-            .into_iter();
+        let permissions = client.role_get(AuthRoleGetRequest { role }).await?.perm.into_iter();
         let to_read = permissions.filter(|permission| permission.perm_type() != Type::Write);
         readable.extend(to_read.map(|permission| KeyRange::from_wire(permission.key, permission.range_end)));
     }

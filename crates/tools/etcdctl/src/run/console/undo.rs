@@ -72,23 +72,12 @@ impl Undo {
                     return Err(Failure::arguments("an undo needs a time or a revision"));
                 }
                 let options = Options {
-                    scope: if query.text("deleted_only") == "true" {
-                        Scope::DeletedOnly
-                    } else {
-                        Scope::All
-                    },
+                    scope: if query.text("deleted_only") == "true" { Scope::DeletedOnly } else { Scope::All },
                     allowed,
                     kubernetes_prefix: Some(kubernetes_prefix.to_owned()),
                     ..Options::default()
                 };
-                past::propose(
-                    client,
-                    &Source::Cluster(client.clone()),
-                    &selection,
-                    moment,
-                    &options,
-                )
-                .await
+                past::propose(client, &Source::Cluster(client.clone()), &selection, moment, &options).await
             }
             _ if is_running || file.as_os_str().is_empty() => {
                 return Err(Failure::arguments("no undo has ended yet"));
@@ -112,15 +101,9 @@ impl Undo {
     /// The values are those in the plan, so this shows what is written even after a compaction.
     pub fn step(&self, query: &Query) -> Result<Value, Failure> {
         let (id, last) = &*self.plans.borrow();
-        let plan = last
-            .as_ref()
-            .filter(|_| *id == query.number("plan"))
-            .ok_or_else(outdated)?;
+        let plan = last.as_ref().filter(|_| *id == query.number("plan")).ok_or_else(outdated)?;
         let is_other = |step: &Step| step.number as i64 != query.number("number");
-        let step = plan
-            .steps()
-            .find(|step| !step.as_ref().is_ok_and(is_other))
-            .ok_or_else(outdated)??;
+        let step = plan.steps().find(|step| !step.as_ref().is_ok_and(is_other)).ok_or_else(outdated)??;
         let values = [&step.found, &step.wanted].map(|side| side.as_ref().map(|it| &it.value[..]));
         Ok(history::difference(&step.key, values, query))
     }
@@ -130,9 +113,7 @@ impl Undo {
             return Err(Failure::arguments("another undo is still running"));
         }
         let (id, last) = &mut *self.plans.borrow_mut();
-        let plan = last
-            .take_if(|_| *id == query.number("plan"))
-            .ok_or_else(outdated)?;
+        let plan = last.take_if(|_| *id == query.number("plan")).ok_or_else(outdated)?;
         if plan.is_refused {
             return Err(crate::run::undo::refused_take_back());
         }
@@ -176,9 +157,7 @@ impl Undo {
                 match next {
                     Ok(left_out) => {
                         let room = STEPS_MAX - report.left_out.len();
-                        report
-                            .left_out
-                            .extend(left_out.iter().flatten().take(room).map(step));
+                        report.left_out.extend(left_out.iter().flatten().take(room).map(step));
                     }
                     Err(error) => {
                         let failure = Failure::from(error);
@@ -192,10 +171,7 @@ impl Undo {
     /// Fails if an undo is running, which the end of the process interrupts.
     pub fn check_finished(&self) -> Result<(), Failure> {
         let report = self.report.borrow();
-        let text = format!(
-            "an undo was interrupted after {} of {} keys",
-            report.written, report.planned
-        );
+        let text = format!("an undo was interrupted after {} of {} keys", report.written, report.planned);
         if report.is_running {
             return Err(Failure::new(Status::Interrupted, text).advice("The command above continues it."));
         }
@@ -211,11 +187,7 @@ fn describe(plan: &Plan, query: &Query) -> Result<Value, Failure> {
     let (mut writes, mut left_out) = (Vec::new(), Vec::new());
     for found in plan.steps() {
         let found = found?;
-        let list = if found.reason.is_some() {
-            &mut left_out
-        } else {
-            &mut writes
-        };
+        let list = if found.reason.is_some() { &mut left_out } else { &mut writes };
         if list.len() < STEPS_MAX {
             list.push(step(&found));
         }

@@ -57,9 +57,7 @@ pub fn write(path: &str, collected: &Collected, findings: &[Finding]) -> Result<
         etcdctl: types::VERSION,
         findings,
         facts: &collected.facts,
-        metrics: metrics
-            .map(|(member, text)| (member.as_str(), harmless(text)))
-            .collect(),
+        metrics: metrics.map(|(member, text)| (member.as_str(), harmless(text))).collect(),
     };
     let failed =
         |error: &dyn std::fmt::Display| Failure::error(format!("cannot write the bundle {path}: {error}"));

@@ -58,9 +58,8 @@ pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<
     let authorization = survey.authorization(&found);
     let voting =
         responding(&found.found).filter(|member| !member.status.is_learner && member.status.leader != 0);
-    let mut revisions: Vec<_> = voting
-        .filter_map(|member| Some((member.status.header?.revision, member.endpoint.clone())))
-        .collect();
+    let mut revisions: Vec<_> =
+        voting.filter_map(|member| Some((member.status.header?.revision, member.endpoint.clone()))).collect();
     if !survey.wants_hashes || revisions.len() < 2 {
         revisions.clear();
     }
@@ -84,10 +83,7 @@ pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<
     };
     let examine = async |found: FoundMember| {
         let endpoint = found.found.as_ref().ok().map(|server| &server.endpoint);
-        let compared = revisions
-            .iter()
-            .map(|(_, it)| it)
-            .find(|it| Some(*it) == endpoint);
+        let compared = revisions.iter().map(|(_, it)| it).find(|it| Some(*it) == endpoint);
         let (mut member, http) = member(context, survey, found, authorization.as_deref()).await;
         if let Some(endpoint) = compared {
             member.missing_revisions = missing.get(endpoint).copied().unwrap_or(0);
@@ -96,11 +92,7 @@ pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<
                 Some(Err(error)) => {
                     member.is_hash_overdue = matches!(
                         error,
-                        Error::Deadline(_)
-                            | Error::Server {
-                                code: tonic::Code::DeadlineExceeded,
-                                ..
-                            }
+                        Error::Deadline(_) | Error::Server { code: tonic::Code::DeadlineExceeded, .. }
                     )
                 }
                 None => {}
@@ -118,10 +110,7 @@ pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<
         collected
             .facts
             .directories
-            .extend(directories.map(|directory| Directory {
-                member: member.label(),
-                ..directory
-            }));
+            .extend(directories.map(|directory| Directory { member: member.label(), ..directory }));
         collected.metrics.push((member.label(), http.metrics));
         collected.facts.members.push(member);
     }
@@ -137,9 +126,7 @@ fn alarms(members: &[FoundMember]) -> Vec<Alarm> {
         .max_by_key(|member| member.status.raft_applied_index)
         .into_iter()
         .flat_map(|member| &member.status.errors);
-    errors
-        .filter_map(|error| Alarm::from_status_error(error))
-        .collect()
+    errors.filter_map(|error| Alarm::from_status_error(error)).collect()
 }
 
 /// The flags of a member that does not report them, as far as they can be seen.
@@ -173,11 +160,7 @@ async fn member(
     };
     let clients = facts.client_urls.iter().map(|url| (url, Port::Client));
     let peers = facts.peer_urls.iter().map(|url| (url, Port::Peer));
-    let probes = join_all(
-        clients
-            .chain(peers)
-            .map(|(url, port)| probe_url(context, url, port)),
-    );
+    let probes = join_all(clients.chain(peers).map(|(url, port)| probe_url(context, url, port)));
     let (http, listed, probes) = match &found {
         Ok(responding) => {
             let http = http_facts(context, responding, authorization);
@@ -245,12 +228,7 @@ fn status(status: StatusResponse, notices: Vec<String>) -> Status {
 async fn health_problem(context: &Context, endpoint: &str) -> Option<String> {
     let response = http::get(context, endpoint, "/health", None).await.ok()?;
     let health: serde_json::Value = serde_json::from_str(&response.body).ok()?;
-    Some(
-        health["reason"]
-            .as_str()
-            .filter(|_| health["health"] == "false")?
-            .to_owned(),
-    )
+    Some(health["reason"].as_str().filter(|_| health["health"] == "false")?.to_owned())
 }
 
 /// Reads the HTTP routes of a member. What it does not serve stays unknown.
@@ -261,9 +239,7 @@ async fn http_facts(context: &Context, responding: &Responding, authorization: O
     };
     let sent = unix_time().as_secs_f64();
     // The small response first, since the time that a response takes is the error of the clock.
-    let clock = get("/version")
-        .await
-        .and_then(|response| clock(&response, sent, unix_time().as_secs_f64()));
+    let clock = get("/version").await.and_then(|response| clock(&response, sent, unix_time().as_secs_f64()));
     let (metrics, command_line, insight) = tokio::join!(
         get("/metrics"),
         http::command_line(context, &responding.endpoint),

@@ -28,9 +28,7 @@ pub async fn examine(command_line: Vec<String>, limit: Duration) -> Option<Local
         })
     };
     // Calls to a file system that hangs never return. The runtime would wait for one of its own threads.
-    thread::Builder::new()
-        .spawn(move || drop(done.send(examine())))
-        .ok()?;
+    thread::Builder::new().spawn(move || drop(done.send(examine()))).ok()?;
     timeout(limit, result).await.ok()?.ok()?
 }
 
@@ -83,13 +81,7 @@ impl Process {
         let stats = statfs(&seen).ok()?;
         let block = u64::try_from(stats.f_bsize).ok()?;
         let kind = stats.f_type as u64;
-        Some(Directory::new(
-            path.to_owned(),
-            kind,
-            block,
-            stats.f_bavail,
-            stats.f_blocks,
-        ))
+        Some(Directory::new(path.to_owned(), kind, block, stats.f_bavail, stats.f_blocks))
     }
 }
 
@@ -103,10 +95,7 @@ mod tests {
         let own = [own, vec!["--data-dir=.".to_owned()]].concat();
         let id = std::process::id().to_string();
         let found = processes().find(|process| process.proc.ends_with(&id));
-        let process = Process {
-            command_line: own.clone(),
-            ..found.expect("this process")
-        };
+        let process = Process { command_line: own.clone(), ..found.expect("this process") };
         assert!(process.is_running(&own) && !process.is_running(&own[..1]));
         let directories = process.directories(&[]);
         assert_eq!(directories.len(), 1);

@@ -59,13 +59,10 @@ pub fn next_step(
     is_unhealthy: bool,
 ) -> Result<Option<Step>, Slip> {
     check(wanted, members)?;
-    let (listed, unlisted): (Vec<&Member>, Vec<&Member>) = members
-        .iter()
-        .partition(|member| member.listed_name(wanted).is_some());
+    let (listed, unlisted): (Vec<&Member>, Vec<&Member>) =
+        members.iter().partition(|member| member.listed_name(wanted).is_some());
     let learner = listed.iter().copied().find(|member| member.is_learner);
-    let missing = wanted
-        .iter()
-        .find(|(_, urls)| !members.iter().any(|member| member.has_urls(urls)));
+    let missing = wanted.iter().find(|(_, urls)| !members.iter().any(|member| member.has_urls(urls)));
     if unlisted.is_empty() && learner.is_none() && missing.is_none() {
         return Ok(None);
     }
@@ -117,20 +114,13 @@ pub fn all_steps(wanted: &InitialCluster, mut members: Vec<Member>) -> Result<Ve
 
 /// The peer URLs of a member in the list.
 pub fn urls_of(wanted: &InitialCluster, name: &str) -> Vec<String> {
-    wanted
-        .get(name)
-        .into_iter()
-        .flatten()
-        .map(|url| url.as_str().to_owned())
-        .collect()
+    wanted.get(name).into_iter().flatten().map(|url| url.as_str().to_owned()).collect()
 }
 
 /// The `--initial-cluster` with which a new member joins these members.
 pub fn initial_cluster(wanted: &InitialCluster, members: &[Member]) -> String {
     let entries = members.iter().map(|member| {
-        let name = member
-            .listed_name(wanted)
-            .map_or_else(|| member.name.clone(), str::to_owned);
+        let name = member.listed_name(wanted).map_or_else(|| member.name.clone(), str::to_owned);
         (name, member.urls())
     });
     show_cluster(&entries.collect())
@@ -142,16 +132,10 @@ fn check(wanted: &InitialCluster, members: &[Member]) -> Result<(), Slip> {
             let has_name = member.name == *name;
             let has_a_url = member.urls().iter().any(|url| urls.contains(url));
             if has_a_url && !has_name && !member.name.is_empty() {
-                return Err(Slip::OtherName {
-                    listed: name.clone(),
-                    actual: member.name.clone(),
-                });
+                return Err(Slip::OtherName { listed: name.clone(), actual: member.name.clone() });
             }
             if (has_name || has_a_url) && !member.has_urls(urls) {
-                return Err(Slip::OtherUrls {
-                    name: name.clone(),
-                    urls: member.peer_urls.join(","),
-                });
+                return Err(Slip::OtherUrls { name: name.clone(), urls: member.peer_urls.join(",") });
             }
         }
     }
@@ -171,9 +155,8 @@ fn has_quorum<'a>(members: impl Iterator<Item = &'a Member>) -> bool {
 fn predict(wanted: &InitialCluster, members: &mut Vec<Member>, step: &Step) {
     match step {
         Step::Add(name) => {
-            let id = (1..u64::MAX)
-                .find(|id| members.iter().all(|member| member.id != *id))
-                .unwrap_or_default();
+            let id =
+                (1..u64::MAX).find(|id| members.iter().all(|member| member.id != *id)).unwrap_or_default();
             members.push(Member {
                 id,
                 name: name.clone(),
@@ -201,11 +184,7 @@ fn predict(wanted: &InitialCluster, members: &mut Vec<Member>, step: &Step) {
 impl Member {
     /// The valid peer URLs, sorted as those in a list are.
     fn urls(&self) -> Vec<Url> {
-        let mut urls: Vec<_> = self
-            .peer_urls
-            .iter()
-            .filter_map(|url| Url::parse(url).ok())
-            .collect();
+        let mut urls: Vec<_> = self.peer_urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
         urls.sort();
         urls
     }
@@ -216,10 +195,7 @@ impl Member {
 
     /// The name under which the list has this member. Only URLs identify it, because it may have no name yet.
     fn listed_name<'a>(&self, wanted: &'a InitialCluster) -> Option<&'a str> {
-        wanted
-            .iter()
-            .find(|(_, urls)| self.has_urls(urls))
-            .map(|(name, _)| name.as_str())
+        wanted.iter().find(|(_, urls)| self.has_urls(urls)).map(|(name, _)| name.as_str())
     }
 }
 
@@ -255,10 +231,7 @@ mod tests {
     use super::*;
 
     fn list(ids: impl IntoIterator<Item = u64>) -> InitialCluster {
-        let pairs: Vec<_> = ids
-            .into_iter()
-            .map(|id| format!("m{id}=http://m{id}:2380"))
-            .collect();
+        let pairs: Vec<_> = ids.into_iter().map(|id| format!("m{id}=http://m{id}:2380")).collect();
         parse_initial_cluster(&pairs.join(",")).unwrap()
     }
 
@@ -275,11 +248,7 @@ mod tests {
     }
 
     fn shown(wanted: &InitialCluster, members: Vec<Member>) -> Vec<String> {
-        all_steps(wanted, members)
-            .unwrap()
-            .iter()
-            .map(Step::to_string)
-            .collect()
+        all_steps(wanted, members).unwrap().iter().map(Step::to_string).collect()
     }
 
     #[test]
@@ -301,10 +270,7 @@ mod tests {
 
     #[test]
     fn member_set_removes_a_silent_voter_first_only_if_the_cluster_is_unhealthy() {
-        let silent = Member {
-            responds: false,
-            ..voter(3)
-        };
+        let silent = Member { responds: false, ..voter(3) };
         let members = [voter(1), voter(2), silent.clone()];
         let step = |is_unhealthy| next_step(&list([1, 2, 4]), &members, is_unhealthy);
         assert_eq!(step(false), Ok(Some(Step::Add("m4".into()))));
@@ -313,35 +279,21 @@ mod tests {
 
     #[test]
     fn member_set_recognizes_a_learner_that_has_not_started() {
-        let new = Member {
-            name: String::new(),
-            is_learner: true,
-            responds: false,
-            ..voter(2)
-        };
+        let new = Member { name: String::new(), is_learner: true, responds: false, ..voter(2) };
         let (wanted, members) = (list(1..=3), [voter(1), new.clone()]);
         assert_eq!(next_step(&wanted, &members, false), Ok(Some(Step::Promote(new))));
-        assert_eq!(
-            initial_cluster(&wanted, &members),
-            "m1=http://m1:2380,m2=http://m2:2380"
-        );
+        assert_eq!(initial_cluster(&wanted, &members), "m1=http://m1:2380,m2=http://m2:2380");
     }
 
     #[test]
     fn member_set_refuses_slips() {
         let slip = |text| {
-            next_step(
-                &parse_initial_cluster(text).unwrap(),
-                &[voter(1), voter(2)],
-                false,
-            )
-            .unwrap_err()
+            next_step(&parse_initial_cluster(text).unwrap(), &[voter(1), voter(2)], false).unwrap_err()
         };
         assert_eq!(slip("m3=http://m3:2380"), Slip::NoCommonMember);
-        for text in [
-            "m1=http://m1:2380,m2=https://m2:2380",
-            "m1=http://m1:2380,m2=http://m2:2380,m2=http://m2:2381",
-        ] {
+        for text in
+            ["m1=http://m1:2380,m2=https://m2:2380", "m1=http://m1:2380,m2=http://m2:2380,m2=http://m2:2381"]
+        {
             assert!(matches!(slip(text), Slip::OtherUrls { name, .. } if name == "m2"));
         }
         let renamed = slip("m1=http://m1:2380,other=http://m2:2380");
@@ -366,9 +318,7 @@ mod tests {
     #[test]
     fn member_set_takes_a_safe_step_in_every_state() {
         // The members 2 to 5 are interchangeable, so only the number of those that are listed matters.
-        let lists = (1..=5)
-            .map(|last| list(1..=last))
-            .chain((2..=5).map(|last| list(2..=last)));
+        let lists = (1..=5).map(|last| list(1..=last)).chain((2..=5).map(|last| list(2..=last)));
         for wanted in lists {
             for members in all_clusters() {
                 check_step(&wanted, &members, false);
@@ -381,10 +331,7 @@ mod tests {
         let is_listed = |member: &Member| wanted.contains_key(&member.name);
         let has_majority = |members: &[Member]| {
             let votes = members.iter().filter(|member| !member.is_learner);
-            votes
-                .map(|voter| if voter.responds { 1 } else { -1 })
-                .sum::<i32>()
-                > 0
+            votes.map(|voter| if voter.responds { 1 } else { -1 }).sum::<i32>() > 0
         };
         // Each step but a wait lowers this, so the command ends.
         let distance = |members: &[Member]| {
@@ -418,9 +365,6 @@ mod tests {
             }
         };
         assert!(is_right, "{step} for {members:?}");
-        assert!(
-            matches!(step, Step::Wait(_)) || distance(&after) < distance(members),
-            "{step}"
-        );
+        assert!(matches!(step, Step::Wait(_)) || distance(&after) < distance(members), "{step}");
     }
 }

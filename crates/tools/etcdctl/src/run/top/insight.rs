@@ -99,13 +99,11 @@ impl Insight {
         let runtime = label("etcd_server_go_version", "server_go_version");
         Self {
             member: MemberInsight {
-                server: runtime.map(|runtime| {
-                    if runtime.contains("Keelson") {
-                        Server::Keelson
-                    } else {
-                        Server::Go
-                    }
-                }),
+                server: runtime.map(
+                    |runtime| {
+                        if runtime.contains("Keelson") { Server::Keelson } else { Server::Go }
+                    },
+                ),
                 keelson_version: label("keelson_build_info", "version").map(str::to_owned),
                 id: format!("{:x}", header.member_id),
                 version: status.version.clone(),
@@ -226,13 +224,8 @@ mod tests {
         let passed = Duration::from_secs(2);
         let insight =
             Insight::from_metrics(&StatusResponse::default(), 1060.0, &now, Some((&earlier, passed)));
-        let [put, watch] = &insight.requests[..] else {
-            panic!("{insight:?}")
-        };
-        assert_eq!(
-            (put.method.as_str(), put.per_sec, put.errors_per_sec),
-            ("Put", 10.0, 1.0)
-        );
+        let [put, watch] = &insight.requests[..] else { panic!("{insight:?}") };
+        assert_eq!((put.method.as_str(), put.per_sec, put.errors_per_sec), ("Put", 10.0, 1.0));
         assert_eq!(put.p50_secs, Some(0.001));
         assert_eq!((watch.per_sec, watch.p50_secs), (10.0, None));
         assert_eq!(insight.member.memory_bytes, Some(1_000_000));
@@ -253,13 +246,10 @@ mod tests {
 
     #[test]
     fn top_tells_go_from_keelson_by_their_metrics() {
-        for (runtime, expected) in [
-            ("go1.25.1", Server::Go),
-            ("none (Keelson 0.1.0, Rust)", Server::Keelson),
-        ] {
-            let metrics = Metrics::parse(&format!(
-                "etcd_server_go_version{{server_go_version=\"{runtime}\"}} 1\n"
-            ));
+        for (runtime, expected) in [("go1.25.1", Server::Go), ("none (Keelson 0.1.0, Rust)", Server::Keelson)]
+        {
+            let metrics =
+                Metrics::parse(&format!("etcd_server_go_version{{server_go_version=\"{runtime}\"}} 1\n"));
             let insight = Insight::from_metrics(&StatusResponse::default(), 0.0, &metrics, None);
             assert_eq!(insight.member.server, Some(expected));
         }

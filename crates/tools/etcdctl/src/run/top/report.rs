@@ -64,11 +64,7 @@ impl Sort {
     }
 
     pub fn next(self) -> Self {
-        Self::ALL
-            .into_iter()
-            .skip_while(|sort| *sort != self)
-            .nth(1)
-            .unwrap_or_default()
+        Self::ALL.into_iter().skip_while(|sort| *sort != self).nth(1).unwrap_or_default()
     }
 }
 
@@ -86,11 +82,7 @@ impl Report {
             match insight {
                 Ok(insight) => {
                     report.add(&insight);
-                    let member = MemberInsight {
-                        id: listed.id,
-                        name: listed.name,
-                        ..insight.member
-                    };
+                    let member = MemberInsight { id: listed.id, name: listed.name, ..insight.member };
                     report.members.push(MemberReport {
                         is_leader: member.leader == member.id,
                         lag: longest.saturating_sub(member.applied_index),
@@ -160,8 +152,7 @@ impl Report {
         // Names first: what is equal otherwise stays in this order.
         self.requests.sort_by(|a, b| a.method.cmp(&b.method));
         self.prefixes.sort_by(|a, b| a.prefix.cmp(&b.prefix));
-        self.callers
-            .sort_by(|a, b| (&a.user, &a.address).cmp(&(&b.user, &b.address)));
+        self.callers.sort_by(|a, b| (&a.user, &a.address).cmp(&(&b.user, &b.address)));
         if sort == Sort::Name {
             return;
         }
@@ -170,13 +161,10 @@ impl Report {
             _ => requests.per_sec,
         });
         if sort == Sort::Size {
-            self.prefixes
-                .sort_by_key(|prefix| std::cmp::Reverse(prefix.bytes));
+            self.prefixes.sort_by_key(|prefix| std::cmp::Reverse(prefix.bytes));
             sort_descending(&mut self.callers, |caller| caller.bytes_per_sec);
         } else {
-            sort_descending(&mut self.prefixes, |prefix| {
-                prefix.writes_per_sec + prefix.reads_per_sec
-            });
+            sort_descending(&mut self.prefixes, |prefix| prefix.writes_per_sec + prefix.reads_per_sec);
             sort_descending(&mut self.callers, |caller| caller.per_sec);
         }
     }
@@ -186,18 +174,10 @@ impl Report {
         let matches = |names: &[&String]| names.iter().any(|name| name.contains(text));
         let mut report = self.clone();
         report.prefixes.retain(|prefix| matches(&[&prefix.prefix]));
+        report.callers.retain(|caller| matches(&[&caller.user, &caller.certificate, &caller.address]));
         report
-            .callers
-            .retain(|caller| matches(&[&caller.user, &caller.certificate, &caller.address]));
-        report.slow.retain(|slow| {
-            matches(&[
-                &slow.method,
-                &slow.key,
-                &slow.user,
-                &slow.certificate,
-                &slow.address,
-            ])
-        });
+            .slow
+            .retain(|slow| matches(&[&slow.method, &slow.key, &slow.user, &slow.certificate, &slow.address]));
         report
     }
 
@@ -232,21 +212,12 @@ mod tests {
     use super::*;
 
     fn listed(id: &str) -> MemberInsight {
-        MemberInsight {
-            id: id.into(),
-            name: format!("etcd{id}"),
-            ..Default::default()
-        }
+        MemberInsight { id: id.into(), name: format!("etcd{id}"), ..Default::default() }
     }
 
     fn insight(raft_index: u64, applied_index: u64) -> Insight {
         Insight {
-            member: MemberInsight {
-                leader: "1".into(),
-                raft_index,
-                applied_index,
-                ..Default::default()
-            },
+            member: MemberInsight { leader: "1".into(), raft_index, applied_index, ..Default::default() },
             requests: vec![Requests {
                 method: "Put".into(),
                 per_sec: 2.0,
@@ -272,20 +243,13 @@ mod tests {
             (listed("3"), Err("connection refused".into())),
         ]);
         let members = report.members.iter();
-        let members: Vec<_> = members
-            .map(|member| (member.member.name.as_str(), member.is_leader, member.lag))
-            .collect();
-        assert_eq!(
-            members,
-            [("etcd1", true, 0), ("etcd2", false, 6), ("etcd3", false, 0)]
-        );
+        let members: Vec<_> =
+            members.map(|member| (member.member.name.as_str(), member.is_leader, member.lag)).collect();
+        assert_eq!(members, [("etcd1", true, 0), ("etcd2", false, 6), ("etcd3", false, 0)]);
         assert_eq!(report.leader().unwrap().member.name, "etcd1");
         assert_eq!((report.per_sec(), report.requests[0].p99_secs), (4.0, Some(10.0)));
         let prefix = &report.prefixes[0];
-        assert_eq!(
-            (prefix.keys, prefix.writes_per_sec, prefix.reads_per_sec),
-            (7, 1.0, 2.0)
-        );
+        assert_eq!((prefix.keys, prefix.writes_per_sec, prefix.reads_per_sec), (7, 1.0, 2.0));
     }
 
     #[test]

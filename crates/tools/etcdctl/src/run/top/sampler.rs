@@ -68,11 +68,7 @@ impl<'a> Sampler<'a> {
         }
         self.due = Some(Instant::now() + self.interval);
         let report = self.sample().await?;
-        if is_first && !self.readings.is_empty() {
-            Box::pin(self.next()).await
-        } else {
-            Ok(report)
-        }
+        if is_first && !self.readings.is_empty() { Box::pin(self.next()).await } else { Ok(report) }
     }
 
     async fn sample(&mut self) -> Result<Report, Failure> {
@@ -81,9 +77,7 @@ impl<'a> Sampler<'a> {
             None => self.survey.members().await?,
         };
         let authorization = self.survey.authorization(&members);
-        let Members {
-            found, is_partial, ..
-        } = members;
+        let Members { found, is_partial, .. } = members;
         let sampled = found.into_iter().map(async |FoundMember { member, found }| {
             let listed = MemberInsight {
                 id: format!("{:x}", member.id),
@@ -94,20 +88,14 @@ impl<'a> Sampler<'a> {
                 ..Default::default()
             };
             let sampled = match found {
-                Ok(responding) => {
-                    self.member(responding, authorization.as_deref(), is_partial)
-                        .await
-                }
+                Ok(responding) => self.member(responding, authorization.as_deref(), is_partial).await,
                 Err(why) => Err(why.to_string()),
             };
             (member.id, listed, sampled)
         });
         let sampled = join_all(sampled).await;
         let is_any = |has: fn(&Sampled) -> bool| {
-            sampled
-                .iter()
-                .filter_map(|(_, _, sampled)| sampled.as_ref().ok())
-                .any(has)
+            sampled.iter().filter_map(|(_, _, sampled)| sampled.as_ref().ok()).any(has)
         };
         let has_accounts = is_any(|sampled| sampled.insight.prefixes.is_some());
         let hint = match is_any(|sampled| sampled.is_keelson) {
@@ -125,11 +113,7 @@ impl<'a> Sampler<'a> {
             });
             members.push((listed, insight));
         }
-        Ok(Report {
-            has_accounts,
-            hint: hint.map(str::to_owned),
-            ..Report::new(members)
-        })
+        Ok(Report { has_accounts, hint: hint.map(str::to_owned), ..Report::new(members) })
     }
 
     async fn member(
@@ -143,9 +127,7 @@ impl<'a> Sampler<'a> {
         // A member of an earlier release checks a password only with a leader. Its metrics need neither.
         let response = response.ok();
         // Without the role `root`, Keelson may refuse the route, while etcd does not have it.
-        let is_keelson = response
-            .as_ref()
-            .is_none_or(|response| response.status != StatusCode::NOT_FOUND);
+        let is_keelson = response.as_ref().is_none_or(|response| response.status != StatusCode::NOT_FOUND);
         let insight = response
             .filter(|response| response.status.is_success())
             .and_then(|response| serde_json::from_str::<Insight>(&response.body).ok());
@@ -155,11 +137,7 @@ impl<'a> Sampler<'a> {
         }
         if let Some(mut insight) = insight {
             insight.member.server = Some(Server::Keelson);
-            return Ok(Sampled {
-                insight,
-                is_keelson,
-                reading: None,
-            });
+            return Ok(Sampled { insight, is_keelson, reading: None });
         }
         let metrics = http::metrics(self.context, endpoint).await?;
         let now = Instant::now();
@@ -167,10 +145,6 @@ impl<'a> Sampler<'a> {
         let earlier = earlier.map(|(read, earlier)| (earlier, now.duration_since(*read)));
         let unix = tasks::unix_time();
         let insight = Insight::from_metrics(&responding.status, unix.as_secs_f64(), &metrics, earlier);
-        Ok(Sampled {
-            insight,
-            is_keelson,
-            reading: Some((now, metrics)),
-        })
+        Ok(Sampled { insight, is_keelson, reading: Some((now, metrics)) })
     }
 }

@@ -121,11 +121,7 @@ fn share(lengths: &[usize], room: usize) -> Vec<usize> {
 fn summary(report: &Report) -> Line {
     let revision = report.members.iter().map(|member| member.member.revision).max();
     let line = Line::styled("etcdctl top", Style::Bold).with(
-        &format!(
-            "  {} requests/s, revision {}, ",
-            rate(report.per_sec()),
-            revision.unwrap_or_default()
-        ),
+        &format!("  {} requests/s, revision {}, ", rate(report.per_sec()), revision.unwrap_or_default()),
         Style::Plain,
     );
     let responding = report.members.iter().filter(|member| member.failure.is_none());
@@ -139,13 +135,8 @@ fn summary(report: &Report) -> Line {
         Some(leader) => line.with(&format!("leader {}", leader.member.name), Style::Plain),
         None => line.with("no leader", Style::Red),
     };
-    let running = |server| {
-        report
-            .members
-            .iter()
-            .filter(|member| member.member.server == Some(server))
-            .count()
-    };
+    let running =
+        |server| report.members.iter().filter(|member| member.member.server == Some(server)).count();
     match (running(Server::Keelson), running(Server::Go)) {
         (0, _) | (_, 0) => line,
         (_, go) => line.with(&format!(", {go} on etcd"), Style::Yellow),
@@ -236,13 +227,7 @@ fn requests(report: &Report) -> Table {
         ]
     };
     Table {
-        columns: vec![
-            ("REQUESTS", 0),
-            ("PER S", 8),
-            ("MEDIAN", 8),
-            ("P99", 8),
-            ("ERRORS/S", 8),
-        ],
+        columns: vec![("REQUESTS", 0), ("PER S", 8), ("MEDIAN", 8), ("P99", 8), ("ERRORS/S", 8)],
         rows: report.requests.iter().map(row).collect(),
         empty: "none yet",
     }
@@ -342,11 +327,7 @@ impl Table {
                 .iter()
                 .zip(&self.columns[1..])
                 .map(|(cell, (_, width))| format!(" {}", pad_left(&pad_short(cell, *width), *width)));
-            lines.push(Line::plain(&format!(
-                "{}{}",
-                pad(name, first),
-                figures.collect::<String>()
-            )));
+            lines.push(Line::plain(&format!("{}{}", pad(name, first), figures.collect::<String>())));
         }
         lines
     }
@@ -365,19 +346,12 @@ fn header(columns: &[Column], first: usize) -> Line {
         "STATE" => format!(" {}", pad(title, *width)),
         title => format!(" {}", pad_left(title, *width)),
     });
-    Line::styled(
-        &format!("{}{}", pad(name, first), titles.collect::<String>()),
-        Style::Reverse,
-    )
+    Line::styled(&format!("{}{}", pad(name, first), titles.collect::<String>()), Style::Reverse)
 }
 
 /// A text that is cut if it is too long for its column.
 fn pad_short(text: &str, width: usize) -> String {
-    if terminal::display_width(text) > width {
-        pad(text, width)
-    } else {
-        text.to_owned()
-    }
+    if terminal::display_width(text) > width { pad(text, width) } else { text.to_owned() }
 }
 
 fn footer(report: &Report, view: &View) -> Line {
@@ -391,11 +365,7 @@ fn footer(report: &Report, view: &View) -> Line {
             "" => "filter".to_owned(),
             filter => format!("filter: {filter}"),
         },
-        if view.panel.is_some() {
-            "next table"
-        } else {
-            "one table"
-        },
+        if view.panel.is_some() { "next table" } else { "one table" },
         if view.is_paused { "go on" } else { "pause" },
     );
     match &report.hint {

@@ -18,11 +18,7 @@ pub struct Commands<'a> {
 
 impl Commands<'_> {
     pub fn repeated(&self, selection: &Selection, revision: i64) -> String {
-        self.command(
-            selection,
-            flag("rev", revision.to_string()),
-            self.undo.deleted_only,
-        )
+        self.command(selection, flag("rev", revision.to_string()), self.undo.deleted_only)
     }
 
     /// Puts all selected keys back to a revision of the cluster. Unlike [`taken_back`], it needs no file.
@@ -36,45 +32,25 @@ impl Commands<'_> {
 
     pub fn of(&self, alternative: &Alternative) -> String {
         let is_deleted_only = self.undo.deleted_only || alternative.scope == Scope::DeletedOnly;
-        self.command(
-            &alternative.selection,
-            flag("rev", alternative.revision.to_string()),
-            is_deleted_only,
-        )
+        self.command(&alternative.selection, flag("rev", alternative.revision.to_string()), is_deleted_only)
     }
 
     /// The meaning of an alternative, and below it its command.
     pub fn offer(&self, alternative: &Alternative) -> String {
         let now = moment::secs(SystemTime::now());
-        let time = alternative
-            .time
-            .map(|secs| format!(", {} ({})", moment::format(secs), moment::age(secs, now)));
-        format!(
-            "{}{}:\n    {}",
-            alternative.meaning,
-            time.unwrap_or_default(),
-            self.of(alternative)
-        )
+        let time =
+            alternative.time.map(|secs| format!(", {} ({})", moment::format(secs), moment::age(secs, now)));
+        format!("{}{}:\n    {}", alternative.meaning, time.unwrap_or_default(), self.of(alternative))
     }
 
     fn command(&self, selection: &Selection, moment: String, is_deleted_only: bool) -> String {
         let past = &self.undo.past;
         let mut words = vec![moment];
         let from = past.from.as_ref();
-        words.extend(from.map(|it| {
-            flag(
-                "from",
-                if it.contains("://") {
-                    without_user(it)
-                } else {
-                    it.clone()
-                },
-            )
-        }));
-        for (name, path) in [
-            ("archive-key-file", &past.archive_key_file),
-            ("temp-dir", &past.temp_dir),
-        ] {
+        words.extend(
+            from.map(|it| flag("from", if it.contains("://") { without_user(it) } else { it.clone() })),
+        );
+        for (name, path) in [("archive-key-file", &past.archive_key_file), ("temp-dir", &past.temp_dir)] {
             words.extend(path.as_ref().map(|path| flag(name, path.as_os_str().as_bytes())));
         }
         words.extend(past.history.as_ref().map(|name| flag("history", name)));
@@ -107,27 +83,16 @@ impl Commands<'_> {
 }
 
 pub fn continued(context: &Context, file: &PlanFile) -> String {
-    command(
-        context,
-        vec![flag("continue", file.path().as_os_str().as_bytes())],
-    )
+    command(context, vec![flag("continue", file.path().as_os_str().as_bytes())])
 }
 
 pub fn taken_back(context: &Context, file: &PlanFile) -> String {
-    command(
-        context,
-        vec![flag("take-back", file.path().as_os_str().as_bytes())],
-    )
+    command(context, vec![flag("take-back", file.path().as_os_str().as_bytes())])
 }
 
 fn command(context: &Context, arguments: Vec<String>) -> String {
     let mut words = vec!["etcdctl".to_owned()];
-    words.extend(
-        context
-            .connection_flags()
-            .iter()
-            .map(|flag| quote(flag.as_bytes())),
-    );
+    words.extend(context.connection_flags().iter().map(|flag| quote(flag.as_bytes())));
     words.push("undo".into());
     words.extend(arguments);
     words.join(" ")
@@ -145,11 +110,7 @@ fn quote(word: &[u8]) -> String {
         Ok(text) if !text.chars().any(char::is_control) => format!("'{}'", text.replace('\'', r"'\''")),
         _ => {
             let escaped = word.iter().map(|byte| {
-                if is_plain(byte) {
-                    char::from(*byte).to_string()
-                } else {
-                    format!("\\{byte:03o}")
-                }
+                if is_plain(byte) { char::from(*byte).to_string() } else { format!("\\{byte:03o}") }
             });
             format!("$'{}'", String::from_iter(escaped))
         }

@@ -45,22 +45,16 @@ impl<'a> Report<'a> {
             return Ok(());
         }
         if !lists_all && writes > LISTED_WRITES_MAX {
-            self.out.write(format!(
-                "... and {} more, which --dry-run lists\n",
-                writes - LISTED_WRITES_MAX
-            ))?;
+            self.out
+                .write(format!("... and {} more, which --dry-run lists\n", writes - LISTED_WRITES_MAX))?;
         }
         for (label, text) in statement(plan) {
             self.out.write(format!("{:<10} {text}\n", format!("{label}:")))?;
         }
         self.out.write(summary(plan))?;
         for note in &plan.notes {
-            let offer = note
-                .alternative
-                .as_ref()
-                .map(|it| format!("  {}\n", self.commands.offer(it)));
-            self.out
-                .write(format!("Note: {}\n{}", note.text, offer.unwrap_or_default()))?;
+            let offer = note.alternative.as_ref().map(|it| format!("  {}\n", self.commands.offer(it)));
+            self.out.write(format!("Note: {}\n{}", note.text, offer.unwrap_or_default()))?;
         }
         self.out.flush()
     }
@@ -81,23 +75,14 @@ impl<'a> Report<'a> {
                 None if step.lease() != 0 => format!(" (lease {:x})", step.lease()),
                 None => String::new(),
             };
-            let label = label(
-                &step.key,
-                step.object().as_deref(),
-                self.commands.context.style.hex,
-            );
+            let label = label(&step.key, step.object().as_deref(), self.commands.context.style.hex);
             return self.out.write(format!("{action:<7} {label}{remark}\n"));
         };
-        let mut fields = vec![
-            ("action", Value::Text(action.into())),
-            ("key", Value::Bytes(step.key.clone())),
-        ];
+        let mut fields =
+            vec![("action", Value::Text(action.into())), ("key", Value::Bytes(step.key.clone()))];
         fields.extend(step.object().map(|name| ("object", Value::Text(name))));
         fields.extend((step.lease() != 0).then_some(("lease", Value::Int(step.lease()))));
-        fields.extend(
-            step.reason
-                .map(|reason| ("reason", Value::Text(reason.name().into()))),
-        );
+        fields.extend(step.reason.map(|reason| ("reason", Value::Text(reason.name().into()))));
         document.push(map(fields))
     }
 
@@ -112,14 +97,10 @@ impl<'a> Report<'a> {
         let reverse = written.map(|file| command_line::taken_back(self.commands.context, file));
         if let Some(document) = self.document {
             let note = |note: &Note| {
-                let mut fields = vec![
-                    ("kind", Value::Text(note.kind.into())),
-                    ("text", Value::Text(note.text.clone())),
-                ];
+                let mut fields =
+                    vec![("kind", Value::Text(note.kind.into())), ("text", Value::Text(note.text.clone()))];
                 fields.extend(
-                    note.alternative
-                        .as_ref()
-                        .map(|it| ("command", Value::Text(self.commands.of(it)))),
+                    note.alternative.as_ref().map(|it| ("command", Value::Text(self.commands.of(it)))),
                 );
                 map(fields)
             };
@@ -134,9 +115,7 @@ impl<'a> Report<'a> {
                 ("written", Value::Uint(done.written)),
             ];
             let before = done.revision_before.unwrap_or(plan.revision());
-            let reverted = written
-                .and(selection)
-                .map(|it| self.commands.reverted(it, before));
+            let reverted = written.and(selection).map(|it| self.commands.reverted(it, before));
             fields.extend(reverted.map(|command| ("undo_command", Value::Text(command))));
             let texts = statement(plan).map(|(_, text)| Value::Text(text));
             fields.extend(["selection", "target", "source"].into_iter().zip(texts));
@@ -146,36 +125,21 @@ impl<'a> Report<'a> {
             return document.finish(fields);
         }
         if let Some(command) = reverse {
-            let (keys, transactions) = (
-                count(done.written, "key"),
-                count(done.transactions, "transaction"),
-            );
-            let doubt = if done.is_in_doubt {
-                "; the outcome of one more is not known"
-            } else {
-                ""
-            };
-            self.out.write(format!(
-                "Wrote {keys} in {transactions}{doubt}. To take that back:\n  {command}\n"
-            ))?;
+            let (keys, transactions) = (count(done.written, "key"), count(done.transactions, "transaction"));
+            let doubt = if done.is_in_doubt { "; the outcome of one more is not known" } else { "" };
+            self.out
+                .write(format!("Wrote {keys} in {transactions}{doubt}. To take that back:\n  {command}\n"))?;
         }
         self.out.flush()
     }
 }
 
 fn statement(plan: &Plan) -> [(&'static str, String); 3] {
-    plan.statement()
-        .lines(&Zone::local(), moment::secs(SystemTime::now()))
+    plan.statement().lines(&Zone::local(), moment::secs(SystemTime::now()))
 }
 
 fn summary(plan: &Plan) -> String {
-    let Summary {
-        create,
-        update,
-        delete,
-        reasons,
-        recreated,
-    } = &plan.summary;
+    let Summary { create, update, delete, reasons, recreated } = &plan.summary;
     let revision = plan.statement().revision;
     let mut text = match plan.summary.writes() {
         0 => format!("Nothing to write to go back to revision {revision}"),

@@ -46,11 +46,7 @@ mod tests {
             ("app \u{2014}prefix", "app \u{2014}prefix", true),
             ("--allow held changed users", "changed users", true),
         ] {
-            assert_eq!(
-                is_in(&split(line), &split(words), line.contains("--at")),
-                is_stray,
-                "{line}"
-            );
+            assert_eq!(is_in(&split(line), &split(words), line.contains("--at")), is_stray, "{line}");
         }
     }
 }

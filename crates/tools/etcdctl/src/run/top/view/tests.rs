@@ -23,11 +23,7 @@ fn report() -> Report {
         failure: failure.map(str::to_owned),
     };
     Report {
-        members: vec![
-            member(1, None),
-            member(2, None),
-            member(3, Some("connection refused")),
-        ],
+        members: vec![member(1, None), member(2, None), member(3, Some("connection refused"))],
         requests: vec![Requests {
             method: "Range".into(),
             per_sec: 1200.0,
@@ -64,20 +60,14 @@ fn report() -> Report {
 }
 
 fn shown(lines: &[Line], width: usize) -> Vec<String> {
-    lines
-        .iter()
-        .map(|line| line.render(width, false).trim_end().to_owned())
-        .collect()
+    lines.iter().map(|line| line.render(width, false).trim_end().to_owned()).collect()
 }
 
 #[test]
 fn top_fits_on_a_small_terminal() {
     let screen = shown(&screen(&report(), &View::default(), 80, 24), 200);
     assert_eq!(screen.len(), 24);
-    assert!(
-        screen.iter().all(|line| terminal::display_width(line) <= 80),
-        "{screen:#?}"
-    );
+    assert!(screen.iter().all(|line| terminal::display_width(line) <= 80), "{screen:#?}");
     assert_eq!(
         screen[..5],
         [
@@ -89,10 +79,7 @@ fn top_fits_on_a_small_terminal() {
         ]
     );
     for title in ["REQUESTS", "PREFIXES", "USERS AND ADDRESSES", "SLOWEST REQUESTS"] {
-        assert!(
-            screen.iter().any(|line| line.starts_with(title)),
-            "{title}: {screen:#?}"
-        );
+        assert!(screen.iter().any(|line| line.starts_with(title)), "{title}: {screen:#?}");
     }
     assert!(screen.iter().any(|line| line.contains("-2.0 kB")));
     assert!(screen.iter().any(|line| line.starts_with("Range /a\\u{1b}[2J")));
@@ -103,11 +90,7 @@ fn top_fits_on_a_small_terminal() {
 fn top_draws_something_on_every_size() {
     for (width, height) in [(1, 1), (10, 3), (20, 5), (79, 11), (300, 100)] {
         for panel in [None, Some(Panel::Slow)] {
-            let view = View {
-                panel,
-                offset: 1000,
-                ..Default::default()
-            };
+            let view = View { panel, offset: 1000, ..Default::default() };
             let lines = screen(&report(), &view, width, height);
             assert!(lines.len() <= height.max(4), "{width}x{height}: {}", lines.len());
         }
@@ -116,20 +99,12 @@ fn top_draws_something_on_every_size() {
 
 #[test]
 fn top_scrolls_one_table_up_to_its_last_row() {
-    let view = View {
-        panel: Some(Panel::Prefixes),
-        offset: 1000,
-        ..Default::default()
-    };
+    let view = View { panel: Some(Panel::Prefixes), offset: 1000, ..Default::default() };
     let screen = shown(&screen(&report(), &view, 80, 24), 80);
     assert!(screen[22].starts_with("/registry/39/"), "{screen:#?}");
-    let panels: Vec<_> = std::iter::successors(Some(None), |panel| Some(Panel::next(*panel)))
-        .take(6)
-        .collect();
-    assert_eq!(
-        (panels[0], panels[1], panels[5]),
-        (None, Some(Panel::Requests), None)
-    );
+    let panels: Vec<_> =
+        std::iter::successors(Some(None), |panel| Some(Panel::next(*panel))).take(6).collect();
+    assert_eq!((panels[0], panels[1], panels[5]), (None, Some(Panel::Requests), None));
 }
 
 #[test]
@@ -144,10 +119,7 @@ fn tables_share_the_screen() {
 fn figures_are_short() {
     let durations = [0.000_09, 0.001_8, 0.012, 1.23, 75.0].map(|secs| duration(Some(secs)));
     assert_eq!(durations, ["90 µs", "1.8 ms", "12 ms", "1.2 s", "75 s"]);
-    assert_eq!(
-        [0.0, 1.25, 120.4, 150_000.0].map(rate),
-        ["0", "1.2", "120", "150k"]
-    );
+    assert_eq!([0.0, 1.25, 120.4, 150_000.0].map(rate), ["0", "1.2", "120", "150k"]);
 }
 
 #[test]
@@ -157,10 +129,7 @@ fn top_shows_how_far_a_migration_is() {
     report.members[1].member.server = Some(Server::Go);
     let screen = shown(&screen(&report, &View::default(), 80, 24), 80);
     assert!(screen[0].ends_with("leader etcd1, 1 on etcd"), "{screen:#?}");
-    assert!(
-        screen[2].contains(" Keelson ") && screen[3].contains(" Go "),
-        "{screen:#?}"
-    );
+    assert!(screen[2].contains(" Keelson ") && screen[3].contains(" Go "), "{screen:#?}");
 }
 
 #[test]
