@@ -1,7 +1,7 @@
 //! The archive's part of a simulated process.
 
 use archive::{Archive, Settings, Upkeep, Uploader};
-use moment::timeline::Timeline;
+use human_time::timeline::Timeline;
 use parking_lot::Mutex;
 
 pub struct Archiver {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use archive::{Archive, Error, Member, Now, Restore, Target};
-use moment::timeline::Mark;
+use human_time::timeline::Mark;
 use mvcc::Table;
 use prost::Message;
 use proto::mvccpb::KeyValue;

@@ -327,7 +327,7 @@ impl Archiver {
             is_connected: &|id| replica.peers.active_since(MemberId(id)).is_some(),
             records: &|| self.ask_peers(),
             proceed: &proceed,
-            clock: &|| Now { secs: moment::secs(SystemTime::now()), uptime: replica.started.elapsed() },
+            clock: &|| Now { secs: human_time::secs(SystemTime::now()), uptime: replica.started.elapsed() },
         };
         work(&member)
     }

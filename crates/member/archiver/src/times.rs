@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use disk::{Disk, File, RealDisk};
-use moment::timeline::file::{FILE_NAME, RECORD_BYTES, decode, encode};
-use moment::timeline::{Mark, Timeline};
+use human_time::timeline::file::{FILE_NAME, RECORD_BYTES, decode, encode};
+use human_time::timeline::{Mark, Timeline};
 use parking_lot::Mutex;
 use replica::Replica;
 use settings::Config;
@@ -112,7 +112,7 @@ fn add_mark(keeper: &Timekeeper, secs: i64) -> bool {
 pub fn mark_start(keeper: &Timekeeper) {
     let last = keeper.times.timeline.lock().marks().next_back();
     if keeper.replica.mvcc.current() == last.map_or(types::Revision::FIRST, |last| last.revision) {
-        add_mark(keeper, moment::secs(SystemTime::now()));
+        add_mark(keeper, human_time::secs(SystemTime::now()));
     }
 }
 
@@ -120,7 +120,7 @@ pub fn mark_start(keeper: &Timekeeper) {
 /// so that mark is known in advance.
 pub fn mark_stop(keeper: &Timekeeper) {
     if keeper.replica.status.raft().lone_leader && keeper.times.timeline.lock().marks().len() > 0 {
-        add_mark(keeper, moment::secs(SystemTime::now()) + 1);
+        add_mark(keeper, human_time::secs(SystemTime::now()) + 1);
         keeper.times.save();
     }
 }

@@ -21,7 +21,7 @@
 //! | [`full_disk`], [`nospace`] | raises and clears alarm NOSPACE |
 //! | [`scale_down`] | removes a member whose pod was scaled away |
 //!
-//! `docs/formats/peer.md` lists the requests. `PeerEndpoints` in crate `ports` routes them to these modules.
+//! `docs/formats/peer.md` lists the requests. `PeerEndpoints` in crate `server` routes them to these modules.
 
 // This crate uses clocks and sockets.
 #![allow(clippy::disallowed_methods)]

@@ -446,7 +446,7 @@ mod tests {
         let exceptions = [
             ("connections/src/socket", "remove_file("),
             ("cluster/src/affiliation", "Disk.remove("),
-            ("caller/src/first_user", "Disk.remove("),
+            ("call_middleware/src/first_user", "Disk.remove("),
             ("data_dir/src/removal.rs", ""),
         ];
         let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
@@ -455,12 +455,11 @@ mod tests {
             "member/replica",
             "member/cluster",
             "member/server",
-            "member/caller",
+            "member/call_middleware",
             "member/archiver",
             "member/grpc_api",
             "member/json_api",
             "member/monitoring",
-            "member/ports",
             "net/connections",
             "tools/etcdutl",
         ] {

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use auth::Principal;
 use auth::password::BYTES_MAX;
-use caller::access::login_limit::LoginAttempt;
-use caller::access::passwords::LoginError;
-use caller::access::{self, Access, Head};
-use caller::{audit, status};
+use call_middleware::access::login_limit::LoginAttempt;
+use call_middleware::access::passwords::LoginError;
+use call_middleware::access::{self, Access, Head};
+use call_middleware::{audit, status};
 use grpc::Reply;
 use grpc::etcdserverpb::auth_server;
 use proto::etcdserverpb::*;

@@ -9,8 +9,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use caller::access::{self, Access};
-use caller::{audit, status};
+use call_middleware::access::{self, Access};
+use call_middleware::{audit, status};
 use cluster::leader_requests;
 use cluster::learners::promote_learner;
 use grpc::Reply;

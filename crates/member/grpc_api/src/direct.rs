@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use caller::access::Head;
-use caller::admission::Admission;
-use caller::admission::response_memory::{Reserved, release_when_parts_are_sent, release_when_sent};
-use caller::services::{DirectService, GrpcRequestBody};
+use call_middleware::access::Head;
+use call_middleware::admission::Admission;
+use call_middleware::admission::response_memory::{Reserved, release_when_parts_are_sent, release_when_sent};
+use call_middleware::services::{DirectService, GrpcRequestBody};
 use connections::ClientLoad;
 use connections::direct::{BoxFuture, DirectCall, DirectMethod, Message, MessageStream, PREFIX_BYTES};
 use futures_util::future::{Either, Ready, ready};
@@ -154,7 +154,7 @@ impl DirectService for DirectHandlers {
                 let kv = self.kv.clone();
                 Box::pin(async move {
                     state_machine::check::encoded_txn(&message, kv.replica.config.max_txn_ops)
-                        .map_err(caller::status)?;
+                        .map_err(call_middleware::status)?;
                     let response =
                         kv.call(&head, client.as_deref()).txn(grpc::decode_request(message)?).await?;
                     respond(&kv.admission, response).await

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use caller::access::Access;
-use caller::status;
+use call_middleware::access::Access;
+use call_middleware::status;
 use grpc::Reply;
 use grpc::grpc::health::v1::health_server;
 use proto::grpc::health::v1::health_check_response::ServingStatus;

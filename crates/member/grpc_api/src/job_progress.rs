@@ -1,7 +1,7 @@
 //! `keelson.v1.Progress`: the progress of `Defragment` and of a physical `Compact`, which return nothing
 //! until they have finished. etcd has no such service.
 
-use caller::access;
+use call_middleware::access;
 use futures_util::StreamExt;
 use grpc::keelson::v1::progress_server;
 use proto::keelson::v1::progress_request::Job;

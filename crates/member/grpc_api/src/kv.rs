@@ -7,9 +7,9 @@ mod long_range;
 mod read;
 mod write;
 
-use caller::admission::fair_pool::Kind;
-use caller::admission::response_memory::Reserved;
-use caller::{access, audit, status, traces};
+use call_middleware::admission::fair_pool::Kind;
+use call_middleware::admission::response_memory::Reserved;
+use call_middleware::{access, audit, status, traces};
 use grpc::Reply;
 use grpc::encoded::etcdserverpb::kv_server;
 use proto::etcdserverpb::{

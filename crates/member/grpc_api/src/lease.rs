@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use auth::Principal;
 use bytes::Bytes;
-use caller::access::{self, Access, Head};
-use caller::admission::fair_pool::{Kind, Requester};
-use caller::admission::{Admission, write_coalescing};
-use caller::{audit, status, traces};
+use call_middleware::access::{self, Access, Head};
+use call_middleware::admission::fair_pool::{Kind, Requester};
+use call_middleware::admission::{Admission, write_coalescing};
+use call_middleware::{audit, status, traces};
 use cluster::leader_requests;
 use cluster::renewals::Renewals;
 use futures_util::{Stream, StreamExt};

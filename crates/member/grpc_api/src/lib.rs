@@ -6,6 +6,7 @@
 // Handlers read the clock.
 #![allow(clippy::disallowed_methods)]
 
+mod archive_calls;
 mod auth;
 mod cluster;
 mod direct;
@@ -18,7 +19,6 @@ mod lease;
 mod lock;
 mod lock_steps;
 mod maintenance;
-mod past;
 mod repair;
 mod require_leader;
 mod responses;

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caller::access::{self, Access, Head};
-use caller::audit::{self, Subject};
-use caller::status;
+use call_middleware::access::{self, Access, Head};
+use call_middleware::audit::{self, Subject};
+use call_middleware::status;
 use grpc::encoded::etcdserverpb::kv_server::Kv as _;
 use grpc::etcdserverpb::lease_server::Lease;
 use lock_queue::{Contender, Grant, Queue, Step};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use caller::access::{self, Access};
-use caller::{audit, status};
+use call_middleware::access::{self, Access};
+use call_middleware::{audit, status};
 use cluster::{corruption, versions};
 use grpc::Reply;
 use grpc::etcdserverpb::maintenance_server;

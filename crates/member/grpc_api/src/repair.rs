@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use caller::access::Access;
-use caller::{audit, status};
+use call_middleware::access::Access;
+use call_middleware::{audit, status};
 use cluster::meetings;
 use cluster::refetch::{self, OrderSlot};
 use grpc::Reply;
@@ -35,7 +35,7 @@ impl repair_server::Repair for Repair {
 
     async fn keep(&self, request: Request<KeepRequest>) -> Reply<KeepResponse> {
         let replica = self.replica.clone();
-        let (head, _) = caller::access::split(request);
+        let (head, _) = call_middleware::access::split(request);
         self.access.admit_root_on_learner(&head).await?;
         let kept = tasks::run_blocking(move || meetings::keep(&replica)).await;
         let kept = kept.map_err(|_| status(types::ErrorKind::Stopped))?;

@@ -7,8 +7,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use caller::access::{Head, requires_leader};
-use caller::status;
+use call_middleware::access::{Head, requires_leader};
+use call_middleware::status;
 use replica::Replica;
 use tokio_stream::Stream;
 use tonic::Status;

@@ -2,7 +2,7 @@
 
 use std::error::Error;
 
-use caller::status;
+use call_middleware::status;
 use mvcc::RangeError;
 use proto::etcdserverpb::ResponseHeader;
 use replica::Replica;

@@ -10,12 +10,12 @@ use std::task::Context;
 
 use archiver::Archiver;
 use archiver::times::Times;
-use caller::access::Access;
-use caller::admission::Admission;
-use caller::admission::fair_pool::Kind;
-use caller::admission::response_memory::{AsJson, Reservation};
-use caller::services::{ConsoleCalls, DirectService, GrpcFuture, GrpcRequestBody, GrpcService};
-use caller::slow_requests::SlowRequests;
+use call_middleware::access::Access;
+use call_middleware::admission::Admission;
+use call_middleware::admission::fair_pool::Kind;
+use call_middleware::admission::response_memory::{AsJson, Reservation};
+use call_middleware::services::{ConsoleCalls, DirectService, GrpcFuture, GrpcRequestBody, GrpcService};
+use call_middleware::slow_requests::SlowRequests;
 use cluster::refetch::OrderSlot;
 use cluster::renewals::Renewals;
 use connections::RequestMemory;
@@ -47,6 +47,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 use types::ErrorKind;
 
+use crate::archive_calls::ArchiveCalls;
 use crate::auth::Auth;
 use crate::cluster::Cluster;
 use crate::direct::DirectHandlers;
@@ -57,7 +58,6 @@ use crate::lease::Leases;
 use crate::lock::Lock;
 use crate::lock_steps::LockSteps;
 use crate::maintenance::Maintenance;
-use crate::past::Past;
 use crate::repair::Repair;
 use crate::watch::Watches;
 
@@ -84,8 +84,8 @@ pub struct Services {
     lock: LockServer<Lock>,
     election: ElectionServer<Election>,
     job_progress: ProgressServer<Maintenance>,
-    times: TimesServer<Past>,
-    archive: ArchiveServer<Past>,
+    times: TimesServer<ArchiveCalls>,
+    archive: ArchiveServer<ArchiveCalls>,
     repair: RepairServer<Repair>,
     /// For the calls that skip tonic's servers.
     handlers: DirectHandlers,
@@ -99,7 +99,7 @@ impl Services {
         let (replica, access) = (|| parts.replica.clone(), || parts.access.clone());
         let max = parts.replica.config.max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES);
         let limit = parts.replica.config.memory_limit;
-        let refusal = caller::status(ErrorKind::TooManyRequests);
+        let refusal = call_middleware::status(ErrorKind::TooManyRequests);
         let request_memory = limit
             .requests_bytes()
             .map(|bytes| Arc::new(RequestMemory::new(bytes, limit.waiting_requests_bytes(), refusal)));
@@ -118,7 +118,7 @@ impl Services {
         });
         let watches = Arc::new(Watches { replica: replica(), access: access() });
         let auth = Arc::new(Auth { replica: replica(), access: access() });
-        let past = Arc::new(Past { replica: replica(), access: access(), times, archiver });
+        let calls = Arc::new(ArchiveCalls { replica: replica(), access: access(), times, archiver });
         let steps = Arc::new(LockSteps {
             replica: replica(),
             access: access(),
@@ -139,8 +139,8 @@ impl Services {
             lock: LockServer::new(Lock(steps.clone())).max_decoding_message_size(max),
             election: ElectionServer::new(Election(steps)).max_decoding_message_size(max),
             job_progress: ProgressServer::from_arc(maintenance).max_decoding_message_size(max),
-            times: TimesServer::from_arc(past.clone()).max_decoding_message_size(max),
-            archive: ArchiveServer::from_arc(past).max_decoding_message_size(max),
+            times: TimesServer::from_arc(calls.clone()).max_decoding_message_size(max),
+            archive: ArchiveServer::from_arc(calls).max_decoding_message_size(max),
             repair: RepairServer::new(repair).max_decoding_message_size(max),
             handlers: DirectHandlers { kv, leases, watches, message_bytes_max: max },
             auth_handler: auth,
@@ -222,8 +222,9 @@ impl Services {
         let admission = self.handlers.kv.admission.clone();
         if request.uri().path().ends_with("/Txn") {
             let ops_max = self.handlers.kv.replica.config.max_txn_ops;
-            let check =
-                move |txn: &[u8]| state_machine::check::encoded_txn(txn, ops_max).map_err(caller::status);
+            let check = move |txn: &[u8]| {
+                state_machine::check::encoded_txn(txn, ops_max).map_err(call_middleware::status)
+            };
             request.extensions_mut().insert(grpc::Precheck(Arc::new(check)));
         }
         // The gateway has reserved the memory of its requests.

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use caller::access::{self, Access, Head};
-use caller::admission::response_memory::counted_bytes;
-use caller::status;
+use call_middleware::access::{self, Access, Head};
+use call_middleware::admission::response_memory::counted_bytes;
+use call_middleware::status;
 use grpc::encoded::etcdserverpb::watch_server;
 use logging::Limit;
 use metrics::Metrics;

@@ -24,10 +24,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use caller::admission::response_memory::{AsJson, Reservation, release_when_sent};
-use caller::audit::{Record, Via};
-use caller::metered::{Metered, MeteredBody, MeteredFuture};
-use caller::services::CallBody;
+use call_middleware::admission::response_memory::{AsJson, Reservation, release_when_sent};
+use call_middleware::audit::{Record, Via};
+use call_middleware::metered::{Metered, MeteredBody, MeteredFuture};
+use call_middleware::services::CallBody;
 use connections::request_memory::{Decoder, Share, UNCOUNTED_BYTES_MAX};
 use connections::{
     ClientAddress, ClientLoad, ConnectionGuard, DrainOnDrop, HalfClose, RequestMemory, ResponseBody,

@@ -16,9 +16,9 @@ mod write;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use caller::access::Access;
-use caller::audit::{AUTHENTICATE, Audit, Record, Via};
-use caller::services::ConsoleCalls;
+use call_middleware::access::Access;
+use call_middleware::audit::{AUTHENTICATE, Audit, Record, Via};
+use call_middleware::services::ConsoleCalls;
 use connections::response::{HttpResponse, method_not_allowed, not_found, text, typed};
 use http::header::{HeaderValue, LOCATION, ORIGIN};
 use http::request::Parts;

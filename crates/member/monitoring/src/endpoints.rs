@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use auth::Principal;
-use caller::audit::Record;
+use call_middleware::audit::Record;
 use connections::response::{HttpResponse, method_not_allowed, not_found, typed};
 use connections::{ClientAddress, Port, TlsClient};
 use futures_util::future::BoxFuture;

@@ -24,8 +24,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use archiver::Archiver;
-use caller::audit::Audit;
-use caller::slow_requests::SlowRequests;
+use call_middleware::audit::Audit;
+use call_middleware::slow_requests::SlowRequests;
 use cluster::waiting::Waiting;
 use connections::ClientLoads;
 use futures_util::future::BoxFuture;

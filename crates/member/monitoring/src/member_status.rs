@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use auth::Principal;
-use caller::access::passwords::LoginError;
-use caller::audit::Record;
+use call_middleware::access::passwords::LoginError;
+use call_middleware::audit::Record;
 use connections::Port;
 use connections::response::HttpResponse;
 use http::request::Parts;

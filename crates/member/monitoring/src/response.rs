@@ -1,6 +1,6 @@
 //! Responses with JSON.
 
-use caller::status;
+use call_middleware::status;
 use connections::response::{HttpResponse, typed};
 use http::StatusCode;
 use http::header::{CACHE_CONTROL, HeaderValue};

@@ -35,7 +35,7 @@ pub enum Route {
     Console(ConsoleRoute),
     /// The state of this member, for the console of another member.
     Report,
-    /// Raft, and the requests of `PeerEndpoints` in crate `ports`.
+    /// Raft, and the requests of `PeerEndpoints` in crate `server`.
     Members,
 }
 

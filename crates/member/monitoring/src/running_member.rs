@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use archiver::Archiver;
 use auth::Principal;
-use caller::access::passwords::LoginError;
-use caller::audit::{self, Record};
+use call_middleware::access::passwords::LoginError;
+use call_middleware::audit::{self, Record};
 use cluster::waiting::{CATCHING_UP, Waiting};
 use connections::Port;
 use connections::response::{HttpResponse, method_not_allowed, not_found};

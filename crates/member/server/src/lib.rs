@@ -1,15 +1,15 @@
-//! Starts a member, runs it and stops it. This crate only connects the parts:
+//! Starts a member, runs it and stops it. This crate connects the parts:
 //!
 //! | crate | job |
 //! |---|---|
 //! | [`replica`], [`cluster`] | raft, the log, watches and background work; the first start and requests to other members |
-//! | [`ports`] | binds the sockets, and routes the requests that crate [`connections`] receives |
-//! | [`caller`] | identifies the user, admits the call under load, and records it |
+//! | [`call_middleware`] | identifies the user, admits the call under load, and records it |
 //! | [`grpc_api`], `json_api` | the handlers of gRPC calls, and the same calls as JSON |
 //! | [`monitoring`] | health, metrics and the console |
 //! | [`archiver`] | the times of revisions, and the archive |
 //!
-//! Module `confine` limits the files that the process may open.
+//! Module `ports` binds the sockets, and routes the requests that crate [`connections`] receives. Module
+//! `confine` limits the files that the process may open.
 
 // This crate does I/O, so it needs threads, clocks and sockets.
 #![allow(clippy::disallowed_methods)]
@@ -18,9 +18,10 @@
 mod confine;
 mod memory;
 mod parts;
+mod ports;
 mod run;
 
-pub use caller::traces;
+pub use call_middleware::traces;
 pub use cluster::bootstrap;
 pub use confine::{PROBE_COMMAND, probe_landlock};
 pub use run::{RunError, check, run};

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use archiver::Archiver;
 use archiver::times::{Timekeeper, Times};
-use caller::access::{Access, TokenProvider};
-use caller::admission::Admission;
-use caller::admission::large_reads::LargeReads;
-use caller::audit::Audit;
-use caller::first_user::FirstUser;
+use call_middleware::access::{Access, TokenProvider};
+use call_middleware::admission::Admission;
+use call_middleware::admission::large_reads::LargeReads;
+use call_middleware::audit::Audit;
+use call_middleware::first_user::FirstUser;
 use cluster::refetch::OrderSlot;
 use cluster::renewals::Renewals;
 use cluster::waiting::Waiting;
@@ -17,8 +17,9 @@ use grpc_api::Services;
 use logging::QueuedLog;
 use monitoring::insight::Insight;
 use monitoring::{Console, RunningMember};
-use ports::PeerEndpoints;
 use replica::Replica;
+
+use crate::ports::PeerEndpoints;
 
 pub struct Parts {
     pub replica: Arc<Replica>,

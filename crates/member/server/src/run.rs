@@ -10,19 +10,19 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use caller::access::TokenProvider;
-use caller::access::jwt::JwtError;
+use call_middleware::access::TokenProvider;
+use call_middleware::access::jwt::JwtError;
 use cluster::bootstrap::BootstrapError;
 use cluster::refetch::FetchStore;
 use data_dir::Storage;
 use logging::QueuedLog;
 use peer::Connector;
-use ports::{ListenError, Listeners, make_auto_tls_certificates};
 use replica::{StartError, data_dir_of};
 use settings::{Config, Discovery, Gate, Tls, Trust};
 use thiserror::Error;
 
 use crate::confine::confine_if_enabled;
+use crate::ports::{self, ListenError, Listeners, make_auto_tls_certificates};
 
 #[derive(Debug, Error)]
 pub enum RunError {

@@ -1,4 +1,4 @@
-//! A slow network link for tests. Those of crate `ports` include this file too.
+//! A slow network link for tests. Those of crate `server` include this file too.
 
 use std::time::Duration;
 

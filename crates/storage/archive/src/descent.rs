@@ -324,7 +324,7 @@ fn name_and_numbers<const N: usize>(mut text: &str) -> Option<(HistoryName, [i64
 
 fn describe(history: &HistoryDirectory, catalog: &Catalog) -> String {
     let parent = catalog.parent.map(|it| format!("{}, ", it.fork)).unwrap_or_default();
-    let time = moment::format(catalog.written_secs);
+    let time = human_time::format(catalog.written_secs);
     format!("{} ({parent}last written at {time})", history.name)
 }
 

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use moment::timeline::{Mark, Nearest};
+use human_time::timeline::{Mark, Nearest};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -63,7 +63,7 @@ pub enum Error {
     Outside { wanted: String, nearest: Nearest },
     #[error(
         "a member's clock was set back from {} to {}, and has shown that second twice or never; give a revision instead",
-        moment::format(*last), moment::format(*first)
+        human_time::format(*last), human_time::format(*first)
     )]
     RepeatedTime { first: i64, last: i64 },
     /// The member's store, or the temporary store of a restore, has failed.
@@ -153,7 +153,7 @@ from_store_errors!(
 );
 
 fn describe(nearest: &Nearest) -> String {
-    let show = |mark: Mark| format!("revision {} at {}", mark.revision, moment::format(mark.secs));
+    let show = |mark: Mark| format!("revision {} at {}", mark.revision, human_time::format(mark.secs));
     match (nearest.before.map(show), nearest.after.map(show)) {
         (Some(before), Some(after)) => format!("the nearest are {before} and {after}"),
         (Some(before), None) => format!("the latest is {before}"),

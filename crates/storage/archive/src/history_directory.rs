@@ -1,6 +1,6 @@
 //! The directory of one history: its objects, and the moments that they can restore.
 
-use moment::timeline::Mark;
+use human_time::timeline::Mark;
 use prost::Message;
 use proto::keelson::v1::ArchiveCheck;
 

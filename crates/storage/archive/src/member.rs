@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use moment::timeline::Timeline;
+use human_time::timeline::Timeline;
 use parking_lot::Mutex;
 use store::{Snapshot, Store};
 

@@ -1,6 +1,6 @@
 //! Reads a base and the sections after it, up to a moment. Every event is checked before it is passed on.
 
-use moment::timeline::{Mark, Nearest};
+use human_time::timeline::{Mark, Nearest};
 use mvcc::KvFields;
 use proto::keelson::v1::{ArchiveReadRequest, ArchiveReadResponse};
 use store::Tables;
@@ -292,7 +292,7 @@ impl Target {
         let wanted = match self {
             Target::Latest => "its last changes, which follow a gap or a missing object".to_owned(),
             Target::Revision(revision) => format!("revision {revision}"),
-            Target::Time(secs) => moment::format(secs),
+            Target::Time(secs) => human_time::format(secs),
         };
         Error::Outside { wanted, nearest: Nearest { before, after } }
     }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use disk::Disk;
-use moment::timeline::Mark;
+use human_time::timeline::Mark;
 use mvcc::{Batch, Head, KvFields, Table};
 use prost::Message;
 use proto::leasepb::Lease;

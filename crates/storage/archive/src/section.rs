@@ -162,7 +162,7 @@ fn marked_until(member: &Member<'_>, head: &Position) -> i64 {
     if is_ahead { 0 } else { head.secs }
 }
 
-fn follows(mark: &moment::timeline::Mark, head: &Position) -> bool {
+fn follows(mark: &human_time::timeline::Mark, head: &Position) -> bool {
     Revision::new(mark.revision + 1, 0) >= head.next() && mark.index >= head.index
 }
 
@@ -170,7 +170,7 @@ fn marks(member: &Member<'_>, head: &Position) -> Vec<Placed> {
     let after = marked_until(member, head);
     let timeline = member.timeline.lock();
     let later = timeline.marks_after(after).filter(|it| follows(it, head));
-    let place = |moment::timeline::Mark { secs, revision, index }| Placed {
+    let place = |human_time::timeline::Mark { secs, revision, index }| Placed {
         revision,
         index,
         kind: Kind::Mark(Mark { secs, revision }),

@@ -133,7 +133,7 @@ fn lag_secs(member: &Member<'_>, revision: i64, end: &Position, head: Option<&He
         return Ok(0);
     }
     let (now, timeline) = (member.now().secs, member.timeline.lock());
-    let is_archived = |mark: &moment::timeline::Mark| {
+    let is_archived = |mark: &human_time::timeline::Mark| {
         mark.revision <= end.revision && first_lacking_row.is_none_or(|index| mark.index < index)
     };
     let own = timeline.marks().rev().find(is_archived).map(|mark| mark.secs);

@@ -9,12 +9,15 @@
 //!
 //! [`parse`] applies all of them. [`surplus`] handles arguments that a command does not need. [`completion`]
 //! makes completion scripts for shells. [`signals`] lets SIGINT and SIGTERM end a program as they end one in
-//! Go.
+//! Go. [`output`], [`progress`] and [`terminal`] write what the tools show.
 
 pub mod completion;
+pub mod output;
+pub mod progress;
 pub mod signals;
 pub mod suggestion;
 pub mod surplus;
+pub mod terminal;
 
 use std::ffi::OsString;
 

@@ -284,7 +284,7 @@ fn spawn(plan: &Plan, planned: &PlannedMember) -> Result<Child, String> {
 
 /// Requests a member's metrics. `None` if it does not respond in time.
 async fn request_metrics(planned: &PlannedMember) -> Option<String> {
-    let server = probe::Server {
+    let server = http_probe::Server {
         host: "127.0.0.1".to_owned(),
         port: planned.metrics,
         tls: None,

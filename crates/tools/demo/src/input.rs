@@ -3,7 +3,7 @@
 use std::io::{BufRead, stdin};
 use std::thread;
 
-use terminal::{CTRL_C, CTRL_D, ESC, Key};
+use cli::terminal::{self, CTRL_C, CTRL_D, ESC, Key};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
 /// Length of the command queue. While it is full, no more input is read.

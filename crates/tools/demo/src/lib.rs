@@ -121,7 +121,7 @@ fn run_demo(members: usize, tls: bool) -> Result<(), String> {
     let result = runtime.block_on(async {
         let leftovers = plan::remove_leftovers(&env::temp_dir());
         let plan = Plan::new(members, tls).map_err(|error| error.to_string())?;
-        let mut screen = Screen::new(&plan, terminal::is_interactive());
+        let mut screen = Screen::new(&plan, cli::terminal::is_interactive());
         for directory in leftovers {
             let directory = directory.display();
             screen.add_news(&format!("removed {directory} of a demo that was killed"));

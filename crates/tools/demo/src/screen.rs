@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::io::{self, Stdout, Write, stdout};
 
-use terminal::{Line, RawMode, Style};
+use cli::terminal::{self, Line, RawMode, Style};
 use types::print::size;
 
 use crate::cluster::{Cluster, Member, Role};

@@ -15,7 +15,7 @@
 mod file;
 mod help;
 mod hints;
-mod past;
+mod removed;
 mod table;
 mod value;
 
@@ -36,7 +36,7 @@ pub use value::{Kind, parse_time, without_url_extras};
 
 use crate::root_password::{PASSWORD, PASSWORD_FILE};
 use file::Setting;
-use past::Replacement;
+use removed::Replacement;
 use types::text;
 
 #[derive(Debug)]
@@ -332,10 +332,10 @@ enum Known {
 
 impl Known {
     fn find(name: &str) -> Option<Self> {
-        if past::IGNORED.contains(&name) {
+        if removed::IGNORED.contains(&name) {
             return Some(Known::Ignored);
         }
-        Flag::find(name).map(Known::Flag).or_else(|| past::replacement(name).map(Known::Removed))
+        Flag::find(name).map(Known::Flag).or_else(|| removed::replacement(name).map(Known::Removed))
     }
 
     fn is_bool(self) -> bool {
@@ -607,7 +607,7 @@ impl Settings {
                 continue;
             }
             let (path, line, key) = (path.to_owned(), entry.line, entry.key.clone());
-            let note = match past::replacement(&key) {
+            let note = match removed::replacement(&key) {
                 Some(replacement) => {
                     let old = RemovedSetting::Key { path, line, key };
                     match self.set_removed_from_file(replacement, entry) {

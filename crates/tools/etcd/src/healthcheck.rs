@@ -108,7 +108,7 @@ fn check_connection(url: &str) -> Result<String, HealthError> {
 
 /// Runs a call to the server, for at most [`TIMEOUT`].
 fn wait_for<T, E: ToString>(
-    server: &probe::Server,
+    server: &http_probe::Server,
     call: impl Future<Output = Result<T, E>>,
 ) -> Result<T, HealthError> {
     let no_response = |error: &dyn ToString| HealthError::NoResponse {
@@ -124,7 +124,7 @@ fn wait_for<T, E: ToString>(
 }
 
 /// The server at an `http://` or `https://` URL with a port. A wildcard address is replaced by the loopback address.
-fn server_at(url: &str) -> Option<probe::Server> {
+fn server_at(url: &str) -> Option<http_probe::Server> {
     let rest = url.strip_prefix("http://").or(url.strip_prefix("https://"))?;
     let (host, port) = dialer::split_host_port(rest.split('/').next()?)?;
     let host = match host {
@@ -132,7 +132,7 @@ fn server_at(url: &str) -> Option<probe::Server> {
         "::" => "::1",
         host => host,
     };
-    Some(probe::Server { host: host.to_owned(), port, tls: None, connect_timeout: TIMEOUT })
+    Some(http_probe::Server { host: host.to_owned(), port, tls: None, connect_timeout: TIMEOUT })
 }
 
 #[cfg(test)]

@@ -12,8 +12,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-use past::Allow;
 use types::go;
+use undo::Allow;
 
 /// A command line client for etcd. Commands and options marked (Keelson) are additions to etcd's etcdctl.
 #[derive(Debug, Parser)]
@@ -554,7 +554,7 @@ pub struct Keys {
     #[arg(long, value_name = "NAME")]
     pub kubernetes_namespace: Option<String>,
     /// The --etcd-prefix of the API server.
-    #[arg(long, default_value = past::kubernetes::DEFAULT_PREFIX)]
+    #[arg(long, default_value = undo::kubernetes::DEFAULT_PREFIX)]
     pub kubernetes_prefix: String,
 }
 
@@ -685,7 +685,7 @@ pub struct Console {
     #[arg(long)]
     pub read_only: bool,
     /// The --etcd-prefix of the Kubernetes API server.
-    #[arg(long, default_value = past::kubernetes::DEFAULT_PREFIX)]
+    #[arg(long, default_value = undo::kubernetes::DEFAULT_PREFIX)]
     pub kubernetes_prefix: String,
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cli_output::hex;
+use cli::output::hex;
 use types::print::quoted;
 
 use crate::plural::count;

@@ -20,7 +20,7 @@ mod yaml;
 use prost::Message;
 use proto::etcdserverpb as pb;
 
-pub use cli_output::{Format, hex, took};
+pub use cli::output::{Format, hex, took};
 pub use diagnosis::Diagnosis;
 pub use model::{Health, Output, Style};
 pub use tree::{Value, map};

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use archive::{Archive, Bucket, Error, HistoryDirectory, Span};
-use cli_output::Format;
-use cli_output::progress::Steps;
+use cli::output::Format;
+use cli::progress::Steps;
 use data_dir::removal::NewDir;
 use serde_json::json;
 use types::print;
@@ -102,15 +102,15 @@ fn list(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
         rows.extend(summary.spans.iter().map(|Span { first, last, .. }| {
             vec![
                 name.clone(),
-                moment::format(first.secs),
+                human_time::format(first.secs),
                 first.revision.to_string(),
-                moment::format(last.secs),
+                human_time::format(last.secs),
                 last.revision.to_string(),
             ]
         }));
         let check = summary.last_check.as_ref().map_or("not checked yet".to_owned(), |check| {
             let result = if check.failure.is_empty() { "passed" } else { "failed" };
-            format!("the check at {} has {result}", moment::format(check.secs))
+            format!("the check at {} has {result}", human_time::format(check.secs))
         });
         notes += &format!("{name}: {} in {} objects, {check}\n", print::size(summary.bytes), summary.objects);
         notes.extend(summary.fork.map(|fork| format!("  {fork}\n")));
@@ -118,7 +118,7 @@ fn list(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
         for problem in &problems {
             notes += &format!("  {problem}\n");
         }
-        let mark = |it: moment::timeline::Mark| json!({ "secs": it.secs, "revision": it.revision });
+        let mark = |it: human_time::timeline::Mark| json!({ "secs": it.secs, "revision": it.revision });
         all.push(json!({
             "history": name,
             "parent": summary.fork.map(|it| json!({ "history": it.parent.to_string(), "revision": it.revision })),
@@ -142,7 +142,7 @@ fn list(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
             Err(error) => return Err(error.into()),
         };
     }
-    let table = cli_output::table(&["HISTORY", "FROM", "REVISION", "TO", "REVISION"], &rows);
+    let table = cli::output::table(&["HISTORY", "FROM", "REVISION", "TO", "REVISION"], &rows);
     Ok(report(format, json!(all), table + &notes))
 }
 

@@ -1,6 +1,6 @@
 //! Prints results in each output format, as etcd's etcdutl does.
 
-use cli_output::Format;
+use cli::output::Format;
 use serde_json::Value;
 use snapshot_db::HashKv;
 use types::print::size;
@@ -38,7 +38,7 @@ pub fn render(format: Format, fields: &[Field]) -> Result<String, &'static str> 
         }
         Format::Table => {
             let header: Vec<_> = fields.iter().map(|field| field.column).collect();
-            Ok(cli_output::table(&header, &[texts()]))
+            Ok(cli::output::table(&header, &[texts()]))
         }
         Format::Protobuf => Err(format.unsupported()),
     }

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use cli_output::Format;
+use cli::output::Format;
 use data_dir::recover::{Completeness, RelatedCopies, lineages};
 use data_dir::restore;
 use data_dir::source::{Backup, Source};
@@ -150,7 +150,7 @@ fn to_text(sources: &Sources, lineages: &[RelatedCopies], created: Option<(Strin
     };
     let rows: Vec<_> = sources.found.iter().map(row).collect();
     let header = ["SOURCE", "MEMBER", "TERM", "INDEX", "REVISION", "KEYS", "LAST WRITTEN"];
-    let mut text = cli_output::table(&header, &rows);
+    let mut text = cli::output::table(&header, &rows);
     for (path, reason) in &sources.failed {
         text += &format!("{} was left out: {reason}\n", path.display());
     }

@@ -40,7 +40,7 @@ const EXCEPTIONS: [(&str, &str); 17] = [
     ("etcdutl::database", "the copy of standard input is temporary"),
     ("etcdutl", "its root only writes manual pages"),
     ("logging", "the log of messages is not synced"),
-    ("past::plan_file", "the journal is appended to under its name, and syncs its directory"),
+    ("undo::plan_file", "the journal is appended to under its name, and syncs its directory"),
     ("store::index_writer", "the manifest lists the file when it is synced"),
     ("store::recovery", "the file is only locked"),
     ("store::segment", "the manifest lists the file when it is synced"),

@@ -66,7 +66,7 @@ impl Archiver {
         problems.dedup();
         let summary = status.summary;
         let repeated = summary.repeated_secs.map(|secs| {
-            let [first, last] = secs.map(moment::format);
+            let [first, last] = secs.map(human_time::format);
             format!("a clock was set back from {last} to {first}; --at refuses the seconds that it has shown twice")
         });
         let in_data_dir = self.opened.get().is_some_and(|it| it.is_in_data_dir);
@@ -80,7 +80,7 @@ impl Archiver {
         let mut notes =
             Vec::from_iter(summary.problems.iter().map(Error::to_string).chain(others.into_iter().flatten()));
         notes.retain(|note| !problems.contains(note));
-        let mark = |it: moment::timeline::Mark| Some(Mark { secs: it.secs, revision: it.revision });
+        let mark = |it: human_time::timeline::Mark| Some(Mark { secs: it.secs, revision: it.revision });
         Ok(ArchiveStatusResponse {
             url: self.config.url.clone(),
             history: history.unwrap_or_default(),

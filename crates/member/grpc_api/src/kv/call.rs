@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use auth::Principal;
-use caller::access::{Access, Head};
-use caller::admission::Admission;
-use caller::admission::fair_pool::{Kind, Requester};
-use caller::admission::response_memory::{Reservation, UNCOUNTED_BYTES_MAX, counted_bytes};
-use caller::slow_requests::SlowRequests;
-use caller::status;
+use call_middleware::access::{Access, Head};
+use call_middleware::admission::Admission;
+use call_middleware::admission::fair_pool::{Kind, Requester};
+use call_middleware::admission::response_memory::{Reservation, UNCOUNTED_BYTES_MAX, counted_bytes};
+use call_middleware::slow_requests::SlowRequests;
+use call_middleware::status;
 use connections::ClientLoad;
 use parking_lot::Mutex;
 use replica::Replica;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use auth::Principal;
-use caller::status;
+use call_middleware::status;
 use proto::etcdserverpb::TxnRequest;
 use state_machine::read;
 use tokio::sync::{Semaphore, SemaphorePermit};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use auth::Principal;
 use bytes::Bytes;
-use caller::access::Access;
-use caller::status;
+use call_middleware::access::Access;
+use call_middleware::status;
 use mvcc::{Cursor, RangeError, RangeOptions, ReadError, SortTarget, View, Wait, sort_piece};
 use proto::raw;
 use settings::Config;

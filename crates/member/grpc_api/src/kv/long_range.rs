@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use caller::admission::Admission;
-use caller::admission::fair_pool::Requester;
-use caller::admission::response_memory::{Reservation, release_when_sent};
-use caller::status;
+use call_middleware::admission::Admission;
+use call_middleware::admission::fair_pool::Requester;
+use call_middleware::admission::response_memory::{Reservation, release_when_sent};
+use call_middleware::status;
 use connections::direct::{BoxFuture, MessageStream};
 use http2::{Connection, StreamId};
 use mvcc::{Pieces, RangeError, RangeOptions};

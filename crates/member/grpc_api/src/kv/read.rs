@@ -5,13 +5,13 @@
 
 use std::time::Instant;
 
-use caller::access::{Access, Head};
-use caller::admission::fair_pool::Kind;
-use caller::admission::response_memory::{
+use call_middleware::access::{Access, Head};
+use call_middleware::admission::fair_pool::Kind;
+use call_middleware::admission::response_memory::{
     LIST_BYTES_INITIAL, Reservation, Reserved, UNCOUNTED_BYTES_MAX, counted_bytes,
 };
-use caller::admission::{Admission, write_coalescing};
-use caller::{status, traces};
+use call_middleware::admission::{Admission, write_coalescing};
+use call_middleware::{status, traces};
 use connections::INLINE_BYTES_MAX;
 use connections::direct::MessageStream;
 use futures_util::FutureExt;

@@ -1,12 +1,12 @@
 //! The one path of puts, deletions and transactions. [`Write`] has the steps in which they differ.
 
 use auth::Principal;
-use caller::access::{Access, Head};
-use caller::admission::fair_pool::Kind;
-use caller::admission::response_memory::Reserved;
-use caller::audit::{self, Subject};
-use caller::status;
-use caller::traces::{self, HandlerSpan};
+use call_middleware::access::{Access, Head};
+use call_middleware::admission::fair_pool::Kind;
+use call_middleware::admission::response_memory::Reserved;
+use call_middleware::audit::{self, Subject};
+use call_middleware::status;
+use call_middleware::traces::{self, HandlerSpan};
 use mvcc::RangeOptions;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use auth::Principal;
-use caller::access::Access;
+use call_middleware::access::Access;
 use connections::response::HttpResponse;
 use console_page::{Changes, Listing, Query, VERSIONS_MAX, Value, Version};
 use http::request::Parts;

@@ -2,7 +2,7 @@
 //!
 //! The request becomes a transaction of the user, so roles, quota and alarms count as for any other client.
 
-use caller::audit::{Record, TXN, Via};
+use call_middleware::audit::{Record, TXN, Via};
 use connections::response::{HttpResponse, text};
 use console_page::{Query, Written, guarded_write};
 use http::request::Parts;

@@ -1,6 +1,6 @@
 //! Compares responses with those of a running etcd, for members in various states.
 
-use caller::access::passwords::LoginError;
+use call_middleware::access::passwords::LoginError;
 use http::Request;
 use proto::etcdserverpb::{AlarmMember, AlarmType};
 use settings::{Config, NameSet};

@@ -87,10 +87,10 @@ async fn connect(config: &Config, (port, url): &Address) -> Response {
     };
     // Without usable settings for TLS, connections between members fail too, and the log says why.
     let client = (url.scheme() == Scheme::Https).then(|| tls::Client::new(&settings, tls::HTTP).ok());
-    let server = probe::Server {
+    let server = http_probe::Server {
         host: url.host().to_owned(),
         port: number,
-        tls: client.flatten().map(|client| probe::Tls { client, server_name: url.host().to_owned() }),
+        tls: client.flatten().map(|client| http_probe::Tls { client, server_name: url.host().to_owned() }),
         connect_timeout: TIMEOUT,
     };
     let certificates = server.certificates().await.map_err(|error| error.to_string())?.into_iter();

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use caller::printable;
+use call_middleware::printable;
 use doctor::insight::CallerRate;
 
 use super::samples::RATE_INTERVALS;

@@ -1,6 +1,6 @@
 //! Metrics by prefix. Their only label is the prefix, see [`prefix_usage::Usage::lasting`].
 
-use caller::printable;
+use call_middleware::printable;
 use metrics::Text;
 use prefix_usage::PrefixUsage;
 

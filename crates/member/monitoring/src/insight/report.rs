@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use caller::printable;
+use call_middleware::printable;
 use doctor::insight::{CallerRate, MemberReport, SlowRequest};
 use prefix_usage::PrefixUsage;
 use serde::Serialize;
@@ -137,7 +137,7 @@ pub fn member_report(insight: &Insight) -> MemberReport {
         connections: samples.connections(),
         watchers: insight.replica.watches.counts().watchers as u64,
         future_watch: insight.replica.watches.counts().future_start,
-        is_root_password_unused: caller::first_user::is_password_unused(&insight.replica),
+        is_root_password_unused: call_middleware::first_user::is_password_unused(&insight.replica),
         audit_dropped: insight.audit.dropped_lines(),
         leases: insight.replica.lessor.lock().len() as u64,
         two_histories,

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use archiver::times;
-use caller::admission::large_reads::{self, LargeReads};
-use caller::admission::write_coalescing;
-use caller::metered::{Metered, Telemetry};
-use caller::traces::Tracer;
-use caller::{audit, first_user};
+use call_middleware::admission::large_reads::{self, LargeReads};
+use call_middleware::admission::write_coalescing;
+use call_middleware::metered::{Metered, Telemetry};
+use call_middleware::traces::Tracer;
+use call_middleware::{audit, first_user};
 use cluster::id_check::{IdCheck, wait_for_stalled_founding};
 use cluster::refetch::{self, FetchStore};
 use cluster::reports::{NO_DATA, STARTING_TIMEOUT};
@@ -25,7 +25,6 @@ use connections::{ClientLoads, ConnectionRuntimes, Port};
 use initial_cluster::Bootstrap;
 use metrics::Metrics;
 use monitoring::{EarlyEndpoints, HttpEndpoints, insight};
-use ports::{Listeners, PeerRoutes, Ports, Router};
 use replica::loops::FailureReason;
 use replica::request_ids::random_seed;
 use replica::{Replica, Running, StartOptions, background, start};
@@ -35,6 +34,7 @@ use tokio::sync::SetOnce;
 
 use super::{FLUSH_TIMEOUT, Next, Process, RunError, has_data};
 use crate::parts::Parts;
+use crate::ports::{self, Listeners, PeerRoutes, Ports, Router};
 
 /// Time after which a member that can't open its data yet says so on its ports. Until then, callers wait as in any start.
 const LONG_WAIT: Duration = Duration::from_secs(2);

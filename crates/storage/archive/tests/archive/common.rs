@@ -12,7 +12,7 @@ use archive::{
     Status, Target, Upkeep, Uploader,
 };
 use bytes::Bytes;
-use moment::timeline::{Mark, Timeline};
+use human_time::timeline::{Mark, Timeline};
 use mvcc::{Batch, Cursor, Head, KvFields, Table};
 use parking_lot::Mutex;
 use proto::keelson::v1::ArchiveCheck;

@@ -38,7 +38,7 @@ pub fn archive(flags: &Flags) -> Result<Option<ArchiveConfig>, Invalid> {
     if !INTERVALS.contains(&flags.archive_interval) {
         return Err(invalid("archive_interval", "it must be between 10ms and 1h"));
     }
-    let retention = moment::parse_duration(&flags.archive_retention).ok().filter(|it| it.as_secs() > 0);
+    let retention = human_time::parse_duration(&flags.archive_retention).ok().filter(|it| it.as_secs() > 0);
     Ok(Some(ArchiveConfig {
         url: flags.archive_url.trim().to_owned(),
         key_file: key_file.map(|path| if path == KEY_AS_FILE { MASKED_KEY } else { path }.into()),

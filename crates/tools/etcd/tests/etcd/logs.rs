@@ -100,12 +100,11 @@ fn log_messages_that_tools_search_for_are_in_the_code() {
     for name in [
         "tools/etcd",
         "member/server",
-        "member/caller",
+        "member/call_middleware",
         "member/archiver",
         "member/grpc_api",
         "member/json_api",
         "member/monitoring",
-        "member/ports",
         "net/connections",
         "member/cluster",
         "member/replica",

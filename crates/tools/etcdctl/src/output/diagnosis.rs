@@ -1,7 +1,7 @@
 //! The findings of `doctor`.
 
+use cli::terminal::{self, Line, Style, display_width, escape};
 use doctor::{Finding, Gravity, Language, Text};
-use terminal::{Line, Style, display_width, escape};
 
 use super::rows::Table;
 

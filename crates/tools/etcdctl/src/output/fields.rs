@@ -4,7 +4,7 @@ use proto::etcdserverpb::{self as pb, response_op::Response};
 use proto::mvccpb::KeyValue;
 
 use super::model::{Health, Output};
-use cli_output::took;
+use cli::output::took;
 use types::print::quoted;
 
 /// Returns `None` for results that etcd's etcdctl does not print in this format.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cli_output::Format;
+use cli::output::Format;
 use prost::Message;
 use proto::etcdserverpb as pb;
 

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use cli_output::{hex, took};
+use cli::output::{hex, took};
 use proto::authpb::permission;
 use proto::etcdserverpb::{self as pb, response_op::Response};
 use proto::mvccpb::{KeyValue, event::EventType};

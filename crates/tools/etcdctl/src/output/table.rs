@@ -5,7 +5,7 @@ use proto::etcdserverpb as pb;
 use super::model::{Health, Output};
 use super::rows::Table;
 use crate::key_tree::Usage;
-use cli_output::took;
+use cli::output::took;
 use types::print::size;
 
 /// Returns `None` for results that have no rows.
@@ -19,7 +19,7 @@ pub fn render(output: &Output) -> Option<Vec<u8>> {
         Output::Diagnosis(diagnosis) => diagnosis.to_table(),
         _ => return None,
     };
-    Some(cli_output::table(&table.header, &table.rows).into_bytes())
+    Some(cli::output::table(&table.header, &table.rows).into_bytes())
 }
 
 pub fn members(m: &pb::MemberListResponse) -> Table {

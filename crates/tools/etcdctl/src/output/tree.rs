@@ -15,7 +15,7 @@ use proto::etcdserverpb as pb;
 
 use super::model::{Health, Output};
 use crate::key_tree::Node;
-use cli_output::took;
+use cli::output::took;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {

@@ -21,7 +21,7 @@ fn convert(value: &Value, hex: bool) -> Yaml {
         Value::Int(value) => value.to_string(),
         Value::Uint(value) => value.to_string(),
         Value::Text(text) => plain(text),
-        Value::Bytes(bytes) if hex => plain(&cli_output::hex(bytes)),
+        Value::Bytes(bytes) if hex => plain(&cli::output::hex(bytes)),
         Value::Bytes(bytes) => match std::str::from_utf8(bytes) {
             Ok(text) => plain(text),
             Err(_) => format!("!!binary {:?}", BASE64_STANDARD.encode(bytes)),

@@ -66,7 +66,7 @@ async fn find_archiver(
     match members::find(client).await {
         Ok((found, _)) => {
             for it in found {
-                let name = past::harmless(&it.member.name);
+                let name = undo::harmless(&it.member.name);
                 match it.found {
                     Ok(responding) => endpoints.push((it.member.id, name, responding.endpoint)),
                     Err(_) => notes.push(format!("member {:x} {name} does not respond", it.member.id)),
@@ -133,7 +133,7 @@ fn add_others(status: &mut ArchiveStatusResponse, reports: &[(&str, &ArchiveStat
 
 fn status_text(status: &ArchiveStatusResponse, members: &[Member]) -> String {
     let mark = |it: Option<Mark>| {
-        it.map(|it| format!("{} (revision {})", moment::format(it.secs), it.revision)).unwrap_or_default()
+        it.map(|it| format!("{} (revision {})", human_time::format(it.secs), it.revision)).unwrap_or_default()
     };
     let mut rows = vec![("URL", status.url.clone()), ("History", status.history.clone())];
     for (number, span) in status.spans.iter().enumerate() {
@@ -148,7 +148,7 @@ fn status_text(status: &ArchiveStatusResponse, members: &[Member]) -> String {
     rows.extend([
         ("Lag", format!("{} {revisions}, {} s", status.lag_revisions, status.lag_secs)),
         ("Size", format!("{} in {} objects", size(status.bytes), status.objects)),
-        ("Uploader", uploader.map_or("unknown".to_owned(), |member| past::harmless(&member.name))),
+        ("Uploader", uploader.map_or("unknown".to_owned(), |member| undo::harmless(&member.name))),
         ("Public key", status.public_key.clone()),
         ("Last check", status.last_check.as_ref().map_or("none yet".to_owned(), check_text)),
     ]);
@@ -159,7 +159,7 @@ fn status_text(status: &ArchiveStatusResponse, members: &[Member]) -> String {
 }
 
 fn check_text(check: &ArchiveCheck) -> String {
-    let when = format!("{} (revision {})", moment::format(check.secs), check.revision);
+    let when = format!("{} (revision {})", human_time::format(check.secs), check.revision);
     match check.failure.as_str() {
         "" => format!("passed at {when}"),
         failure => format!("failed at {when}: {failure}. A new base follows."),

@@ -1,8 +1,8 @@
 //! The commands `ls`, `tree` and `du`, which etcd's etcdctl lacks.
 
-use past::Selection;
 use proto::etcdserverpb::RangeResponse;
 use proto::mvccpb::KeyValue;
+use undo::Selection;
 
 use super::context::{self, Context, bytes, one_argument};
 use super::moments;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use cli_output::progress::{Progress, Unit};
+use cli::progress::{Progress, Unit};
 use client::Client;
 use proto::etcdserverpb::{CompactionRequest, DefragmentRequest, PutRequest, RangeRequest};
 use tokio::sync::mpsc;

@@ -1,7 +1,7 @@
 //! The command `diff`: the keys that were added, changed and deleted between two moments.
 
-use past::{Difference, Secrets, Source, kubernetes, unified_diff};
 use proto::mvccpb::KeyValue;
+use undo::{Difference, Secrets, Source, kubernetes, unified_diff};
 
 use super::context::Context;
 use super::document::{Buffered, Document};
@@ -34,7 +34,7 @@ pub async fn run(context: &Context, arguments: &Diff) -> Result<(), Failure> {
     let moment = moment.unwrap_or_default();
     let after = moments::open(&source, &selection, moment).await?;
 
-    let mut diff = past::Diff::new(&before, &after);
+    let mut diff = undo::Diff::new(&before, &after);
     let (mut out, mut counts) = (Buffered::default(), [0; KINDS.len()]);
     while let Some(difference) = diff.next().await? {
         counts[kind(&difference)] += 1;

@@ -4,12 +4,12 @@ use std::collections::HashMap;
 use std::ops::{ControlFlow, RangeInclusive};
 
 use bytes::Bytes;
-use past::{Change, Coverage, Period, Secrets, Selection, Source, kubernetes};
+use cli::terminal::{display_width, pad};
 use proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use proto::mvccpb::Event;
 use proto::mvccpb::event::EventType;
-use terminal::{display_width, pad};
 use types::print::size;
+use undo::{Change, Coverage, Period, Secrets, Selection, Source, kubernetes};
 
 use super::context::Context;
 use super::diff;
@@ -66,7 +66,7 @@ async fn read(
     printer: &mut Printer<'_>,
 ) -> Result<Coverage, Failure> {
     if let Ok(limit @ 1..) = usize::try_from(printer.arguments.limit) {
-        let newest = past::newest_changes(source, selection, period, limit, Some).await?;
+        let newest = undo::newest_changes(source, selection, period, limit, Some).await?;
         printer.header = newest.coverage.header;
         newest.changes.into_iter().try_for_each(|change| printer.add(change))?;
         return Ok(newest.coverage);
@@ -76,7 +76,7 @@ async fn read(
         printed = printer.add(change);
         if printed.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     };
-    let coverage = past::each_change(source, selection, period, &mut sink).await;
+    let coverage = undo::each_change(source, selection, period, &mut sink).await;
     printed.and_then(|()| Ok(coverage?))
 }
 
@@ -275,8 +275,10 @@ fn shortened(value: &[u8], style: LineStyle) -> String {
 fn time(seconds: &Option<RangeInclusive<i64>>) -> String {
     match seconds.clone().map(RangeInclusive::into_inner) {
         None => "time unknown".to_owned(),
-        Some((first, last)) if first == last => moment::format(first),
-        Some((first, last)) => format!("between {} and {}", moment::format(first), moment::format(last)),
+        Some((first, last)) if first == last => human_time::format(first),
+        Some((first, last)) => {
+            format!("between {} and {}", human_time::format(first), human_time::format(last))
+        }
     }
 }
 
@@ -322,9 +324,9 @@ fn detailed_events(response: Value, changes: &[Change]) -> Vec<Value> {
         let Value::Map(fields) = event else { continue };
         let mut details = match change.time.clone().map(RangeInclusive::into_inner) {
             None => vec![],
-            Some((first, last)) if first == last => vec![("time", moment::format(first))],
+            Some((first, last)) if first == last => vec![("time", human_time::format(first))],
             Some((first, last)) => {
-                vec![("earliest", moment::format(first)), ("latest", moment::format(last))]
+                vec![("earliest", human_time::format(first)), ("latest", human_time::format(last))]
             }
         };
         details.extend(change.object.clone().map(|name| ("object", name)));
@@ -367,8 +369,8 @@ mod tests {
     #[test]
     fn history_does_not_guess_times() {
         assert_eq!(time(&None), "time unknown");
-        assert_eq!(time(&Some(60..=60)), moment::format(60));
-        let [first, last] = [60, 90].map(moment::format);
+        assert_eq!(time(&Some(60..=60)), human_time::format(60));
+        let [first, last] = [60, 90].map(human_time::format);
         assert_eq!(time(&Some(60..=90)), format!("between {first} and {last}"));
     }
 }

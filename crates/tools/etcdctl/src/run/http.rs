@@ -80,7 +80,7 @@ pub async fn command_line(context: &Context, endpoint: &str) -> Vec<String> {
     vars.map(|vars| vars.cmdline).unwrap_or_default()
 }
 
-fn server_at(context: &Context, endpoint: &str) -> Result<probe::Server, String> {
+fn server_at(context: &Context, endpoint: &str) -> Result<http_probe::Server, String> {
     let tls = context.tls().map_err(|failure| failure.text)?;
     let target = Target::parse(endpoint).ok_or("it has no host and port")?;
     let is_secure = target.is_secure || !endpoint.contains("://") && tls.is_some();
@@ -95,10 +95,10 @@ pub fn server(
     target: Target,
     tls: Option<tls::Settings>,
     server_name: Option<String>,
-) -> Result<probe::Server, tls::TlsError> {
+) -> Result<http_probe::Server, tls::TlsError> {
     let client = tls.map(|tls| tls::Client::new(&tls, tls::NO_ALPN)).transpose()?;
-    Ok(probe::Server {
-        tls: client.map(|client| probe::Tls {
+    Ok(http_probe::Server {
+        tls: client.map(|client| http_probe::Tls {
             client,
             server_name: server_name.unwrap_or_else(|| target.host.clone()),
         }),

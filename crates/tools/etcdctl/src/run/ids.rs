@@ -61,7 +61,7 @@ fn member(word: &str, members: &[Member]) -> Result<u64, Failure> {
         ([], None) => {
             let names = members.iter().map(|member| match member.name.as_str() {
                 "" => format!("{:x} (not started)", member.id),
-                name => past::harmless(name),
+                name => undo::harmless(name),
             });
             let advice = format!("The members are {}.", names.collect::<Vec<_>>().join(", "));
             Err(bad("is neither an id nor the name of a member").advice(advice))

@@ -23,7 +23,7 @@ pub async fn get(context: &Context, get: &Get) -> Result<(), Failure> {
     split_time::refuse(&[("at", &get.past.at)], &get.words, true)?;
     let request = get_request(get)?;
     let response = if get.past.is_given() {
-        let selection = past::Selection::range(request.key.clone(), request.range_end.clone());
+        let selection = undo::Selection::range(request.key.clone(), request.range_end.clone());
         let state = moments::state(context, &selection, &get.past, get.rev).await?;
         state.range(request).await?
     } else {

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use cli_output::progress::{Progress, Unit};
+use cli::progress::{Progress, Unit};
 use client::Client;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{

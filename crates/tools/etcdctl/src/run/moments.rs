@@ -2,9 +2,9 @@
 
 use std::time::SystemTime;
 
-use past::kubernetes::{Deletions, Namespace};
-use past::{ArchiveLocation, Error, Form, Moment, Origin, Selection, Source, State};
 use types::print::without_user;
+use undo::kubernetes::{Deletions, Namespace};
+use undo::{ArchiveLocation, Error, Form, Moment, Origin, Selection, Source, State};
 
 use super::context::{Context, bytes, wrong_argument_count};
 use super::interrupt::interruptible;
@@ -65,7 +65,7 @@ pub fn time(flag: &str, text: &str) -> Result<Moment, Failure> {
     if let Some(moment) = present(text) {
         return Ok(moment);
     }
-    let secs = moment::parse(text, SystemTime::now());
+    let secs = human_time::parse(text, SystemTime::now());
     Ok(Moment::Time(secs.map_err(|why| Failure::arguments(format!("--{flag}: {why}")))?))
 }
 
@@ -93,7 +93,7 @@ pub async fn source(context: &Context, place: Option<&str>, past: &Past) -> Resu
 
 pub fn use_temp_dir(past: &Past) {
     if let Some(directory) = &past.temp_dir {
-        past::temporary::set_directory(directory.clone());
+        undo::temporary::set_directory(directory.clone());
     }
 }
 
@@ -172,7 +172,7 @@ pub fn warn(warning: Option<&str>) {
 /// For example `revision 12 (2026-12-26 14:05:00 +01:00) of the archive`.
 pub fn describe(state: &State, source: &Source, moment: Moment) -> String {
     let time = match moment {
-        Moment::Time(secs) => format!(" ({})", moment::format(secs)),
+        Moment::Time(secs) => format!(" ({})", human_time::format(secs)),
         _ => String::new(),
     };
     let place = match source {
@@ -186,7 +186,7 @@ pub fn describe(state: &State, source: &Source, moment: Moment) -> String {
 
 /// The name of a key for people: kind and name for an object of Kubernetes.
 pub fn label(key: &[u8], object: Option<&str>, in_hex: bool) -> String {
-    past::harmless(&printable(object.filter(|_| !in_hex).map_or(key, str::as_bytes), in_hex))
+    undo::harmless(&printable(object.filter(|_| !in_hex).map_or(key, str::as_bytes), in_hex))
 }
 
 /// A sentence about what may have been meant by a selection without keys. It begins with a space, or is empty.

@@ -4,7 +4,7 @@ use std::future::{Future, pending};
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use cli_output::progress::{LINE_INTERVAL, Progress, Unit};
+use cli::progress::{LINE_INTERVAL, Progress, Unit};
 use client::{Client, Error};
 use proto::keelson::v1::ProgressResponse;
 use proto::keelson::v1::progress_request::Job;

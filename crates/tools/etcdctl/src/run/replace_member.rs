@@ -205,7 +205,7 @@ fn steps(lost: &Member) -> String {
 fn label(member: &Member) -> String {
     match member.name.as_str() {
         "" => format!("{:x}", member.id),
-        name => past::harmless(name),
+        name => undo::harmless(name),
     }
 }
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cli_output::progress::{Progress, Unit};
+use cli::progress::{Progress, Unit};
 use client::Client;
 use disk::{Disk, IfTaken, RealDisk, with_suffix};
 use sha2::{Digest, Sha256};

@@ -49,7 +49,7 @@ impl SplitTime {
         let after = &line[(1..line.len()).rfind(is_time)? + 1..];
         let after = &after[..after.iter().take_while(|word| words.contains(word)).count()];
         let joined = |rest: &[OsString]| rest.join(" ".as_ref()).to_string_lossy().into_owned();
-        let continues = |rest: &[OsString]| moment::is_time(&format!("{time} {}", joined(rest)));
+        let continues = |rest: &[OsString]| human_time::is_time(&format!("{time} {}", joined(rest)));
         let spare = after.len().min(words.len().saturating_sub(needs_key.into()));
         let rest = (1..=spare).rev().map(|count| &after[..count]).find(|rest| continues(rest));
         // A time of day counts even if it is not next to its date.

@@ -13,8 +13,8 @@ mod view;
 use std::pin::pin;
 use std::thread;
 
+use cli::terminal::{self, CTRL_C, CTRL_D, CTRL_Z, ESC, FullScreen, Key, Line, read_key};
 use rustix::process::{Signal, getpid, kill_process};
-use terminal::{CTRL_C, CTRL_D, CTRL_Z, ESC, FullScreen, Key, Line, read_key};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::{Receiver, channel};
 

@@ -4,9 +4,9 @@ pub mod command_line;
 mod report;
 mod stray_word;
 
-use cli_output::progress::{Progress, Unit};
+use cli::progress::{Progress, Unit};
 use client::Client;
-use past::{Allow, Error, Execution, Form, Options, Plan, PlanFile, Reason, Scope, Selection, Source};
+use undo::{Allow, Error, Execution, Form, Options, Plan, PlanFile, Reason, Scope, Selection, Source};
 
 use super::context::Context;
 use super::interrupt::interruptible;
@@ -29,7 +29,7 @@ pub async fn run(context: &Context, undo: &Undo) -> Result<(), Failure> {
     let (writes, selection) = (plan.summary.writes(), selection.as_ref());
     if undo.dry_run || writes == 0 || plan.is_refused {
         let file = undo.plan_file.as_deref().map(|path| plan.save(Some(path))).transpose()?;
-        report.finish(&plan, selection, past::Progress::default(), file.as_ref())?;
+        report.finish(&plan, selection, undo::Progress::default(), file.as_ref())?;
         return match plan.summary.conflicts() {
             _ if undo.dry_run => Ok(()),
             0 => Ok(()),
@@ -182,7 +182,7 @@ async fn propose(
         let readings = Vec::from_iter(readings.iter().map(|reading| commands.offer(reading)));
         Failure::from(error).advice(readings.join("\n  "))
     };
-    let proposed = past::propose(&client, &source, selection, moment, &options);
+    let proposed = undo::propose(&client, &source, selection, moment, &options);
     let plan = interruptible(async { proposed.await.map_err(with_readings) }).await?;
     Ok((client, plan))
 }

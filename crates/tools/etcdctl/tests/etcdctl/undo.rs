@@ -9,7 +9,6 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use bytes::Bytes;
-use past::{Error, Moment, Options, Plan, PlanFile, Selection, Source};
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{
@@ -17,6 +16,7 @@ use proto::etcdserverpb::{
     TxnRequest,
 };
 use proto::mvccpb::KeyValue;
+use undo::{Error, Moment, Options, Plan, PlanFile, Selection, Source};
 
 use crate::moments::{Cluster, stdout};
 use crate::servers::{etcdctl, with_input};
@@ -34,7 +34,7 @@ impl Cluster {
 
     fn plan(&self, selection: &Selection, revision: i64) -> Plan {
         let (source, moment) = (Source::Cluster(self.client.clone()), Some(Moment::Revision(revision)));
-        let plan = self.runtime.block_on(past::propose(
+        let plan = self.runtime.block_on(undo::propose(
             &self.client,
             &source,
             selection,

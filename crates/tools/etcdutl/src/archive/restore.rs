@@ -10,8 +10,8 @@ use std::time::SystemTime;
 
 use archive::{Error, Fork, Restored, Selection, Target};
 use bytes::Bytes;
-use cli_output::Format;
-use cli_output::progress::Steps;
+use cli::output::Format;
+use cli::progress::Steps;
 use data_dir::removal::NewDir;
 use data_dir::restore::{Restore, Workspace, is_unfinished};
 use data_dir::{DataDir, Storage};
@@ -33,7 +33,9 @@ const BUMP_STEP: u64 = 1_000_000_000;
 
 pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
     let target = match (&flags.at, flags.revision) {
-        (Some(time), _) => Target::Time(moment::parse(time, SystemTime::now()).map_err(Failure::arguments)?),
+        (Some(time), _) => {
+            Target::Time(human_time::parse(time, SystemTime::now()).map_err(Failure::arguments)?)
+        }
         (None, Some(revision)) => Target::Revision(revision),
         (None, None) => Target::Latest,
     };
@@ -244,7 +246,7 @@ struct Done {
 impl Done {
     fn new(restored: &Restored, target: Target, created: &Path) -> Self {
         let (history, revision) = (restored.history, restored.reached.revision);
-        let time = moment::format(restored.reached.secs);
+        let time = human_time::format(restored.reached.secs);
         let mut text = match target {
             Target::Time(_) => {
                 format!("Restored revision {revision} of history {history}, the state at {time}.\n")
@@ -280,7 +282,7 @@ fn command(
     words.extend(source.archive_key_file.iter().map(|it| path("archive-key-file", it)));
     words.push(format!("--history={}", restored.history));
     if let Target::Time(secs) = target {
-        words.push(format!("--at={}", moment::format(secs)));
+        words.push(format!("--at={}", human_time::format(secs)));
     } else {
         words.push(format!("--revision={}", restored.reached.revision));
         words.extend(restored.last_section.map(|it| format!("--last-section={it}")));

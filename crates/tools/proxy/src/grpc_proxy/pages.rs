@@ -159,8 +159,8 @@ impl Pages {
         let mut target = Target::parse(&endpoint)?;
         target.is_secure |= !endpoint.contains("://") && self.tls.is_some();
         let client = if target.is_secure { Some(self.tls.clone()?) } else { None };
-        let server = probe::Server {
-            tls: client.map(|client| probe::Tls { client, server_name: target.host.clone() }),
+        let server = http_probe::Server {
+            tls: client.map(|client| http_probe::Tls { client, server_name: target.host.clone() }),
             host: target.host,
             port: target.port,
             connect_timeout: SCRAPE_TIMEOUT,

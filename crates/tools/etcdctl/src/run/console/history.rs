@@ -12,11 +12,11 @@ use std::time::SystemTime;
 
 use client::Client;
 use console_page::{Query, base64, ranges_under};
-use moment::Zone;
-use past::kubernetes::{self, Namespace, object_name};
-use past::{Change, Diff, Form, Moment, Period, Secrets, Selection, Source, State, unified_diff};
+use human_time::Zone;
 use serde_json::{Value, json};
 use types::ErrorKind;
+use undo::kubernetes::{self, Namespace, object_name};
+use undo::{Change, Diff, Form, Moment, Period, Secrets, Selection, Source, State, unified_diff};
 
 use super::keys::on_wire;
 use super::permissions::readable;
@@ -83,7 +83,7 @@ pub async fn moment_in(
     if let Some(moment) = present(&text) {
         return Ok(Some(moment));
     }
-    let time = zone(query)?.parse(&text, moment::secs(SystemTime::now()));
+    let time = zone(query)?.parse(&text, human_time::secs(SystemTime::now()));
     Ok(Some(match text.trim().parse::<i64>() {
         _ if text.trim().is_empty() => return Ok(None),
         Ok(..=0) => return Err(Failure::arguments("the first revision is 1")),
@@ -105,14 +105,14 @@ pub async fn in_period<T>(
     client: &Client,
     selection: &Selection,
     query: &Query,
-    mut read: impl AsyncFnMut(Period) -> Result<T, past::Error>,
+    mut read: impl AsyncFnMut(Period) -> Result<T, undo::Error>,
 ) -> Result<T, Failure> {
     let since = moment_in(client, selection, query, "since").await?;
     let until = moment_in(client, selection, query, "until").await?;
     if since.is_none() && until.is_none() {
-        let since = Some(Moment::Time(moment::secs(SystemTime::now()) - DEFAULT_PERIOD_SECS));
+        let since = Some(Moment::Time(human_time::secs(SystemTime::now()) - DEFAULT_PERIOD_SECS));
         match read(Period { since, until: Moment::Latest }).await {
-            Err(past::Error::ClusterWithoutTimes) => {}
+            Err(undo::Error::ClusterWithoutTimes) => {}
             found => return Ok(found?),
         }
     }
@@ -137,7 +137,7 @@ pub async fn changes(
             let is_shown = !is_hidden && (found.is_deletion || only != "deletions");
             is_shown.then(|| (found.kv.mod_revision, change(&found)))
         };
-        let read = async |period| past::newest_changes(&source, part, period, CHANGES_MAX, &mut keep).await;
+        let read = async |period| undo::newest_changes(&source, part, period, CHANGES_MAX, &mut keep).await;
         let newest = in_period(client, part, query, read).await?;
         changes.extend(newest.changes);
         has_more |= newest.has_more;

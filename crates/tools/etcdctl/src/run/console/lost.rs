@@ -7,9 +7,9 @@ use std::ops::{ControlFlow, RangeInclusive};
 use bytes::Bytes;
 use client::Client;
 use console_page::{Query, base64};
-use past::kubernetes::{self, Namespace};
-use past::{Change, Selection, Source};
 use serde_json::{Value, json};
+use undo::kubernetes::{self, Namespace};
+use undo::{Change, Selection, Source};
 
 use super::history::in_period;
 use crate::failure::Failure;
@@ -32,7 +32,7 @@ pub async fn losses(
             ControlFlow::Continue(())
         };
         in_period(client, part, query, async |period| {
-            past::each_change(&source, part, period, &mut add).await
+            undo::each_change(&source, part, period, &mut add).await
         })
         .await?;
     }

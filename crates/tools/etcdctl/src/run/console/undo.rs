@@ -14,12 +14,12 @@ use std::time::SystemTime;
 
 use client::Client;
 use console_page::{Query, base64};
-use past::{
-    Action, Allow, Alternative, Error, Execution, Form, Note, Options, Plan, PlanFile, Scope, Source, Step,
-};
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
+use undo::{
+    Action, Allow, Alternative, Error, Execution, Form, Note, Options, Plan, PlanFile, Scope, Source, Step,
+};
 
 use super::history;
 use crate::failure::{Failure, Status};
@@ -77,7 +77,7 @@ impl Undo {
                     kubernetes_prefix: Some(kubernetes_prefix.to_owned()),
                     ..Options::default()
                 };
-                past::propose(client, &Source::Cluster(client.clone()), &selection, moment, &options).await
+                undo::propose(client, &Source::Cluster(client.clone()), &selection, moment, &options).await
             }
             _ if is_running || file.as_os_str().is_empty() => {
                 return Err(Failure::arguments("no undo has ended yet"));
@@ -199,7 +199,7 @@ fn describe(plan: &Plan, query: &Query) -> Result<Value, Failure> {
     };
     let allowances = summary.reasons.keys().filter_map(|reason| reason.overridden_by());
     Ok(json!({
-        "statement": statement.lines(&history::zone(query)?, moment::secs(SystemTime::now())),
+        "statement": statement.lines(&history::zone(query)?, human_time::secs(SystemTime::now())),
         "to": statement.revision,
         "time": [statement.earliest, statement.latest],
         "is_from_archive": plan.is_from_archive,

@@ -260,11 +260,11 @@ fn clock(response: &Response, sent: f64, received: f64) -> Option<Clock> {
 
 /// Connects to a URL that a member announces. Returns its certificates if it uses TLS.
 async fn probe_url(context: &Context, url: &str, port: Port) -> Result<Vec<Certificate>, UrlFailure> {
-    let failure = |error: probe::Error| UrlFailure {
+    let failure = |error: http_probe::Error| UrlFailure {
         url: url.to_owned(),
         port,
         why: error.to_string(),
-        is_name_unknown: matches!(error, probe::Error::UnknownName(_)),
+        is_name_unknown: matches!(error, http_probe::Error::UnknownName(_)),
     };
     let Some(target) = Target::parse(url) else {
         // A Unix socket, which only its own machine has.
@@ -276,7 +276,7 @@ async fn probe_url(context: &Context, url: &str, port: Port) -> Result<Vec<Certi
         ..context.tls().ok().flatten().unwrap_or_default()
     });
     let server = http::server(context, target, tls, None)
-        .map_err(|error| failure(probe::Error::Other(error.to_string())))?;
+        .map_err(|error| failure(http_probe::Error::Other(error.to_string())))?;
     let certificates = server.certificates().await.map_err(failure)?.into_iter();
     let certificates = certificates.map(|certificate| Certificate {
         port,

@@ -1,7 +1,7 @@
 //! Turns a report into lines for a terminal or a pipe.
 
+use cli::terminal::{self, Line, Style, pad, pad_left};
 use doctor::insight::SlowRequest;
-use terminal::{Line, Style, pad, pad_left};
 use types::print::size;
 
 use super::insight::Server;

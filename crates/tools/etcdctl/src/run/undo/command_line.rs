@@ -4,8 +4,8 @@
 use std::os::unix::ffi::OsStrExt;
 use std::time::SystemTime;
 
-use past::{Alternative, Form, PlanFile, Scope, Selection};
 use types::print::without_user;
+use undo::{Alternative, Form, PlanFile, Scope, Selection};
 
 use crate::arguments::Undo;
 use crate::run::context::Context;
@@ -37,9 +37,10 @@ impl Commands<'_> {
 
     /// The meaning of an alternative, and below it its command.
     pub fn offer(&self, alternative: &Alternative) -> String {
-        let now = moment::secs(SystemTime::now());
-        let time =
-            alternative.time.map(|secs| format!(", {} ({})", moment::format(secs), moment::age(secs, now)));
+        let now = human_time::secs(SystemTime::now());
+        let time = alternative
+            .time
+            .map(|secs| format!(", {} ({})", human_time::format(secs), human_time::age(secs, now)));
         format!("{}{}:\n    {}", alternative.meaning, time.unwrap_or_default(), self.of(alternative))
     }
 
@@ -61,7 +62,7 @@ impl Commands<'_> {
     fn with_selection(&self, selection: &Selection, mut words: Vec<String>) -> String {
         let Undo { keys, allow, .. } = self.undo;
         words.extend(allow.iter().map(|allow| flag("allow", allow.name())));
-        if keys.kubernetes_prefix != past::kubernetes::DEFAULT_PREFIX {
+        if keys.kubernetes_prefix != undo::kubernetes::DEFAULT_PREFIX {
             words.push(flag("kubernetes-prefix", &keys.kubernetes_prefix));
         }
         let (switch, keys) = match selection.form() {

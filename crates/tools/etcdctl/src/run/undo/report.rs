@@ -2,8 +2,8 @@
 
 use std::time::SystemTime;
 
-use moment::Zone;
-use past::{Action, Note, Plan, PlanFile, Reason, Selection, Step, Summary};
+use human_time::Zone;
+use undo::{Action, Note, Plan, PlanFile, Reason, Selection, Step, Summary};
 
 use super::command_line::{self, Commands};
 use crate::failure::Failure;
@@ -90,7 +90,7 @@ impl<'a> Report<'a> {
         mut self,
         plan: &Plan,
         selection: Option<&Selection>,
-        done: past::Progress,
+        done: undo::Progress,
         file: Option<&PlanFile>,
     ) -> Result<(), Failure> {
         let written = file.filter(|_| done.written > 0 || done.is_in_doubt);
@@ -135,7 +135,7 @@ impl<'a> Report<'a> {
 }
 
 fn statement(plan: &Plan) -> [(&'static str, String); 3] {
-    plan.statement().lines(&Zone::local(), moment::secs(SystemTime::now()))
+    plan.statement().lines(&Zone::local(), human_time::secs(SystemTime::now()))
 }
 
 fn summary(plan: &Plan) -> String {

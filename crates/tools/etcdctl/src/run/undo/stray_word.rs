@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use clap::Args;
-use past::Allow;
+use undo::Allow;
 
 use crate::arguments::Undo;
 

@@ -67,7 +67,7 @@ fn shown(lines: &[Line], width: usize) -> Vec<String> {
 fn top_fits_on_a_small_terminal() {
     let screen = shown(&screen(&report(), &View::default(), 80, 24), 200);
     assert_eq!(screen.len(), 24);
-    assert!(screen.iter().all(|line| terminal::display_width(line) <= 80), "{screen:#?}");
+    assert!(screen.iter().all(|line| cli::terminal::display_width(line) <= 80), "{screen:#?}");
     assert_eq!(
         screen[..5],
         [

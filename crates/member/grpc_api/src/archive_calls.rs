@@ -1,0 +1,124 @@
+//! `keelson.v1.Times` and `keelson.v1.Archive`. etcd has neither.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use archive::Error;
+use archiver::times::Times;
+use archiver::{Archiver, contained};
+use call_middleware::access::{self, Access};
+use call_middleware::status;
+use futures_util::{StreamExt, stream};
+use grpc::Reply;
+use grpc::keelson::v1::{archive_server, times_server};
+use proto::keelson::v1::{
+    ArchiveCheck, ArchiveCheckRequest, ArchiveReadRequest, ArchiveReadResponse, ArchiveStatusRequest,
+    ArchiveStatusResponse, Mark, TimesRequest, TimesResponse,
+};
+use replica::Replica;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::codegen::BoxStream;
+use tonic::{Request, Response, Status};
+use types::{ErrorKind, KeyRange};
+
+/// Messages that may wait for a client that reads slowly.
+const READ_QUEUE: usize = 4;
+/// A client that takes no message for this time loses its turn.
+const READ_STALL_MAX: Duration = Duration::from_secs(30);
+/// The time in which a status is computed if the call has no deadline.
+const STATUS_WAIT: Duration = Duration::from_secs(30);
+
+#[derive(Clone)]
+pub struct ArchiveCalls {
+    pub replica: Arc<Replica>,
+    pub access: Arc<Access>,
+    pub times: Arc<Times>,
+    pub archiver: Option<Arc<Archiver>>,
+}
+
+#[tonic::async_trait]
+impl times_server::Times for ArchiveCalls {
+    async fn get(&self, request: Request<TimesRequest>) -> Reply<TimesResponse> {
+        let (head, _) = access::split(request);
+        self.access.admit_on_learner(&head)?;
+        self.access.require_user(&head).await.map_err(status)?;
+        let timeline = self.times.timeline.lock();
+        let marks = timeline.marks().map(|mark| Mark { secs: mark.secs, revision: mark.revision });
+        Ok(Response::new(TimesResponse { marks: marks.collect() }))
+    }
+}
+
+#[tonic::async_trait]
+impl archive_server::Archive for ArchiveCalls {
+    type ReadStream = BoxStream<ArchiveReadResponse>;
+
+    async fn status(&self, request: Request<ArchiveStatusRequest>) -> Reply<ArchiveStatusResponse> {
+        let (head, _) = access::split(request);
+        self.access.require_root(&head).await.map_err(status)?;
+        let timeout =
+            head.metadata().get("grpc-timeout").and_then(|it| grpc_encoding::parse_timeout(it.as_bytes()));
+        // The response names the cause of a delay, so it has to arrive before the deadline.
+        let limit = timeout.map_or(STATUS_WAIT, |it| it / 5 * 4);
+        archiver(self)?.status(limit).await.map(Response::new).map_err(|error| refusal(&error, true))
+    }
+
+    async fn check(&self, request: Request<ArchiveCheckRequest>) -> Reply<ArchiveCheck> {
+        self.access.require_root(&access::split(request).0).await.map_err(status)?;
+        let archiver = archiver(self)?.clone();
+        let turn = archiver.reading.clone().lock_owned().await;
+        let check = contained(move || {
+            let _turn = turn;
+            archiver.check()
+        });
+        check.await.map(Response::new).map_err(|error| refusal(&error, true))
+    }
+
+    async fn read(&self, request: Request<ArchiveReadRequest>) -> Reply<Self::ReadStream> {
+        let (calls, (head, request)) = (self.clone(), access::split(request));
+        calls.access.admit_on_learner(&head)?;
+        if request.key.is_empty() {
+            return Err(status(ErrorKind::EmptyKey));
+        }
+        // A member that is cut off may not know that a permission was revoked.
+        calls.replica.read_barrier().await.map_err(status)?;
+        let identity = calls.access.identify(&head).await.map_err(status)?;
+        let range = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
+        calls.access.may_read(&identity, &range).map_err(status)?;
+        let is_root = calls.replica.status.auth().require_root(&identity).is_ok();
+        let archiver = archiver(&calls)?.clone();
+        let turn = archiver.reading.clone().lock_owned().await;
+        let (sender, receiver) = mpsc::channel(READ_QUEUE);
+        let runtime = Handle::current();
+        let reader = contained(move || {
+            let _turn = turn;
+            let send = |message| runtime.block_on(sender.send_timeout(Ok(message), READ_STALL_MAX));
+            archiver.read(&request, &mut |message| send(message).is_ok())
+        });
+        let failure = stream::once(reader)
+            .flat_map(move |result| stream::iter(result.err().map(|error| Err(refusal(&error, is_root)))));
+        let still_permitted = move |message| {
+            let current = calls.replica.status.auth().identity(&identity.user);
+            calls.access.may_read(&current, &range).map_err(status).and(message)
+        };
+        Ok(Response::new(Box::pin(ReceiverStream::new(receiver).chain(failure).map(still_permitted))))
+    }
+}
+
+fn archiver(calls: &ArchiveCalls) -> Result<&Arc<Archiver>, Status> {
+    let none =
+        || Status::failed_precondition("keelson: this member has no archive; start it with --archive-url");
+    calls.archiver.as_ref().ok_or_else(none)
+}
+
+/// Addresses and paths are only for root.
+fn refusal(error: &Error, is_root: bool) -> Status {
+    match error {
+        Error::Outside { .. } | Error::Elsewhere { .. } | Error::RepeatedTime { .. } | Error::NoBase => {
+            Status::out_of_range(error.to_string())
+        }
+        _ if is_root => Status::aborted(error.to_string()),
+        _ => Status::aborted("this member cannot read its archive; `etcdctl archive status` shows root why"),
+    }
+}

@@ -1,0 +1,22 @@
+//! The ports of a member: which sockets the flags ask for, and which handler gets each request.
+//!
+//! Sockets are bound early ([`Listeners::bind`]), so that a port in use is noticed before any data is changed. Metrics
+//! and health are served from then on, and clients once the member can handle their requests. Crate [`connections`]
+//! accepts and limits the connections, and passes their requests to a [`Router`].
+
+mod clean_path;
+mod error;
+mod listeners;
+mod peer_endpoints;
+mod router;
+mod secure;
+mod serve;
+#[cfg(test)]
+mod tests;
+
+pub use error::ListenError;
+pub use listeners::{Listener, Listeners, check};
+pub use peer_endpoints::PeerEndpoints;
+pub use router::{PeerRoutes, Router};
+pub use secure::make_auto_tls_certificates;
+pub use serve::{Ports, limits};

@@ -1,0 +1,266 @@
+//! Routes the requests of a connection: gRPC calls to the gRPC services, all others to the gateway and the
+//! HTTP endpoints.
+
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use call_middleware::audit::Record;
+use call_middleware::metered::Metered;
+use call_middleware::services::CallBody;
+use connections::direct::{DirectCalls, DirectMethod};
+use connections::response::{HttpResponse, not_found, text};
+use connections::{
+    DrainOnDrop, HalfClose, NetworkBody, RequestBody, RequestMemory, ResponseBody, ResponseFuture, Service,
+    half_closed,
+};
+use http::header::{CONTENT_TYPE, ORIGIN};
+use http::{Method, Request, Response, StatusCode, Version};
+use http_body::{Body, Frame, SizeHint};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+use json_api::{Gateway, is_gateway_path};
+use monitoring::{EarlyEndpoints, HttpEndpoints, ReceivedValue, Route};
+
+use super::clean_path;
+use super::peer_endpoints::PeerEndpoints;
+
+/// The calls with which an operator ends a halt. A member that is out of service takes no others.
+const OPERATOR_CALLS: [&str; 2] = ["/etcdserverpb.Auth/Authenticate", "/keelson.v1.Repair/Keep"];
+
+/// Routes requests to everything that a listener serves.
+#[derive(Clone, Default)]
+pub struct Router {
+    grpc: Option<Metered>,
+    gateway: Option<Gateway>,
+    endpoints: Option<HttpEndpoints>,
+    /// Instead of `endpoints`, for a port that is served before the member has started.
+    early: Option<EarlyEndpoints>,
+    peers: Option<PeerRoutes>,
+    is_out_of_service: bool,
+}
+
+/// Paths for requests of other members.
+#[derive(Clone)]
+pub struct PeerRoutes {
+    pub transport: Arc<peer::Transport>,
+    pub endpoints: PeerEndpoints,
+}
+
+impl PeerRoutes {
+    /// Whether this path exists only for other members.
+    fn has_path(path: &str) -> bool {
+        Route::of(path) == Some(Route::Members)
+    }
+
+    async fn respond(self, request: Request<NetworkBody>) -> Response<ResponseBody> {
+        if peer::Transport::is_raft_path(request.uri().path()) {
+            let member = request.extensions().get::<HalfClose>().cloned();
+            let response = self.transport.serve(request).await;
+            let disconnected = Box::pin(async move { half_closed(member.as_ref()).await });
+            response.map(|body| ResponseBody::stream(RaftBody { body, disconnected }))
+        } else {
+            self.endpoints.respond(request).await.map(ResponseBody::http)
+        }
+    }
+}
+
+impl Router {
+    /// Serves only HTTP endpoints.
+    pub fn http(endpoints: HttpEndpoints) -> Self {
+        Router { endpoints: Some(endpoints), ..Router::default() }
+    }
+
+    /// Serves only HTTP endpoints, also before the member has started.
+    pub fn early(early: EarlyEndpoints) -> Self {
+        Router { early: Some(early), ..Router::default() }
+    }
+
+    /// Serves other members.
+    pub fn peers(endpoints: HttpEndpoints, peers: PeerRoutes) -> Self {
+        Router { peers: Some(peers), ..Router::http(endpoints) }
+    }
+
+    /// Serves gRPC and, if there are `endpoints`, also HTTP.
+    pub(crate) fn grpc(services: Metered, endpoints: Option<HttpEndpoints>) -> Self {
+        Router { grpc: Some(services), endpoints, ..Router::default() }
+    }
+
+    /// Adds the gateway, if there is one and HTTP is served.
+    pub(crate) fn with_gateway(self, gateway: Option<Gateway>) -> Self {
+        Router { gateway: gateway.filter(|_| self.endpoints.is_some()), ..self }
+    }
+
+    /// Refuses the connections and calls of clients, if the member is out of service.
+    pub(crate) fn out_of_service(self, is_out_of_service: bool) -> Self {
+        Router { is_out_of_service, ..self }
+    }
+
+    /// Name for the served protocols in the log.
+    pub(super) fn traffic(&self) -> &'static str {
+        match (&self.grpc, &self.endpoints) {
+            (Some(_), Some(_)) => "grpc+http",
+            (Some(_), None) => "grpc",
+            (None, _) => "http",
+        }
+    }
+}
+
+impl Service for Router {
+    fn for_connection(&self) -> Box<dyn Service> {
+        Box::new(self.clone())
+    }
+
+    fn set_local_address(&mut self, address: Option<SocketAddr>) {
+        if let Some(grpc) = &mut self.grpc {
+            grpc.set_local_address(address);
+        }
+        if let Some(gateway) = &mut self.gateway {
+            gateway.set_local_address(address);
+        }
+    }
+
+    fn is_out_of_service(&self) -> bool {
+        self.is_out_of_service
+    }
+
+    /// Calls with a stream of requests may pause. Other limits apply to them.
+    fn may_pause(&self, path: &str) -> bool {
+        DirectMethod::find(path.as_bytes()).is_some_and(DirectMethod::is_stream)
+            || is_gateway_path(path) && json_api::takes_stream(path)
+    }
+
+    fn direct_calls(&self) -> Option<&dyn DirectCalls> {
+        self.grpc.as_ref().filter(|_| !self.is_out_of_service)?.direct_calls()
+    }
+
+    fn request_memory(&self) -> Option<&Arc<RequestMemory>> {
+        match &self.grpc {
+            Some(grpc) => grpc.request_memory(),
+            None => self.gateway.as_ref()?.request_memory(),
+        }
+    }
+
+    fn respond(&self, request: Request<RequestBody>) -> ResponseFuture {
+        let path = request.uri().path();
+        if self.is_out_of_service
+            && (is_grpc(&request) || is_gateway_path(path))
+            && !OPERATOR_CALLS.contains(&path)
+        {
+            let refusal = "this member is out of service; /health says why\n";
+            return ready(text(StatusCode::SERVICE_UNAVAILABLE, refusal));
+        }
+        if let Some(grpc) = self.grpc.as_ref().filter(|_| is_grpc(&request)) {
+            let response = grpc.call(request.map(CallBody::Network));
+            return Box::pin(async move {
+                let Ok(response) = response.await;
+                response.map(ResponseBody::grpc)
+            });
+        }
+        if let Some(peers) = self.peers.clone().filter(|_| PeerRoutes::has_path(request.uri().path())) {
+            return Box::pin(peers.respond(request.map(|timed| timed.body)));
+        }
+        let (head, body) = request.map(DrainOnDrop::new).into_parts();
+        let early = self.early.as_ref();
+        let Some(endpoints) = self.endpoints.clone().or_else(|| early?.started()) else {
+            return ready(early.map_or_else(not_found, |early| early.respond(&head)));
+        };
+        // A browser follows no redirection of its preflight request.
+        if let Some(mut redirection) =
+            clean_path::redirect(&head.uri).filter(|_| head.method != Method::OPTIONS)
+        {
+            if self.gateway.is_some() {
+                endpoints.allow_origin(head.headers.get(ORIGIN), redirection.headers_mut());
+            }
+            return ready(redirection);
+        }
+        let is_for_gateway = is_gateway_path(head.uri.path());
+        let Some(gateway) = self.gateway.clone().filter(|_| is_for_gateway) else {
+            return Box::pin(async move {
+                let mut head = head;
+                let record = endpoints.begin(&mut head);
+                if endpoints.takes_body(&head) {
+                    match read_value(body).await {
+                        Ok(value) => drop(head.extensions.insert(value)),
+                        Err(refusal) => return audited(record, refusal.map(ResponseBody::http)),
+                    }
+                }
+                audited(record, endpoints.respond(&head).await.map(ResponseBody::http))
+            });
+        };
+        Box::pin(async move {
+            let mut head = head;
+            let record = gateway.audit(&mut head);
+            if let Some(refusal) = endpoints.refuse_gateway_request(&head) {
+                return audited(record, refusal.map(ResponseBody::http));
+            }
+            let origin = head.headers.get(ORIGIN).cloned();
+            let mut response = gateway.respond(Request::from_parts(head, body)).await;
+            endpoints.allow_origin(origin.as_ref(), response.headers_mut());
+            audited(record, response)
+        })
+    }
+}
+
+/// Passes a refusal to the audit log, which has no status yet if no handler has run.
+fn audited(record: Option<Record>, response: Response<ResponseBody>) -> Response<ResponseBody> {
+    if let Some(record) = record {
+        record.end_if_refused(response.status());
+    }
+    response
+}
+
+/// Maximum size of a value from the console. The page is for values that people edit.
+const VALUE_BYTES_MAX: usize = 1 << 20;
+
+async fn read_value(body: DrainOnDrop) -> Result<ReceivedValue, HttpResponse> {
+    match Limited::new(body, VALUE_BYTES_MAX).collect().await {
+        Ok(value) => Ok(ReceivedValue(value.to_bytes())),
+        Err(error) if error.is::<LengthLimitError>() => {
+            Err(text(StatusCode::PAYLOAD_TOO_LARGE, "the value is larger than 1 MiB\n"))
+        }
+        Err(_) => Err(text(StatusCode::REQUEST_TIMEOUT, "the value took too long\n")),
+    }
+}
+
+/// Whether a request is a gRPC call. gRPC needs HTTP/2, so HTTP/1 requests for paths of the gateway always go
+/// to the gateway, whatever their content type is.
+fn is_grpc<B>(request: &Request<B>) -> bool {
+    let kind = request.headers().get(CONTENT_TYPE);
+    let is_grpc_type = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
+    is_grpc_type && (request.version() == Version::HTTP_2 || !is_gateway_path(request.uri().path()))
+}
+
+fn ready(response: HttpResponse) -> ResponseFuture {
+    Box::pin(std::future::ready(response.map(ResponseBody::http)))
+}
+
+/// A response of raft's transport, which ends early if the other member disconnects.
+struct RaftBody {
+    body: peer::ResponseBody,
+    disconnected: Pin<Box<dyn Future<Output = ()> + Send>>,
+}
+
+impl Body for RaftBody {
+    type Data = Bytes;
+    type Error = tonic::Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, tonic::Status>>> {
+        match Pin::new(&mut self.body).poll_frame(context) {
+            Poll::Pending => self.disconnected.as_mut().poll(context).map(|()| None),
+            frame => frame.map_err(|never| match never {}),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

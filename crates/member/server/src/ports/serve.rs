@@ -1,0 +1,119 @@
+//! Serves the listeners of each port, within its limits.
+
+use std::mem::take;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use call_middleware::metered::Metered;
+use connections::{
+    Acceptors, ClientLoads, ConnectionLimit, ConnectionRuntimes, Keepalive, Limits, Port, Service,
+};
+use json_api::Gateway;
+use monitoring::HttpEndpoints;
+use settings::Config;
+use tracing::info;
+
+use super::listeners::{Listener, Listeners};
+use super::router::Router;
+
+/// Connections to the metrics port: a sixteenth of the limit of open files, within these bounds. Few clients read
+/// metrics and health, but each browser with the console has several connections.
+const METRICS_CONNECTIONS: RangeInclusive<usize> = 64..=1024;
+const FILES_PER_METRICS_CONNECTION: usize = 16;
+
+/// Maximum number of connections to the peer port. Each member has two streams, a few POST requests and a
+/// probe. The limit allows twice that, for old connections that are not closed yet, in a cluster larger than
+/// any useful one.
+const PEER_CONNECTIONS_MAX: usize = 512;
+
+/// Concurrent HTTP/2 streams per connection if `--max-concurrent-streams` has its default. An idle stream needs
+/// some kilobytes. Clients at the limit wait until a stream ends.
+const STREAMS_MAX: u32 = 16_384;
+
+/// Ports of this member that stop together.
+pub struct Ports(Acceptors);
+
+impl Ports {
+    /// Connections will run on `runtimes`, and those of clients count their load in `client_loads`. No port is served yet.
+    pub fn new(runtimes: Arc<ConnectionRuntimes>, limits: Limits, client_loads: ClientLoads) -> Self {
+        Ports(Acceptors::new(runtimes, limits, Some(client_loads)))
+    }
+
+    /// Serves metrics and health. This needs no leader.
+    pub fn serve_metrics(&self, listeners: &mut Listeners, router: &Router) {
+        let connections_max = (listeners.client_connections_max / FILES_PER_METRICS_CONNECTION)
+            .clamp(*METRICS_CONNECTIONS.start(), *METRICS_CONNECTIONS.end());
+        self.serve(Port::Metrics, &mut listeners.metrics, router, &ConnectionLimit::new(connections_max));
+    }
+
+    pub fn serve_peers(&self, listeners: &mut Listeners, router: &Router) {
+        self.serve(Port::Peer, &mut listeners.peer, router, &ConnectionLimit::new(PEER_CONNECTIONS_MAX));
+    }
+
+    /// Serves clients: gRPC and HTTP on the same ports, or each on separate ports. A member that is out
+    /// of service serves only health, metrics and operators.
+    pub fn serve_clients(
+        &self,
+        listeners: &mut Listeners,
+        services: Metered,
+        endpoints: HttpEndpoints,
+        config: &Config,
+        is_out_of_service: bool,
+    ) {
+        let limit = ConnectionLimit::new(listeners.client_connections_max);
+        let endpoints_beside_grpc = listeners.client_http.is_empty().then(|| endpoints.clone());
+        let gateway =
+            config.enable_grpc_gateway.then(|| Gateway::new(services.clone(), config, self.0.stop_signal()));
+        let grpc = Router::grpc(services, endpoints_beside_grpc).with_gateway(gateway.clone());
+        let grpc = grpc.out_of_service(is_out_of_service);
+        self.serve(Port::Client, &mut listeners.client, &grpc, &limit);
+        let http = Router::http(endpoints).with_gateway(gateway);
+        let http = http.out_of_service(is_out_of_service);
+        self.serve(Port::Client, &mut listeners.client_http, &http, &limit);
+    }
+
+    /// Takes the listeners, so that their sockets are closed when the ports stop.
+    fn serve(&self, port: Port, listeners: &mut Vec<Listener>, router: &Router, limit: &ConnectionLimit) {
+        for listener in take(listeners) {
+            if !router.is_out_of_service() {
+                log_serving(port, router.traffic(), &listener);
+            }
+            let url = listener.url().as_str().to_owned();
+            self.0.accept(port, url, listener.bound, Box::new(router.clone()), limit.clone());
+        }
+    }
+
+    /// See [`Acceptors::stop`].
+    pub async fn stop(self) {
+        self.0.stop().await;
+    }
+}
+
+/// The limits that the flags set for a connection.
+pub fn limits(config: &Config) -> Limits {
+    let streams_max = match config.max_concurrent_streams {
+        u32::MAX => STREAMS_MAX,
+        0 => u32::MAX,
+        streams => streams,
+    };
+    let settings::Keepalive { interval, timeout, ping_interval_min } = config.keepalive;
+    Limits::new(streams_max, Keepalive { interval, timeout, ping_interval_min })
+}
+
+/// Logs which address serves what.
+fn log_serving(port: Port, traffic: &str, listener: &Listener) {
+    let address = listener.address();
+    match port {
+        Port::Client => {
+            if listener.bound.security.plain {
+                let address = address.as_str();
+                info!(traffic, address, "serving client traffic insecurely; this is strongly discouraged!");
+            }
+            if listener.bound.security.tls.is_some() {
+                info!(traffic, address, "serving client traffic securely");
+            }
+        }
+        Port::Metrics => info!(address = listener.url().as_str(), "serving metrics"),
+        Port::Peer => info!(address, "serving peer traffic"),
+    }
+}

@@ -1,0 +1,103 @@
+//! Why the past could not be read or restored.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bytes::Bytes;
+use human_time::timeline::{Mark, Nearest};
+use thiserror::Error;
+use types::print::quoted;
+use types::{ErrorKind, go};
+
+use crate::{Alternative, temporary};
+
+#[derive(Debug, Error)]
+pub enum Error {
+    #[error(transparent)]
+    Client(#[from] client::Error),
+    /// The cluster has compacted the moment, and none of the members that can be reached has an archive.
+    #[error("{}", ErrorKind::Compacted.text())]
+    Compacted,
+    #[error("the cluster does not record the times of revisions")]
+    ClusterWithoutTimes,
+    #[error("{} has no times of revisions", .0.display())]
+    PathWithoutTimes(PathBuf),
+    #[error("the revision at {} is not known{}", human_time::format(*secs), nearest_text(nearest))]
+    UnknownTime { secs: i64, nearest: Nearest },
+    #[error("{} has the revisions from {first} to {last}, but not {revision}", path.display())]
+    NotInPath { path: PathBuf, revision: i64, first: i64, last: i64 },
+    /// A backup or a data directory can't be read. The text names it.
+    #[error("{0}")]
+    Path(String),
+    /// The archive can't be read, or does not have the moment.
+    #[error("{0}")]
+    Archive(String),
+    #[error("cannot read the keys: {0}")]
+    Read(String),
+    #[error("cannot use temporary files in {}: {}", temporary::directory().display(), .0)]
+    Temporary(#[from] io::Error),
+    #[error(
+        "no deletion of the namespace {namespace} was found{}",
+        warning.as_ref().map(|warning| format!("; {warning}")).unwrap_or_default()
+    )]
+    NoDeletion { namespace: String, warning: Option<String> },
+    #[error(
+        "the namespace {0} is stored encrypted or in an unknown format, so the start of its deletion is not known"
+    )]
+    OpaqueNamespace(String),
+    #[error("the cluster has not reported within {} that it has sent all changes", go::duration(*.0))]
+    SilentWatch(Duration),
+    /// The receiver of the changes has stopped the reading.
+    #[error("the changes were not read to their end")]
+    Stopped,
+    /// A source or a plan may be of another cluster. The text names it, and gives the evidence.
+    #[error("{0}")]
+    OtherCluster(String),
+    #[error("{0} has none of the selected keys, so the undo would only delete")]
+    OnlyDeletes(String),
+    /// No moment was given, and the user may have meant more than one.
+    #[error("the moment is not clear: {why}")]
+    Rivals { why: String, readings: Vec<Alternative> },
+    /// The command has two arguments, which the user may not have meant as a range, and the plan for that
+    /// range would write this key.
+    #[error("two arguments select a range, so the undo would also write {}", quoted(key))]
+    UnclearRange { key: Bytes, readings: Vec<Alternative> },
+    #[error("{}: the user may not write {}", ErrorKind::PermissionDenied.text(), quoted(.0))]
+    Denied(Bytes),
+    #[error("{}", ErrorKind::NoSpace.text())]
+    NoSpace,
+    #[error("cannot read the plan {}: {error}", path.display())]
+    ReadPlan { path: PathBuf, error: io::Error },
+    #[error("cannot write the plan to {}: {error}", path.display())]
+    WritePlan { path: PathBuf, error: io::Error },
+}
+
+fn nearest_text(nearest: &Nearest) -> String {
+    let text = |mark: &Mark| format!("{} (revision {})", human_time::format(mark.secs), mark.revision);
+    match (&nearest.before, &nearest.after) {
+        (Some(before), Some(after)) => {
+            format!("; the nearest known times are {} and {}", text(before), text(after))
+        }
+        (Some(last), None) => format!("; the last known time is {}", text(last)),
+        (None, Some(first)) => format!("; the first known time is {}", text(first)),
+        (None, None) => String::new(),
+    }
+}
+
+macro_rules! from_errors {
+    ($($cause:ty => $variant:ident),*) => {$(
+        impl From<$cause> for Error {
+            fn from(cause: $cause) -> Self {
+                Error::$variant(cause.to_string())
+            }
+        }
+    )*};
+}
+
+from_errors!(archive::Error => Archive, mvcc::RangeError => Read, prost::DecodeError => Read, tasks::Stopped => Read);
+
+/// Whether the server has responded with this error of etcd's.
+pub fn is_kind(error: &client::Error, kind: ErrorKind) -> bool {
+    error.kind() == Some(kind)
+}

@@ -1,0 +1,103 @@
+//! Reads the past of keys, compares it with the present, and puts it back.
+//!
+//! ```text
+//!   Source ─┬─ each_change() ──► Change       the changes in a period, with their times
+//!           └─ State::open ──► State          the keys of a Selection at a Moment
+//!   State, State ──► Diff ──► Difference      in key order
+//!   propose() ──► Plan ──► Execution          guarded writes that restore a state
+//!   Plan ──► PlanFile ──► Plan                to continue it, or to take it back
+//! ```
+//!
+//! A [`Source`] is a cluster, a backup, a data directory or an archive. What a cluster has compacted is read
+//! from the archive of one of its members, with the caller's own permissions. Apart from times and the
+//! archive, only etcd's API is used, so members may run etcd.
+//!
+//! An undo is used in a hurry. So a plan states what it has understood ([`Statement`]), [`propose`] refuses
+//! what may be a mistake, and a step that can do new harm is left out with its [`Reason`] unless the caller
+//! [allows](Allow) it.
+//!
+//! States are read page by page, changes are streamed, and a plan is kept in a file, so values are never all
+//! in memory.
+//!
+//! ```no_run
+//! use undo::{Moment, Options, Selection, Source};
+//!
+//! # async fn example(client: client::Client) -> Result<(), undo::Error> {
+//! let (source, selection) = (Source::Cluster(client.clone()), Selection::matching(b"/app/*"));
+//! let plan =
+//!     undo::propose(&client, &source, &selection, Some(Moment::Revision(7)), &Options::default()).await?;
+//! let mut execution = plan.execute(&client, plan.save(None)?);
+//! while let Some(left_out) = execution.next().await? {
+//!     println!("{} written, {} more left out", execution.progress().written, left_out.len());
+//! }
+//! # Ok(())
+//! # }
+//! ```
+
+// This crate reads the clock and temporary files. Only the core has to do without them.
+#![allow(clippy::disallowed_methods)]
+
+mod archived;
+mod backlog;
+mod cluster;
+mod diff;
+mod error;
+mod execution;
+mod harm;
+mod history;
+pub mod kubernetes;
+mod local;
+mod note;
+mod plan;
+mod plan_file;
+mod proposal;
+mod provenance;
+mod range_slip;
+mod selection;
+mod spool;
+mod state;
+mod statement;
+mod step;
+mod unified;
+
+use std::path::PathBuf;
+
+use client::Client;
+
+pub use archive::{Target as Moment, is_secret_key};
+pub use data_dir::temporary;
+pub use diff::{Diff, Difference};
+pub use error::Error;
+pub use execution::{Execution, Progress};
+pub use harm::{Allow, Reason};
+pub use history::{Change, Coverage, Newest, Period, each_change, newest_changes};
+pub use kube_object::Secrets;
+pub use note::{Alternative, Note, harmless};
+pub use plan::{Options, Plan, Summary};
+pub use plan_file::PlanFile;
+pub use proposal::propose;
+pub use selection::{Form, Scope, Selection};
+pub use state::{Origin, Pages, State};
+pub use statement::Statement;
+pub use step::{Action, Content, Step};
+pub use unified::unified_diff;
+
+/// The source from which the past is read.
+#[derive(Clone, Debug)]
+pub enum Source {
+    /// A running cluster, and its archive for what it has compacted.
+    Cluster(Client),
+    /// A backup, or a data directory that no server has open.
+    Path(PathBuf),
+    Archive(ArchiveLocation),
+}
+
+/// An archive that is read without a server.
+#[derive(Clone, Debug)]
+pub struct ArchiveLocation {
+    pub url: String,
+    /// The key, if the archive is encrypted.
+    pub key_file: Option<PathBuf>,
+    /// The name of the history, if the archive has several.
+    pub history: Option<String>,
+}

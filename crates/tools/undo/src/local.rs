@@ -1,0 +1,188 @@
+//! Reads keys on this machine, with the server's own rules for ranges. They come from a backup, a data
+//! directory, or a temporary store with the changes from an archive.
+//!
+//! Temporary directories are removed as soon as their files are open, so that no values stay behind if the
+//! process is killed.
+
+use std::fs::Permissions;
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use data_dir::source::{Source, SourceError};
+use disk::RealDisk;
+use human_time::timeline::{Mark, Timeline};
+use mvcc::{Batch, KvFields, Mvcc, Wait};
+use prost::Message;
+use proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
+use proto::keelson::v1::ArchiveReadResponse;
+use proto::mvccpb::KeyValue;
+use proto::storepb::Commit;
+use snapshot_db::ImportError;
+use store::Store;
+use tempfile::TempDir;
+use tokio::sync::mpsc;
+use types::Revision;
+
+use crate::archived::{Archived, QUEUED_MAX};
+use crate::state::SourceIds;
+use crate::{Error, Moment, Selection, cluster, temporary};
+
+/// A backup or a data directory at one of its revisions.
+pub struct Copy {
+    pub mvcc: Arc<Mvcc>,
+    pub revision: i64,
+    pub ids: SourceIds,
+    /// A warning that writes may be missing, or that damage would go unnoticed.
+    pub warning: Option<String>,
+}
+
+pub async fn open_path(path: &Path, moment: Moment) -> Result<Copy, Error> {
+    match path.metadata() {
+        Ok(found) if found.is_file() || found.is_dir() => {}
+        Ok(_) => return Err(Error::Path(format!("{} is not a regular file", path.display()))),
+        Err(_) if path.ends_with("snap/db") => {}
+        Err(error) => return Err(Error::Path(format!("cannot open {}: {error}", path.display()))),
+    }
+    let wanted = match moment {
+        Moment::Latest => None,
+        Moment::Revision(revision) => Some(revision),
+        Moment::Time(secs) => {
+            let times = times(path).ok_or_else(|| Error::PathWithoutTimes(path.to_owned()))?;
+            Some(times.revision_at(secs).map_err(|nearest| Error::UnknownTime { secs, nearest })?)
+        }
+    };
+    let directory = private_directory()?;
+    let (original, scratch) = (path.to_owned(), directory.path().join("member"));
+    let copy = tasks::run_blocking(move || read_path(&original, &scratch)).await??;
+    let (first, last) = (copy.mvcc.compacted().max(Revision::FIRST), copy.revision);
+    match wanted.unwrap_or(last) {
+        revision if (first..=last).contains(&revision) => Ok(Copy { revision, ..copy }),
+        revision => Err(Error::NotInPath { path: path.to_owned(), revision, first, last }),
+    }
+}
+
+/// The times in a data directory. Backups have none.
+pub fn times(path: &Path) -> Option<Timeline> {
+    let store = match Source::at(path) {
+        Source::Member(member) => member.join("kv"),
+        Source::Store(store) => store,
+        Source::File(_) => return None,
+    };
+    let bytes = std::fs::read(store.join(human_time::timeline::file::FILE_NAME)).ok()?;
+    Some(human_time::timeline::file::decode(&bytes).into_iter().collect())
+}
+
+fn read_path(path: &Path, scratch: &Path) -> Result<Copy, Error> {
+    let source = Source::at(path);
+    let without_log = source.without_log();
+    let missing = without_log.is_some().then(|| "there is no member/wal".to_owned());
+    let backup = without_log.unwrap_or(source).read(scratch, SystemTime::now());
+    let backup = backup.map_err(|error| match error {
+        SourceError::Import(error) => unreadable(path, error),
+        other => Error::Path(other.to_string()),
+    })?;
+    let mvcc = snapshot_db::open_keys(&RealDisk, &backup.file, &mut |_, _| {});
+    let mvcc = mvcc.map_err(|error| unreadable(path, error))?;
+    let warning = |why| {
+        let path = path.display();
+        format!("{path} was read without its raft log, so the last writes may be missing: {why}")
+    };
+    let unchecked = || format!("{} has no hash, so it can't be checked for damage", path.display());
+    Ok(Copy {
+        revision: mvcc.current(),
+        mvcc,
+        ids: SourceIds {
+            cluster_id: backup.copy.owner.map(|(cluster_id, _)| cluster_id),
+            voters: backup.copy.voters.into_iter().collect(),
+            children: Vec::new(),
+        },
+        warning: missing.or(backup.log_error).map(warning).or((!backup.has_hash).then(unchecked)),
+    })
+}
+
+/// Rewords an [`ImportError`], because its own text gives advice for a member that is starting.
+fn unreadable(path: &Path, error: ImportError) -> Error {
+    let path = path.display();
+    Error::Path(match error {
+        ImportError::Read { error, .. } => format!("{path} is damaged, or is not a backup: {error}"),
+        ImportError::Damaged { bucket, what, .. } => format!("{path} is damaged: bucket {bucket}: {what}"),
+        other => other.to_string(),
+    })
+}
+
+/// Returns the selected keys as they are after the last of the archived changes, and the last mark before
+/// that.
+pub async fn load(
+    archived: &mut Archived,
+    selection: &Selection,
+) -> Result<(Arc<Mvcc>, Option<Mark>), Error> {
+    let directory = private_directory()?;
+    let (path, selection) = (directory.path().join("store"), selection.clone());
+    let (sender, receiver) = mpsc::channel(QUEUED_MAX);
+    let loaded = tasks::run_blocking(move || write_store(&path, &selection, receiver));
+    let mut mark = None;
+    while let Some(message) = archived.next().await? {
+        mark = message.marks.last().map(cluster::mark).or(mark);
+        if sender.send(message).await.is_err() {
+            break;
+        }
+    }
+    drop(sender);
+    Ok((loaded.await??, mark))
+}
+
+fn write_store(
+    path: &Path,
+    selection: &Selection,
+    mut messages: mpsc::Receiver<ArchiveReadResponse>,
+) -> Result<Arc<Mvcc>, Error> {
+    let disk = Arc::new(disk::Unsynced(RealDisk));
+    let (store, empty) = Store::open(disk, path, store::Options::default()).map_err(io::Error::other)?;
+    let mut load = store.load().map_err(io::Error::other)?;
+    let (mut last, mut revision) = (Revision::new(Revision::FIRST, 0), 0);
+    while let Some(message) = messages.blocking_recv() {
+        revision = message.revision;
+        for change in message.changes {
+            let rev = Revision::new(change.main, change.sub);
+            let fields = KvFields::parse(&change.kv).ok().filter(|_| rev > last);
+            if selection.contains(
+                fields.ok_or_else(|| Error::Archive(format!("the archived change {rev} is damaged")))?.key,
+            ) {
+                load.push_change(rev, change.tombstone, &change.kv).map_err(io::Error::other)?;
+            }
+            last = rev;
+        }
+    }
+    if revision < last.main {
+        return Err(Error::Archive("the archive was not read to its end".into()));
+    }
+    // With this compact revision, the key index has only the last change of each key.
+    let end = Batch::default().seal(Commit { revision, compact_revision: revision, ..Commit::default() });
+    load.push(&end).and_then(|()| load.finish()?.adopt(&empty.mvcc)).map_err(io::Error::other)?;
+    Ok(empty.mvcc)
+}
+
+fn private_directory() -> io::Result<TempDir> {
+    let mut builder = tempfile::Builder::new();
+    builder.prefix("etcdctl-").permissions(Permissions::from_mode(0o700));
+    builder.tempdir_in(temporary::directory())
+}
+
+/// Responds to a request as a server would.
+pub fn range(mvcc: &Arc<Mvcc>, request: RangeRequest) -> Result<RangeResponse, Error> {
+    let result = mvcc.range(&state_machine::range_options(&request), Wait::Yes)?;
+    Ok(RangeResponse {
+        header: Some(header(result.revision)),
+        kvs: result.kvs.into_iter().map(KeyValue::decode).collect::<Result<_, _>>()?,
+        more: result.more,
+        count: result.count,
+    })
+}
+
+/// Returns a header for a response that was computed locally, and so has only a revision.
+pub fn header(revision: i64) -> ResponseHeader {
+    ResponseHeader { revision, ..Default::default() }
+}

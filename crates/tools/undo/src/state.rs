@@ -1,0 +1,245 @@
+//! The selected keys at one moment.
+
+use std::sync::Arc;
+
+use archive::RestoredHistory;
+use bytes::Bytes;
+use client::Client;
+use human_time::timeline::Mark;
+use mvcc::Mvcc;
+use proto::etcdserverpb::{RangeRequest, RangeResponse};
+use proto::mvccpb::KeyValue;
+
+use crate::archived::{self, Archived};
+use crate::{Error, Moment, Selection, Source, cluster, local};
+
+/// Pages should have about this size. The number of keys to request is estimated from the previous page.
+const PAGE_BYTES: usize = 2 << 20;
+const FIRST_PAGE_KEYS: usize = 32;
+/// Pages may grow this large because a server counts the rest of the range for each page, so small pages make
+/// a large range slow.
+const PAGE_KEYS_MAX: usize = 4096;
+
+/// If the selected keys of a page are scattered over more runs than this, one request reads all values of the
+/// page instead.
+const RUNS_MAX: usize = 32;
+
+/// The kind of source in which a state was found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    Cluster,
+    Archive,
+    Path,
+}
+
+/// The keys of a selection at one revision. Cheap to clone.
+#[derive(Clone)]
+pub struct State {
+    keys: Keys,
+    selection: Selection,
+    pub revision: i64,
+    pub origin: Origin,
+    /// A warning about a backup or a data directory.
+    pub warning: Option<String>,
+    pub(crate) ids: SourceIds,
+    /// The last mark that was read from an archive.
+    pub(crate) mark: Option<Mark>,
+}
+
+#[derive(Clone)]
+enum Keys {
+    Cluster(Client),
+    Local(Arc<Mvcc>),
+}
+
+/// The IDs in a source.
+#[derive(Clone, Default)]
+pub struct SourceIds {
+    /// The cluster ID, if the source is a data directory with its log, or an archive that is read directly.
+    pub cluster_id: Option<u64>,
+    /// The voters in a backup or a data directory.
+    pub voters: Vec<u64>,
+    /// If the source is an archive, the histories that were restored from the one that was read.
+    pub children: Vec<RestoredHistory>,
+}
+
+impl State {
+    pub async fn open(source: &Source, selection: &Selection, moment: Moment) -> Result<State, Error> {
+        let state = |keys, revision, origin| State {
+            keys,
+            selection: selection.clone(),
+            revision,
+            origin,
+            warning: None,
+            ids: SourceIds::default(),
+            mark: None,
+        };
+        let mut archived = match source {
+            Source::Path(path) => {
+                let copy = local::open_path(path, moment).await?;
+                return Ok(State::of_copy(&copy, selection, copy.revision));
+            }
+            Source::Archive(location) => {
+                Archived::at(location, archived::request(selection, moment, 0)).await?
+            }
+            Source::Cluster(client) => match locate(client, selection, moment, 0).await? {
+                Located::Cluster(revision) => {
+                    return Ok(state(Keys::Cluster(client.clone()), revision, Origin::Cluster));
+                }
+                Located::Archive(archived) => archived,
+            },
+        };
+        let (mvcc, mark) = local::load(&mut archived, selection).await?;
+        let revision = mvcc.current();
+        Ok(State { ids: archived.source, mark, ..state(Keys::Local(mvcc), revision, Origin::Archive) })
+    }
+
+    pub(crate) fn of_copy(copy: &local::Copy, selection: &Selection, revision: i64) -> State {
+        State {
+            keys: Keys::Local(copy.mvcc.clone()),
+            selection: selection.clone(),
+            revision,
+            origin: Origin::Path,
+            warning: copy.warning.clone(),
+            ids: copy.ids.clone(),
+            mark: None,
+        }
+    }
+
+    pub fn selection(&self) -> &Selection {
+        &self.selection
+    }
+
+    /// Returns another selection at the same moment. It is `None` for an archive, from which only the
+    /// selected keys were read.
+    pub(crate) fn of_other(&self, selection: Selection) -> Option<State> {
+        (self.origin != Origin::Archive).then(|| State { selection, ..self.clone() })
+    }
+
+    pub async fn has_keys(&self) -> Result<bool, Error> {
+        let mut pages = self.pages(true);
+        while let Some(page) = pages.next().await? {
+            if !page.kvs.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    pub(crate) async fn get(&self, key: Bytes) -> Result<Option<KeyValue>, Error> {
+        Ok(self.range(Selection::range(key, "").request()).await?.kvs.pop())
+    }
+
+    /// Reads at the revision of this state. The request must be for selected keys.
+    pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
+        let request = RangeRequest { revision: self.revision, ..request };
+        match &self.keys {
+            Keys::Cluster(client) => Ok(client.range(request).await?),
+            Keys::Local(mvcc) => {
+                let mvcc = mvcc.clone();
+                tasks::run_blocking(move || local::range(&mvcc, request)).await?
+            }
+        }
+    }
+
+    /// All selected keys, in key order.
+    pub fn pages(&self, keys_only: bool) -> Pages {
+        Pages {
+            state: self.clone(),
+            keys_only,
+            next_key: Some(self.selection.key.clone()),
+            limit: FIRST_PAGE_KEYS,
+        }
+    }
+}
+
+pub(crate) enum Located {
+    Cluster(i64),
+    Archive(Archived),
+}
+
+/// Finds a moment in the cluster, or else in its archive, which is then read from `since_revision` on.
+pub(crate) async fn locate(
+    client: &Client,
+    selection: &Selection,
+    moment: Moment,
+    since_revision: i64,
+) -> Result<Located, Error> {
+    let revision = match moment {
+        Moment::Latest => {
+            let now = cluster::probe(client, selection, 0).await?;
+            return Ok(Located::Cluster(now.revision));
+        }
+        Moment::Revision(revision) => Ok(revision.max(1)),
+        Moment::Time(secs) => cluster::revision_at(client, secs).await,
+    };
+    let (moment, error) = match revision {
+        Ok(revision) => match cluster::probe(client, selection, revision).await {
+            Err(Error::Compacted) => (Moment::Revision(revision), Error::Compacted),
+            probed => return probed.map(|_| Located::Cluster(revision)),
+        },
+        Err(unknown @ Error::UnknownTime { .. }) => (moment, unknown),
+        Err(error) => return Err(error),
+    };
+    let request = archived::request(selection, moment, since_revision);
+    Archived::of_cluster(client, &request).await?.map(Located::Archive).ok_or(error)
+}
+
+pub struct Pages {
+    state: State,
+    keys_only: bool,
+    next_key: Option<Bytes>,
+    limit: usize,
+}
+
+impl Pages {
+    /// The next page, which may be empty, or `None` after the last one.
+    pub async fn next(&mut self) -> Result<Option<RangeResponse>, Error> {
+        let Some(key) = self.next_key.take() else {
+            return Ok(None);
+        };
+        let selection = &self.state.selection;
+        // With a filter, most values of the range may not be needed. So the keys are read first.
+        let reads_values_later = !self.keys_only && !selection.is_whole_range();
+        let request = RangeRequest {
+            key,
+            limit: self.limit as i64,
+            keys_only: self.keys_only || reads_values_later,
+            ..selection.request()
+        };
+        let mut page = self.state.range(request).await?;
+        self.next_key = page.kvs.last().filter(|_| page.more).map(after);
+        if reads_values_later {
+            page.kvs = self.with_values(&page.kvs).await?;
+        }
+        let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
+        self.limit = (self.limit * PAGE_BYTES / bytes.max(1)).clamp(1, PAGE_KEYS_MAX.min(2 * self.limit));
+        page.kvs.retain(|kv| selection.contains(&kv.key));
+        Ok(Some(page))
+    }
+
+    /// Reads the values of the selected ones among these adjacent keys. The result may include other keys
+    /// too.
+    async fn with_values(&self, keys: &[KeyValue]) -> Result<Vec<KeyValue>, Error> {
+        let mut runs: Vec<_> =
+            keys.split(|kv| !self.state.selection.contains(&kv.key)).filter(|run| !run.is_empty()).collect();
+        if runs.len() > RUNS_MAX {
+            runs = vec![keys];
+        }
+        let mut found = Vec::new();
+        for run in runs {
+            let request = RangeRequest {
+                key: run[0].key.clone(),
+                range_end: after(&run[run.len() - 1]),
+                ..Default::default()
+            };
+            found.extend(self.state.range(request).await?.kvs);
+        }
+        Ok(found)
+    }
+}
+
+/// The first possible key after this one.
+fn after(kv: &KeyValue) -> Bytes {
+    [&kv.key[..], &[0]].concat().into()
+}
