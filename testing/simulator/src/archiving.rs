@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{Archive, Error, Member, Now, Restore, Target};
+use archive::{Archive, ArchivingMember, Error, Now, Restore, Target};
 use human_time::timeline::Mark;
 use mvcc::Table;
 use prost::Message;
@@ -47,7 +47,7 @@ impl Cluster {
         *self.bucket.faults.lock() =
             (0..8).filter(|_| self.has_faults).map(|_| self.rng.weighted(&faults)).collect();
         let (checks, keeps_up) = (self.rng.one_in(100), !self.has_faults || self.rng.one_in(3));
-        let member = Member {
+        let member = ArchivingMember {
             id,
             cluster_id: 1,
             history_id: Some(1),

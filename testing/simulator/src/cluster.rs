@@ -112,9 +112,10 @@ impl Cluster {
         let mut rng = Rng::new(seed);
         let plan = Plan::new(&mut rng.fork());
         let clients = Clients::new(&plan, &mut rng);
-        let founder = |id| state_machine::Member { name: "m".repeat(plan.name_bytes), ..description(id) };
+        let bootstrap_member =
+            |id| state_machine::Member { name: "m".repeat(plan.name_bytes), ..description(id) };
         Cluster {
-            first: (1..=plan.members).map(founder).collect(),
+            first: (1..=plan.members).map(bootstrap_member).collect(),
             log: LogCheck::new(plan.members),
             plan,
             rng,

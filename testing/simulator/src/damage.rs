@@ -8,7 +8,7 @@ use bytes::Bytes;
 use data_dir::{FetchError, Fetched, Refetch, StorageError};
 use proto::raftpb::{Message, MessageType};
 use snapshot_db::v2store;
-use state_transfer::{Source, decode_position, decode_records, read_records, record_requests};
+use state_transfer::{TransferSource, decode_position, decode_records, read_records, record_requests};
 use store::Copies;
 
 use crate::check::log::Written;
@@ -174,7 +174,7 @@ fn respond(donor: &Process, request: Bytes) -> Option<Bytes> {
         ..Message::default()
     };
     let message = (donor.compacted() >= state.commit().compact_revision).then_some(message);
-    let source = Source::new(state, recipient.accepts_compression);
+    let source = TransferSource::new(state, recipient.accepts_compression);
     source.respond(recipient.position, message).ok()
 }
 

@@ -41,7 +41,7 @@ pub fn data_dir() -> DataDir {
 }
 
 const LINEAGE: lineage::Lineage =
-    lineage::Lineage { id: 1, founded_secs: 0, origin: lineage::Origin::Nothing };
+    lineage::Lineage { id: 1, bootstrap_secs: 0, origin: lineage::Origin::Nothing };
 
 /// Learners that a cluster may have.
 pub const LEARNERS_MAX: usize = 2;

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use cluster_policy::replacement::{Limits, Observation, Obstacle, Replacement, Step};
+use cluster_policy::replacement::{Limits, Observation, Obstacle, Replacement, ReplacementStep};
 use disk::Disk;
 use sim_disk::SimDisk;
 use state_machine::{Member, MemberChange};
@@ -113,11 +113,11 @@ impl Cluster {
             ..Observation::default()
         };
         match replacement.next_step(&seen, LIMITS) {
-            Step::Change(change) => {
+            ReplacementStep::Change(change) => {
                 self.request_change(at, &change);
             }
             // An operator makes room. If the request to remove a learner was lost, it is repeated.
-            Step::Wait(Obstacle::TooManyLearners) if !self.has_faults => {
+            ReplacementStep::Wait(Obstacle::TooManyLearners) if !self.has_faults => {
                 let learners = seen.members.iter().filter(|member| member.is_learner);
                 if let Some(learner) = learners.min_by_key(|member| self.leaving.contains(&member.id.0)) {
                     let change = if self.leaving.contains(&learner.id.0) {
@@ -128,8 +128,8 @@ impl Cluster {
                     self.request_change(at, &change);
                 }
             }
-            Step::Wait(_) | Step::IdIsAlive => {}
-            Step::Done | Step::AddedByOther(_) => {
+            ReplacementStep::Wait(_) | ReplacementStep::IdIsAlive => {}
+            ReplacementStep::Done | ReplacementStep::AddedByOther(_) => {
                 self.counts.replaced += 1;
                 self.replacement = None;
             }

@@ -16,7 +16,7 @@ use data_dir::Installer;
 use parking_lot::Mutex;
 use proto::raftpb::{Message, Snapshot, SnapshotMetadata};
 use snapshot_db::{Export, v2store};
-use state_transfer::{Received, Refusal, Source};
+use state_transfer::{Received, TransferRefusal, TransferSource};
 use store::Store;
 
 use crate::process::{ProcessError, failed};
@@ -27,7 +27,7 @@ pub struct Image {
     pub snapshot: Snapshot,
     pieces: Vec<Bytes>,
     /// Set if the follower gets changes instead of the pieces.
-    source: Option<Mutex<Source>>,
+    source: Option<Mutex<TransferSource>>,
 }
 
 /// The form in which a snapshot was received.
@@ -53,7 +53,8 @@ pub fn take(store: &Store, finished: i64, part_bytes: usize) -> Result<Image, Pr
     let source = (is_compacted && commit.applied_index % 4 > 0).then(|| store.snapshot());
     let source = source.transpose().map_err(failed("freezing the store"))?;
     let compresses = commit.applied_index % 4 > 1;
-    let source = source.map(|state| Mutex::new(Source::new(state, compresses).with_part_bytes(part_bytes)));
+    let source =
+        source.map(|state| Mutex::new(TransferSource::new(state, compresses).with_part_bytes(part_bytes)));
     let mut pieces = Vec::new();
     let written = Export::new(snapshot, finished).write(|piece| {
         pieces.push(piece);
@@ -75,9 +76,11 @@ pub fn receive(
         let parts_max = if index % 4 == 1 { 2 } else { usize::MAX };
         match receive_changes(&installer.received, &mut source.lock(), message, store, parts_max) {
             Ok(arrival) => return Ok(arrival),
-            Err(Refusal::NeedsDatabase(_)) => {}
-            Err(error @ Refusal::OtherLineage(_)) => return Err(ProcessError::Other(error.to_string())),
-            Err(Refusal::Failed(reason)) => return Err(failed("receiving changes")(reason)),
+            Err(TransferRefusal::NeedsDatabase(_)) => {}
+            Err(error @ TransferRefusal::OtherLineage(_)) => {
+                return Err(ProcessError::Other(error.to_string()));
+            }
+            Err(TransferRefusal::Failed(reason)) => return Err(failed("receiving changes")(reason)),
         }
     }
     let file = snapshot_db::received(&installer.snap_dir, index);
@@ -88,11 +91,11 @@ pub fn receive(
 
 fn receive_changes(
     received: &Received,
-    source: &mut Source,
+    source: &mut TransferSource,
     message: &Message,
     store: &Store,
     parts_max: usize,
-) -> Result<Arrival, Refusal> {
+) -> Result<Arrival, TransferRefusal> {
     let mut position = received.handle(store, Bytes::new())?.position;
     let mut parts = 0;
     while let Some(part) = source.part(position).transpose() {

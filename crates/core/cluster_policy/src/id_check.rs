@@ -19,7 +19,7 @@
 //!
 //! Members that have all lost their data would confirm each other. So a bootstrapping member keeps requesting
 //! reports until its lineage has an identity, and until then accepts messages only from members that have
-//! confirmed it ([`Confirmers`]). If it restarts before that, the check begins again ([`Progress`]). A
+//! confirmed it ([`Confirmers`]). If it restarts before that, the check begins again ([`Participation`]). A
 //! majority without data can still bootstrap a second cluster while the others are down, unless it waits for
 //! them ([`is_confirmed_by_all`]).
 //!
@@ -56,7 +56,7 @@ pub enum LocalData {
 /// process's votes and publication. Those must not be mistaken for the traces of a member that has since lost
 /// its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Progress {
+pub enum Participation {
     /// No process has taken part in raft with this log.
     None,
     /// The log may have been used to vote, but has no entry with a lineage. So any entries that the others
@@ -76,7 +76,7 @@ pub struct UnconfirmedMember {
     /// The peer URLs in the flags.
     pub peer_urls: Vec<String>,
     pub data: LocalData,
-    pub progress: Progress,
+    pub progress: Participation,
 }
 
 /// Another member's report about its cluster.
@@ -114,7 +114,7 @@ pub enum Reason {
     DataLost(MemberId),
     /// The member starts from a restored backup, but has already taken part in the running cluster under this
     /// ID.
-    FoundedAgain(MemberId),
+    BootstrappedAgain(MemberId),
     /// The cluster is running, and has removed the member. If it has added the member again, this is the new
     /// ID.
     Removed(Option<MemberId>),
@@ -127,14 +127,14 @@ pub enum Reason {
 
 /// The error of a member that may not take part in raft. Its text gives the operator the cure.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct IdRefusal {
     pub member: UnconfirmedMember,
     pub reason: Reason,
 }
 
 /// Checks an ID against the reports of other members. Returns whether one of them confirms it. If none does,
 /// more reports are needed.
-pub fn confirm(member: &UnconfirmedMember, reports: &[PeerReport]) -> Result<bool, Refusal> {
+pub fn confirm(member: &UnconfirmedMember, reports: &[PeerReport]) -> Result<bool, IdRefusal> {
     let confirmations: Result<Vec<bool>, Reason> = if member.data != LocalData::UrlsChanged {
         reports.iter().map(|it| it.confirm_first_start(member)).collect()
     } else if let Some(duplicate) = reports.iter().find_map(|it| it.find_duplicate(member)) {
@@ -145,7 +145,7 @@ pub fn confirm(member: &UnconfirmedMember, reports: &[PeerReport]) -> Result<boo
         Ok(reports.iter().map(|it| it.cluster_id == member.cluster_id).collect())
     };
     let member = member.clone();
-    let confirmations = confirmations.map_err(|reason| Refusal { member, reason })?;
+    let confirmations = confirmations.map_err(|reason| IdRefusal { member, reason })?;
     Ok(confirmations.contains(&true))
 }
 
@@ -206,7 +206,7 @@ impl PeerReport {
     /// Whether this report confirms a member that seems to start for the first time.
     fn confirm_first_start(&self, member: &UnconfirmedMember) -> Result<bool, Reason> {
         let lost = |id| match member.data {
-            LocalData::Restored => Err(Reason::FoundedAgain(id)),
+            LocalData::Restored => Err(Reason::BootstrappedAgain(id)),
             _ => Err(Reason::DataLost(id)),
         };
         let is_same_cluster = self.cluster_id == member.cluster_id;
@@ -231,11 +231,11 @@ impl PeerReport {
     ///
     /// A member that is killed between its first vote and its first entry with a lineage looks like one that
     /// has lost its data. It may therefore be replaced under a new ID, or have to be restored again.
-    fn may_be_about(&self, progress: Progress, own: &Member) -> bool {
+    fn may_be_about(&self, progress: Participation, own: &Member) -> bool {
         match (progress, self.lineage.and_then(LineageIdentity::lineage)) {
-            (Progress::None, _) | (Progress::MayHaveVoted, Some(_)) => false,
-            (Progress::MayHaveVoted, None) => !has_published(own),
-            (Progress::Proposed(proposed), reported) => reported.is_none_or(|it| it.id == proposed),
+            (Participation::None, _) | (Participation::MayHaveVoted, Some(_)) => false,
+            (Participation::MayHaveVoted, None) => !has_published(own),
+            (Participation::Proposed(proposed), reported) => reported.is_none_or(|it| it.id == proposed),
         }
     }
 
@@ -263,7 +263,7 @@ pub fn most_current(reports: &[PeerReport]) -> Vec<PeerReport> {
     reports.iter().filter(counts).cloned().collect()
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for IdRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let UnconfirmedMember { id, name, peer_urls, cluster_id, .. } = &self.member;
         let own_urls = peer_urls.join(",");
@@ -278,7 +278,7 @@ impl fmt::Display for Refusal {
                  acknowledged entries. When a majority of the members is running, replace it: `etcdctl \
                  member remove {id}`, {add}"
             ),
-            Reason::FoundedAgain(id) => write!(
+            Reason::BootstrappedAgain(id) => write!(
                 f,
                 "member {id} has already been bootstrapped: its data directory would start a new cluster, \
                  but cluster {cluster_id} is already running. To restore a backup, stop all members and \
@@ -322,7 +322,7 @@ impl fmt::Display for Refusal {
     }
 }
 
-impl std::error::Error for Refusal {}
+impl std::error::Error for IdRefusal {}
 
 #[cfg(test)]
 mod tests {
@@ -340,7 +340,7 @@ mod tests {
             name: "c".into(),
             peer_urls: vec!["http://c".into()],
             data,
-            progress: Progress::None,
+            progress: Participation::None,
         }
     }
 
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn id_check_confirms_founders_of_a_new_cluster() {
+    fn id_check_confirms_bootstrap_members_of_a_new_cluster() {
         let all = |served| {
             report(vec![
                 member(1, "http://a", served),
@@ -383,43 +383,43 @@ mod tests {
 
     #[test]
     fn wait_for_all_bootstrap_members_ends_with_every_report_or_a_cluster_that_has_served() {
-        let founders = |served| {
+        let bootstrap_members = |served| {
             vec![member(1, "http://a", served), member(2, "http://b", served), member(3, "http://c", false)]
         };
         let from = |url: &str, members| PeerReport { url: url.into(), ..report(members) };
         let is_confirmed = |reports: &[PeerReport]| {
             is_confirmed_by_all(&unconfirmed(LocalData::New), reports, &BTreeSet::new())
         };
-        let first = from("http://a", founders(false));
+        let first = from("http://a", bootstrap_members(false));
         assert!(!is_confirmed(&[]));
         assert!(!is_confirmed(&[first.clone(), first.clone()]));
         assert!(!is_confirmed(&[first.clone(), from("http://b", vec![])]));
-        assert!(is_confirmed(&[first, from("http://b", founders(false))]));
-        assert!(is_confirmed(&[from("http://a", founders(true))]));
+        assert!(is_confirmed(&[first, from("http://b", bootstrap_members(false))]));
+        assert!(is_confirmed(&[from("http://a", bootstrap_members(true))]));
     }
 
     #[test]
-    fn id_check_of_a_restarted_founder_accepts_only_reports_about_its_own_log() {
-        let lineage = |id| Lineage { id, founded_secs: 0, origin: Origin::Nothing };
+    fn id_check_of_a_restarted_bootstrap_member_accepts_only_reports_about_its_own_log() {
+        let lineage = |id| Lineage { id, bootstrap_secs: 0, origin: Origin::Nothing };
         let known = |id| Some(LineageIdentity::Known(lineage(id)));
-        let founding = Some(LineageIdentity::Founding(Origin::Nothing));
+        let bootstrapping = Some(LineageIdentity::Bootstrapping(Origin::Nothing));
         for (progress, reported, has_published, is_confirmed) in [
-            (Progress::None, founding, false, false),
-            (Progress::MayHaveVoted, founding, false, true),
-            (Progress::MayHaveVoted, None, false, true),
-            (Progress::MayHaveVoted, None, true, false),
-            (Progress::MayHaveVoted, known(1), false, false),
-            (Progress::Proposed(1), known(1), true, true),
-            (Progress::Proposed(1), known(2), true, false),
-            (Progress::Proposed(1), None, true, true),
+            (Participation::None, bootstrapping, false, false),
+            (Participation::MayHaveVoted, bootstrapping, false, true),
+            (Participation::MayHaveVoted, None, false, true),
+            (Participation::MayHaveVoted, None, true, false),
+            (Participation::MayHaveVoted, known(1), false, false),
+            (Participation::Proposed(1), known(1), true, true),
+            (Participation::Proposed(1), known(2), true, false),
+            (Participation::Proposed(1), None, true, true),
         ] {
             let report = PeerReport {
                 lineage: reported,
                 promised_by: vec![C],
                 ..report(vec![member(3, "http://c", has_published)])
             };
-            let founder = UnconfirmedMember { progress, ..unconfirmed(LocalData::New) };
-            let verdict = confirm(&founder, &[report]).ok();
+            let bootstrap_member = UnconfirmedMember { progress, ..unconfirmed(LocalData::New) };
+            let verdict = confirm(&bootstrap_member, &[report]).ok();
             assert_eq!(verdict, is_confirmed.then_some(true), "{progress:?}, {reported:?}");
         }
     }
@@ -433,7 +433,7 @@ mod tests {
             let reports = [without_urls(), report];
             assert_eq!(verdict(LocalData::Empty, &reports), Err(Reason::DataLost(C)));
             assert_eq!(verdict(LocalData::New, &reports), Err(Reason::DataLost(C)));
-            assert_eq!(verdict(LocalData::Restored, &reports), Err(Reason::FoundedAgain(C)));
+            assert_eq!(verdict(LocalData::Restored, &reports), Err(Reason::BootstrappedAgain(C)));
         }
     }
 
@@ -510,11 +510,11 @@ mod tests {
 
     #[test]
     fn id_check_refusal_names_the_commands_to_run() {
-        let refusal = |reason| Refusal { member: unconfirmed(LocalData::Empty), reason }.to_string();
+        let refusal = |reason| IdRefusal { member: unconfirmed(LocalData::Empty), reason }.to_string();
         let url = || vec!["http://a".to_owned()];
         for text in [
             refusal(Reason::DataLost(C)),
-            refusal(Reason::FoundedAgain(C)),
+            refusal(Reason::BootstrappedAgain(C)),
             refusal(Reason::RunsAlready(url().into(), Some(MemberId(4)))),
         ] {
             assert!(text.contains("`etcdctl member remove "), "{text}");

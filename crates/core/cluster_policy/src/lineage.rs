@@ -20,7 +20,8 @@ pub struct Lineage {
     /// A random number that identifies the lineage.
     pub id: u64,
     /// The time at which the ID was drawn, in seconds since 1970, by the clock of the member that drew it.
-    pub founded_secs: u64,
+    #[serde(rename = "founded_secs")]
+    pub bootstrap_secs: u64,
     pub origin: Origin,
 }
 
@@ -37,14 +38,15 @@ pub enum Origin {
     Earlier,
 }
 
-/// What a member stores while it is [`LineageIdentity::Founding`]. After its first election, the log alone no
-/// longer shows that it is bootstrapping.
+/// A member stores this record while it bootstraps a cluster. It is needed because after the first election,
+/// the log alone no longer shows that the bootstrap is unfinished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Founding {
+pub struct BootstrapRecord {
     pub origin: Origin,
     /// The number of bootstrap members in the member's first log. It is 0 if the member has joined others
     /// that were still bootstrapping.
-    pub founders: u64,
+    #[serde(rename = "founders")]
+    pub member_count: u64,
 }
 
 /// The identity of a member's lineage, as far as the member knows it.
@@ -55,7 +57,8 @@ pub enum LineageIdentity {
     #[default]
     Unknown,
     /// The member has applied all entries since the bootstrap, and none of them had an identity yet.
-    Founding(Origin),
+    #[serde(rename = "founding")]
+    Bootstrapping(Origin),
     Known(Lineage),
 }
 
@@ -63,13 +66,13 @@ impl LineageIdentity {
     /// Returns the identity after a log entry that proposes `lineage` is applied.
     ///
     /// A log can have several such entries, and only the first counts. A member knows that this is the first
-    /// if it has applied all entries since the bootstrap, or if `has_asked`: it has found that no other
+    /// if it has applied all entries since the bootstrap, or if `has_queried`: it has found that no other
     /// member has an identity, and has applied no such entry since it began that query. Any other member has
     /// to request the identity from its peers.
-    pub fn after_entry(self, lineage: Lineage, has_asked: bool) -> LineageIdentity {
+    pub fn after_entry(self, lineage: Lineage, has_queried: bool) -> LineageIdentity {
         match self {
-            LineageIdentity::Founding(_) => LineageIdentity::Known(lineage),
-            LineageIdentity::Unknown if has_asked && lineage.origin == Origin::Earlier => {
+            LineageIdentity::Bootstrapping(_) => LineageIdentity::Known(lineage),
+            LineageIdentity::Unknown if has_queried && lineage.origin == Origin::Earlier => {
                 LineageIdentity::Known(lineage)
             }
             LineageIdentity::Unknown | LineageIdentity::Known(_) => self,
@@ -80,7 +83,7 @@ impl LineageIdentity {
     /// identity, which this member will then never see.
     pub fn after_snapshot(self) -> LineageIdentity {
         match self {
-            LineageIdentity::Founding(_) => LineageIdentity::Unknown,
+            LineageIdentity::Bootstrapping(_) => LineageIdentity::Unknown,
             LineageIdentity::Unknown | LineageIdentity::Known(_) => self,
         }
     }
@@ -93,21 +96,21 @@ impl LineageIdentity {
         }
     }
 
-    pub fn is_founding(self) -> bool {
-        matches!(self, LineageIdentity::Founding(_))
+    pub fn is_bootstrapping(self) -> bool {
+        matches!(self, LineageIdentity::Bootstrapping(_))
     }
 
     pub fn lineage(self) -> Option<Lineage> {
         match self {
             LineageIdentity::Known(lineage) => Some(lineage),
-            LineageIdentity::Unknown | LineageIdentity::Founding(_) => None,
+            LineageIdentity::Unknown | LineageIdentity::Bootstrapping(_) => None,
         }
     }
 
     pub fn origin(self) -> Option<Origin> {
         match self {
             LineageIdentity::Unknown => None,
-            LineageIdentity::Founding(origin) | LineageIdentity::Known(Lineage { origin, .. }) => {
+            LineageIdentity::Bootstrapping(origin) | LineageIdentity::Known(Lineage { origin, .. }) => {
                 Some(origin)
             }
         }
@@ -184,22 +187,22 @@ pub fn of_entry(data: Bytes) -> Option<Lineage> {
 mod tests {
     use proto::membershippb::ClusterMemberAttrSetRequest;
 
-    use super::LineageIdentity::{Founding, Known, Unknown};
+    use super::LineageIdentity::{Bootstrapping, Known, Unknown};
     use super::Origin::{Earlier, Nothing};
     use super::*;
 
     const BACKUP: Origin = Origin::Backup { revision: 9, keys: 3 };
 
-    /// A lineage that was founded at the time `id`.
+    /// A lineage that was bootstrapped at the time `id`.
     fn lineage(id: u64, origin: Origin) -> Lineage {
-        Lineage { id, founded_secs: id, origin }
+        Lineage { id, bootstrap_secs: id, origin }
     }
 
     #[test]
     fn lineage_of_the_first_entry_counts() {
         let (first, second) = (lineage(1, Nothing), lineage(2, Nothing));
-        assert_eq!(Founding(Nothing).after_entry(first, true).after_entry(second, true), Known(first));
-        assert_eq!(Founding(Nothing).after_snapshot().after_entry(second, true), Unknown);
+        assert_eq!(Bootstrapping(Nothing).after_entry(first, true).after_entry(second, true), Known(first));
+        assert_eq!(Bootstrapping(Nothing).after_snapshot().after_entry(second, true), Unknown);
         assert_eq!(Known(first).after_snapshot(), Known(first));
         let drawn_later = lineage(3, Earlier);
         assert_eq!(Unknown.after_entry(drawn_later, false), Unknown, "it may replay an old entry");
@@ -214,12 +217,12 @@ mod tests {
             (Known(lineage(1, Nothing)), Known(lineage(1, Nothing)), false),
             (Known(lineage(1, Nothing)), Known(lineage(2, Nothing)), true),
             (Known(lineage(1, BACKUP)), Known(lineage(2, BACKUP)), true),
-            (Known(lineage(1, Nothing)), Founding(Nothing), false),
-            (Known(lineage(1, BACKUP)), Founding(Nothing), true),
-            (Founding(BACKUP), Founding(BACKUP), false),
-            (Founding(BACKUP), Founding(other_backup), true),
+            (Known(lineage(1, Nothing)), Bootstrapping(Nothing), false),
+            (Known(lineage(1, BACKUP)), Bootstrapping(Nothing), true),
+            (Bootstrapping(BACKUP), Bootstrapping(BACKUP), false),
+            (Bootstrapping(BACKUP), Bootstrapping(other_backup), true),
             (Known(lineage(1, BACKUP)), Unknown, false),
-            (Founding(Nothing), Unknown, false),
+            (Bootstrapping(Nothing), Unknown, false),
         ] {
             assert_eq!(one.differs_from(other), differ, "{one:?} {other:?}");
             assert_eq!(other.differs_from(one), differ, "{other:?} {one:?}");
@@ -231,15 +234,15 @@ mod tests {
         let (one, other) = (lineage(1, Nothing), lineage(2, Nothing));
         assert_eq!(agreed([Unknown, Known(one), Known(one)]), Some(one));
         assert_eq!(agreed([Known(one), Known(other)]), None);
-        assert_eq!(agreed([Unknown, Founding(Nothing)]), None);
+        assert_eq!(agreed([Unknown, Bootstrapping(Nothing)]), None);
     }
 
     #[test]
     fn lineage_of_a_joining_member_is_that_of_the_others() {
         let (one, other) = (Known(lineage(1, Nothing)), Known(lineage(2, Nothing)));
-        assert_eq!(inherited([Founding(Nothing), one]), one);
-        assert_eq!(inherited([Founding(BACKUP), Founding(BACKUP)]), Founding(BACKUP));
-        for unclear in [vec![], vec![one, other], vec![Founding(BACKUP), Unknown]] {
+        assert_eq!(inherited([Bootstrapping(Nothing), one]), one);
+        assert_eq!(inherited([Bootstrapping(BACKUP), Bootstrapping(BACKUP)]), Bootstrapping(BACKUP));
+        for unclear in [vec![], vec![one, other], vec![Bootstrapping(BACKUP), Unknown]] {
             assert_eq!(inherited(unclear), Unknown);
         }
     }

@@ -92,7 +92,7 @@ mod tests {
         id: MemberId(1),
         cluster_id: ClusterId(10),
         name: "a",
-        identity: LineageIdentity::Founding(Origin::Nothing),
+        identity: LineageIdentity::Bootstrapping(Origin::Nothing),
         members: &[MemberId(1), MemberId(3)],
         is_written: false,
         is_sole_voter: false,
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn founder_with_a_new_token_ignores_an_unfinished_replacement_in_the_old_cluster() {
+    fn bootstrap_member_with_a_new_token_ignores_an_unfinished_replacement_in_the_old_cluster() {
         let added = Replacement::new(&Member::default(), vec!["a".into()], 1).new;
         let report = PeerReport { members: vec![added.clone()], ..report(11, added.id.0, "", true) };
         assert_eq!(SEVERAL.reaction(&report, true, true), Report);
@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn meeting_ignores_an_own_member_that_responds_in_place_of_the_caller() {
-        let restored = LineageIdentity::Founding(Origin::Backup { revision: 2, keys: 1 });
+        let restored = LineageIdentity::Bootstrapping(Origin::Backup { revision: 2, keys: 1 });
         for (cluster_id, reporter, lineage, expected) in [
             (10, 3, Some(SEVERAL.identity), Report),
             (10, 3, None, Report),

@@ -95,11 +95,12 @@ impl Affiliation {
 }
 
 /// Whether the flags leave no doubt that this server is the `lost` member of the cluster `cluster_id`.
-/// `founded` is the cluster ID that follows from the flags. It is `None` if they give none, as with
+/// `planned_id` is the cluster ID that follows from the flags. It is `None` if they give none, as with
 /// `--initial-cluster-state=existing`.
-pub fn may_replace(name: &str, founded: Option<ClusterId>, lost: &Member, cluster_id: ClusterId) -> bool {
+pub fn may_replace(name: &str, planned_id: Option<ClusterId>, lost: &Member, cluster_id: ClusterId) -> bool {
     // A member that was added has no name until it publishes one.
-    (lost.name == name || lost.name.is_empty()) && founded.is_none_or(|founded| founded == cluster_id)
+    (lost.name == name || lost.name.is_empty())
+        && planned_id.is_none_or(|planned_id| planned_id == cluster_id)
 }
 
 #[cfg(test)]
@@ -161,19 +162,19 @@ mod tests {
 
     #[test]
     fn rejoin_forgets_a_cluster_only_if_each_member_shows_that_it_is_gone() {
-        let founding = PeerReport { members: vec![member(1, false)], ..report("a", None, false) };
+        let bootstrapping = PeerReport { members: vec![member(1, false)], ..report("a", None, false) };
         assert_eq!(standing(&[], &[]), "Unknown");
         assert_eq!(standing(&[], &["a"]), "Unknown");
         assert_eq!(standing(&[], &["a", "b"]), "ClusterIsGone");
-        assert_eq!(standing(std::slice::from_ref(&founding), &[]), "Unknown");
-        assert_eq!(standing(&[founding], &["b"]), "ClusterIsGone");
+        assert_eq!(standing(std::slice::from_ref(&bootstrapping), &[]), "Unknown");
+        assert_eq!(standing(&[bootstrapping], &["b"]), "ClusterIsGone");
         assert_eq!(standing(&[report("a", None, false)], &["b"]), "Unknown");
     }
 
     #[test]
     fn rejoin_waits_while_the_members_have_two_lineages() {
         let of = |url, origin| PeerReport {
-            lineage: Some(LineageIdentity::Founding(origin)),
+            lineage: Some(LineageIdentity::Bootstrapping(origin)),
             ..report(url, Some(member(LOST, true)), true)
         };
         let reports = [of("a", Origin::Nothing), of("b", Origin::Backup { revision: 2, keys: 1 })];
@@ -183,12 +184,12 @@ mod tests {
     #[test]
     fn rejoin_ignores_another_cluster_that_does_not_list_this_member() {
         let own = |is_current| PeerReport {
-            lineage: Some(LineageIdentity::Founding(Origin::Nothing)),
+            lineage: Some(LineageIdentity::Bootstrapping(Origin::Nothing)),
             ..report("a", Some(member(LOST, true)), is_current)
         };
         let unrelated = PeerReport {
             cluster_id: ClusterId(9),
-            lineage: Some(LineageIdentity::Founding(Origin::Backup { revision: 2, keys: 1 })),
+            lineage: Some(LineageIdentity::Bootstrapping(Origin::Backup { revision: 2, keys: 1 })),
             ..report("b", None, true)
         };
         for is_current in [false, true] {
@@ -199,8 +200,8 @@ mod tests {
 
     #[test]
     fn replacement_needs_the_same_name_and_flags_of_the_same_cluster() {
-        let may = |name, founded: Option<u64>| {
-            may_replace(name, founded.map(ClusterId), &member(LOST, true), ClusterId(5))
+        let may = |name, planned_id: Option<u64>| {
+            may_replace(name, planned_id.map(ClusterId), &member(LOST, true), ClusterId(5))
         };
         assert!(may("c", None) && may("c", Some(5)));
         assert!(!may("c", Some(6)) && !may("d", None) && !may("d", Some(5)));

@@ -16,7 +16,7 @@
 //! The new ID encodes the time of the replacement (see [`Stamp`]). So the member list shows which members
 //! were replaced and when, even if it comes from an etcd member.
 //!
-//! The caller repeats [`Replacement::next_step`] with new observations until it returns [`Step::Done`].
+//! The caller repeats [`Replacement::next_step`] with new observations until it returns [`ReplacementStep::Done`].
 //! Outdated observations do no harm, because members refuse a change that was already made.
 
 use std::collections::BTreeSet;
@@ -119,7 +119,7 @@ pub struct Limits {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum ReplacementStep {
     /// Nothing can be done now.
     Wait(Obstacle),
     /// Propose this change.
@@ -173,7 +173,7 @@ impl Replacement {
         }
     }
 
-    pub fn next_step(&self, seen: &Observation, limits: Limits) -> Step {
+    pub fn next_step(&self, seen: &Observation, limits: Limits) -> ReplacementStep {
         let find = |id| seen.members.iter().find(|member| member.id == id);
         let has_url = |member: &&Member| {
             let mut urls = member.peer_urls.iter();
@@ -181,14 +181,14 @@ impl Replacement {
         };
         match (find(self.new.id), find(self.lost)) {
             (_, Some(lost)) => self.remove(seen, limits, lost),
-            (Some(new), None) if !new.is_learner || self.new.is_learner => Step::Done,
+            (Some(new), None) if !new.is_learner || self.new.is_learner => ReplacementStep::Done,
             (Some(_), None) => self.promote(seen),
             (None, None) => match seen.members.iter().find(has_url) {
-                Some(other) => Step::AddedByOther(other.id),
+                Some(other) => ReplacementStep::AddedByOther(other.id),
                 None if self.other_learners(seen) >= limits.learners_max => {
-                    Step::Wait(Obstacle::TooManyLearners)
+                    ReplacementStep::Wait(Obstacle::TooManyLearners)
                 }
-                None => Step::Change(MemberChange::Add(Member {
+                None => ReplacementStep::Change(MemberChange::Add(Member {
                     is_learner: true,
                     // With this flag the leader promotes the learner too, in case this server loses its data
                     // again before it can.
@@ -199,18 +199,20 @@ impl Replacement {
         }
     }
 
-    fn remove(&self, seen: &Observation, limits: Limits, lost: &Member) -> Step {
+    fn remove(&self, seen: &Observation, limits: Limits, lost: &Member) -> ReplacementStep {
         // The other voters must form a quorum of the current membership. That is also enough for the smaller
         // membership after the removal.
         let quorum = quorum(seen.voters().count());
-        Step::Wait(match () {
-            () if seen.lost_id_is_used && seen.waited > limits.connection_timeout => return Step::IdIsAlive,
+        ReplacementStep::Wait(match () {
+            () if seen.lost_id_is_used && seen.waited > limits.connection_timeout => {
+                return ReplacementStep::IdIsAlive;
+            }
             () if self.needs_operator(seen, limits) => Obstacle::ReplacedRecently,
             () if seen.waited < limits.delay => Obstacle::Delay,
             () if seen.lost_id_is_used => Obstacle::LostIdIsUsed,
             () if self.other_learners(seen) >= limits.learners_max => Obstacle::TooManyLearners,
             () if seen.responding_voters(self.lost) < quorum => Obstacle::NoQuorum,
-            () => return Step::Change(MemberChange::Remove(lost.id)),
+            () => return ReplacementStep::Change(MemberChange::Remove(lost.id)),
         })
     }
 
@@ -231,12 +233,12 @@ impl Replacement {
         self.others(seen).filter(|member| member.is_learner).count()
     }
 
-    fn promote(&self, seen: &Observation) -> Step {
+    fn promote(&self, seen: &Observation) -> ReplacementStep {
         let quorum = quorum(seen.voters().count() + 1);
         match () {
-            () if !seen.has_caught_up => Step::Wait(Obstacle::CatchingUp),
-            () if seen.responding_voters(self.new.id) < quorum => Step::Wait(Obstacle::NoQuorum),
-            () => Step::Change(MemberChange::Promote(self.new.id)),
+            () if !seen.has_caught_up => ReplacementStep::Wait(Obstacle::CatchingUp),
+            () if seen.responding_voters(self.new.id) < quorum => ReplacementStep::Wait(Obstacle::NoQuorum),
+            () => ReplacementStep::Change(MemberChange::Promote(self.new.id)),
         }
     }
 }
@@ -340,8 +342,8 @@ mod tests {
             seen.is_held = is_held;
             replacement().next_step(&seen, Limits { interval, ..LIMITS })
         };
-        let wait = Step::Wait(Obstacle::ReplacedRecently);
-        let remove = Step::Change(MemberChange::Remove(LOST));
+        let wait = ReplacementStep::Wait(Obstacle::ReplacedRecently);
+        let remove = ReplacementStep::Change(MemberChange::Remove(LOST));
         assert_eq!(step(NOW - 3599, false, Some(INTERVAL)), wait);
         assert_eq!(step(NOW + 60, false, Some(INTERVAL)), wait);
         assert_eq!(step(NOW - 3600, false, Some(INTERVAL)), remove);
@@ -354,7 +356,7 @@ mod tests {
         let lost = replaced(&member(3, false), NOW - 60);
         let again = Replacement::new(&lost, lost.peer_urls.clone(), NOW);
         let step = again.next_step(&seen([voters(&[1, 2]), vec![lost]].concat()), LIMITS);
-        assert_eq!(step, Step::Change(MemberChange::Remove(again.lost)));
+        assert_eq!(step, ReplacementStep::Change(MemberChange::Remove(again.lost)));
     }
 
     #[test]
@@ -364,23 +366,23 @@ mod tests {
             (seen.lost_id_is_used, seen.waited) = (true, Duration::from_secs(secs));
             replacement().next_step(&seen, LIMITS)
         };
-        assert_eq!(step(40), Step::Wait(Obstacle::LostIdIsUsed));
-        assert_eq!(step(41), Step::IdIsAlive);
+        assert_eq!(step(40), ReplacementStep::Wait(Obstacle::LostIdIsUsed));
+        assert_eq!(step(41), ReplacementStep::IdIsAlive);
     }
 
     #[test]
     fn replacement_removes_adds_and_promotes() {
         let step = |seen: &Observation| replacement().next_step(seen, LIMITS);
         let removed = step(&seen(voters(&[1, 2, 3])));
-        assert_eq!(removed, Step::Change(MemberChange::Remove(LOST)));
+        assert_eq!(removed, ReplacementStep::Change(MemberChange::Remove(LOST)));
         let added = step(&seen(voters(&[1, 2])));
         let learner = Member { promote_when_ready: true, ..new(true) };
-        assert_eq!(added, Step::Change(MemberChange::Add(learner)));
+        assert_eq!(added, ReplacementStep::Change(MemberChange::Add(learner)));
         let mut learning = seen([voters(&[1, 2]), vec![new(true)]].concat());
-        assert_eq!(step(&learning), Step::Wait(Obstacle::CatchingUp));
+        assert_eq!(step(&learning), ReplacementStep::Wait(Obstacle::CatchingUp));
         learning.has_caught_up = true;
-        assert_eq!(step(&learning), Step::Change(MemberChange::Promote(NEW)));
-        assert_eq!(step(&seen([voters(&[1, 2]), vec![new(false)]].concat())), Step::Done);
+        assert_eq!(step(&learning), ReplacementStep::Change(MemberChange::Promote(NEW)));
+        assert_eq!(step(&seen([voters(&[1, 2]), vec![new(false)]].concat())), ReplacementStep::Done);
     }
 
     #[test]
@@ -390,11 +392,11 @@ mod tests {
             seen.responding.retain(|id| !down.contains(&id.0));
             replacement().next_step(&seen, LIMITS)
         };
-        let wait = Step::Wait(Obstacle::NoQuorum);
+        let wait = ReplacementStep::Wait(Obstacle::NoQuorum);
         assert_eq!(step(&[1, 2, 3], &[1]), wait);
         assert_eq!(step(&[1, 3], &[]), wait, "a cluster of two has no quorum without it");
         assert_eq!(step(&[1, 2, 3, 4, 5], &[1, 2]), wait);
-        let remove = Step::Change(MemberChange::Remove(LOST));
+        let remove = ReplacementStep::Change(MemberChange::Remove(LOST));
         assert_eq!(step(&[1, 2, 3, 4, 5], &[1]), remove);
     }
 
@@ -404,7 +406,7 @@ mod tests {
         seen.has_caught_up = true;
         seen.responding.remove(&MemberId(4));
         // Of four voters, three have to work.
-        assert_eq!(replacement().next_step(&seen, LIMITS), Step::Wait(Obstacle::NoQuorum));
+        assert_eq!(replacement().next_step(&seen, LIMITS), ReplacementStep::Wait(Obstacle::NoQuorum));
     }
 
     #[test]
@@ -412,32 +414,35 @@ mod tests {
         let step = |seen: &Observation| replacement().next_step(seen, LIMITS);
         let usual = seen(voters(&[1, 2, 3]));
         let early = Observation { waited: Duration::from_secs(29), ..usual.clone() };
-        assert_eq!(step(&early), Step::Wait(Obstacle::Delay));
+        assert_eq!(step(&early), ReplacementStep::Wait(Obstacle::Delay));
         let used = Observation { lost_id_is_used: true, ..usual };
-        assert_eq!(step(&used), Step::Wait(Obstacle::LostIdIsUsed));
+        assert_eq!(step(&used), ReplacementStep::Wait(Obstacle::LostIdIsUsed));
         for ids in [&[1, 2, 3][..], &[1, 2]] {
             let with_learner = seen([voters(ids), vec![member(7, true)]].concat());
-            assert_eq!(step(&with_learner), Step::Wait(Obstacle::TooManyLearners));
+            assert_eq!(step(&with_learner), ReplacementStep::Wait(Obstacle::TooManyLearners));
         }
     }
 
     #[test]
     fn replacement_removes_the_old_id_even_if_the_new_one_was_added_before() {
         let both = seen([voters(&[1, 2, 3]), vec![new(true)]].concat());
-        assert_eq!(replacement().next_step(&both, LIMITS), Step::Change(MemberChange::Remove(LOST)));
+        assert_eq!(
+            replacement().next_step(&both, LIMITS),
+            ReplacementStep::Change(MemberChange::Remove(LOST))
+        );
     }
 
     #[test]
     fn replacement_gives_way_to_a_member_added_by_others() {
         let other = Member { id: MemberId(8), ..member(3, true) };
         let seen = seen([voters(&[1, 2]), vec![other]].concat());
-        assert_eq!(replacement().next_step(&seen, LIMITS), Step::AddedByOther(MemberId(8)));
+        assert_eq!(replacement().next_step(&seen, LIMITS), ReplacementStep::AddedByOther(MemberId(8)));
     }
 
     #[test]
     fn replacement_of_a_learner_stays_a_learner() {
         let learner = Replacement { lost: LOST, new: new(true) };
         let seen = seen([voters(&[1, 2]), vec![new(true)]].concat());
-        assert_eq!(learner.next_step(&seen, LIMITS), Step::Done);
+        assert_eq!(learner.next_step(&seen, LIMITS), ReplacementStep::Done);
     }
 }

@@ -29,7 +29,7 @@ use crate::served::ServedFollowers;
 use crate::validate::{StepError, validate};
 
 pub use self::proposals::{Batching, ProposeError};
-pub use self::status::{Progress, Status};
+pub use self::status::{FollowerProgress, Status};
 
 /// Applied entries after which old ones are dropped from memory. The value is etcd's.
 const TRIM_INTERVAL_ENTRIES: u64 = 100;

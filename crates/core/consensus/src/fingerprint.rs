@@ -19,7 +19,7 @@ use crate::validate::StepError;
 /// The index of a request (8 bytes) and the CRC-32C of its data (4 bytes), big-endian.
 const FINGERPRINT_BYTES: usize = 12;
 
-/// Each founder writes the entries of this term itself, so their bytes may differ.
+/// Each bootstrap member writes the entries of this term itself, so their bytes may differ.
 const BOOTSTRAP_TERM: Term = 1;
 
 /// The fingerprint of the last request up to the entry with this index and term. `None` if either is not in memory.

@@ -117,7 +117,7 @@ mod validate;
 
 pub use conf::{ConfChange, ConfChangeError, apply as apply_conf_change, change_of};
 pub use config::Config;
-pub use consensus::{Batching, Consensus, Progress, ProposeError, Status};
+pub use consensus::{Batching, Consensus, FollowerProgress, ProposeError, Status};
 pub use effects::{Append, Effects, Leadership, ReadState, Role};
 pub use restore::{RestoreError, Restored};
 pub use validate::StepError;

@@ -21,7 +21,7 @@ use types::Term;
 const REQUESTS_MAX: usize = 4096;
 
 /// The origin of a request.
-pub(crate) enum Origin {
+pub(crate) enum ReadOrigin {
     /// This member, with the ID that the caller chose.
     Local(u64),
     /// A follower, with the ID that it chose.
@@ -31,7 +31,7 @@ pub(crate) enum Origin {
 pub(crate) struct ReadRequests {
     /// Counts up from a random start, so that two processes of a member hardly ever use the same ID.
     next_id: u64,
-    requests: BTreeMap<u64, Origin>,
+    requests: BTreeMap<u64, ReadOrigin>,
 }
 
 impl ReadRequests {
@@ -44,7 +44,7 @@ impl ReadRequests {
     }
 
     /// Returns a new ID for a request of this member in `term`.
-    pub(crate) fn new_id(&mut self, origin: Origin, term: Term) -> Bytes {
+    pub(crate) fn new_id(&mut self, origin: ReadOrigin, term: Term) -> Bytes {
         let id = self.next_id;
         self.next_id += 1;
         if self.requests.len() == REQUESTS_MAX {
@@ -55,7 +55,7 @@ impl ReadRequests {
     }
 
     /// Removes the request with this ID and returns its origin.
-    pub(crate) fn take_origin(&mut self, id: &[u8]) -> Option<Origin> {
+    pub(crate) fn take_origin(&mut self, id: &[u8]) -> Option<ReadOrigin> {
         self.requests.remove(&parse(id)?.0)
     }
 
@@ -82,12 +82,12 @@ mod tests {
     #[test]
     fn read_requests_have_unique_ids_and_one_response() {
         let mut reads = ReadRequests::new(u64::MAX);
-        let first = reads.new_id(Origin::Local(7), 3);
-        let second = reads.new_id(Origin::Local(7), 3);
+        let first = reads.new_id(ReadOrigin::Local(7), 3);
+        let second = reads.new_id(ReadOrigin::Local(7), 3);
         assert_eq!(term_of(&first), Some(3));
         assert_eq!(term_of(&first[..8]), None);
         assert_ne!(first, second);
-        assert!(matches!(reads.take_origin(&second), Some(Origin::Local(7))));
+        assert!(matches!(reads.take_origin(&second), Some(ReadOrigin::Local(7))));
         assert!(reads.take_origin(&second).is_none());
         reads.clear();
         assert!(reads.take_origin(&first).is_none());
@@ -97,8 +97,8 @@ mod tests {
     #[test]
     fn read_requests_drop_the_oldest_at_the_limit() {
         let mut reads = ReadRequests::new(0);
-        let first = reads.new_id(Origin::Follower(Bytes::new()), 3);
-        let ids: Vec<_> = (0..REQUESTS_MAX as u64).map(|id| reads.new_id(Origin::Local(id), 3)).collect();
+        let first = reads.new_id(ReadOrigin::Follower(Bytes::new()), 3);
+        let ids: Vec<_> = (0..REQUESTS_MAX as u64).map(|id| reads.new_id(ReadOrigin::Local(id), 3)).collect();
         assert!(reads.take_origin(&first).is_none());
         assert!(reads.take_origin(&ids[0]).is_some());
     }

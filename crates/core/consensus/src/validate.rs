@@ -32,11 +32,11 @@ pub enum StepError {
     BeyondLog { index: u64, last: u64 },
     /// The leader's log has a different entry at an index that is committed here. Either the leader's side
     /// has lost acknowledged writes, or the two logs have different lineages.
-    #[error("entry {index} was committed here in term {ours}, but has term {theirs} in the leader's log")]
+    #[error("entry {index} was committed here in term {own}, but has term {theirs} in the leader's log")]
     Contradiction {
         index: u64,
         /// Term of the entry in this member's log.
-        ours: u64,
+        own: u64,
         /// Term of the entry in the leader's log.
         theirs: u64,
     },
@@ -139,10 +139,10 @@ fn matches_committed(entries: impl Iterator<Item = (u64, u64)>, raft: &Raft<Log>
     for (index, theirs) in entries.take_while(|(index, _)| *index <= log.committed) {
         // Terms never decrease in a log. So entries that were removed here have at most the oldest known term.
         let known = index.max(oldest);
-        let ours = log.term(known).unwrap_or_default();
-        let fits = theirs == ours || theirs < ours && index < known;
-        if ours != 0 && !fits {
-            return Err(StepError::Contradiction { index: known, ours, theirs });
+        let own = log.term(known).unwrap_or_default();
+        let fits = theirs == own || theirs < own && index < known;
+        if own != 0 && !fits {
+            return Err(StepError::Contradiction { index: known, own, theirs });
         }
     }
     Ok(())

@@ -6,7 +6,7 @@ mod split;
 
 use std::collections::BTreeSet;
 
-use crate::facts::{Alarm, Certificate, Facts, Member, Port};
+use crate::facts::{Alarm, Certificate, ClusterFacts, MemberFacts, Port};
 use crate::finding::{Finding, Gravity, Problem};
 use crate::flags::normalized;
 use crate::notice::Notice;
@@ -51,7 +51,7 @@ const DISK_FREE_MIN: u64 = 1 << 30;
 const DISK_FREE_CRITICAL: u64 = 100 << 20;
 
 /// Finds what is wrong, the most urgent first.
-pub fn examine(facts: &Facts) -> Vec<Finding> {
+pub fn examine(facts: &ClusterFacts) -> Vec<Finding> {
     let checks = [
         damaged_stores,
         split::histories,
@@ -90,8 +90,8 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
     findings
 }
 
-fn damaged_stores(facts: &Facts) -> Vec<Finding> {
-    let is_damaged = |member: &&Member| {
+fn damaged_stores(facts: &ClusterFacts) -> Vec<Finding> {
+    let is_damaged = |member: &&MemberFacts| {
         let status = member.status.as_ref();
         status.is_some_and(|status| Notice::DamagedStore.find(&status.errors).is_some())
     };
@@ -103,7 +103,7 @@ fn damaged_stores(facts: &Facts) -> Vec<Finding> {
         .collect()
 }
 
-fn audit_log(facts: &Facts) -> Vec<Finding> {
+fn audit_log(facts: &ClusterFacts) -> Vec<Finding> {
     each_member(facts, |member| {
         let lines = member.measurements.audit_dropped.filter(|lines| *lines > 0)?;
         Some((Warning, Problem::AuditDropped { lines }))
@@ -111,12 +111,15 @@ fn audit_log(facts: &Facts) -> Vec<Finding> {
 }
 
 /// A finding about one member.
-fn about(member: &Member, gravity: Gravity, problem: Problem) -> Finding {
+fn about(member: &MemberFacts, gravity: Gravity, problem: Problem) -> Finding {
     Finding::new(gravity, vec![member.label()], problem)
 }
 
 /// The problems that `find` returns for each member.
-fn each_member(facts: &Facts, find: impl Fn(&Member) -> Option<(Gravity, Problem)>) -> Vec<Finding> {
+fn each_member(
+    facts: &ClusterFacts,
+    find: impl Fn(&MemberFacts) -> Option<(Gravity, Problem)>,
+) -> Vec<Finding> {
     facts
         .members
         .iter()
@@ -124,51 +127,51 @@ fn each_member(facts: &Facts, find: impl Fn(&Member) -> Option<(Gravity, Problem
         .collect()
 }
 
-fn voters(facts: &Facts) -> impl Iterator<Item = &Member> {
+fn voters(facts: &ClusterFacts) -> impl Iterator<Item = &MemberFacts> {
     facts.members.iter().filter(|member| !member.is_learner)
 }
 
 /// A member that responds to the observer, and is connected to this one.
-fn witness<'a>(facts: &'a Facts, member: &Member) -> Option<&'a Member> {
+fn witness<'a>(facts: &'a ClusterFacts, member: &MemberFacts) -> Option<&'a MemberFacts> {
     facts.members.iter().find(|other| other.connected.as_ref().is_some_and(|ids| ids.contains(&member.id)))
 }
 
 /// Whether only the connection of another member shows that `member` runs. That is no evidence for a silent member,
 /// because connections outlast a process that hangs.
-fn is_only_witnessed(facts: &Facts, member: &Member) -> bool {
+fn is_only_witnessed(facts: &ClusterFacts, member: &MemberFacts) -> bool {
     member.failure.is_some() && !member.is_silent && witness(facts, member).is_some()
 }
 
 /// Whether a member counts as running only because another one reports a connection to it.
-pub fn relies_on_connections(facts: &Facts) -> bool {
+pub fn relies_on_connections(facts: &ClusterFacts) -> bool {
     facts.members.iter().any(|member| is_only_witnessed(facts, member))
 }
 
 /// Whether the observer's place in the network explains why it cannot reach `member`.
-fn is_out_of_reach(facts: &Facts, member: &Member) -> bool {
-    let can_ask = facts.members.iter().any(|other| other.connected.is_some());
-    is_only_witnessed(facts, member) || member.is_name_unknown && !can_ask
+fn is_out_of_reach(facts: &ClusterFacts, member: &MemberFacts) -> bool {
+    let has_witness = facts.members.iter().any(|other| other.connected.is_some());
+    is_only_witnessed(facts, member) || member.is_name_unknown && !has_witness
 }
 
 /// The number of voters that respond to the observer, or are connected to a member that does.
-fn responding_voters(facts: &Facts) -> usize {
+fn responding_voters(facts: &ClusterFacts) -> usize {
     voters(facts)
         .filter(|member| !member.name.is_empty())
         .filter(|member| member.failure.is_none() || is_only_witnessed(facts, member))
         .count()
 }
 
-fn are_enough_up(facts: &Facts) -> bool {
+fn are_enough_up(facts: &ClusterFacts) -> bool {
     !facts.is_partial && responding_voters(facts) > voters(facts).count() / 2
 }
 
 /// Whether the members can be changed. A leader proves a quorum, also of members that the observer can't reach.
-fn has_quorum(facts: &Facts) -> bool {
+fn has_quorum(facts: &ClusterFacts) -> bool {
     let mut statuses = facts.members.iter().filter_map(|member| member.status.as_ref());
     are_enough_up(facts) || statuses.any(|status| status.leader != 0)
 }
 
-fn responses(facts: &Facts) -> Vec<Finding> {
+fn responses(facts: &ClusterFacts) -> Vec<Finding> {
     if facts.is_partial {
         let silent = facts
             .members
@@ -190,7 +193,7 @@ fn responses(facts: &Facts) -> Vec<Finding> {
             Some((Critical, Problem::OutOfService { reason }))
         }
         Some(why) if is_out_of_reach(facts, member) => {
-            let witness = witness(facts, member).map(Member::label);
+            let witness = witness(facts, member).map(MemberFacts::label);
             // Names that only the members can resolve are usual with containers.
             let gravity = if member.is_name_unknown && witness.is_some() { Note } else { Warning };
             Some((gravity, Problem::OutOfReach { why: why.clone(), witness }))
@@ -203,12 +206,12 @@ fn responses(facts: &Facts) -> Vec<Finding> {
     })
 }
 
-fn leader(facts: &Facts) -> Vec<Finding> {
+fn leader(facts: &ClusterFacts) -> Vec<Finding> {
     let without: Vec<_> = facts
         .members
         .iter()
         .filter(|member| member.status.as_ref().is_some_and(|status| status.leader == 0))
-        .map(Member::label)
+        .map(MemberFacts::label)
         .collect();
     let are_enough_up = are_enough_up(facts);
     if without.is_empty() {
@@ -218,7 +221,7 @@ fn leader(facts: &Facts) -> Vec<Finding> {
     }
 }
 
-fn replacements(facts: &Facts) -> Vec<Finding> {
+fn replacements(facts: &ClusterFacts) -> Vec<Finding> {
     each_member(facts, |member| {
         let ago_secs = facts.now_secs.saturating_sub(member.measurements.replaced_secs?).max(0);
         let gravity = if ago_secs < REPLACED_WARNING_SECS { Warning } else { Note };
@@ -226,7 +229,7 @@ fn replacements(facts: &Facts) -> Vec<Finding> {
     })
 }
 
-fn alarms(facts: &Facts) -> Vec<Finding> {
+fn alarms(facts: &ClusterFacts) -> Vec<Finding> {
     let finding = |alarm: &Alarm| {
         let (id, problem) = match alarm {
             Alarm::NoSpace { member } => (*member, Problem::SpaceExceeded),
@@ -236,13 +239,13 @@ fn alarms(facts: &Facts) -> Vec<Finding> {
             .members
             .iter()
             .find(|member| member.id == id)
-            .map_or_else(|| format!("{id:x}"), Member::label);
+            .map_or_else(|| format!("{id:x}"), MemberFacts::label);
         Finding::new(Critical, vec![label], problem)
     };
     facts.alarms.iter().map(finding).collect()
 }
 
-fn quota(facts: &Facts) -> Vec<Finding> {
+fn quota(facts: &ClusterFacts) -> Vec<Finding> {
     each_member(facts, |member| {
         let status = member.status.as_ref()?;
         let quota = Some(status.quota)
@@ -259,7 +262,7 @@ fn quota(facts: &Facts) -> Vec<Finding> {
 }
 
 /// etcd does not compress, and its pages can be half empty.
-fn quota_for_etcd(facts: &Facts) -> Vec<Finding> {
+fn quota_for_etcd(facts: &ClusterFacts) -> Vec<Finding> {
     let needed = facts.members.iter().filter_map(|member| {
         let (status, bytes) = (member.status.as_ref()?, member.plain_bytes.saturating_mul(2));
         (member.plain_bytes > status.db_size && (1..bytes).contains(&status.quota)).then_some(bytes)
@@ -271,8 +274,8 @@ fn quota_for_etcd(facts: &Facts) -> Vec<Finding> {
         .collect()
 }
 
-fn certificates(facts: &Facts) -> Vec<Finding> {
-    let of_member = |member: &Member| {
+fn certificates(facts: &ClusterFacts) -> Vec<Finding> {
+    let of_member = |member: &MemberFacts| {
         let problems =
             member.certificates.iter().filter_map(|certificate| validity(certificate, facts.now_secs));
         problems.map(|(gravity, problem)| about(member, gravity, problem)).collect::<Vec<_>>()
@@ -298,7 +301,7 @@ fn validity(certificate: &Certificate, now: i64) -> Option<(Gravity, Problem)> {
     Some((gravity, Problem::CertificateEnds { port, subject, left_secs }))
 }
 
-fn disks(facts: &Facts) -> Vec<Finding> {
+fn disks(facts: &ClusterFacts) -> Vec<Finding> {
     each_member(facts, |member| {
         let sync_p99_secs = member.measurements.sync_p99_secs?;
         let gravity = match sync_p99_secs {
@@ -310,7 +313,7 @@ fn disks(facts: &Facts) -> Vec<Finding> {
     })
 }
 
-fn memory(facts: &Facts) -> Vec<Finding> {
+fn memory(facts: &ClusterFacts) -> Vec<Finding> {
     each_member(facts, |member| {
         let (used, limit) = (member.measurements.memory_bytes?, member.measurements.memory_limit_bytes?);
         let share = used as f64 / limit as f64;
@@ -319,7 +322,7 @@ fn memory(facts: &Facts) -> Vec<Finding> {
     })
 }
 
-fn open_files(facts: &Facts) -> Vec<Finding> {
+fn open_files(facts: &ClusterFacts) -> Vec<Finding> {
     each_member(facts, |member| {
         let (max, open) = (member.measurements.open_files_max?, member.measurements.open_files);
         let gravity = match open {
@@ -333,7 +336,7 @@ fn open_files(facts: &Facts) -> Vec<Finding> {
 
 /// Compares the clocks of all members with each other and with the observer's. Only the pair that differs
 /// most is reported.
-fn clocks(facts: &Facts) -> Vec<Finding> {
+fn clocks(facts: &ClusterFacts) -> Vec<Finding> {
     let known = facts.members.iter().filter_map(|member| {
         let clock = member.clock?;
         Some((Some(member), clock.ahead_min_secs, clock.ahead_max_secs))
@@ -342,13 +345,13 @@ fn clocks(facts: &Facts) -> Vec<Finding> {
     let own = facts.observer.is_none().then_some((None, 0.0, 0.0));
     let clocks: Vec<_> = known.chain(own).collect();
     let pairs = clocks.iter().flat_map(|ahead| {
-        let apart = move |behind: &(Option<&Member>, f64, f64)| ahead.1 - behind.2;
+        let apart = move |behind: &(Option<&MemberFacts>, f64, f64)| ahead.1 - behind.2;
         clocks.iter().map(move |behind| (apart(behind), ahead.0, behind.0))
     });
     let Some((secs, ahead, behind)) = pairs.max_by(|a, b| a.0.total_cmp(&b.0)) else {
         return Vec::new();
     };
-    let members = [ahead, behind].into_iter().flatten().map(Member::label).collect();
+    let members = [ahead, behind].into_iter().flatten().map(MemberFacts::label).collect();
     if secs > CLOCKS_APART_MAX_SECS {
         vec![Finding::new(Warning, members, Problem::ClocksApart { secs })]
     } else {
@@ -357,7 +360,7 @@ fn clocks(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Entries that a member has not applied yet, compared with the longest log.
-fn entries_behind(facts: &Facts, member: &Member) -> Option<u64> {
+fn entries_behind(facts: &ClusterFacts, member: &MemberFacts) -> Option<u64> {
     let longest = facts
         .members
         .iter()
@@ -367,14 +370,14 @@ fn entries_behind(facts: &Facts, member: &Member) -> Option<u64> {
     Some(longest.saturating_sub(member.status.as_ref()?.applied_index))
 }
 
-fn lag(facts: &Facts) -> Vec<Finding> {
+fn lag(facts: &ClusterFacts) -> Vec<Finding> {
     each_member(facts, |member| {
         let entries = entries_behind(facts, member).filter(|_| !member.is_learner)?;
         (entries > LAG_MAX).then_some((Warning, Problem::Lags { entries }))
     })
 }
 
-fn learners(facts: &Facts) -> Vec<Finding> {
+fn learners(facts: &ClusterFacts) -> Vec<Finding> {
     each_member(facts, |member| {
         let is_ready = entries_behind(facts, member).is_some_and(|entries| entries <= READY_LAG_MAX);
         let gravity = if is_ready { Warning } else { Note };
@@ -384,7 +387,7 @@ fn learners(facts: &Facts) -> Vec<Finding> {
     })
 }
 
-fn member_count(facts: &Facts) -> Vec<Finding> {
+fn member_count(facts: &ClusterFacts) -> Vec<Finding> {
     let voters = voters(facts).count();
     if !facts.is_partial && voters.is_multiple_of(2) && has_quorum(facts) {
         vec![Finding::of_cluster(Warning, Problem::EvenMembers { voters })]
@@ -393,7 +396,7 @@ fn member_count(facts: &Facts) -> Vec<Finding> {
     }
 }
 
-fn versions(facts: &Facts) -> Vec<Finding> {
+fn versions(facts: &ClusterFacts) -> Vec<Finding> {
     let known = facts.members.iter().filter_map(|member| {
         let status = member.status.as_ref()?;
         Some((member.label(), status.version.clone()))
@@ -410,9 +413,9 @@ fn versions(facts: &Facts) -> Vec<Finding> {
     }
 }
 
-fn addresses(facts: &Facts) -> Vec<Finding> {
+fn addresses(facts: &ClusterFacts) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let urls = |port, member: &Member| match port {
+    let urls = |port, member: &MemberFacts| match port {
         Port::Client => member.client_urls.clone(),
         Port::Peer => member.peer_urls.clone(),
     };
@@ -481,7 +484,7 @@ fn is_unspecified(url: &str) -> bool {
     address.is_ok_and(|address| address.is_unspecified())
 }
 
-fn flags(facts: &Facts) -> Vec<Finding> {
+fn flags(facts: &ClusterFacts) -> Vec<Finding> {
     let known: Vec<_> = facts
         .members
         .iter()
@@ -500,7 +503,7 @@ fn flags(facts: &Facts) -> Vec<Finding> {
     differing.collect()
 }
 
-fn compaction(facts: &Facts) -> Vec<Finding> {
+fn compaction(facts: &ClusterFacts) -> Vec<Finding> {
     let longest = facts.members.iter().filter_map(|member| {
         let measured = &member.measurements;
         let compacted = measured.compact_revision?;
@@ -517,7 +520,7 @@ fn compaction(facts: &Facts) -> Vec<Finding> {
         .collect()
 }
 
-fn directories(facts: &Facts) -> Vec<Finding> {
+fn directories(facts: &ClusterFacts) -> Vec<Finding> {
     let mut findings = Vec::new();
     for directory in &facts.directories {
         let path = directory.path.clone();
@@ -537,7 +540,7 @@ fn directories(facts: &Facts) -> Vec<Finding> {
     findings
 }
 
-fn set_aside(facts: &Facts) -> Vec<Finding> {
+fn set_aside(facts: &ClusterFacts) -> Vec<Finding> {
     let mut findings = Vec::new();
     for member in &facts.members {
         for data in &member.set_aside {

@@ -8,16 +8,16 @@ use crate::metrics::Metrics;
 
 /// The known facts about a cluster.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Facts {
+pub struct ClusterFacts {
     /// The clock of the observer, in seconds since 1970.
     pub now_secs: i64,
-    pub members: Vec<Member>,
+    pub members: Vec<MemberFacts>,
     /// Whether `members` has only what is found at the observer's endpoints, because it could not log in.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_partial: bool,
     /// Servers at the observer's endpoints that the member list lacks. They are only compared with the members.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub unlisted: Vec<Member>,
+    pub unlisted: Vec<MemberFacts>,
     pub alarms: Vec<Alarm>,
     /// Whether a member runs on the observer's machine, so that what can't be reached from here can't be
     /// reached by this member either.
@@ -31,7 +31,7 @@ pub struct Facts {
 
 /// A member of the cluster. The first fields are from the member list.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Member {
+pub struct MemberFacts {
     pub id: u64,
     /// Empty if the member was added, but has never started.
     pub name: String,
@@ -70,7 +70,7 @@ pub struct Member {
     pub out_of_service: Option<String>,
     /// The IDs in its own member list.
     pub listed: Option<BTreeSet<u64>>,
-    pub status: Option<Status>,
+    pub status: Option<StatusFacts>,
     pub measurements: Measurements,
     /// Certificates that it presents in TLS handshakes, or has configured.
     pub certificates: Vec<Certificate>,
@@ -157,7 +157,7 @@ pub struct SetAside {
 
 /// A member's own report, as in the response to `Maintenance.Status`.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Status {
+pub struct StatusFacts {
     pub version: String,
     /// The ID of its leader, or 0.
     pub leader: u64,
@@ -256,7 +256,7 @@ pub struct UrlFailure {
     pub is_name_unknown: bool,
 }
 
-impl Member {
+impl MemberFacts {
     /// Reads [`connected`](Self::connected) from the response to `/metrics`, of Keelson or etcd.
     pub fn connections(metrics: &Metrics) -> Option<BTreeSet<u64>> {
         metrics.value("etcd_server_has_leader")?;

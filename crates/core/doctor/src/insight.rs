@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Archive, Directory, Finding, Gravity, Language, Member, SetAside, Text};
+use crate::{Archive, Directory, Finding, Gravity, Language, MemberFacts, SetAside, Text};
 
 /// The state of a member. Members also request it from each other.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -80,7 +80,7 @@ pub struct MemberReport {
     pub archive: Option<Archive>,
 }
 
-impl Member {
+impl MemberFacts {
     /// Adds the facts that only a member of Keelson reports.
     pub fn add_report(&mut self, report: &MemberReport) {
         self.flags = report.flags.clone().or(self.flags.take());

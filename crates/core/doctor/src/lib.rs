@@ -9,7 +9,7 @@
 //! println!("{}", findings[0].text(doctor::Language::English).cure);
 //! ```
 //!
-//! The caller collects [`Facts`] and does all I/O. **Every fact may be missing**, since members of etcd
+//! The caller collects [`ClusterFacts`] and does all I/O. **Every fact may be missing**, since members of etcd
 //! report less than those of Keelson, and a console sees less than a command line: a check that lacks its
 //! facts finds nothing. Most facts about a member are in its metrics, which [`Measurements::from_metrics`]
 //! reads.
@@ -28,8 +28,8 @@ mod texts;
 
 pub use checks::{examine, relies_on_connections};
 pub use facts::{
-    Alarm, Archive, Certificate, Clock, Directory, Facts, KeyHash, Measurements, Member, Port, SetAside,
-    Status, UrlFailure, connected_peers,
+    Alarm, Archive, Certificate, Clock, ClusterFacts, Directory, KeyHash, Measurements, MemberFacts, Port,
+    SetAside, StatusFacts, UrlFailure, connected_peers,
 };
 pub use finding::{Finding, Gravity, Problem};
 pub use flags::{comparable_flags, setting};

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use crate::Refusal;
+use crate::ErrorResponse;
 
 /// Parses a header such as `250m`, which is 250 ms. Returns `None` if the header is empty or the number is 0:
 /// then the call has no timeout.
 ///
 /// # Errors
 /// The header is not valid.
-pub fn deadline(text: &str) -> Result<Option<Duration>, Refusal> {
+pub fn deadline(text: &str) -> Result<Option<Duration>, ErrorResponse> {
     if text.is_empty() {
         return Ok(None);
     }
-    let refusal = || Refusal::invalid(format!("invalid grpc-timeout: {text}"));
+    let refusal = || ErrorResponse::invalid(format!("invalid grpc-timeout: {text}"));
     let unit = text.chars().next_back().ok_or_else(refusal)?;
     let number = &text[..text.len() - unit.len_utf8()];
     let number: i64 = number.parse().map_err(|_| refusal())?;

@@ -16,7 +16,7 @@ use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use crate::values::escaped;
-use crate::{Method, Refusal};
+use crate::{ErrorResponse, Method};
 
 /// Levels of nested messages, at most. Transactions can be nested. The protobuf decoder allows about three
 /// times as many levels. The text of each level is read once more than that of the level around it, so this
@@ -33,14 +33,14 @@ impl Method {
     ///
     /// # Errors
     /// The value does not fit the message.
-    pub fn read(&self, json: &[u8]) -> Result<Bytes, Refusal> {
+    pub fn read(&self, json: &[u8]) -> Result<Bytes, ErrorResponse> {
         let is_part = |byte: &&u8| matches!(byte, b',' | b'{' | b'[');
         if json.iter().filter(is_part).count() > PARTS_MAX {
-            return Err(Refusal::new(8, "JSON request has more than 1048576 parts"));
+            return Err(ErrorResponse::new(8, "JSON request has more than 1048576 parts"));
         }
         let (text, no_text) = as_text(json);
         let reader = Reader { bytes: json, text: &text, no_text };
-        let value = raw(&text).ok_or_else(|| Refusal::invalid("unexpected EOF"))?;
+        let value = raw(&text).ok_or_else(|| ErrorResponse::invalid("unexpected EOF"))?;
         Ok(reader.message(&self.request, value, DEPTH_MAX)?.into())
     }
 }
@@ -106,12 +106,12 @@ impl<'a> Reader<'a> {
         descriptor: &MessageDescriptor,
         value: &'a RawValue,
         depth: usize,
-    ) -> Result<Vec<u8>, Refusal> {
+    ) -> Result<Vec<u8>, ErrorResponse> {
         if depth == 0 {
-            return Err(Refusal::invalid(Refusal::TOO_DEEP));
+            return Err(ErrorResponse::invalid(ErrorResponse::TOO_DEEP));
         }
         let members: Members<'a> = if value.get().starts_with('{') {
-            serde_json::from_str(value.get()).map_err(|error| Refusal::invalid(error.to_string()))?
+            serde_json::from_str(value.get()).map_err(|error| ErrorResponse::invalid(error.to_string()))?
         } else {
             return Err(self.unexpected(value));
         };
@@ -163,20 +163,20 @@ impl<'a> Reader<'a> {
         &self,
         descriptor: &MessageDescriptor,
         name: &RawValue,
-    ) -> Result<Option<FieldDescriptor>, Refusal> {
+    ) -> Result<Option<FieldDescriptor>, ErrorResponse> {
         let name: String = self.string(name)?;
         Ok(descriptor.get_field_by_json_name(&name).or_else(|| descriptor.get_field_by_name(&name)))
     }
 
-    fn items(&self, list: &'a RawValue) -> Result<Vec<&'a RawValue>, Refusal> {
+    fn items(&self, list: &'a RawValue) -> Result<Vec<&'a RawValue>, ErrorResponse> {
         if !list.get().starts_with('[') {
             return Err(self.unexpected(list));
         }
-        serde_json::from_str(list.get()).map_err(|error| Refusal::invalid(error.to_string()))
+        serde_json::from_str(list.get()).map_err(|error| ErrorResponse::invalid(error.to_string()))
     }
 
     /// Converts a value that is no message. Returns `None` if it is an unknown name of an enum.
-    fn scalar(&self, field: &FieldDescriptor, value: &'a RawValue) -> Result<Option<Value>, Refusal> {
+    fn scalar(&self, field: &FieldDescriptor, value: &'a RawValue) -> Result<Option<Value>, ErrorResponse> {
         let text = value.get();
         let read = match field.kind() {
             Kind::Enum(known) if text.starts_with('"') => {
@@ -199,7 +199,7 @@ impl<'a> Reader<'a> {
         read.map(Some).ok_or_else(wrong)
     }
 
-    fn string(&self, value: &RawValue) -> Result<String, Refusal> {
+    fn string(&self, value: &RawValue) -> Result<String, ErrorResponse> {
         self.check_strings(value)?;
         serde_json::from_str(value.get())
             .map_err(|_| self.syntax(self.offset(value), "invalid escape code in string"))
@@ -207,7 +207,7 @@ impl<'a> Reader<'a> {
 
     /// Refuses strings that contain invalid UTF-8 or half of a surrogate pair. The value may be a string, or
     /// contain any number of them. serde_json has already refused all escapes that JSON does not have.
-    fn check_strings(&self, value: &RawValue) -> Result<(), Refusal> {
+    fn check_strings(&self, value: &RawValue) -> Result<(), ErrorResponse> {
         let (begin, bytes) = (self.offset(value), value.get().as_bytes());
         let (mut at, mut string) = (0, None);
         while let Some(byte) = bytes.get(at) {
@@ -235,7 +235,7 @@ impl<'a> Reader<'a> {
 
     /// Returns the length of a `\u` escape, or of two if they are a surrogate pair. Like Go, it takes the
     /// next six bytes for the second escape, whatever they are.
-    fn escape_length(&self, string: usize, at: usize) -> Result<usize, Refusal> {
+    fn escape_length(&self, string: usize, at: usize) -> Result<usize, ErrorResponse> {
         let unit = |escape: &[u8]| {
             let digits = escape.strip_prefix(b"\\u").unwrap_or_default();
             u16::from_str_radix(std::str::from_utf8(digits).unwrap_or_default(), 16).ok()
@@ -246,7 +246,7 @@ impl<'a> Reader<'a> {
             return Ok(ESCAPE_BYTES);
         };
         let Some(other) = rest.get(..ESCAPE_BYTES) else {
-            return Err(Refusal::invalid("proto: unexpected EOF"));
+            return Err(ErrorResponse::invalid("proto: unexpected EOF"));
         };
         match (first, unit(other)) {
             (..0xdc00, Some(0xdc00..=0xdfff)) => Ok(2 * ESCAPE_BYTES),
@@ -254,7 +254,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn unexpected(&self, value: &RawValue) -> Refusal {
+    fn unexpected(&self, value: &RawValue) -> ErrorResponse {
         let string = value.get().starts_with('"').then(|| self.check_strings(value));
         match string {
             Some(Err(refusal)) => refusal,
@@ -262,14 +262,14 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn wrong(&self, value: &RawValue, problem: &str) -> Refusal {
+    fn wrong(&self, value: &RawValue, problem: &str) -> ErrorResponse {
         let (line, column) = self.position(self.offset(value));
-        Refusal::invalid(format!("proto: (line {line}:{column}): {problem}"))
+        ErrorResponse::invalid(format!("proto: (line {line}:{column}): {problem}"))
     }
 
-    fn syntax(&self, at: usize, problem: &str) -> Refusal {
+    fn syntax(&self, at: usize, problem: &str) -> ErrorResponse {
         let (line, column) = self.position(at);
-        Refusal::invalid(format!("proto: syntax error (line {line}:{column}): {problem}"))
+        ErrorResponse::invalid(format!("proto: syntax error (line {line}:{column}): {problem}"))
     }
 
     /// The position of a slice in the text.

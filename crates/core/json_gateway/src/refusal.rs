@@ -4,7 +4,7 @@ use serde::Serialize;
 
 /// An error response, or the end of a stream with an error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Refusal {
+pub struct ErrorResponse {
     /// The gRPC status code.
     #[serde(skip_serializing_if = "is_zero")]
     pub code: i32,
@@ -16,7 +16,7 @@ fn is_zero(code: &i32) -> bool {
     *code == 0
 }
 
-impl Refusal {
+impl ErrorResponse {
     pub(crate) const TOO_DEEP: &str = "proto: exceeded max recursion depth";
 
     /// Whether a request could not be read because it is too large or too deep.
@@ -25,12 +25,12 @@ impl Refusal {
     }
 
     pub fn new(code: i32, message: impl Into<String>) -> Self {
-        Refusal { code, message: message.into() }
+        ErrorResponse { code, message: message.into() }
     }
 
     /// An error for a request that is not valid.
     pub fn invalid(message: impl Into<String>) -> Self {
-        Refusal::new(3, message)
+        ErrorResponse::new(3, message)
     }
 
     pub fn http_status(&self) -> u16 {

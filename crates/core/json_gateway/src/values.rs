@@ -8,7 +8,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use serde::de::IgnoredAny;
 use serde_json::Deserializer;
 
-use crate::Refusal;
+use crate::ErrorResponse;
 
 /// The JSON values in the body of a request.
 #[derive(Debug)]
@@ -37,14 +37,14 @@ impl Values {
     ///
     /// # Errors
     /// A value is too large.
-    pub fn feed(&mut self, piece: &[u8]) -> Result<(), Refusal> {
+    pub fn feed(&mut self, piece: &[u8]) -> Result<(), ErrorResponse> {
         self.buffer.extend_from_slice(piece);
         if self.buffer.len() > self.bytes_max { Err(self.too_large()) } else { Ok(()) }
     }
 
-    fn too_large(&self) -> Refusal {
+    fn too_large(&self) -> ErrorResponse {
         let (size, max) = (self.buffer.len(), self.bytes_max);
-        Refusal::new(8, format!("grpc: received message larger than max ({size} vs. {max})"))
+        ErrorResponse::new(8, format!("grpc: received message larger than max ({size} vs. {max})"))
     }
 
     /// Returns the next complete value. Returns `None` if more of it has to arrive, or if the body has
@@ -52,7 +52,7 @@ impl Values {
     ///
     /// # Errors
     /// The next value is not valid JSON.
-    pub fn next(&mut self, ended: bool) -> Result<Option<Bytes>, Refusal> {
+    pub fn next(&mut self, ended: bool) -> Result<Option<Bytes>, ErrorResponse> {
         if self.scanned.bytes == 0 {
             let blank = self.buffer.iter().take_while(|byte| is_blank(**byte)).count();
             self.buffer.advance(blank);
@@ -80,7 +80,7 @@ impl Values {
     }
 
     /// Returns the next string, number or literal; `None` if more of it has to arrive.
-    fn other(&mut self, ended: bool) -> Result<Option<Bytes>, Refusal> {
+    fn other(&mut self, ended: bool) -> Result<Option<Bytes>, ErrorResponse> {
         match parse(&self.buffer) {
             Ok(length) => {
                 self.scanned = Scan::default();
@@ -135,7 +135,7 @@ impl Scan {
 const UNFINISHED: &str = "unexpected EOF";
 
 /// Returns the length of the JSON value at the start of the text.
-fn parse(text: &[u8]) -> Result<usize, Refusal> {
+fn parse(text: &[u8]) -> Result<usize, ErrorResponse> {
     let mut values = Deserializer::from_slice(text).into_iter::<IgnoredAny>();
     match values.next() {
         Some(Ok(_)) => Ok(values.byte_offset()),
@@ -144,9 +144,9 @@ fn parse(text: &[u8]) -> Result<usize, Refusal> {
             Ok(position(&error, text))
         }
         Some(Err(error)) if !error.is_eof() && !lacks_a_digit(text) => {
-            Err(Refusal::invalid(go_syntax_error(&error, text)))
+            Err(ErrorResponse::invalid(go_syntax_error(&error, text)))
         }
-        Some(Err(_)) | None => Err(Refusal::invalid(UNFINISHED)),
+        Some(Err(_)) | None => Err(ErrorResponse::invalid(UNFINISHED)),
     }
 }
 

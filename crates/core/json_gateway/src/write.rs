@@ -9,14 +9,14 @@ use bytes::Bytes;
 use prost::encoding::{WireType, decode_key, decode_varint};
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 
-use crate::{Method, Refusal};
+use crate::{ErrorResponse, Method};
 
 impl Method {
     /// Converts an encoded response to the JSON of a whole body.
     ///
     /// # Errors
     /// The bytes are not a valid response message.
-    pub fn write(&self, message: Bytes) -> Result<Vec<u8>, Refusal> {
+    pub fn write(&self, message: Bytes) -> Result<Vec<u8>, ErrorResponse> {
         // Base64 needs four bytes for three. A buffer that grows leaves its smaller predecessors with the allocator.
         let mut json = Vec::with_capacity(message.len() + message.len() / 2);
         write_message(&self.response, &message, &mut json)?;
@@ -27,7 +27,7 @@ impl Method {
     ///
     /// # Errors
     /// The bytes are not a valid response message.
-    pub fn write_line(&self, message: Bytes) -> Result<Vec<u8>, Refusal> {
+    pub fn write_line(&self, message: Bytes) -> Result<Vec<u8>, ErrorResponse> {
         let mut json = br#"{"result":"#.to_vec();
         write_message(&self.response, &message, &mut json)?;
         Ok(line(json))
@@ -37,9 +37,9 @@ impl Method {
 /// The bytes are not a valid message.
 struct Malformed;
 
-impl From<Malformed> for Refusal {
+impl From<Malformed> for ErrorResponse {
     fn from(_: Malformed) -> Self {
-        Refusal::new(13, "the response is not a valid message")
+        ErrorResponse::new(13, "the response is not a valid message")
     }
 }
 
@@ -153,7 +153,7 @@ fn write_value(kind: &Kind, value: Encoded<'_>, json: &mut Vec<u8>) -> Result<()
     Ok(())
 }
 
-impl Refusal {
+impl ErrorResponse {
     /// The body of an error response.
     pub fn body(&self) -> Vec<u8> {
         serde_json::to_vec(self).unwrap_or_default()
@@ -247,7 +247,7 @@ mod tests {
             String::from_utf8(line).unwrap(),
             "{\"result\":{\"cancel_reason\":\"a\\u003cb\\u003e\\u0026\\\"c\\\"\"}}\n"
         );
-        let refusal = Refusal::new(14, "etcdserver: no leader");
+        let refusal = ErrorResponse::new(14, "etcdserver: no leader");
         assert_eq!(
             String::from_utf8(refusal.line()).unwrap(),
             "{\"error\":{\"code\":14,\"message\":\"etcdserver: no leader\"}}\n"

@@ -14,7 +14,7 @@ use crate::{AttachedKey, Lease};
 /// it is attached. Both directions share one copy. There is one set for all leases instead of one set per
 /// lease, because that keeps the most common lease, one with a single key, small.
 #[derive(Debug, Default)]
-pub(crate) struct Facts {
+pub(crate) struct LeaseTable {
     leases: BTreeMap<LeaseId, Ttl>,
     keys_of: BTreeSet<(LeaseId, AttachedKey)>,
     lease_of: BTreeMap<AttachedKey, LeaseId>,
@@ -28,9 +28,9 @@ struct Ttl {
     remaining_secs: i64,
 }
 
-impl Facts {
+impl LeaseTable {
     pub fn new(leases: impl IntoIterator<Item = Lease>) -> Self {
-        let mut facts = Facts::default();
+        let mut facts = LeaseTable::default();
         for lease in leases {
             facts.insert(lease);
         }

@@ -38,7 +38,7 @@ use std::sync::Arc;
 use types::{ErrorKind, LeaseId};
 
 use clock::Clock;
-use facts::Facts;
+use facts::LeaseTable;
 
 /// The largest TTL that is granted, in seconds: with it, deadlines in nanoseconds fit 63 bits.
 pub const TTL_SECS_MAX: i64 = 9_000_000_000;
@@ -132,7 +132,7 @@ pub struct TimeToLive {
 #[derive(Debug)]
 pub struct Lessor {
     config: Config,
-    facts: Facts,
+    facts: LeaseTable,
     /// Present while this member is the leader.
     clock: Option<Clock>,
 }
@@ -141,12 +141,12 @@ pub struct Lessor {
 impl Lessor {
     /// A lessor without leases, not primary.
     pub fn new(config: Config) -> Self {
-        Lessor { config, facts: Facts::default(), clock: None }
+        Lessor { config, facts: LeaseTable::default(), clock: None }
     }
 
     /// Replaces all leases with these, which have no keys yet, and stops the clock.
     pub fn restore(&mut self, leases: impl IntoIterator<Item = Lease>) {
-        self.facts = Facts::new(leases);
+        self.facts = LeaseTable::new(leases);
         self.clock = None;
     }
 

@@ -28,7 +28,7 @@ pub struct Contender {
 
 /// The caller's next step, or the outcome.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Step {
+pub enum LockStep {
     /// Carry out this transaction and pass the response to [`Contender::responded`]. If it reads a revision
     /// that is compacted, call [`Contender::compacted`] instead.
     Txn(Box<TxnRequest>),
@@ -114,9 +114,9 @@ impl Contender {
         }
     }
 
-    pub fn step(&self) -> Step {
+    pub fn step(&self) -> LockStep {
         let key = || self.key.clone();
-        let txn = |txn| Step::Txn(Box::new(txn));
+        let txn = |txn| LockStep::Txn(Box::new(txn));
         match &self.state {
             State::Entering => txn(TxnRequest {
                 compare: vec![is_created_at(key(), 0)],
@@ -138,15 +138,15 @@ impl Contender {
                 success: vec![delete(key())],
                 failure: Vec::new(),
             }),
-            State::Waiting { older, from } => Step::Wait { keys: [older.clone(), key()], from: *from },
-            State::Granted(header) => Step::Granted(Grant {
+            State::Waiting { older, from } => LockStep::Wait { keys: [older.clone(), key()], from: *from },
+            State::Granted(header) => LockStep::Granted(Grant {
                 key: key(),
                 created: self.created,
                 header: *header,
                 entered: self.entered,
             }),
-            State::Lost => Step::Lost,
-            State::GaveUp => Step::GaveUp,
+            State::Lost => LockStep::Lost,
+            State::GaveUp => LockStep::GaveUp,
         }
     }
 
@@ -184,7 +184,7 @@ impl Contender {
         };
     }
 
-    /// Reports that one of the keys in [`Step::Wait`] was deleted.
+    /// Reports that one of the keys in [`LockStep::Wait`] was deleted.
     pub fn woken(&mut self) {
         if let State::Waiting { .. } = self.state {
             self.state = State::ReadingOlder;

@@ -25,5 +25,5 @@
 mod contender;
 mod queue;
 
-pub use contender::{Contender, Grant, Step};
+pub use contender::{Contender, Grant, LockStep};
 pub use queue::{Queue, is_created_at, proclaim, resign};

@@ -77,7 +77,7 @@ impl Cursor {
 
 /// A change of a key, as a stored record describes it, for rebuilding the index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Restored {
+pub struct RestoredChange {
     /// The record's revision.
     pub rev: Revision,
     /// The record's `create_revision`; 0 for a tombstone.
@@ -112,7 +112,7 @@ const _: () = assert!(KEYS_MAX <= KeySet::BITS as usize);
 
 /// Position of a leaf.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct IndexPosition {
     branch: usize,
     leaf: usize,
 }
@@ -164,7 +164,7 @@ impl KeyIndex {
     /// Records the deletion of a key at `rev`, which must be above all revisions of the key. Returns the
     /// key's state before it. If the key does not exist, returns `None` and changes nothing.
     pub fn tombstone(&mut self, key: &[u8], rev: Revision) -> Option<KeyMeta> {
-        let Place { branch, leaf } = self.locate(key);
+        let IndexPosition { branch, leaf } = self.locate(key);
         let leaf = &mut self.branches[branch].leaves[leaf];
         let at = leaf.find(key).ok()?;
         leaf.update(at, |slot| slot.tombstone(rev, &mut self.older_revisions))
@@ -205,7 +205,7 @@ impl KeyIndex {
         upto: i64,
         cursor: &mut Cursor,
         budget: usize,
-        mut visit: impl FnMut(KeyParts<'_>, &[Restored]),
+        mut visit: impl FnMut(KeyParts<'_>, &[RestoredChange]),
     ) {
         let mut changes = vec![];
         self.runs(&KeyRange::All, cursor, budget, |leaf, run| {
@@ -261,8 +261,14 @@ impl KeyIndex {
     /// Changes up to `compacted` that the compaction did not retain may be missing, with one rule: a
     /// tombstone may be missing only if the puts that it deleted are missing too, or the key would exist
     /// again. The revisions of those that are not missing are appended to `dropped`.
-    pub fn restore(&mut self, key: &[u8], change: Restored, compacted: i64, dropped: &mut Vec<Revision>) {
-        let Restored { rev, create_rev, version, tombstone } = change;
+    pub fn restore(
+        &mut self,
+        key: &[u8],
+        change: RestoredChange,
+        compacted: i64,
+        dropped: &mut Vec<Revision>,
+    ) {
+        let RestoredChange { rev, create_rev, version, tombstone } = change;
         let (create_rev, version) = if tombstone { (rev.main, 0) } else { (create_rev, version.max(1)) };
         let dead = tombstone && rev.main < compacted;
         let place = self.locate(key);
@@ -300,7 +306,7 @@ impl KeyIndex {
 
     /// Whether the index disagrees with `put`, the key's oldest record, on version or create revision. Later versions
     /// derive from that record.
-    pub fn contradicts(&self, key: &[u8], put: &Restored) -> bool {
+    pub fn contradicts(&self, key: &[u8], put: &RestoredChange) -> bool {
         let oldest = self.slot(key).and_then(|slot| slot.oldest(&self.older_revisions));
         oldest.is_some_and(|oldest| {
             oldest.mod_rev == put.rev
@@ -309,8 +315,8 @@ impl KeyIndex {
     }
 
     /// Counts the key's versions from `put`, if the index [contradicts](Self::contradicts) it. Returns whether it did.
-    pub fn correct(&mut self, key: &[u8], put: &Restored) -> bool {
-        let Place { branch, leaf } = self.locate(key);
+    pub fn correct(&mut self, key: &[u8], put: &RestoredChange) -> bool {
+        let IndexPosition { branch, leaf } = self.locate(key);
         let is_wrong = self.contradicts(key, put);
         let (leaf, pool) = (&mut self.branches[branch].leaves[leaf], &mut self.older_revisions);
         if is_wrong && let Ok(at) = leaf.find(key) {
@@ -386,13 +392,13 @@ impl KeyIndex {
     }
 
     /// Returns the only leaf that may contain the key.
-    fn locate(&self, key: &[u8]) -> Place {
+    fn locate(&self, key: &[u8]) -> IndexPosition {
         let branch = self.top.find(key);
-        Place { branch, leaf: self.branches[branch].fences.find(key) }
+        IndexPosition { branch, leaf: self.branches[branch].fences.find(key) }
     }
 
     fn slot(&self, key: &[u8]) -> Option<Slot> {
-        let Place { branch, leaf } = self.locate(key);
+        let IndexPosition { branch, leaf } = self.locate(key);
         let leaf = &self.branches[branch].leaves[leaf];
         Some(leaf.slot(leaf.find(key).ok()?))
     }
@@ -455,17 +461,17 @@ impl KeyIndex {
         cursor.done = true;
     }
 
-    fn leaves_from(&self, place: Place) -> impl Iterator<Item = &Box<Leaf>> {
+    fn leaves_from(&self, place: IndexPosition) -> impl Iterator<Item = &Box<Leaf>> {
         let rest = self.branches[place.branch + 1..].iter().flat_map(|branch| &branch.leaves);
         self.branches[place.branch].leaves[place.leaf..].iter().chain(rest)
     }
 
     /// The fence on the right of a leaf, which is the lowest key that may be in the next one.
-    fn right_of(&self, place: Place) -> Option<&[u8]> {
+    fn right_of(&self, place: IndexPosition) -> Option<&[u8]> {
         self.branches[place.branch].fences.right_of(place.leaf).or(self.top.right_of(place.branch))
     }
 
-    fn insert(&mut self, place: Place, at: usize, key: &[u8], slot: Slot) {
+    fn insert(&mut self, place: IndexPosition, at: usize, key: &[u8], slot: Slot) {
         self.len += 1;
         let leaf = &mut self.branches[place.branch].leaves[place.leaf];
         if leaf.insert(at, key, slot) {
@@ -485,7 +491,7 @@ impl KeyIndex {
     }
 
     /// Replaces a leaf by several.
-    fn replace(&mut self, place: Place, pieces: Leaves) {
+    fn replace(&mut self, place: IndexPosition, pieces: Leaves) {
         let branch = &mut self.branches[place.branch];
         for (at, pair) in pieces.windows(2).enumerate() {
             let (left, right) = (pair[0].key_to_vec(pair[0].len() - 1), pair[1].key_to_vec(0));
@@ -503,7 +509,7 @@ impl KeyIndex {
 
     /// Removes keys from a leaf, and the leaf if it becomes empty. If it becomes small, it is joined with the
     /// one on its left.
-    fn remove_keys(&mut self, place: Place, gone: KeySet) {
+    fn remove_keys(&mut self, place: IndexPosition, gone: KeySet) {
         let branch = &mut self.branches[place.branch];
         let leaf = &mut branch.leaves[place.leaf];
         let len = leaf.len();
@@ -523,7 +529,7 @@ impl KeyIndex {
     }
 
     /// Removes an empty leaf, except for the last one of the index.
-    fn remove(&mut self, Place { branch: at, leaf }: Place) {
+    fn remove(&mut self, IndexPosition { branch: at, leaf }: IndexPosition) {
         let branch = &mut self.branches[at];
         if branch.leaves.len() > 1 {
             branch.leaves.remove(leaf);
@@ -535,7 +541,7 @@ impl KeyIndex {
     }
 
     /// Joins a leaf with the one on its left, if they fit into one.
-    fn join(&mut self, place: Place) {
+    fn join(&mut self, place: IndexPosition) {
         let branch = &mut self.branches[place.branch];
         let mut both = Unpacked::default();
         for leaf in &branch.leaves[place.leaf - 1..=place.leaf] {

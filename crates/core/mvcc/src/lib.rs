@@ -44,7 +44,7 @@ pub use batch::{Batch, Change, SealedBatch};
 pub use hash::{BUMP_ROW, HashKv, bump_row};
 pub use head::{Head, Put, WriteTxn};
 pub use history::History;
-pub use index::{Cursor, IndexBuilder, KeyIndex, KeyMeta, KeyParts, Restored};
+pub use index::{Cursor, IndexBuilder, KeyIndex, KeyMeta, KeyParts, RestoredChange};
 pub use kv::{KvFields, KvRef, Malformed};
 pub use mvcc::{CompactStep, Mvcc, View};
 pub use pieces::Pieces;

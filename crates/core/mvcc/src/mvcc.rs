@@ -11,7 +11,7 @@ use crate::cost::Slices;
 use crate::hash::CompactionHashes;
 use crate::range::{Gathered, Reader};
 use crate::{
-    Cursor, KeyIndex, KeyMeta, KeyParts, RangeError, RangeOptions, RangeResult, Restored, Values, Wait,
+    Cursor, KeyIndex, KeyMeta, KeyParts, RangeError, RangeOptions, RangeResult, RestoredChange, Values, Wait,
 };
 
 /// The key index and the values, with the current and the compact revision, between which revisions can be
@@ -170,7 +170,7 @@ impl Mvcc {
     }
 
     /// Compares the index with the record of a put, see [`KeyIndex::correct`]. Returns whether the index was wrong.
-    pub fn correct(&self, key: &[u8], put: &Restored) -> bool {
+    pub fn correct(&self, key: &[u8], put: &RestoredChange) -> bool {
         let is_wrong = self.index.read().contradicts(key, put);
         is_wrong && self.index.write().correct(key, put)
     }
@@ -181,7 +181,7 @@ impl Mvcc {
         upto: i64,
         cursor: &mut Cursor,
         budget: usize,
-        visit: impl FnMut(KeyParts<'_>, &[Restored]),
+        visit: impl FnMut(KeyParts<'_>, &[RestoredChange]),
     ) {
         self.index.read().export(upto, cursor, budget, visit);
     }

@@ -21,7 +21,7 @@ pub const HEADER_LEN: usize = 24;
 /// The type of a record, with its number in the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Kind {
+pub enum RecordKind {
     /// A key's new value: `mvccpb.KeyValue`.
     Put = 1,
     /// The deletion of a key: `mvccpb.KeyValue` with only the key.
@@ -39,15 +39,15 @@ pub enum Kind {
 /// The flag of a compressed body.
 const COMPRESSED: u8 = 1;
 
-impl Kind {
-    fn from_number(number: u8) -> Option<Kind> {
+impl RecordKind {
+    fn from_number(number: u8) -> Option<RecordKind> {
         Some(match number {
-            1 => Kind::Put,
-            2 => Kind::Tombstone,
-            3 => Kind::TablePut,
-            4 => Kind::TableDelete,
-            5 => Kind::Commit,
-            6 => Kind::Dictionary,
+            1 => RecordKind::Put,
+            2 => RecordKind::Tombstone,
+            3 => RecordKind::TablePut,
+            4 => RecordKind::TableDelete,
+            5 => RecordKind::Commit,
+            6 => RecordKind::Dictionary,
             _ => return None,
         })
     }
@@ -72,7 +72,7 @@ pub enum DecodeError {
 /// An intact record with a valid checksum and an undecoded body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frame<'a> {
-    pub kind: Kind,
+    pub kind: RecordKind,
     pub rev: Revision,
     pub body: &'a [u8],
     /// Whether the body is compressed. The store decompresses it.
@@ -94,9 +94,9 @@ impl<'a> Frame<'a> {
         if crc32c::crc32c(&buf[4..HEADER_LEN + length]) != u32_at(0) {
             return Err(DecodeError::BadCrc);
         }
-        let kind = Kind::from_number(header[8]).ok_or(DecodeError::Unknown)?;
+        let kind = RecordKind::from_number(header[8]).ok_or(DecodeError::Unknown)?;
         let [flags, zero @ ..] = [header[9], header[10], header[11]];
-        let is_change = matches!(kind, Kind::Put | Kind::Tombstone);
+        let is_change = matches!(kind, RecordKind::Put | RecordKind::Tombstone);
         let is_compressed = flags == COMPRESSED && is_change;
         if (flags != 0 && !is_compressed) || zero != [0, 0] {
             return Err(DecodeError::Unknown);
@@ -132,29 +132,29 @@ impl Content {
         }
         let body = buf.slice_ref(frame.body);
         let content = match frame.kind {
-            Kind::Put | Kind::Tombstone => Content::Change(Change {
+            RecordKind::Put | RecordKind::Tombstone => Content::Change(Change {
                 rev: frame.rev,
-                tombstone: frame.kind == Kind::Tombstone,
+                tombstone: frame.kind == RecordKind::Tombstone,
                 kv: body,
                 offset: offset as u64,
             }),
-            Kind::TablePut | Kind::TableDelete => {
+            RecordKind::TablePut | RecordKind::TableDelete => {
                 Content::Table(read_table(frame.kind, &body).ok_or(DecodeError::Unknown)?)
             }
-            Kind::Commit => Content::Commit(Commit::decode(body).map_err(|_| DecodeError::Unknown)?),
-            Kind::Dictionary => return Err(DecodeError::Unknown),
+            RecordKind::Commit => Content::Commit(Commit::decode(body).map_err(|_| DecodeError::Unknown)?),
+            RecordKind::Dictionary => return Err(DecodeError::Unknown),
         };
         Ok((content, offset + frame.len()))
     }
 }
 
 /// The body of a table record: table number, key length, key, value.
-fn read_table(kind: Kind, body: &Bytes) -> Option<TableChange> {
+fn read_table(kind: RecordKind, body: &Bytes) -> Option<TableChange> {
     let (&table, rest) = body.split_first()?;
     let (len, rest) = rest.split_first_chunk::<4>()?;
     let (key, value) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)?;
     let value = match kind {
-        Kind::TablePut => Some(body.slice_ref(value)),
+        RecordKind::TablePut => Some(body.slice_ref(value)),
         _ if value.is_empty() => None,
         _ => return None,
     };
@@ -163,19 +163,19 @@ fn read_table(kind: Kind, body: &Bytes) -> Option<TableChange> {
 
 /// Appends a put or tombstone record.
 pub fn encode_change(out: &mut BytesMut, rev: Revision, tombstone: bool, kv: &KvFields<'_>) {
-    let kind = if tombstone { Kind::Tombstone } else { Kind::Put };
+    let kind = if tombstone { RecordKind::Tombstone } else { RecordKind::Put };
     encode(out, kind, 0, rev, kv.encoded_len(), |out| kv.encode(out));
 }
 
 /// Appends a put or tombstone record whose `KeyValue` is already encoded.
 pub fn encode_encoded(out: &mut BytesMut, rev: Revision, tombstone: bool, kv: &[u8]) {
-    let kind = if tombstone { Kind::Tombstone } else { Kind::Put };
+    let kind = if tombstone { RecordKind::Tombstone } else { RecordKind::Put };
     encode(out, kind, 0, rev, kv.len(), |out| out.put_slice(kv));
 }
 
 /// Appends a put or tombstone record whose `KeyValue` of `kv_len` bytes was compressed to `block`.
 pub fn encode_compressed(out: &mut BytesMut, rev: Revision, tombstone: bool, kv_len: u32, block: &[u8]) {
-    let kind = if tombstone { Kind::Tombstone } else { Kind::Put };
+    let kind = if tombstone { RecordKind::Tombstone } else { RecordKind::Put };
     encode(out, kind, COMPRESSED, rev, 4 + block.len(), |out| {
         out.put_u32_le(kv_len);
         out.put_slice(block);
@@ -185,12 +185,12 @@ pub fn encode_compressed(out: &mut BytesMut, rev: Revision, tombstone: bool, kv_
 /// Appends a dictionary record.
 pub fn encode_dictionary(out: &mut BytesMut, dictionary: &[u8]) {
     let rev = Revision::default();
-    encode(out, Kind::Dictionary, 0, rev, dictionary.len(), |out| out.put_slice(dictionary));
+    encode(out, RecordKind::Dictionary, 0, rev, dictionary.len(), |out| out.put_slice(dictionary));
 }
 
 /// Appends a table record. `None` deletes the key.
 pub fn encode_table(out: &mut BytesMut, rev: Revision, table: Table, key: &[u8], value: Option<&[u8]>) {
-    let kind = if value.is_some() { Kind::TablePut } else { Kind::TableDelete };
+    let kind = if value.is_some() { RecordKind::TablePut } else { RecordKind::TableDelete };
     let value = value.unwrap_or_default();
     encode(out, kind, 0, rev, 5 + key.len() + value.len(), |out| {
         out.put_u8(table as u8);
@@ -203,7 +203,7 @@ pub fn encode_table(out: &mut BytesMut, rev: Revision, table: Table, key: &[u8],
 /// Appends a commit record.
 pub fn encode_commit(out: &mut BytesMut, commit: &Commit) {
     let rev = Revision::new(commit.revision, 0);
-    encode(out, Kind::Commit, 0, rev, commit.encoded_len(), |out| {
+    encode(out, RecordKind::Commit, 0, rev, commit.encoded_len(), |out| {
         commit.encode(out).expect("a BytesMut grows as needed");
     });
 }
@@ -211,7 +211,7 @@ pub fn encode_commit(out: &mut BytesMut, commit: &Commit) {
 /// Appends a header and the body that `write` appends, and then sets the checksum.
 fn encode(
     out: &mut BytesMut,
-    kind: Kind,
+    kind: RecordKind,
     flags: u8,
     rev: Revision,
     body_len: usize,

@@ -12,13 +12,13 @@ use proto::etcdserverpb::Compare;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use types::KeyRange;
 
-use crate::state::State;
+use crate::state::TxnState;
 
 /// A compare of a range reads this many values into memory at once.
 const VALUES_AT_ONCE: usize = 8;
 
 /// Whether all compares hold in `state`.
-pub(crate) fn all_hold(state: &impl State, compares: &[Compare]) -> Result<bool, RangeError> {
+pub(crate) fn all_hold(state: &impl TxnState, compares: &[Compare]) -> Result<bool, RangeError> {
     for compare in compares {
         if !holds(state, compare)? {
             return Ok(false);
@@ -27,7 +27,7 @@ pub(crate) fn all_hold(state: &impl State, compares: &[Compare]) -> Result<bool,
     Ok(true)
 }
 
-fn holds(state: &impl State, compare: &Compare) -> Result<bool, RangeError> {
+fn holds(state: &impl TxnState, compare: &Compare) -> Result<bool, RangeError> {
     let range = KeyRange::from_wire(compare.key.clone(), compare.range_end.clone());
     // The index has versions and revisions; only values and leases have to be read.
     let keys_only = !matches!(target(compare), Some(CompareTarget::Value | CompareTarget::Lease));

@@ -43,7 +43,7 @@ pub fn txn_bytes(mvcc: &Arc<Mvcc>, request: &TxnRequest) -> u64 {
 /// [`txn_bytes`], it evaluates the compares and visits every key, so it may take long and wait for the disk.
 pub fn txn_bytes_min(mvcc: &Arc<Mvcc>, request: &TxnRequest) -> u64 {
     let measure = |state: &Published| {
-        txn::Plan::resolve(state, request).map(|plan| plan.bytes_min(state, &mut Vec::new()))
+        txn::TxnPlan::resolve(state, request).map(|plan| plan.bytes_min(state, &mut Vec::new()))
     };
     newest(mvcc, Wait::Yes, measure).unwrap_or(0)
 }
@@ -63,7 +63,7 @@ pub fn may_change_much(request: &TxnRequest) -> bool {
 pub fn changes_exceed(mvcc: &Arc<Mvcc>, request: &TxnRequest, bytes_max: u64) -> bool {
     let measure = |state: &Published| {
         let mut bytes = 0;
-        for options in txn::Plan::resolve(state, request)?.rewritten() {
+        for options in txn::TxnPlan::resolve(state, request)?.rewritten() {
             let mut pieces = Pieces::new(mvcc, options)?;
             while bytes <= bytes_max {
                 let kvs = pieces.read(MEASURED_PIECE_BYTES)?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use mvcc::{Head, KeyMeta, Mvcc, RangeError, RangeOptions, RangeResult, View, Wait, WriteTxn};
 
 /// The store at one point, as a transaction reads it.
-pub(crate) trait State {
+pub(crate) trait TxnState {
     /// The current main revision.
     fn revision(&self) -> i64;
     /// The compact revision; -1 if the store was never compacted.
@@ -28,7 +28,7 @@ impl Published {
     }
 }
 
-impl State for Published {
+impl TxnState for Published {
     fn revision(&self) -> i64 {
         self.view.revision()
     }
@@ -58,7 +58,7 @@ impl<'a> Applying<'a> {
     }
 }
 
-impl State for Applying<'_> {
+impl TxnState for Applying<'_> {
     fn revision(&self) -> i64 {
         self.txn.revision()
     }

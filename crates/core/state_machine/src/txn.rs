@@ -3,7 +3,7 @@
 //! A transaction takes three passes over the request, each finished before the next begins:
 //!
 //! 1. **Resolve**: all compares, including those of nested transactions on the chosen path, are evaluated
-//!    against the state *before* the transaction. The result is a [`Plan`]: the operations that will run. (So
+//!    against the state *before* the transaction. The result is a [`TxnPlan`]: the operations that will run. (So
 //!    the compares of a nested transaction do not see what its parent writes, but its operations do.)
 //! 2. **Validate**: every reason for which an operation of the plan could be refused is checked, again in the
 //!    state before the transaction. A single refusal refuses the whole transaction, and nothing is written.
@@ -29,11 +29,11 @@ use proto::etcdserverpb::{
 use proto::raw::{self, response_op::Response};
 use types::{ErrorKind, KeyRange, LeaseId};
 
-use crate::state::{Applying, State};
+use crate::state::{Applying, TxnState};
 use crate::{Fatal, Stop, compare};
 
 /// A transaction whose branches are chosen.
-pub(crate) struct Plan<'r> {
+pub(crate) struct TxnPlan<'r> {
     succeeded: bool,
     steps: Vec<Step<'r>>,
 }
@@ -43,14 +43,14 @@ enum Step<'r> {
     Range(&'r RangeRequest),
     Put(&'r PutRequest),
     DeleteRange(&'r DeleteRangeRequest),
-    Txn(Plan<'r>),
+    Txn(TxnPlan<'r>),
     /// An operation without content. [`crate::check::txn`] refuses it, but in a log entry it does nothing.
     Nothing,
 }
 
-impl<'r> Plan<'r> {
+impl<'r> TxnPlan<'r> {
     /// Evaluates the compares, and chooses the branches accordingly.
-    pub(crate) fn resolve(state: &impl State, request: &'r TxnRequest) -> Result<Self, RangeError> {
+    pub(crate) fn resolve(state: &impl TxnState, request: &'r TxnRequest) -> Result<Self, RangeError> {
         let succeeded = compare::all_hold(state, &request.compare)?;
         let branch = if succeeded { &request.success } else { &request.failure };
         let step = |op: &'r RequestOp| {
@@ -58,11 +58,11 @@ impl<'r> Plan<'r> {
                 Some(Op::RequestRange(request)) => Step::Range(request),
                 Some(Op::RequestPut(request)) => Step::Put(request),
                 Some(Op::RequestDeleteRange(request)) => Step::DeleteRange(request),
-                Some(Op::RequestTxn(request)) => Step::Txn(Plan::resolve(state, request)?),
+                Some(Op::RequestTxn(request)) => Step::Txn(TxnPlan::resolve(state, request)?),
                 None => Step::Nothing,
             })
         };
-        Ok(Plan { succeeded, steps: branch.iter().map(step).collect::<Result<_, RangeError>>()? })
+        Ok(TxnPlan { succeeded, steps: branch.iter().map(step).collect::<Result<_, RangeError>>()? })
     }
 
     /// The stored data that the operations write again: deleted keys, and values that a put keeps.
@@ -80,7 +80,7 @@ impl<'r> Plan<'r> {
 
     /// Returns the least memory that the responses take. An operation on keys that earlier operations have
     /// `changed` does not count, because it may find less than `state` has.
-    pub(crate) fn bytes_min(&self, state: &impl State, changed: &mut Vec<KeyRange>) -> u64 {
+    pub(crate) fn bytes_min(&self, state: &impl TxnState, changed: &mut Vec<KeyRange>) -> u64 {
         let measure = |options: RangeOptions, changed: &[KeyRange]| {
             let overlaps = |other: &KeyRange| {
                 other.contains(options.range.start()) || options.range.contains(other.start())
@@ -119,7 +119,7 @@ pub(crate) fn txn(
     request: &TxnRequest,
 ) -> Result<raw::TxnResponse, Stop> {
     let state = Applying::begin(head);
-    let plan = Plan::resolve(&state, request)?;
+    let plan = TxnPlan::resolve(&state, request)?;
     let mut validation = Validation { state: &state, lessor, deleted: vec![] };
     validation.plan(&plan)?;
     let mut execution = Execution { state, lessor };
@@ -142,8 +142,8 @@ pub(crate) fn omit_results(request: &mut TxnRequest) {
 }
 
 /// Runs a transaction that only reads, on `state`.
-pub(crate) fn read(state: &impl State, request: &TxnRequest) -> Result<raw::TxnResponse, RangeError> {
-    let plan = Plan::resolve(state, request)?;
+pub(crate) fn read(state: &impl TxnState, request: &TxnRequest) -> Result<raw::TxnResponse, RangeError> {
+    let plan = TxnPlan::resolve(state, request)?;
     let ranges = || plan.steps.iter().filter_map(Step::as_range);
     ranges().try_for_each(|request| check_revision(state, request))?;
     let responses = ranges().map(|request| Ok(Some(Response::ResponseRange(range(state, request)?))));
@@ -169,7 +169,7 @@ pub(crate) fn delete_range(
     Execution { state: Applying::begin(head), lessor }.delete_range(request)
 }
 
-pub(crate) fn range(state: &impl State, request: &RangeRequest) -> Result<raw::RangeResponse, RangeError> {
+pub(crate) fn range(state: &impl TxnState, request: &RangeRequest) -> Result<raw::RangeResponse, RangeError> {
     let found = state.range(&range_options(request))?;
     Ok(raw::RangeResponse {
         header: header(found.revision),
@@ -226,9 +226,9 @@ struct Validation<'a, S> {
     deleted: Vec<KeyRange>,
 }
 
-impl<S: State> Validation<'_, S> {
+impl<S: TxnState> Validation<'_, S> {
     /// Checks the operations in the order in which they will run, because clients see the first refusal.
-    fn plan(&mut self, plan: &Plan<'_>) -> Result<(), Stop> {
+    fn plan(&mut self, plan: &TxnPlan<'_>) -> Result<(), Stop> {
         plan.steps.iter().try_for_each(|step| match step {
             Step::Range(request) => Ok(check_revision(self.state, request)?),
             Step::Put(request) => self.put(request),
@@ -254,7 +254,7 @@ impl<S: State> Validation<'_, S> {
 
 /// Checks the revision of a range in a transaction. Unlike in a plain range, a negative revision is not
 /// ignored, and the revision must exist before the transaction.
-fn check_revision(state: &impl State, request: &RangeRequest) -> Result<(), RangeError> {
+fn check_revision(state: &impl TxnState, request: &RangeRequest) -> Result<(), RangeError> {
     match request.revision {
         0 => Ok(()),
         revision if revision > state.revision() => Err(RangeError::FutureRev),
@@ -264,7 +264,7 @@ fn check_revision(state: &impl State, request: &RangeRequest) -> Result<(), Rang
 }
 
 /// Checks that the lease of a put exists, and also the key if the put keeps its value or lease.
-fn check_put(state: &impl State, lessor: &Mutex<Lessor>, request: &PutRequest) -> Result<(), Stop> {
+fn check_put(state: &impl TxnState, lessor: &Mutex<Lessor>, request: &PutRequest) -> Result<(), Stop> {
     if request.lease != 0 && lessor.lock().get(LeaseId(request.lease)).is_none() {
         return Err(Stop::Refuse(ErrorKind::LeaseNotFound));
     }
@@ -286,7 +286,7 @@ struct Execution<'a> {
 }
 
 impl Execution<'_> {
-    fn plan(&mut self, plan: &Plan<'_>) -> Result<Vec<Option<Response>>, Fatal> {
+    fn plan(&mut self, plan: &TxnPlan<'_>) -> Result<Vec<Option<Response>>, Fatal> {
         let mut responses = Vec::with_capacity(plan.steps.len());
         for step in &plan.steps {
             responses.push(self.step(step)?);

@@ -35,7 +35,7 @@ pub(crate) struct Part {
     bytes: usize,
 }
 
-pub(crate) enum Progress {
+pub(crate) enum DeferredProgress {
     /// The hub is woken when the response can continue.
     Waiting,
     Done,
@@ -45,12 +45,12 @@ pub(crate) enum Progress {
 
 impl Deferred {
     /// Queues as many parts as the outbox and the memory allow.
-    pub fn advance(&mut self, limits: &Limits, prev: Lookup<'_>) -> Result<Progress, Unreadable> {
+    pub fn advance(&mut self, limits: &Limits, prev: Lookup<'_>) -> Result<DeferredProgress, Unreadable> {
         let bytes_max = limits.revision_bytes / self.outbox.weight();
         let target = limits.response_bytes.min(limits.memory_bytes / self.outbox.weight());
         while !self.rest.is_empty() && self.outbox.is_in_parts() {
             if !self.outbox.has_room_for_part() {
-                return Ok(Progress::Waiting);
+                return Ok(DeferredProgress::Waiting);
             }
             let part = match self.next.take() {
                 Some(part) => part,
@@ -59,11 +59,11 @@ impl Deferred {
             // Fragments and small parts never wait for memory, so a client that stops reading can't hold them up.
             let is_counted = !self.options.fragment && part.bytes > target;
             if is_counted && part.bytes > bytes_max {
-                return Ok(Progress::TooLarge(self.revision(0)));
+                return Ok(DeferredProgress::TooLarge(self.revision(0)));
             }
             if is_counted && !self.outbox.has_memory_for(part.bytes, limits.revision_bytes) {
                 self.next = Some(part);
-                return Ok(Progress::Waiting);
+                return Ok(DeferredProgress::Waiting);
             }
             let mut events = Vec::with_capacity(part.bytes);
             for nth in 0..part.events {
@@ -73,7 +73,7 @@ impl Deferred {
             let events = if is_counted { self.outbox.count(events) } else { Bytes::from(events) };
             self.outbox.push_part(Frame::new(self.head(), events, part.events as u32));
         }
-        Ok(Progress::Done)
+        Ok(DeferredProgress::Done)
     }
 
     /// Finds the next part: as much as fits into `target` bytes, but at least what can't be split. That is measured only

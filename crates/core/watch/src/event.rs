@@ -30,7 +30,7 @@ const DELETE: u64 = 1;
 
 /// The effect of a change on its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum EventKind {
     /// The key did not exist before: there is no previous value to look for.
     Create,
     Update,
@@ -42,7 +42,7 @@ pub(crate) enum Kind {
 #[derive(Clone, Debug)]
 pub struct Event {
     pub(crate) revision: i64,
-    pub(crate) kind: Kind,
+    pub(crate) kind: EventKind,
     pub(crate) key: Bytes,
     kv: Bytes,
 }
@@ -67,9 +67,9 @@ impl Event {
             }
         }
         let kind = match (tombstone, create_revision == main) {
-            (true, _) => Kind::Delete,
-            (false, true) => Kind::Create,
-            (false, false) => Kind::Update,
+            (true, _) => EventKind::Delete,
+            (false, true) => EventKind::Create,
+            (false, false) => EventKind::Update,
         };
         Ok(Event { revision: main, kind, key, kv })
     }
@@ -91,7 +91,11 @@ impl Event {
 
     /// The `KeyValue` before the event, if there is one and the watcher wants it.
     pub(crate) fn previous(&self, is_wanted: bool, prev: Lookup<'_>) -> Result<Option<Bytes>, Unreadable> {
-        if is_wanted && self.kind != Kind::Create { prev(&self.key, self.revision - 1) } else { Ok(None) }
+        if is_wanted && self.kind != EventKind::Create {
+            prev(&self.key, self.revision - 1)
+        } else {
+            Ok(None)
+        }
     }
 
     /// The event as one entry of `WatchResponse.events`, including its tag and length.
@@ -99,7 +103,7 @@ impl Event {
     /// A stored tombstone has only its key. Clients also get the revision of the deletion, so that field is
     /// added after the stored bytes.
     pub(crate) fn encode(&self, prev_kv: Option<&[u8]>) -> Bytes {
-        let deleted_at = (self.kind == Kind::Delete).then_some(self.revision as u64);
+        let deleted_at = (self.kind == EventKind::Delete).then_some(self.revision as u64);
         let kv_len = self.kv.len() + deleted_at.map_or(0, |at| 1 + encoded_len_varint(at));
         let type_len = if deleted_at.is_some() { 2 } else { 0 };
         let len = type_len + field_len(kv_len) + prev_kv.map_or(0, |prev| field_len(prev.len()));
@@ -163,7 +167,7 @@ mod tests {
     #[test]
     fn event_of_a_put_contains_the_stored_bytes() {
         let event = Event::parse(7, false, stored(4).encode_to_vec().into()).unwrap();
-        assert_eq!((event.key.as_ref(), event.kind), (&b"k"[..], Kind::Update));
+        assert_eq!((event.key.as_ref(), event.kind), (&b"k"[..], EventKind::Update));
         let expected = mvccpb::Event { r#type: EventType::Put.into(), kv: Some(stored(4)), prev_kv: None };
         assert_eq!(on_the_wire(&event, None), expected);
         let prev = KeyValue { mod_revision: 6, ..stored(4) };
@@ -174,7 +178,7 @@ mod tests {
     #[test]
     fn event_of_the_first_put_is_a_creation() {
         let event = Event::parse(7, false, stored(7).encode_to_vec().into()).unwrap();
-        assert_eq!(event.kind, Kind::Create);
+        assert_eq!(event.kind, EventKind::Create);
     }
 
     #[test]

@@ -8,9 +8,9 @@ use proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use slab::Slab;
 use types::ErrorKind;
 
-use crate::deferred::{Deferred, Progress};
+use crate::deferred::{Deferred, DeferredProgress};
 use crate::fan_out::{FannedOut, fan_out, remove_from_index};
-use crate::index::{Index, Place};
+use crate::index::{Index, WatcherSlot};
 use crate::outbox::Opener;
 use crate::range::WatchRange;
 use crate::ready::Ready;
@@ -222,7 +222,7 @@ impl Hub {
             progress_from,
             resume_revision: next_revision,
             is_synced: false,
-            place: Place::default(),
+            place: WatcherSlot::default(),
             is_quiet: true,
         });
         to.watchers.insert(id, key);
@@ -338,9 +338,9 @@ impl Hub {
     pub fn send_deferred(&mut self, prev_kv: Lookup<'_>) {
         for mut deferred in std::mem::take(&mut self.deferred) {
             match deferred.advance(&self.options.limits, prev_kv) {
-                Ok(Progress::Waiting) => self.deferred.push(deferred),
-                Ok(Progress::Done) => deferred.outbox.end_parts(),
-                Ok(Progress::TooLarge(revision)) => self.cancel_too_large(&deferred, revision),
+                Ok(DeferredProgress::Waiting) => self.deferred.push(deferred),
+                Ok(DeferredProgress::Done) => deferred.outbox.end_parts(),
+                Ok(DeferredProgress::TooLarge(revision)) => self.cancel_too_large(&deferred, revision),
                 Err(Unreadable) => {
                     self.end_unreadable(vec![deferred.outbox.id()]);
                     // A stream that was closed before would still wait for parts.

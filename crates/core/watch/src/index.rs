@@ -28,14 +28,14 @@ type Group = SmallVec<[usize; 2]>;
 
 /// The position of a watcher in an index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct WatcherSlot {
     group: usize,
     slot: usize,
 }
 
 impl Index {
     /// Adds a watcher of `range`.
-    pub fn insert(&mut self, range: &WatchRange, member: usize) -> Place {
+    pub fn insert(&mut self, range: &WatchRange, member: usize) -> WatcherSlot {
         let known = match range.single_key() {
             Some(key) => self.exact.get(key).copied(),
             None => self.spans.get(range),
@@ -51,11 +51,11 @@ impl Index {
         let members = &mut self.groups[group];
         members.push(member);
         self.len += 1;
-        Place { group, slot: members.len() - 1 }
+        WatcherSlot { group, slot: members.len() - 1 }
     }
 
     /// Removes the watcher of `range` at `place`. Returns the watcher that has moved there, if any.
-    pub fn remove(&mut self, range: &WatchRange, place: Place) -> Option<usize> {
+    pub fn remove(&mut self, range: &WatchRange, place: WatcherSlot) -> Option<usize> {
         let members = &mut self.groups[place.group];
         members.swap_remove(place.slot);
         self.len -= 1;
@@ -84,7 +84,7 @@ impl Index {
     }
 
     /// The watcher at `place`, if there is one.
-    pub fn member_at(&self, place: Place) -> Option<usize> {
+    pub fn member_at(&self, place: WatcherSlot) -> Option<usize> {
         self.groups.get(place.group)?.get(place.slot).copied()
     }
 

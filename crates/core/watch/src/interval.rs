@@ -169,7 +169,7 @@ mod tests {
     use types::KeyRange;
 
     use super::*;
-    use crate::range::End;
+    use crate::range::UpperBound;
 
     /// Checks that every derived field is right and that the tree is balanced.
     fn check(link: &Link) {
@@ -179,7 +179,7 @@ mod tests {
         assert!(left.abs_diff(right) <= 1, "out of balance: {left} and {right}");
         assert_eq!(node.height, 1 + left.max(right));
         let reaches = node.children.iter().flatten().map(|child| child.reach.end());
-        assert_eq!(node.reach.end(), reaches.fold(node.range.end(), End::max));
+        assert_eq!(node.reach.end(), reaches.fold(node.range.end(), UpperBound::max));
     }
 
     fn key() -> impl Strategy<Value = Bytes> {

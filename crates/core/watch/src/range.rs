@@ -23,16 +23,16 @@ enum Kind {
 
 /// The upper end of a range. "No end" is greater than any other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum End<'a> {
+pub(crate) enum UpperBound<'a> {
     Before(&'a [u8]),
     Open,
 }
 
-impl End<'_> {
+impl UpperBound<'_> {
     pub fn is_after(self, key: &[u8]) -> bool {
         match self {
-            End::Before(end) => key < end,
-            End::Open => true,
+            UpperBound::Before(end) => key < end,
+            UpperBound::Open => true,
         }
     }
 }
@@ -74,10 +74,10 @@ impl WatchRange {
     }
 
     /// The upper end of a range that is not a single key.
-    pub fn end(&self) -> End<'_> {
+    pub fn end(&self) -> UpperBound<'_> {
         match self.kind {
-            Kind::From => End::Open,
-            Kind::One | Kind::Span => End::Before(&self.keys[self.start_len as usize..]),
+            Kind::From => UpperBound::Open,
+            Kind::One | Kind::Span => UpperBound::Before(&self.keys[self.start_len as usize..]),
         }
     }
 }

@@ -5,7 +5,7 @@ use proto::etcdserverpb::WatchCreateRequest;
 use proto::etcdserverpb::watch_create_request::FilterType;
 use types::KeyRange;
 
-use crate::event::Kind;
+use crate::event::EventKind;
 
 /// A watcher to be created.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,10 +64,10 @@ pub(crate) struct EventOptions {
 }
 
 impl EventOptions {
-    pub fn wants(self, kind: Kind) -> bool {
+    pub fn wants(self, kind: EventKind) -> bool {
         match kind {
-            Kind::Delete => !self.no_delete,
-            Kind::Create | Kind::Update => !self.no_put,
+            EventKind::Delete => !self.no_delete,
+            EventKind::Create | EventKind::Update => !self.no_put,
         }
     }
 
@@ -122,8 +122,16 @@ mod tests {
     fn unknown_filters_are_ignored() {
         let create = parse(b"a", b"", vec![1, 77]).event_options();
         assert_eq!((create.no_put, create.no_delete), (false, true));
-        assert!(create.wants(Kind::Create) && create.wants(Kind::Update) && !create.wants(Kind::Delete));
+        assert!(
+            create.wants(EventKind::Create)
+                && create.wants(EventKind::Update)
+                && !create.wants(EventKind::Delete)
+        );
         let create = parse(b"a", b"", vec![0]).event_options();
-        assert!(!create.wants(Kind::Create) && !create.wants(Kind::Update) && create.wants(Kind::Delete));
+        assert!(
+            !create.wants(EventKind::Create)
+                && !create.wants(EventKind::Update)
+                && create.wants(EventKind::Delete)
+        );
     }
 }

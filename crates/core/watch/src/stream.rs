@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use types::ErrorKind;
 
-use crate::index::Place;
+use crate::index::WatcherSlot;
 use crate::range::WatchRange;
 use crate::ready::{Extent, Ready};
 use crate::request::EventOptions;
@@ -54,7 +54,7 @@ pub(crate) struct Watcher {
     pub resume_revision: i64,
     pub is_synced: bool,
     /// Its position in the index, if synced.
-    pub place: Place,
+    pub place: WatcherSlot,
     /// No events since the last progress tick.
     pub is_quiet: bool,
 }

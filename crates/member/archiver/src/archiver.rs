@@ -15,7 +15,9 @@ use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 
-use archive::{Archive, Bucket, Error, Member, Now, Repair, Settings, Status, Upkeep, Uploader};
+use archive::{
+    Archive, ArchiveStatus, ArchivingMember, Bucket, Error, Now, Repair, Settings, Upkeep, Uploader,
+};
 use cluster_policy::lineage::Origin;
 use parking_lot::Mutex;
 use proto::etcdserverpb::AlarmType;
@@ -27,7 +29,7 @@ use tokio::runtime::Handle;
 use types::MemberId;
 
 use crate::times::Times;
-use record::{Entry, Record};
+use record::{Entry, RecordFile};
 use state::SharedState;
 
 pub use peers::RUNS_PATH;
@@ -59,7 +61,7 @@ pub struct Archiver {
     times: Arc<Times>,
     /// This is set once the bucket has been opened.
     opened: OnceLock<Opened>,
-    record: Record,
+    record: RecordFile,
     /// A random number that distinguishes this process's sections from those of others with its member ID.
     run: u64,
     state: SharedState,
@@ -84,7 +86,7 @@ impl Archiver {
         let state = SharedState::default();
         state.lock().status.problem = Some(Error::NotCompared);
         Archiver {
-            record: Record::at_start(&replica::data_dir_of(&replica.config).store(), &config),
+            record: RecordFile::at_start(&replica::data_dir_of(&replica.config).store(), &config),
             config,
             replica,
             runtime,
@@ -158,7 +160,7 @@ impl Archiver {
     /// published afterwards.
     fn with_upkeep<T>(
         &self,
-        work: impl FnOnce(&mut Upkeep, &Member<'_>, &Mutex<Uploader>) -> Result<T, Error>,
+        work: impl FnOnce(&mut Upkeep, &ArchivingMember<'_>, &Mutex<Uploader>) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let Opened { upkeep, uploader, .. } = self.opened.get().ok_or(Error::NotCompared)?;
         let mut upkeep = upkeep.lock();
@@ -182,11 +184,11 @@ impl Archiver {
 
     /// Plans a restore, and compares it with the cluster. The result is kept for the metrics, and requests a
     /// repair if one is needed.
-    fn compute_status(&self) -> Status {
+    fn compute_status(&self) -> ArchiveStatus {
         let (archived, settings) = (self.state.lock().archived(), self.settings());
         let computed = self.as_member(false, |member| archived?.status(member, &settings));
         let (period, mut state) = (settings.upkeep_period(), self.state.lock());
-        state.repair = computed.as_ref().map_or(Repair::None, Status::repair);
+        state.repair = computed.as_ref().map_or(Repair::None, ArchiveStatus::repair);
         let status = computed.unwrap_or_else(|error| state.status_with(error));
         state.status_pause = match (state.status.passes(), status.passes()) {
             (_, true) if status.summary.uploader == self.replica.id.0 => period,
@@ -254,12 +256,12 @@ impl Archiver {
     }
 
     fn keep_up(&self) {
-        let (settings, mut asked_at, mut found_at) = (self.settings(), Instant::now(), None);
+        let (settings, mut queried_at, mut found_at) = (self.settings(), Instant::now(), None);
         // This wakes at least once a second even if uploads are rare, so that the first base is written soon.
         while self.state.wait(settings.intervals(1)) {
-            if asked_at.elapsed() >= settings.upkeep_period() || self.retention() == Duration::MAX {
-                self.ask_peers();
-                asked_at = Instant::now();
+            if queried_at.elapsed() >= settings.upkeep_period() || self.retention() == Duration::MAX {
+                self.query_peers();
+                queried_at = Instant::now();
             }
             if self.revision() > 0 && found_at.get_or_insert_with(Instant::now).elapsed() >= LOWERING_DELAY {
                 self.record.lower_retention(self.config.retention.as_secs());
@@ -289,7 +291,7 @@ impl Archiver {
     fn as_member<T>(
         &self,
         is_long: bool,
-        work: impl FnOnce(&Member<'_>) -> Result<T, Error>,
+        work: impl FnOnce(&ArchivingMember<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let Archiver { replica, runtime, .. } = self;
         let is_own_alarm = |it: &proto::etcdserverpb::AlarmMember| {
@@ -312,7 +314,7 @@ impl Archiver {
             !(is_long && is_stopping())
         };
         let barrier = async || tokio::time::timeout(CATCH_UP_TIMEOUT, replica.read_barrier()).await;
-        let member = Member {
+        let member = ArchivingMember {
             id: replica.id.0,
             cluster_id: replica.cluster_id.0,
             history_id: history.map(|it| it.id),
@@ -325,7 +327,7 @@ impl Archiver {
                 !is_stopping() && replica.leader().is_some() && runtime.block_on(barrier()) == Ok(Ok(()))
             },
             is_connected: &|id| replica.peers.active_since(MemberId(id)).is_some(),
-            records: &|| self.ask_peers(),
+            records: &|| self.query_peers(),
             proceed: &proceed,
             clock: &|| Now { secs: human_time::secs(SystemTime::now()), uptime: replica.started.elapsed() },
         };

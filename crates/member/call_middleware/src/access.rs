@@ -34,7 +34,7 @@ use tasks::unix_time;
 use tonic::{Request, Status};
 use types::{ErrorKind, Index, KeyRange};
 
-use crate::audit::Record;
+use crate::audit::AuditRecord;
 use crate::status;
 use jwt::{Jwt, JwtError};
 use login_limit::LoginAttempt;
@@ -46,15 +46,15 @@ const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
 /// Only requests from a gRPC gateway have this metadata key.
 pub const GATEWAY_KEY: &str = "grpcgateway-accept";
 
-pub use connections::direct::Head;
+pub use connections::direct::CallHead;
 
-pub fn split<T>(request: Request<T>) -> (Head, T) {
+pub fn split<T>(request: Request<T>) -> (CallHead, T) {
     let (metadata, extensions, message) = request.into_parts();
-    (Head::from_parts(metadata, extensions, ()), message)
+    (CallHead::from_parts(metadata, extensions, ()), message)
 }
 
 /// The token in a call's metadata. A value that is not text counts as an empty token, which is invalid.
-pub fn token(head: &Head) -> Option<&str> {
+pub fn token(head: &CallHead) -> Option<&str> {
     token_in(head.metadata().as_ref())
 }
 
@@ -66,18 +66,18 @@ pub fn token_in(headers: &HeaderMap) -> Option<&str> {
 
 /// Whether the client wants an error instead of a response from a member without a leader.
 #[inline]
-pub fn requires_leader(head: &Head) -> bool {
+pub fn requires_leader(head: &CallHead) -> bool {
     head.metadata().get("hasleader").is_some_and(|value| value == "true")
 }
 
 /// The client's IP address. `None` for calls that did not arrive over the network.
-pub fn address(head: &Head) -> Option<IpAddr> {
+pub fn address(head: &CallHead) -> Option<IpAddr> {
     head.extensions().get::<ClientAddress>().map(|address| address.0)
 }
 
 /// The common name in the client certificate, empty if the certificate has none. `None` without a certificate
 /// and for calls from a gRPC gateway.
-fn common_name(head: &Head) -> Option<&str> {
+fn common_name(head: &CallHead) -> Option<&str> {
     let client = head.extensions().get::<TlsClient>()?;
     if head.metadata().contains_key(GATEWAY_KEY) {
         tracing::warn!("ignoring common name in gRPC-gateway proxy request");
@@ -170,14 +170,14 @@ impl Access {
 
     /// Checks a call that learners reject. It also fails if the client requires a leader and there is none.
     #[inline]
-    pub fn admit(&self, head: &Head) -> Result<(), Status> {
+    pub fn admit(&self, head: &CallHead) -> Result<(), Status> {
         self.refuse_learner()?;
         self.admit_on_learner(head)
     }
 
     /// Like [`admit`](Self::admit), for calls that learners serve too.
     #[inline]
-    pub fn admit_on_learner(&self, head: &Head) -> Result<(), Status> {
+    pub fn admit_on_learner(&self, head: &CallHead) -> Result<(), Status> {
         if requires_leader(head) && self.replica.leader().is_none() {
             Err(status(ErrorKind::NoLeader))
         } else {
@@ -215,7 +215,7 @@ impl Access {
     ///
     /// # Errors
     /// `InvalidAuthToken`.
-    pub async fn identify(&self, head: &Head) -> Result<Principal, ErrorKind> {
+    pub async fn identify(&self, head: &CallHead) -> Result<Principal, ErrorKind> {
         if !self.replica.status.auth_enabled() {
             return Ok(Principal::default());
         }
@@ -230,13 +230,13 @@ impl Access {
         {
             client.set_user(&identity.user);
         }
-        if let Some(record) = head.extensions().get::<Record>() {
+        if let Some(record) = head.extensions().get::<AuditRecord>() {
             record.set_user(&identity.user);
         }
         Ok(identity)
     }
 
-    fn identify_certificate(&self, head: &Head) -> Principal {
+    fn identify_certificate(&self, head: &CallHead) -> Principal {
         let client_cert_auth = self.replica.config.client_tls.client_cert_auth;
         match client_cert_auth.then(|| common_name(head)).flatten() {
             Some(name) => self.replica.status.auth().identity(name),
@@ -288,7 +288,7 @@ impl Access {
     ///
     /// # Errors
     /// `InvalidAuthToken`, `UserEmpty`.
-    pub async fn require_user(&self, head: &Head) -> Result<Principal, ErrorKind> {
+    pub async fn require_user(&self, head: &CallHead) -> Result<Principal, ErrorKind> {
         let identity = self.identify(head).await?;
         if self.replica.status.auth_enabled() && identity.revision == 0 {
             Err(ErrorKind::UserEmpty)
@@ -301,20 +301,20 @@ impl Access {
     ///
     /// # Errors
     /// `InvalidAuthToken`, `UserEmpty`, `UserNotFound`, `PermissionDenied`.
-    pub async fn require_root(&self, head: &Head) -> Result<Principal, ErrorKind> {
+    pub async fn require_root(&self, head: &CallHead) -> Result<Principal, ErrorKind> {
         let identity = self.identify(head).await?;
         self.replica.status.auth().require_root(&identity)?;
         Ok(identity)
     }
 
     /// Admits a call that only root may make.
-    pub async fn admit_root(&self, head: &Head) -> Result<Principal, Status> {
+    pub async fn admit_root(&self, head: &CallHead) -> Result<Principal, Status> {
         self.refuse_learner()?;
         self.admit_root_on_learner(head).await
     }
 
     /// Admits a call that only root may make, and that a learner serves too.
-    pub async fn admit_root_on_learner(&self, head: &Head) -> Result<Principal, Status> {
+    pub async fn admit_root_on_learner(&self, head: &CallHead) -> Result<Principal, Status> {
         self.admit_on_learner(head)?;
         self.require_root(head).await.map_err(status)
     }

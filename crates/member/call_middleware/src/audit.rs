@@ -1,7 +1,7 @@
 //! The audit log (`--audit-log`): one line for each write and each administrative call that this member
 //! receives.
 //!
-//! A [`Record`] begins as soon as a request arrives, before anything can refuse it, so a call has a line even
+//! A [`AuditRecord`] begins as soon as a request arrives, before anything can refuse it, so a call has a line even
 //! if no handler runs. Module `methods` lists the calls that get one. The record is an extension of the
 //! request, and collects:
 //!
@@ -42,10 +42,10 @@ use tokio::sync::oneshot;
 use tonic::{Code, Request, Status};
 use types::LeaseId;
 
-use crate::access::{self, Access, Head};
+use crate::access::{self, Access, CallHead};
 use crate::status;
 use line::Line;
-use methods::Kind;
+use methods::MethodKind;
 use subject::Details;
 
 pub use methods::{AUTHENTICATE, MEMBER_PROMOTE, TXN};
@@ -95,13 +95,13 @@ pub enum Via {
 
 /// The record of one call. Clones refer to the same one.
 #[derive(Clone)]
-pub struct Record(Arc<Shared>);
+pub struct AuditRecord(Arc<Shared>);
 
 struct Shared {
     log: Arc<AuditLog>,
     began: SystemTime,
     method: &'static str,
-    kind: Kind,
+    kind: MethodKind,
     via: Via,
     address: Option<IpAddr>,
     certificate: Option<Arc<str>>,
@@ -125,7 +125,7 @@ struct State {
     proposal: Option<Status>,
 }
 
-impl Record {
+impl AuditRecord {
     /// Begins the record of a call with this gRPC path. `None` if the method only reads, or without an audit
     /// log.
     pub fn begin(
@@ -148,7 +148,7 @@ impl Record {
             Some(token) => Some(Credential::Token(token.to_owned())),
             None => certificate.clone().filter(|_| may_name_user).map(Credential::Certificate),
         };
-        Some(Record(Arc::new(Shared {
+        Some(AuditRecord(Arc::new(Shared {
             log: log.clone(),
             began: SystemTime::now(),
             method,
@@ -163,17 +163,17 @@ impl Record {
 
     /// Like [`begin`](Self::begin), for a request that is not a gRPC call but has the effect of one.
     pub fn begin_http(audit: &Audit, path: &str, via: Via, request: &Parts) -> Option<Self> {
-        Record::begin(audit, path, via, &request.headers, &request.extensions)
+        AuditRecord::begin(audit, path, via, &request.headers, &request.extensions)
     }
 
     /// Begins the record of an action that no client has requested. `None` without an audit log.
     pub fn of_member(audit: &Audit, method: &'static str) -> Option<Self> {
         let log = audit.0.as_ref()?;
-        Some(Record(Arc::new(Shared {
+        Some(AuditRecord(Arc::new(Shared {
             log: log.clone(),
             began: SystemTime::now(),
             method,
-            kind: Kind::Single,
+            kind: MethodKind::Single,
             via: Via::Member,
             address: None,
             certificate: None,
@@ -218,7 +218,7 @@ impl Record {
     }
 }
 
-impl Witness for Record {
+impl Witness for AuditRecord {
     fn completed(&self, result: &ProposalResult) {
         let mut state = self.0.state.lock();
         state.proposal = Some(match result {
@@ -247,7 +247,7 @@ impl Witness for Record {
 impl Drop for Shared {
     fn drop(&mut self) {
         let state = std::mem::take(self.state.get_mut());
-        let is_read = state.details.is_read && self.kind == Kind::Single;
+        let is_read = state.details.is_read && self.kind == MethodKind::Single;
         if !is_read {
             self.log.output.add(self.line(state));
         }
@@ -269,7 +269,8 @@ impl Shared {
         state.details.write(&mut line);
         let response = state.response.unwrap_or_else(|| Status::cancelled(""));
         let is_abandoned = matches!(response.code(), Code::Cancelled | Code::DeadlineExceeded);
-        let result = state.proposal.filter(|_| is_abandoned && self.kind == Kind::Single).unwrap_or(response);
+        let result =
+            state.proposal.filter(|_| is_abandoned && self.kind == MethodKind::Single).unwrap_or(response);
         line.add("result", types::CODE_NAMES[result.code() as usize]);
         // The text of an internal error is left out, because it may quote parts of a message, such as a
         // value.
@@ -292,32 +293,32 @@ impl Shared {
 
 /// The record of a call, if it has one.
 #[inline]
-pub fn record(head: &Head) -> Option<&Record> {
+pub fn record(head: &CallHead) -> Option<&AuditRecord> {
     head.extensions().get()
 }
 
 /// The record of a call, for its proposal.
 #[inline]
-pub fn witness(head: &Head) -> Option<&dyn Witness> {
+pub fn witness(head: &CallHead) -> Option<&dyn Witness> {
     record(head).map(|record| record as &dyn Witness)
 }
 
 /// Adds what a request is about to the record of its call.
-pub fn describe(head: &Head, request: &impl Subject) {
+pub fn describe(head: &CallHead, request: &impl Subject) {
     if let Some(record) = record(head) {
         record.describe(request);
     }
 }
 
 /// Like [`access::split`], and describes the request.
-pub fn split<T: Subject>(request: Request<T>) -> (Head, T) {
+pub fn split<T: Subject>(request: Request<T>) -> (CallHead, T) {
     let (head, message) = access::split(request);
     describe(&head, &message);
     (head, message)
 }
 
 /// Notes that the transaction of a call is proposed inside another: see [`state_machine::wrapped`].
-pub fn set_wrapped(head: &Head) {
+pub fn set_wrapped(head: &CallHead) {
     if let Some(record) = record(head) {
         record.0.state.lock().details.is_wrapped = true;
     }
@@ -326,7 +327,7 @@ pub fn set_wrapped(head: &Head) {
 /// Returns a function that writes the line for the expiry of a lease.
 pub fn expiries(audit: Audit) -> impl Fn(LeaseId, &ProposalResult) + Sync {
     move |lease, result| {
-        if let Some(record) = Record::of_member(&audit, "LeaseExpire") {
+        if let Some(record) = AuditRecord::of_member(&audit, "LeaseExpire") {
             record.describe(&LeaseRevokeRequest { id: lease.0 });
             record.completed(result);
             record.end(&result.as_ref().map_or_else(|error| status(*error), |_| Status::ok("")));

@@ -23,7 +23,7 @@ use tracing::warn;
 use types::{ErrorKind, Revision};
 
 use crate::access::Access;
-use crate::audit::{Audit, Record, Subject};
+use crate::audit::{Audit, AuditRecord, Subject};
 use crate::status;
 
 /// The pause after a failed attempt, during which the cluster may elect a leader.
@@ -38,7 +38,7 @@ pub struct FirstUser {
     pub access: Arc<Access>,
     pub audit: Audit,
     /// Whether this process started while its cluster was still being bootstrapped, and not from a backup.
-    pub is_founder: bool,
+    pub is_bootstrap_member: bool,
 }
 
 /// Returns the path of a file that exists from the bootstrap until `root` is created. A member that restarts
@@ -55,7 +55,7 @@ fn is_pending(first: &FirstUser) -> bool {
 /// would then serve every client without authentication.
 pub fn check(first: &FirstUser) -> Result<(), String> {
     let config = &first.replica.config;
-    let is_due = is_pending(first) || first.is_founder && config.is_root_password_invalid;
+    let is_due = is_pending(first) || first.is_bootstrap_member && config.is_root_password_invalid;
     if !is_due || config.root_password.is_some() || config.leaves_root_to_script {
         return Ok(());
     }
@@ -68,7 +68,7 @@ pub fn check(first: &FirstUser) -> Result<(), String> {
 
 /// Records that `root` has to be created. This must precede the member's publication.
 pub fn begin(first: &FirstUser) {
-    let is_due = first.is_founder
+    let is_due = first.is_bootstrap_member
         && first.replica.config.root_password.is_some()
         && !first.replica.config.leaves_root_to_script;
     if is_due && let Err(error) = disk::replace_file(&RealDisk, &marker(first), &[]) {
@@ -83,7 +83,7 @@ pub fn create(first: &FirstUser) -> LocalBoxFuture<'_, ()> {
             return;
         };
         let is_pending = is_pending(first);
-        if (first.is_founder || is_pending) && !first.replica.config.leaves_root_to_script {
+        if (first.is_bootstrap_member || is_pending) && !first.replica.config.leaves_root_to_script {
             while let Err(error) = attempt(first, password).await {
                 match error {
                     ErrorKind::Stopped => return,
@@ -157,7 +157,7 @@ async fn propose<R: Subject>(
     request: R,
     field: fn(&mut InternalRaftRequest) -> &mut Option<R>,
 ) -> Result<(), ErrorKind> {
-    let record = Record::of_member(&first.audit, method);
+    let record = AuditRecord::of_member(&first.audit, method);
     if let Some(record) = &record {
         record.describe(&request);
     }

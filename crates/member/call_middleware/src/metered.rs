@@ -13,13 +13,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use connections::direct::{CallProgress, DirectCall, DirectCalls, DirectMethod, Head};
+use connections::direct::{CallHead, CallProgress, DirectCall, DirectCalls, DirectMethod};
 use connections::{Client, ClientLoad, RequestBody, RequestMemory};
 use http::{HeaderValue, Request};
 use metrics::grpc::Method;
 use metrics::{Counter, Metrics};
 
-use crate::audit::{Audit, Record, Via};
+use crate::audit::{Audit, AuditRecord, Via};
 use crate::services::{DirectService, GrpcService};
 use crate::traces::Tracer;
 use body::CallBody;
@@ -107,7 +107,7 @@ impl Metered {
         if self.audit().is_enabled() {
             // A call from the JSON gateway already has a record.
             let record = request.extensions().get().cloned().or_else(|| {
-                Record::begin(
+                AuditRecord::begin(
                     self.audit(),
                     request.uri().path(),
                     Via::Grpc,
@@ -182,7 +182,7 @@ impl DirectCalls for Metered {
     fn begin(
         &self,
         method: DirectMethod,
-        head: &mut Head,
+        head: &mut CallHead,
         version: Option<&[u8]>,
         client: &Client,
     ) -> Box<dyn CallProgress> {
@@ -194,7 +194,8 @@ impl DirectCalls for Metered {
                 head.extensions_mut().insert(address);
             }
             let headers = head.metadata().as_ref();
-            let record = Record::begin(self.audit(), method.path(), Via::Grpc, headers, head.extensions());
+            let record =
+                AuditRecord::begin(self.audit(), method.path(), Via::Grpc, headers, head.extensions());
             call.audit(record, head.extensions_mut());
         }
         call
@@ -203,14 +204,14 @@ impl DirectCalls for Metered {
     fn call(
         &self,
         method: DirectMethod,
-        head: Head,
+        head: CallHead,
         message: Bytes,
         client: Option<&Arc<ClientLoad>>,
     ) -> DirectCall {
         self.direct().call(method, head, message, client)
     }
 
-    fn call_stream(&self, method: DirectMethod, head: Head, body: RequestBody) -> DirectCall {
+    fn call_stream(&self, method: DirectMethod, head: CallHead, body: RequestBody) -> DirectCall {
         let counts = self.telemetry.metrics.grpc.find(method.path());
         self.direct().call_stream(method, head, MeteredBody::request(counts, CallBody::Network(body)))
     }

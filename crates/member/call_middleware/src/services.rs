@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use connections::direct::{BoxFuture, DirectCall, DirectMethod, Head};
+use connections::direct::{BoxFuture, CallHead, DirectCall, DirectMethod};
 use connections::{ClientLoad, RequestMemory};
 use http::Request;
 use proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse, TxnRequest};
@@ -36,13 +36,13 @@ pub trait DirectService {
     fn call(
         &self,
         method: DirectMethod,
-        head: Head,
+        head: CallHead,
         message: Bytes,
         client: Option<&Arc<ClientLoad>>,
     ) -> DirectCall;
 
     /// Starts the handler of a call with a stream of messages.
-    fn call_stream(&self, method: DirectMethod, head: Head, body: GrpcRequestBody) -> DirectCall;
+    fn call_stream(&self, method: DirectMethod, head: CallHead, body: GrpcRequestBody) -> DirectCall;
 }
 
 /// The calls that the console makes for its users. They are not counted as gRPC calls.

@@ -33,7 +33,7 @@ use proto::otlp::{AnyValue, KeyValue, Span, Status};
 use settings::Tracing;
 use tokio::sync::mpsc;
 
-use crate::access::Head;
+use crate::access::CallHead;
 use context::Parent;
 use variables::Variables;
 
@@ -214,7 +214,7 @@ impl HandlerSpan {
 
 /// Begins the span of an operation. `attributes` is called only if the call is traced.
 pub fn begin_span<const N: usize>(
-    head: &Head,
+    head: &CallHead,
     name: &str,
     attributes: impl FnOnce() -> [(&'static str, Value); N],
 ) -> HandlerSpan {
@@ -272,7 +272,7 @@ mod tests {
         let tracer = tracer(0);
         let call = tracer.begin_call(&headers("01"), "etcdserverpb.KV/Put").unwrap();
         assert_eq!(call.span.parent_span_id[..], 0xb7ad_6b71_6920_3331_u64.to_be_bytes());
-        let mut head = Head::new(());
+        let mut head = CallHead::new(());
         head.extensions_mut().insert(call.context());
         let HandlerSpan(Some(mut put)) = begin_span(&head, "put", || [("key", text(&[b'k'; 5000]))]) else {
             panic!("the call is traced");

@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster_policy::id_check::{LocalData, PeerReport, Reason, Refusal, confirm, most_current};
+use cluster_policy::id_check::{IdRefusal, LocalData, PeerReport, Reason, confirm, most_current};
 use cluster_policy::lineage::{self, LineageIdentity, Origin};
 use cluster_policy::rejoin::Affiliation;
 use cluster_policy::replacement::Stamp;
@@ -40,7 +40,7 @@ use state_machine::Member;
 use thiserror::Error;
 use types::{ClusterId, MemberId};
 
-use crate::id_check::{MISSING_FOUNDER, OTHER_ORIGIN};
+use crate::id_check::{MISSING_BOOTSTRAP_MEMBER, OTHER_ORIGIN};
 use crate::member_client::MemberClient;
 use crate::rejoin::rejoin;
 use crate::reports::{RUNNING_TIMEOUT, ReportQuery, Reports, STARTING_TIMEOUT};
@@ -65,7 +65,7 @@ pub enum BootstrapError {
     #[error(
         "{0}. If the other members have no quorum, stop all and run `etcdutl recover DIRECTORY... --data-dir=NEW`"
     )]
-    Refused(Box<Refusal>),
+    Refused(Box<IdRefusal>),
     #[error(
         "the members report different IDs for this one ({}); start it again when all members are running and \
          up to date", list(.0, ", ")
@@ -133,8 +133,8 @@ impl BootstrapError {
     }
 }
 
-impl From<Refusal> for BootstrapError {
-    fn from(refusal: Refusal) -> Self {
+impl From<IdRefusal> for BootstrapError {
+    fn from(refusal: IdRefusal) -> Self {
         BootstrapError::Refused(Box::new(refusal))
     }
 }
@@ -172,10 +172,10 @@ pub fn begin(context: &Context) -> LocalBoxFuture<'_, Result<Bootstrap, Bootstra
         config.check_initial_cluster()?;
         let (mut stored, seeking) = (affiliation::load(config)?, with_possible_members(context));
         let bootstrap = loop {
-            let contact = match (stored.take(), founder(config)) {
+            let contact = match (stored.take(), new_cluster(config)) {
                 (Some(affiliation), _) => Contact::Rejoin(affiliation),
-                (None, Some(founder)) if !finds_cluster(&seeking, config, &founder).await => {
-                    found_cluster(context, founder).await?
+                (None, Some(planned)) if !finds_cluster(&seeking, config, &planned).await => {
+                    bootstrap_cluster(context, planned).await?
                 }
                 (None, _) => join_cluster(&seeking).await?,
             };
@@ -198,7 +198,7 @@ pub fn begin(context: &Context) -> LocalBoxFuture<'_, Result<Bootstrap, Bootstra
 }
 
 /// Returns the affiliation to store after the members at `urls` have refused this member's ID.
-pub fn affiliate_refused(refusal: &Refusal, urls: Vec<String>) -> Affiliation {
+pub fn affiliate_refused(refusal: &IdRefusal, urls: Vec<String>) -> Affiliation {
     let lost = match refusal.reason {
         Reason::DataLost(id) => id,
         _ => refusal.member.id,
@@ -227,7 +227,7 @@ pub fn affiliate_reported(report: &PeerReport) -> Affiliation {
 pub fn warn_if_flags_are_ignored(replica: &Replica) {
     let (config, members) = (&replica.config, replica.members());
     let [own] = &members[..] else { return };
-    if founder(config).is_some() && config.initial_cluster.len() > 1 {
+    if new_cluster(config).is_some() && config.initial_cluster.len() > 1 {
         tracing::warn!(
             "initial-cluster" = show_cluster(&config.initial_cluster),
             cure = "the flag counts only for an empty data directory. To form one cluster, keep the data of one \
@@ -319,7 +319,7 @@ fn with_possible_members(context: &Context) -> Context {
 /// have the same flags, which no longer describe a cluster that has grown or shrunk.
 ///
 /// The call waits as long as a member that does not respond might have such a cluster.
-async fn finds_cluster(context: &Context, config: &Config, founder: &Bootstrap) -> bool {
+async fn finds_cluster(context: &Context, config: &Config, planned: &Bootstrap) -> bool {
     if config.join_timeout.is_none() {
         return false;
     }
@@ -332,11 +332,11 @@ async fn finds_cluster(context: &Context, config: &Config, founder: &Bootstrap) 
             matches!(it.lineage.and_then(LineageIdentity::origin), Some(Origin::Backup { .. }))
         };
         if let Some(report) = reports().find(|it| it.has_served()) {
-            let lacks_id = report.members.iter().all(|member| member.id != founder.id);
+            let lacks_id = report.members.iter().all(|member| member.id != planned.id);
             // A cluster that began with these flags has the same IDs. But if the reporting member is not in
             // `--initial-cluster`, a bootstrap would never contact it.
             let is_unlisted = !other_peer_urls(config).contains(&report.url);
-            return is_restored(report) || lacks_id || is_unlisted || report.cluster_id != founder.cluster_id;
+            return is_restored(report) || lacks_id || is_unlisted || report.cluster_id != planned.cluster_id;
         }
         let mut responding = received.without_data();
         responding.extend(reports().map(|it| it.url.clone()));
@@ -346,7 +346,7 @@ async fn finds_cluster(context: &Context, config: &Config, founder: &Bootstrap) 
         let possible = context.config.initial_cluster.iter();
         let silent = possible.filter(|it| !config.initial_cluster.contains_key(it.0) && !responds(*it));
         let cure = if config.wait_for_all_bootstrap_members && !config.initial_cluster.iter().all(responds) {
-            MISSING_FOUNDER
+            MISSING_BOOTSTRAP_MEMBER
         } else if reports().any(is_restored) {
             OTHER_ORIGIN
         } else if has_silent_pod(silent).await {
@@ -380,24 +380,24 @@ async fn has_silent_pod(silent: impl Iterator<Item = (&String, &Vec<Url>)>) -> b
 }
 
 /// Bootstraps a cluster, unless running members report that this member has taken part before.
-async fn found_cluster(context: &Context, founder: Bootstrap) -> Result<Contact, BootstrapError> {
+async fn bootstrap_cluster(context: &Context, planned: Bootstrap) -> Result<Contact, BootstrapError> {
     let config = &*context.config;
     // Usually no other member runs yet. Module `id_check` requests reports again before this member takes
     // part in raft.
     let urls = other_peer_urls(config);
     let received = ReportQuery::before_start(context, STARTING_TIMEOUT, false).send(&urls).await;
-    if let Err(refusal) = confirm_id(config, founder.id, founder.cluster_id, &received.reports) {
+    if let Err(refusal) = confirm_id(config, planned.id, planned.cluster_id, &received.reports) {
         return Ok(Contact::Rejoin(affiliate_refused(&refusal, urls)));
     }
     Ok(Contact::Start(match &config.discovery {
-        None => founder,
-        Some(Discovery::Srv { .. }) => without_names(founder),
+        None => planned,
+        Some(Discovery::Srv { .. }) => without_names(planned),
         Some(Discovery::Service(settings)) => {
             let own = show_cluster(&config.initial_cluster);
-            let members = discovery::service::join(settings, founder.id, &own).await?;
+            let members = discovery::service::join(settings, planned.id, &own).await?;
             let config = with_members(config, parse_registrations(&members)?);
             config.check_initial_cluster()?;
-            founder_bootstrap(&config)
+            bootstrap_of(&config)
         }
     }))
 }
@@ -407,7 +407,7 @@ fn confirm_id(
     id: MemberId,
     cluster: ClusterId,
     reports: &[PeerReport],
-) -> Result<bool, Refusal> {
+) -> Result<bool, IdRefusal> {
     confirm(&unconfirmed_member(config, id, cluster, LocalData::Empty), reports)
 }
 
@@ -417,13 +417,13 @@ pub fn other_peer_urls(config: &Config) -> Vec<String> {
     others.flat_map(|(_, urls)| urls).map(ToString::to_string).collect()
 }
 
-pub fn founder_bootstrap(config: &Config) -> Bootstrap {
+pub fn bootstrap_of(config: &Config) -> Bootstrap {
     Bootstrap::of_new_cluster(&config.name, &config.initial_cluster, &config.initial_cluster_token)
 }
 
 /// Returns the IDs and members that follow from the flags, or `None` with `--initial-cluster-state=existing`.
-pub fn founder(config: &Config) -> Option<Bootstrap> {
-    (config.initial_cluster_state == ClusterState::New).then(|| founder_bootstrap(config))
+pub fn new_cluster(config: &Config) -> Option<Bootstrap> {
+    (config.initial_cluster_state == ClusterState::New).then(|| bootstrap_of(config))
 }
 
 /// Joins a running cluster to which this member was added.
@@ -576,20 +576,20 @@ mod tests {
     }
 
     #[test]
-    fn bootstrap_founders_compute_the_same_ids() {
+    fn bootstrap_bootstrap_members_compute_the_same_ids() {
         let cluster = "m1=http://127.0.0.1:1,m2=http://127.0.0.1:2,m3=http://127.0.0.1:3";
-        let first = founder_bootstrap(&config_of(cluster));
-        let third = founder_bootstrap(&Config { name: "m3".into(), ..config_of(cluster) });
+        let first = bootstrap_of(&config_of(cluster));
+        let third = bootstrap_of(&Config { name: "m3".into(), ..config_of(cluster) });
         assert_eq!(first.cluster_id, third.cluster_id);
         assert_eq!(first.members, third.members);
         assert_ne!(first.id, third.id);
     }
 
     #[test]
-    fn bootstrap_by_dns_begins_with_the_same_entries_on_all_founders() {
+    fn bootstrap_by_dns_begins_with_the_same_entries_on_all_bootstrap_members() {
         let seen_by = |name: &str, cluster: &str| {
             let config = Config { name: name.into(), ..config_of(cluster) };
-            without_names(founder_bootstrap(&config))
+            without_names(bootstrap_of(&config))
         };
         let first = seen_by("m1", "m1=http://a:1,0=http://b:1,1=http://c:1");
         let third = seen_by("m3", "0=http://a:1,1=http://b:1,m3=http://c:1");

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use consensus::Progress;
+use consensus::FollowerProgress;
 use doctor::Notice;
 use types::MemberId;
 
@@ -57,8 +57,9 @@ pub async fn monitor(replica: Arc<Replica>) {
 
 /// Returns the responding voter with the longest log. Writes wait during a transfer, so the successor should
 /// have as little as possible to catch up on.
-fn successor(own: MemberId, progress: &BTreeMap<MemberId, Progress>) -> Option<MemberId> {
-    let is_ready = |it: &Progress| !it.learner && it.recently_active && !it.awaits_snapshot && !it.is_probed;
+fn successor(own: MemberId, progress: &BTreeMap<MemberId, FollowerProgress>) -> Option<MemberId> {
+    let is_ready =
+        |it: &FollowerProgress| !it.learner && it.recently_active && !it.awaits_snapshot && !it.is_probed;
     let candidates = progress.iter().filter(|(id, it)| **id != own && is_ready(it));
     candidates.max_by_key(|(_, it)| it.matched).map(|(id, _)| *id)
 }
@@ -69,7 +70,7 @@ mod tests {
 
     #[test]
     fn successor_of_a_damaged_leader_is_a_voter_that_keeps_up() {
-        let at = |matched| Progress {
+        let at = |matched| FollowerProgress {
             matched,
             next: matched + 1,
             learner: false,
@@ -79,9 +80,9 @@ mod tests {
         };
         let mut progress = BTreeMap::from([
             (MemberId(1), at(9)),
-            (MemberId(2), Progress { learner: true, ..at(9) }),
-            (MemberId(3), Progress { recently_active: false, ..at(9) }),
-            (MemberId(4), Progress { awaits_snapshot: true, ..at(1) }),
+            (MemberId(2), FollowerProgress { learner: true, ..at(9) }),
+            (MemberId(3), FollowerProgress { recently_active: false, ..at(9) }),
+            (MemberId(4), FollowerProgress { awaits_snapshot: true, ..at(1) }),
         ]);
         assert_eq!(successor(MemberId(1), &progress), None);
         progress.extend([(MemberId(5), at(8)), (MemberId(6), at(7))]);

@@ -13,7 +13,7 @@ use peer::LINEAGE_HEADER;
 use proto::etcdserverpb::AlarmType;
 use proto::raftpb::{Message, MessageType};
 use snapshot_db::v2store;
-use state_transfer::{Source, decode_position, read_records};
+use state_transfer::{TransferSource, decode_position, read_records};
 use tokio::sync::Semaphore;
 
 use crate::response::{self, CLUSTER_ID, HttpResponse};
@@ -33,7 +33,7 @@ pub const STATE_TIMEOUT: Duration = Duration::from_secs(15);
 /// requests are refused.
 static READERS: Semaphore = Semaphore::const_new(2);
 
-type Refusal = (StatusCode, String);
+type DonorRefusal = (StatusCode, String);
 
 /// Serves [`RECORDS_PATH`].
 pub async fn records(replica: &Arc<Replica>, headers: &HeaderMap, body: Bytes) -> HttpResponse {
@@ -64,7 +64,7 @@ pub async fn state(replica: &Arc<Replica>, headers: &HeaderMap, body: Bytes) -> 
             ..Message::default()
         };
         let message = (finished >= snapshot.commit().compact_revision).then_some(message);
-        let source = Source::new(snapshot, recipient.accepts_compression)
+        let source = TransferSource::new(snapshot, recipient.accepts_compression)
             .within_budget(replica.config.memory_limit.transfer_part_bytes());
         source.respond(recipient.position, message).map_err(failed)
     })
@@ -74,7 +74,7 @@ pub async fn state(replica: &Arc<Replica>, headers: &HeaderMap, body: Bytes) -> 
 async fn respond(
     replica: &Arc<Replica>,
     headers: &HeaderMap,
-    read: impl FnOnce(&Replica) -> Result<Bytes, Refusal> + Send + 'static,
+    read: impl FnOnce(&Replica) -> Result<Bytes, DonorRefusal> + Send + 'static,
 ) -> HttpResponse {
     let body = async {
         admit(replica, headers)?;
@@ -99,7 +99,7 @@ async fn respond(
     }
 }
 
-fn admit(replica: &Replica, headers: &HeaderMap) -> Result<(), Refusal> {
+fn admit(replica: &Replica, headers: &HeaderMap) -> Result<(), DonorRefusal> {
     let cluster_id = headers.get(CLUSTER_ID).and_then(|id| id.to_str().ok());
     let replicated = replica.status.replicated();
     let is_member = peer::sender(headers).is_some_and(|id| replicated.membership.get(id).is_some());
@@ -114,12 +114,12 @@ fn admit(replica: &Replica, headers: &HeaderMap) -> Result<(), Refusal> {
     }
 }
 
-fn invalid(error: impl ToString) -> Refusal {
+fn invalid(error: impl ToString) -> DonorRefusal {
     (StatusCode::BAD_REQUEST, error.to_string())
 }
 
 /// The error may contain file names, so it is logged but not sent to the caller.
-fn failed(error: impl std::fmt::Display) -> Refusal {
+fn failed(error: impl std::fmt::Display) -> DonorRefusal {
     tracing::warn!(%error, "cannot read the state for another member");
     (StatusCode::INTERNAL_SERVER_ERROR, "cannot read the store".to_owned())
 }

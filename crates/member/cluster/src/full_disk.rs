@@ -39,7 +39,7 @@ pub async fn raise_alarm_in_time(replica: Arc<Replica>) {
         let has_alarm = replica.alarms().iter().any(|alarm| alarm.alarm == nospace);
         let is_full = detector.observe(replica.now_ms(), space, has_alarm);
         replica.status.set_disk_full(is_full);
-        if is_full && !has_alarm && ask_voters(&replica).await == QuorumSpace::Lacking {
+        if is_full && !has_alarm && query_voters(&replica).await == QuorumSpace::Lacking {
             raise_alarm(&replica, space).await;
         }
         // There is no need to poll the others often, because each of them checks the quorum as soon as its
@@ -66,7 +66,7 @@ async fn raise_alarm(replica: &Replica, space: DiskSpace) {
 }
 
 /// Requests the state of each voter's disk, and returns whether a quorum has space.
-pub async fn ask_voters(replica: &Replica) -> QuorumSpace {
+pub async fn query_voters(replica: &Replica) -> QuorumSpace {
     let members = replica.members();
     let spaces = members.iter().filter(|it| !it.is_learner).map(async |member| {
         if member.id == replica.id {

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use cluster_policy::id_check::{
-    LocalData, PeerReport, Progress, Refusal, UnconfirmedMember, confirm, is_confirmed_by_all,
+    IdRefusal, LocalData, Participation, PeerReport, UnconfirmedMember, confirm, is_confirmed_by_all,
 };
 use cluster_policy::lineage::LineageIdentity;
 use futures_util::future::LocalBoxFuture;
@@ -22,10 +22,10 @@ const ROUND_PAUSE: Duration = Duration::from_millis(100);
 /// The pause between rounds for a member that has moved to other peer URLs, and already takes part in raft.
 const MOVED_PAUSE: Duration = Duration::from_secs(1);
 
-const UNCONFIRMED_FOUNDER: &str = "no other member has confirmed the ID of this one; start the others, and open the \
+const UNCONFIRMED_BOOTSTRAP_MEMBER: &str = "no other member has confirmed the ID of this one; start the others, and open the \
     peer ports between them. The log has each address and error. If all members have lost their data, begin with an \
     empty cluster: give each a new --data-dir and the same --initial-cluster";
-pub(crate) const MISSING_FOUNDER: &str = "with --wait-for-all-bootstrap-members, a new cluster begins only when all members \
+pub(crate) const MISSING_BOOTSTRAP_MEMBER: &str = "with --wait-for-all-bootstrap-members, a new cluster begins only when all members \
     of --initial-cluster run, because a missing one may have the data of an earlier cluster; start them, and open \
     the peer ports between them. If one is gone for good, as after a restore, start the others without this flag. \
     The log has each address and error";
@@ -52,7 +52,7 @@ impl<'a> IdCheck<'a> {
         // that joined during the bootstrap may not have received the entries that add them. A member that has
         // moved may have missed the replacement of all others.
         let urls = match (member.data, member.progress) {
-            (LocalData::Empty, Progress::MayHaveVoted) | (LocalData::UrlsChanged, _) => {
+            (LocalData::Empty, Participation::MayHaveVoted) | (LocalData::UrlsChanged, _) => {
                 other_peer_urls(&replica.config)
             }
             _ => Vec::new(),
@@ -65,16 +65,16 @@ impl<'a> IdCheck<'a> {
     }
 
     /// Whether the member's log has only the entries that add the bootstrap members.
-    pub fn is_of_founder(&self) -> bool {
+    pub fn is_of_bootstrap_member(&self) -> bool {
         matches!(self.member.data, LocalData::New | LocalData::Restored)
     }
 
     /// Repeats the check until this member takes part in raft with all others. The future completes only if
     /// the ID is refused.
-    pub fn wait_for_refusal(&mut self) -> LocalBoxFuture<'_, Refusal> {
+    pub fn wait_for_refusal(&mut self) -> LocalBoxFuture<'_, IdRefusal> {
         Box::pin(async move {
             let (replica, mut reminder) = (self.replica, Reminder::new(Instant::now()));
-            while !replica.peers.takes_part() || replica.lineages.identity().is_founding() {
+            while !replica.peers.takes_part() || replica.lineages.identity().is_bootstrapping() {
                 if let Err(refusal) = self.run_once(RUNNING_TIMEOUT).await {
                     return refusal;
                 }
@@ -98,12 +98,12 @@ impl<'a> IdCheck<'a> {
     }
 
     /// Requests reports once. This member takes part in raft as soon as one of them confirms it.
-    pub async fn run_once(&mut self, timeout: Duration) -> Result<(), Refusal> {
+    pub async fn run_once(&mut self, timeout: Duration) -> Result<(), IdRefusal> {
         let senders = self.replica.lineages.confirmers().senders();
         let received = self.request_reports(timeout).await;
         let (without_data, mut reports) = (received.without_data(), received.reports);
         let (replica, member) = (self.replica, &self.member);
-        if member.progress != Progress::None && !replica.lineages.identity().is_founding() {
+        if member.progress != Participation::None && !replica.lineages.identity().is_bootstrapping() {
             // The member's own log has given it an identity, which keeps other lineages out from now on.
             self.take_part();
             return Ok(());
@@ -111,8 +111,8 @@ impl<'a> IdCheck<'a> {
         if replica.peers.takes_part() {
             // A member whose messages are accepted may report the votes of this very process, which would
             // look like those of an earlier one. So only the reports of the other members count.
-            let is_founding = replica.lineages.identity().is_founding();
-            let is_unsettled = |id| is_founding && !replica.lineages.confirmers().is_final(id);
+            let is_bootstrapping = replica.lineages.identity().is_bootstrapping();
+            let is_unsettled = |id| is_bootstrapping && !replica.lineages.confirmers().is_final(id);
             reports.retain(|report| report.reporter().is_none_or(is_unsettled));
         }
         // Once this process has published itself, any member may report that, and it looks like the
@@ -155,15 +155,15 @@ impl<'a> IdCheck<'a> {
 
     fn waits_for_all(&self) -> bool {
         self.replica.config.wait_for_all_bootstrap_members
-            && self.is_of_founder()
+            && self.is_of_bootstrap_member()
             && !self.replica.peers.takes_part()
     }
 
     fn cure(&self) -> &'static str {
         match self.member.data {
             LocalData::UrlsChanged => UNCONFIRMED_URLS,
-            _ if self.waits_for_all() => MISSING_FOUNDER,
-            _ => UNCONFIRMED_FOUNDER,
+            _ if self.waits_for_all() => MISSING_BOOTSTRAP_MEMBER,
+            _ => UNCONFIRMED_BOOTSTRAP_MEMBER,
         }
     }
 
@@ -189,8 +189,8 @@ impl<'a> IdCheck<'a> {
         };
         let urls: Vec<String> = self.urls.iter().chain(recorded_urls).cloned().collect();
         let received = query.send(&urls).await;
-        let of_founders = |report: &&PeerReport| !has_moved && report.cluster_id == member.cluster_id;
-        let listed = received.reports.iter().filter(of_founders).flat_map(PeerReport::other_urls);
+        let is_of_same_cluster = |report: &&PeerReport| !has_moved && report.cluster_id == member.cluster_id;
+        let listed = received.reports.iter().filter(is_of_same_cluster).flat_map(PeerReport::other_urls);
         self.urls.extend(listed.cloned());
         received
     }
@@ -199,13 +199,13 @@ impl<'a> IdCheck<'a> {
 /// Completes if this bootstrap member has proposed its publication, and then has no leader for a long time.
 /// The members that confirmed its ID may be gone. The reports of the remaining ones can be judged only
 /// against its log, and that takes a restart.
-pub fn wait_for_stalled_founding(replica: &Replica) -> LocalBoxFuture<'_, ()> {
+pub fn wait_for_stalled_bootstrap(replica: &Replica) -> LocalBoxFuture<'_, ()> {
     Box::pin(async move {
-        while replica.lineages.identity().is_founding() {
+        while replica.lineages.identity().is_bootstrapping() {
             let leaderless = replica.status.wait_leaderless(replica.request_timeout());
             let is_leaderless = tokio::time::timeout(2 * replica.request_timeout(), leaderless).await.is_ok();
             let has_published = replica.may_have_published.load(Ordering::SeqCst);
-            if is_leaderless && has_published && replica.lineages.identity().is_founding() {
+            if is_leaderless && has_published && replica.lineages.identity().is_bootstrapping() {
                 tracing::info!(
                     "the bootstrap of the cluster has stalled; restarting to check this member's ID again"
                 );
@@ -219,7 +219,7 @@ pub fn wait_for_stalled_founding(replica: &Replica) -> LocalBoxFuture<'_, ()> {
 /// Logs why this member is not confirmed yet.
 fn log_delay(member: &UnconfirmedMember, own: LineageIdentity, received: &Reports, cure: &str) {
     let mut lineages = received.reports.iter().filter_map(|report| report.lineage);
-    let has_other_origin = lineages.any(|other| other.is_founding() && other.differs_from(own));
+    let has_other_origin = lineages.any(|other| other.is_bootstrapping() && other.differs_from(own));
     let is_other = |report: &&PeerReport| report.cluster_id != member.cluster_id;
     match received.reports.iter().find(is_other) {
         Some(other) => tracing::error!(
@@ -253,17 +253,17 @@ mod tests {
     /// The leader drops the proposal, as it does until it has confirmed the sender. No task expires proposals
     /// here, so a bootstrap member that waited for the request timeout would never repeat it.
     #[tokio::test]
-    async fn founder_repeats_a_dropped_publication_before_the_request_timeout() {
+    async fn bootstrap_member_repeats_a_dropped_publication_before_the_request_timeout() {
         let dir = tempfile::tempdir().unwrap();
-        let founders = "default=http://localhost:2380,leader=http://127.0.0.1:1";
+        let bootstrap_members = "default=http://localhost:2380,leader=http://127.0.0.1:1";
         let running = crate::test_member::start(Config {
             data_dir: dir.path().join("data"),
-            initial_cluster: parse_initial_cluster(founders).unwrap(),
+            initial_cluster: parse_initial_cluster(bootstrap_members).unwrap(),
             ..Config::default()
         });
         let replica = &running.replica;
-        let founders = crate::bootstrap::founder_bootstrap(&replica.config).members;
-        let leader = founders.iter().find(|member| member.id != replica.id).unwrap();
+        let bootstrap_members = crate::bootstrap::bootstrap_of(&replica.config).members;
+        let leader = bootstrap_members.iter().find(|member| member.id != replica.id).unwrap();
         let heartbeat = Message {
             r#type: MessageType::MsgHeartbeat.into(),
             from: leader.id.0,

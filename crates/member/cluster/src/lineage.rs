@@ -20,7 +20,7 @@ pub fn learn_identity(replica: &Arc<Replica>) -> LocalBoxFuture<'_, ()> {
     Box::pin(async move {
         let mut pause = LEARN_PAUSE_MIN;
         while replica.lineages.identity() == LineageIdentity::Unknown {
-            ask_members(replica).await;
+            query_members(replica).await;
             pause = match tokio::time::timeout(pause, replica.lineages.wait_for_entry()).await {
                 Ok(()) => LEARN_PAUSE_MIN,
                 Err(_) => (2 * pause).min(LEARN_PAUSE_MAX),
@@ -30,11 +30,11 @@ pub fn learn_identity(replica: &Arc<Replica>) -> LocalBoxFuture<'_, ()> {
 }
 
 /// Adopts the identity that the other members have, or proposes one if none of them has any.
-async fn ask_members(replica: &Arc<Replica>) {
+async fn query_members(replica: &Arc<Replica>) {
     if replica.read_barrier().await.is_err() {
         return;
     }
-    let began = replica.lineages.begin_asking();
+    let began = replica.lineages.begin_query();
     let others = replica.other_members();
     let urls: Vec<String> = others.iter().flat_map(|member| member.peer_urls.clone()).collect();
     let mut reports = ReportQuery::of(replica, RUNNING_TIMEOUT, true).send(&urls).await.reports;

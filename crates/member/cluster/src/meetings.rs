@@ -16,7 +16,7 @@ use crate::reports::{ReportQuery, STARTING_TIMEOUT};
 /// A member that bootstraps alone waits this long for calls before it serves. It may be the first member of a
 /// cluster that has grown since, and have lost its data. In that case, the other members try to connect at
 /// least twice within this time.
-const LONE_FOUNDER_DELAY: Duration = Duration::from_millis(400);
+const LONE_BOOTSTRAP_DELAY: Duration = Duration::from_millis(400);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A meeting is judged again at the first interval, and logged again at the second.
@@ -33,8 +33,8 @@ const CHOICES: &str = "Stop the members of the unwanted one, move their data dir
 /// Delays a member that bootstraps alone, so that a cluster that counts on it can call before it serves
 /// clients.
 pub async fn listen_for_callers(replica: &Replica) {
-    if replica.lineages.is_founding_alone() {
-        tokio::time::sleep(LONE_FOUNDER_DELAY).await;
+    if replica.lineages.is_bootstrapping_alone() {
+        tokio::time::sleep(LONE_BOOTSTRAP_DELAY).await;
         // If the member has to yield, it must not serve. It waits here until `wait_to_yield` stops it.
         while judge_callers(replica).await.is_some() {
             tokio::time::sleep(CHECK_INTERVAL).await;
@@ -209,23 +209,24 @@ fn describe(summary: Option<&Summary>) -> String {
         return "a history of etcd or of an older release".to_owned();
     };
     let time = |lineage: &Lineage| {
-        let time =
-            i64::try_from(lineage.founded_secs).ok().and_then(|secs| jiff::Timestamp::from_second(secs).ok());
+        let time = i64::try_from(lineage.bootstrap_secs)
+            .ok()
+            .and_then(|secs| jiff::Timestamp::from_second(secs).ok());
         time.unwrap_or_default()
     };
-    let founded = match identity {
+    let beginning = match identity {
         LineageIdentity::Unknown => "a history without an identity".to_owned(),
-        LineageIdentity::Founding(Origin::Backup { .. }) => {
+        LineageIdentity::Bootstrapping(Origin::Backup { .. }) => {
             "a restored backup that has not served yet".to_owned()
         }
-        LineageIdentity::Founding(_) => "a new history that has not served yet".to_owned(),
+        LineageIdentity::Bootstrapping(_) => "a new history that has not served yet".to_owned(),
         LineageIdentity::Known(lineage) => match lineage.origin {
             Origin::Nothing => format!("a history bootstrapped at {}", time(lineage)),
             Origin::Backup { .. } => format!("a history restored from a backup at {}", time(lineage)),
             Origin::Earlier => format!("a history bootstrapped before {}", time(lineage)),
         },
     };
-    format!("{founded} (revision {revision}, keys: {keys})")
+    format!("{beginning} (revision {revision}, keys: {keys})")
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use state_machine::Member;
 use tasks::join_all;
 use types::{ErrorKind, MemberId, Term};
 
-use crate::full_disk::{ask_voters, store_size_of};
+use crate::full_disk::{query_voters, store_size_of};
 use crate::member_client::{MemberClient, Unanswered};
 use crate::response;
 
@@ -56,7 +56,7 @@ pub async fn clear_when_all_have_room(replica: Arc<Replica>) {
         let stores = store_sizes(&replica, &alarms).await;
         report_members_without_room(&stores, &mut reported);
         let is_any_disk_full = stores.iter().any(|(_, store)| store.is_some_and(|store| store.is_disk_full));
-        let lacks_disk_space = is_any_disk_full && ask_voters(&replica).await != QuorumSpace::Enough;
+        let lacks_disk_space = is_any_disk_full && query_voters(&replica).await != QuorumSpace::Enough;
         if lacks_disk_space && !lacked_disk_space {
             tracing::info!("alarm NOSPACE stays until a quorum has free disk space");
         }

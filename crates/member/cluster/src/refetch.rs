@@ -119,7 +119,7 @@ pub fn fetch_store<'a>(context: &'a Context, why: &'a FetchStore) -> LocalBoxFut
             Ok(())
         };
         let refetch = read()?;
-        let (mut donors, patience) = match why {
+        let (mut donors, wait_max) = match why {
             FetchStore::Unusable(_) => (refetch.peer_urls(), GIVE_UP_AFTER),
             FetchStore::Ordered(urls) => (urls.clone(), ORDER_ENDS_AFTER),
         };
@@ -133,7 +133,7 @@ pub fn fetch_store<'a>(context: &'a Context, why: &'a FetchStore) -> LocalBoxFut
         let client =
             MemberClient::of_stopped(refetch.cluster_id, refetch.id, refetch.lineage, context.client.clone());
         let fetching = refetch.begin().map_err(failed)?;
-        match receive_state(&fetching, &client, &mut donors, patience).await {
+        match receive_state(&fetching, &client, &mut donors, wait_max).await {
             Ok(snapshot) => {
                 let finished = fetching.finish(
                     &snapshot,
@@ -165,10 +165,10 @@ async fn receive_state(
     fetching: &Fetching,
     client: &MemberClient,
     donors: &mut Vec<String>,
-    patience: Duration,
+    wait_max: Duration,
 ) -> Result<proto::raftpb::Snapshot, String> {
     // Donors that do not respond can use up all the time, but each donor still gets at least one request.
-    let (mut deadline, mut not_asked) = (Instant::now() + patience, donors.len());
+    let (mut deadline, mut untried) = (Instant::now() + wait_max, donors.len());
     loop {
         let request = fetching.request().map_err(|error| error.to_string())?;
         let response = client.fetch(&donors[..1], STATE_PATH, request, STATE_TIMEOUT).await;
@@ -179,13 +179,13 @@ async fn receive_state(
         });
         match fetched {
             Ok(Fetched::All(snapshot)) => return Ok(snapshot),
-            Ok(Fetched::Part) => (deadline, not_asked) = (Instant::now() + patience, donors.len()),
+            Ok(Fetched::Part) => (deadline, untried) = (Instant::now() + wait_max, donors.len()),
             Err(error) => {
                 let url = donors.remove(0);
                 let error = format!("{url}: {error}");
                 donors.extend((!lacks_path).then_some(url));
-                not_asked = not_asked.saturating_sub(1);
-                if donors.is_empty() || not_asked == 0 && deadline <= Instant::now() {
+                untried = untried.saturating_sub(1);
+                if donors.is_empty() || untried == 0 && deadline <= Instant::now() {
                     return Err(error);
                 }
                 tokio::time::sleep(RETRY_PAUSE).await;

@@ -9,9 +9,9 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use cluster_policy::id_check::{LocalData, PeerReport, Reason, Refusal};
+use cluster_policy::id_check::{IdRefusal, LocalData, PeerReport, Reason};
 use cluster_policy::rejoin::{Affiliation, Standing, may_replace};
-use cluster_policy::replacement::{Limits, Observation, Obstacle, Replacement, Stamp, Step};
+use cluster_policy::replacement::{Limits, Observation, Obstacle, Replacement, ReplacementStep, Stamp};
 use futures_util::future::LocalBoxFuture;
 use initial_cluster::Bootstrap;
 use peer::Proposer;
@@ -20,7 +20,7 @@ use settings::{Config, VERSION};
 use state_machine::{Member, MemberChange};
 use types::{ClusterId, ErrorKind, MemberId};
 
-use crate::bootstrap::{BootstrapError, founder, joining, other_peer_urls};
+use crate::bootstrap::{BootstrapError, joining, new_cluster, other_peer_urls};
 use crate::reports::{ReportQuery, Reports};
 use crate::waiting::Reminder;
 use crate::{Context, affiliation, empty_data_dir};
@@ -88,17 +88,17 @@ pub async fn rejoin(
             Standing::Added(report, id) => return Ok(Some(driver.join(&report, id, reports))),
             Standing::Lost(report, lost) => driver.remove(&report, &lost, reports, gives_way).await?,
             Standing::Removed(report) => driver.add(&report, reports).await?,
-            Standing::TwoLineages => Step::Wait(Obstacle::TwoLineages),
-            Standing::Unknown => Step::Wait(Obstacle::NoQuorum),
+            Standing::TwoLineages => ReplacementStep::Wait(Obstacle::TwoLineages),
+            Standing::Unknown => ReplacementStep::Wait(Obstacle::NoQuorum),
         };
         // The time until the exit starts again while this member can be replaced. A replacement that has
         // begun is always finished, however slowly the others respond.
         if driver.affiliation.proposed().is_some()
-            || !is_second && !gives_way && step != Step::Wait(Obstacle::NoQuorum)
+            || !is_second && !gives_way && step != ReplacementStep::Wait(Obstacle::NoQuorum)
         {
             replaceable_at = Instant::now();
         }
-        if let Step::Wait(obstacle) = step {
+        if let ReplacementStep::Wait(obstacle) = step {
             let cure = match obstacle {
                 _ if reports.is_empty() => NO_RESPONSE.to_owned(),
                 Obstacle::Delay if is_second || gives_way => ANOTHER_WAITS.to_owned(),
@@ -172,7 +172,7 @@ impl Driver<'_> {
         lost: &Member,
         reports: &[PeerReport],
         gives_way: bool,
-    ) -> Result<Step, BootstrapError> {
+    ) -> Result<ReplacementStep, BootstrapError> {
         let config = &self.context.config;
         self.learn(report, Some(lost.id))?;
         let Some(delay) = config.auto_replace_delay else {
@@ -180,9 +180,9 @@ impl Driver<'_> {
         };
         // With `--join-timeout`, the flags need not describe the cluster, so the cluster ID that follows from
         // them is not compared.
-        let founder = founder(config).filter(|_| config.join_timeout.is_none());
-        let founded = founder.map(|founder| founder.cluster_id);
-        let is_permitted = may_replace(&config.name, founded, lost, report.cluster_id);
+        let planned = new_cluster(config).filter(|_| config.join_timeout.is_none());
+        let planned_id = planned.map(|planned| planned.cluster_id);
+        let is_permitted = may_replace(&config.name, planned_id, lost, report.cluster_id);
         if self.lost_since.is_none() && is_permitted {
             tracing::warn!(
                 "lost-member-id" = %lost.id,
@@ -198,19 +198,19 @@ impl Driver<'_> {
         // member and the time of its removal.
         let replacement = Replacement::new(lost, peer_urls, unix_secs());
         let step = match replacement.next_step(&self.observe(report, reports), limits(config)) {
-            Step::IdIsAlive => return Err(self.refusal(Reason::IdIsAlive(lost.id))),
-            _ if !report.is_current => Step::Wait(Obstacle::NoQuorum),
-            _ if !is_permitted => Step::Wait(Obstacle::OtherFlags),
-            Step::Change(_) if gives_way && self.affiliation.proposed().is_none() => {
-                Step::Wait(Obstacle::Delay)
+            ReplacementStep::IdIsAlive => return Err(self.refusal(Reason::IdIsAlive(lost.id))),
+            _ if !report.is_current => ReplacementStep::Wait(Obstacle::NoQuorum),
+            _ if !is_permitted => ReplacementStep::Wait(Obstacle::OtherFlags),
+            ReplacementStep::Change(_) if gives_way && self.affiliation.proposed().is_none() => {
+                ReplacementStep::Wait(Obstacle::Delay)
             }
             step => step,
         };
-        let is_change = matches!(step, Step::Change(_));
+        let is_change = matches!(step, ReplacementStep::Change(_));
         if is_change || self.probe_at <= Instant::now() {
             self.check_no_other_process(&replacement).await?;
         }
-        let is_held = step == Step::Wait(Obstacle::ReplacedRecently);
+        let is_held = step == ReplacementStep::Wait(Obstacle::ReplacedRecently);
         if is_change || is_held && self.affiliation.replacement.is_none() {
             self.save(Affiliation {
                 replacement: Some(replacement.clone()),
@@ -227,18 +227,22 @@ impl Driver<'_> {
 
     /// Proposes to add the new ID, if it was this member that proposed the removal of the lost one. Otherwise
     /// it waits for an operator to add one.
-    async fn add(&mut self, report: &PeerReport, reports: &[PeerReport]) -> Result<Step, BootstrapError> {
+    async fn add(
+        &mut self,
+        report: &PeerReport,
+        reports: &[PeerReport],
+    ) -> Result<ReplacementStep, BootstrapError> {
         self.learn(report, None)?;
         let proposed = self.affiliation.proposed().filter(|_| self.additions < ADDITIONS_MAX);
         let Some(replacement) = proposed.cloned() else {
             let since = *self.removed_since.get_or_insert_with(Instant::now);
             if since.elapsed() < OPERATOR_ADDS_WITHIN {
-                return Ok(Step::Wait(Obstacle::Delay));
+                return Ok(ReplacementStep::Wait(Obstacle::Delay));
             }
             return Err(self.refusal(Reason::Removed(None)));
         };
         let step = replacement.next_step(&self.observe(report, reports), limits(&self.context.config));
-        if matches!(step, Step::Change(_)) {
+        if matches!(step, ReplacementStep::Change(_)) {
             if self.additions == 0 {
                 (self.context.audit)(&MemberChange::Remove(replacement.lost));
             }
@@ -314,18 +318,18 @@ impl Driver<'_> {
     fn refusal(&self, reason: Reason) -> BootstrapError {
         let (id, cluster_id) = (self.lost_id(), ClusterId(self.affiliation.cluster_id));
         let member = unconfirmed_member(&self.context.config, id, cluster_id, LocalData::Empty);
-        Refusal { member, reason }.into()
+        IdRefusal { member, reason }.into()
     }
 
     /// Proposes the change of a step, if it has one, at the first member that accepts it.
     async fn propose(
         &self,
-        step: &Step,
+        step: &ReplacementStep,
         replacement: &Replacement,
         current: &PeerReport,
         reports: &[PeerReport],
     ) {
-        let Step::Change(change) = step else {
+        let ReplacementStep::Change(change) = step else {
             return;
         };
         let proposer = Proposer { id: replacement.new.id, cluster_id: current.cluster_id, version: VERSION };
@@ -423,19 +427,21 @@ async fn become_voter(replica: &Replica, context: &Context, replacement: &Replac
         let has_caught_up = replica.read_barrier().await.is_ok();
         if has_caught_up {
             match replacement.next_step(&observe(replica), limits(&replica.config)) {
-                Step::Change(change) => match replica.change_members(&change).await {
+                ReplacementStep::Change(change) => match replica.change_members(&change).await {
                     Ok(_) => (context.audit)(&change),
                     // The leader has promoted this member first.
                     Err(ErrorKind::MemberNotLearner) => {}
                     Err(error) => tracing::warn!(%error, "this member was not promoted yet"),
                 },
-                Step::Wait(obstacle) => {
+                ReplacementStep::Wait(obstacle) => {
                     let reason = advice(obstacle, replacement.lost);
                     if context.waiting.set(&reason) {
                         tracing::info!(reason, "waiting before this member may vote and serve clients");
                     }
                 }
-                Step::Done | Step::AddedByOther(_) | Step::IdIsAlive => break,
+                ReplacementStep::Done | ReplacementStep::AddedByOther(_) | ReplacementStep::IdIsAlive => {
+                    break;
+                }
             }
         }
         tokio::time::sleep(STEP_PAUSE).await;

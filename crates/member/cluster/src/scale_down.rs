@@ -23,7 +23,7 @@ const DRAIN: Duration = Duration::from_secs(5);
 /// because they reach a stopped pod.
 const HOLD: Duration = Duration::from_secs(45);
 /// A member waits at most this long to learn whether it has to leave.
-const PATIENCE: Duration = Duration::from_secs(45);
+const WAIT_MAX: Duration = Duration::from_secs(45);
 /// All members must have been connected for this long before one of them leaves.
 const CONNECTED_FOR: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(250);
@@ -44,7 +44,7 @@ pub async fn linger(replica: &Replica, context: &Context) {
                 until = until.max(Instant::now() + HOLD);
             }
             Some(false) => {}
-            None => until = until.max((Instant::now() + DRAIN).min(began + PATIENCE)),
+            None => until = until.max((Instant::now() + DRAIN).min(began + WAIT_MAX)),
         }
         tokio::time::sleep(PAUSE).await;
     }

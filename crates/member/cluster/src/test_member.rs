@@ -15,7 +15,7 @@ pub fn start(config: Config) -> Running {
         client: peer::Client::new(None, Duration::from_secs(1)),
         tls: None,
         tokens: None,
-        bootstrap: crate::bootstrap::founder(&config),
+        bootstrap: crate::bootstrap::new_cluster(&config),
     };
     let running = replica::start(Arc::new(config), options).unwrap();
     tokio::spawn(running.replica.pending.clone().deliver_results(0));

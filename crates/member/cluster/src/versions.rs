@@ -245,7 +245,7 @@ async fn is_downgrading(client: &MemberClient, members: &[Member]) -> bool {
 
 /// Serves `GET /downgrade/enabled` on the peer port.
 pub async fn downgrade_enabled(replica: &Replica) -> Response<Bytes> {
-    let answer = match replica.read_barrier().await {
+    let reply = match replica.read_barrier().await {
         Ok(()) => {
             let enabled = replica.status.replicated().versions.downgrade().enabled;
             response::typed(StatusCode::OK, "text/plain", enabled.to_string())
@@ -255,13 +255,13 @@ pub async fn downgrade_enabled(replica: &Replica) -> Response<Bytes> {
             format!("failed linearized read: {}\n", error.text()),
         ),
     };
-    response::with_cluster_id(replica, answer)
+    response::with_cluster_id(replica, reply)
 }
 
 /// Serves [`OLDEST_PATH`].
 pub fn oldest(replica: &Replica) -> Response<Bytes> {
-    let answer = response::typed(StatusCode::OK, "text/plain", state_machine::OLDEST.to_string());
-    response::with_cluster_id(replica, answer)
+    let reply = response::typed(StatusCode::OK, "text/plain", state_machine::OLDEST.to_string());
+    response::with_cluster_id(replica, reply)
 }
 
 /// Whether all members support the cluster version `target`. etcd members support their own version and the

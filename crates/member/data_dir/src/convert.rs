@@ -56,7 +56,7 @@ pub enum ConvertError {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Report {
+pub struct ConversionReport {
     /// The path of the new database.
     pub database: PathBuf,
     /// The new path of the old database, or `None` if there was nothing to convert.
@@ -67,7 +67,7 @@ pub struct Report {
     pub etcd_bytes: Option<u64>,
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for ConversionReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.old_database {
             Some(old) => write!(
@@ -99,7 +99,11 @@ impl fmt::Display for Report {
 
 /// Converts a directory to etcd's layout. Fails if release `target` can't start from it. `now` becomes part
 /// of the names of files that are moved aside.
-pub fn to_bolt(dir: &DataDir, target: Option<Version>, now: SystemTime) -> Result<Report, ConvertError> {
+pub fn to_bolt(
+    dir: &DataDir,
+    target: Option<Version>,
+    now: SystemTime,
+) -> Result<ConversionReport, ConvertError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let db = dir.database();
     if !exists(&*disk, &dir.store())? {
@@ -123,7 +127,7 @@ pub fn to_bolt(dir: &DataDir, target: Option<Version>, now: SystemTime) -> Resul
     // Only the store is closed. The log stays locked until the conversion is complete.
     drop((storage.store, storage.recovered));
     let old = removal::keep_original(&*disk, &dir.store(), CONVERTED, now)?;
-    Ok(Report { database: db, old_database: Some(old), cluster_version, etcd_bytes })
+    Ok(ConversionReport { database: db, old_database: Some(old), cluster_version, etcd_bytes })
 }
 
 fn cluster_version(export: &Export) -> Option<Version> {
@@ -133,19 +137,19 @@ fn cluster_version(export: &Export) -> Option<Version> {
 }
 
 /// Converts a directory to Keelson's layout.
-pub fn to_native(dir: &DataDir, now: SystemTime) -> Result<Report, ConvertError> {
+pub fn to_native(dir: &DataDir, now: SystemTime) -> Result<ConversionReport, ConvertError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     if !exists(&*disk, &dir.database())? {
         return nothing_to_do(&*disk, dir, dir.store());
     }
     let (_, old_database) = Storage::open_existing(disk, dir, &Options::default(), now)?;
-    Ok(Report { database: dir.store(), old_database, cluster_version: None, etcd_bytes: None })
+    Ok(ConversionReport { database: dir.store(), old_database, cluster_version: None, etcd_bytes: None })
 }
 
 /// Converts a directory to the first version of Keelson's layout, for releases that do not know compressed
 /// segments. Returns the path of the store.
 pub fn to_first_native(dir: &DataDir, now: SystemTime) -> Result<PathBuf, ConvertError> {
-    let Report { database, .. } = to_native(dir, now)?;
+    let ConversionReport { database, .. } = to_native(dir, now)?;
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let _locked = lock_log(&disk, dir)?;
     let options = store::Options { compression: false, ..store::Options::default() };
@@ -157,9 +161,13 @@ pub fn to_first_native(dir: &DataDir, now: SystemTime) -> Result<PathBuf, Conver
 
 /// Returns the report for a directory that already has the requested layout. Fails if there is no database at
 /// all.
-fn nothing_to_do(disk: &dyn Disk, dir: &DataDir, database: PathBuf) -> Result<Report, ConvertError> {
+fn nothing_to_do(
+    disk: &dyn Disk,
+    dir: &DataDir,
+    database: PathBuf,
+) -> Result<ConversionReport, ConvertError> {
     if exists(disk, &database)? {
-        Ok(Report {
+        Ok(ConversionReport {
             etcd_bytes: disk.open(&database).and_then(|file| file.len()).ok(),
             database,
             old_database: None,

@@ -115,7 +115,7 @@ pub enum StorageError {
          --wal-dir aside, and run `etcdctl member replace` for this member. Only if the other members have \
          no quorum, run `etcdutl recover` with all directories, which makes a new cluster", wal.display()
     )]
-    Misfit { state: Found, how: String, wal: PathBuf },
+    Misfit { state: FoundState, how: String, wal: PathBuf },
     #[error(
         "the database in {} was restored with the raft log in its directory wal, but --wal-dir has another \
          one, whose entries would be applied to the backup: move {} aside, and the restored log there",
@@ -129,7 +129,7 @@ pub enum StorageError {
     )]
     TwoStates {
         /// The store and the database.
-        states: Box<[Found; 2]>,
+        states: Box<[FoundState; 2]>,
         wal: PathBuf,
         last: Index,
         /// A sentence that names the states which the log does not continue. It is empty if the log continues
@@ -172,13 +172,13 @@ impl StorageError {
 
 /// A store or a database, and its last applied entry.
 #[derive(Debug)]
-pub struct Found {
+pub struct FoundState {
     pub path: PathBuf,
     pub index: Index,
     pub term: Option<Term>,
 }
 
-impl fmt::Display for Found {
+impl fmt::Display for FoundState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} (up to entry {}", self.path.display(), self.index)?;
         match self.term {

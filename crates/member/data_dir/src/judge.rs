@@ -17,10 +17,10 @@ use crate::overlap::Overlap;
 
 /// The contents of a data directory.
 #[derive(Clone, Debug, Default)]
-pub struct Facts {
+pub struct DirectoryFacts {
     pub log: Option<Log>,
-    pub store: Option<State>,
-    pub database: Option<State>,
+    pub store: Option<StoredState>,
+    pub database: Option<StoredState>,
     /// The result of comparing store and database.
     pub overlap: Overlap,
 }
@@ -46,7 +46,7 @@ pub struct Log {
 
 /// A store or a database.
 #[derive(Clone, Debug, Default)]
-pub struct State {
+pub struct StoredState {
     /// The last applied entry.
     pub index: Index,
     /// Its term, if it is known.
@@ -63,7 +63,7 @@ pub struct State {
 
 /// The source of the member's state. Whichever of store and database is not used is moved aside.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Plan {
+pub enum StartPlan {
     /// The member is new, and needs a log.
     Create,
     /// The store is used, or an empty one is created. If a state has arrived from the leader, it is installed
@@ -77,7 +77,7 @@ pub enum Plan {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum StartRefusal {
     StoreWithoutLog,
     DatabaseWithoutLog,
     /// The log continues a state that is not there.
@@ -100,46 +100,48 @@ pub enum Misfit {
     Foreign,
 }
 
-pub fn judge(facts: &Facts) -> Result<Plan, Refusal> {
+pub fn judge(facts: &DirectoryFacts) -> Result<StartPlan, StartRefusal> {
     let database = facts.database.as_ref().filter(|state| !state.is_blank);
     let Some(log) = &facts.log else {
         // Even a blank store shows that there was a log, which may have recorded votes.
         return match (&facts.store, database) {
-            (Some(_), _) => Err(Refusal::StoreWithoutLog),
-            (None, Some(_)) => Err(Refusal::DatabaseWithoutLog),
-            (None, None) => Ok(Plan::Create),
+            (Some(_), _) => Err(StartRefusal::StoreWithoutLog),
+            (None, Some(_)) => Err(StartRefusal::DatabaseWithoutLog),
+            (None, None) => Ok(StartPlan::Create),
         };
     };
     let store = facts.store.as_ref().filter(|state| !state.is_blank);
     // A database that ends before the log begins is not imported. The state that has arrived from the leader
     // is installed instead.
-    let plan_for = |database: &State| {
-        if database.index >= log.start { Plan::ImportDatabase } else { Plan::UseStore }
+    let plan_for = |database: &StoredState| {
+        if database.index >= log.start { StartPlan::ImportDatabase } else { StartPlan::UseStore }
     };
     match (store, database) {
-        (None, None) if log.has_received_start || (log.start == 0 && !log.is_restored) => Ok(Plan::UseStore),
-        (None, None) => Err(Refusal::LogWithoutState),
+        (None, None) if log.has_received_start || (log.start == 0 && !log.is_restored) => {
+            Ok(StartPlan::UseStore)
+        }
+        (None, None) => Err(StartRefusal::LogWithoutState),
         (Some(store), None) => match log.continues(store) {
-            Ok(()) => Ok(Plan::UseStore),
+            Ok(()) => Ok(StartPlan::UseStore),
             Err(Misfit::Ahead)
                 if log.lineage.is_some()
                     && store.lineage == log.lineage
                     && store.sole_voter == Some(log.id) =>
             {
-                Ok(Plan::UseStoreAfterLog)
+                Ok(StartPlan::UseStoreAfterLog)
             }
-            Err(misfit) => Err(Refusal::Store(misfit)),
+            Err(misfit) => Err(StartRefusal::Store(misfit)),
         },
         (None, Some(database)) => {
             let fit = log.continues(database);
-            fit.map(|()| plan_for(database)).map_err(Refusal::Database)
+            fit.map(|()| plan_for(database)).map_err(StartRefusal::Database)
         }
         (Some(store), Some(database)) => match (log.continues(store), log.continues(database)) {
-            (Err(_), Ok(())) if database.index >= log.start => Ok(Plan::ImportDatabase),
-            _ if facts.overlap == Overlap::Contradiction => Err(Refusal::TwoStates),
+            (Err(_), Ok(())) if database.index >= log.start => Ok(StartPlan::ImportDatabase),
+            _ if facts.overlap == Overlap::Contradiction => Err(StartRefusal::TwoStates),
             (Ok(()), Ok(())) if database.index > store.index => Ok(plan_for(database)),
-            (Ok(()), Ok(()) | Err(Misfit::Behind)) => Ok(Plan::UseStore),
-            _ => Err(Refusal::TwoStates),
+            (Ok(()), Ok(()) | Err(Misfit::Behind)) => Ok(StartPlan::UseStore),
+            _ => Err(StartRefusal::TwoStates),
         },
     }
 }
@@ -150,7 +152,7 @@ impl Log {
         self.start.saturating_add(self.terms.len().saturating_sub(1) as u64)
     }
 
-    pub fn continues(&self, state: &State) -> Result<(), Misfit> {
+    pub fn continues(&self, state: &StoredState) -> Result<(), Misfit> {
         if state.lineage.zip(self.lineage).is_some_and(|(own, logs)| own != logs) {
             return Err(Misfit::Foreign);
         }
@@ -168,7 +170,7 @@ impl Log {
 #[cfg(test)]
 mod tests {
     use super::Misfit::{Ahead, Behind, Foreign};
-    use super::Plan::{Create, ImportDatabase, UseStore};
+    use super::StartPlan::{Create, ImportDatabase, UseStore};
     use super::*;
 
     /// Entries 10 to 20 of term 2.
@@ -183,16 +185,20 @@ mod tests {
         }
     }
 
-    fn at(index: Index, term: Term) -> Option<State> {
-        Some(State { index, term: Some(term), ..State::default() })
+    fn at(index: Index, term: Term) -> Option<StoredState> {
+        Some(StoredState { index, term: Some(term), ..StoredState::default() })
     }
 
-    fn blank() -> Option<State> {
-        Some(State { is_blank: true, ..State::default() })
+    fn blank() -> Option<StoredState> {
+        Some(StoredState { is_blank: true, ..StoredState::default() })
     }
 
-    fn facts(log: impl Into<Option<Log>>, store: Option<State>, database: Option<State>) -> Facts {
-        Facts { log: log.into(), store, database, overlap: Overlap::Shared }
+    fn facts(
+        log: impl Into<Option<Log>>,
+        store: Option<StoredState>,
+        database: Option<StoredState>,
+    ) -> DirectoryFacts {
+        DirectoryFacts { log: log.into(), store, database, overlap: Overlap::Shared }
     }
 
     #[test]
@@ -200,9 +206,9 @@ mod tests {
         for (store, database, expected) in [
             (None, None, Ok(Create)),
             (None, blank(), Ok(Create)),
-            (blank(), None, Err(Refusal::StoreWithoutLog)),
-            (at(5, 2), at(5, 2), Err(Refusal::StoreWithoutLog)),
-            (None, at(5, 2), Err(Refusal::DatabaseWithoutLog)),
+            (blank(), None, Err(StartRefusal::StoreWithoutLog)),
+            (at(5, 2), at(5, 2), Err(StartRefusal::StoreWithoutLog)),
+            (None, at(5, 2), Err(StartRefusal::DatabaseWithoutLog)),
         ] {
             let facts = facts(None, store, database);
             assert_eq!(judge(&facts), expected, "{facts:?}");
@@ -211,9 +217,9 @@ mod tests {
 
     #[test]
     fn data_dir_uses_a_single_state_only_if_the_log_continues_it() {
-        let of_members = |id| at(15, 2).map(|state| State { members: [id].into(), ..state });
-        let of_lineage = |id| at(15, 2).map(|state| State { lineage: Some(id), ..state });
-        let without_term = at(15, 0).map(|state| State { term: None, ..state });
+        let of_members = |id| at(15, 2).map(|state| StoredState { members: [id].into(), ..state });
+        let of_lineage = |id| at(15, 2).map(|state| StoredState { lineage: Some(id), ..state });
+        let without_term = at(15, 0).map(|state| StoredState { term: None, ..state });
         for (state, fit) in [
             (at(9, 2), Err(Behind)),
             (at(10, 2), Ok(())),
@@ -228,9 +234,9 @@ mod tests {
         ] {
             for other in [None, blank()] {
                 let as_store = judge(&facts(log(), state.clone(), other.clone()));
-                assert_eq!(as_store, fit.map(|()| UseStore).map_err(Refusal::Store));
+                assert_eq!(as_store, fit.map(|()| UseStore).map_err(StartRefusal::Store));
                 let as_database = judge(&facts(log(), other, state.clone()));
-                assert_eq!(as_database, fit.map(|()| ImportDatabase).map_err(Refusal::Database));
+                assert_eq!(as_database, fit.map(|()| ImportDatabase).map_err(StartRefusal::Database));
             }
         }
     }
@@ -238,13 +244,13 @@ mod tests {
     #[test]
     fn data_dir_uses_a_store_ahead_of_its_log_only_for_the_sole_voter_of_its_lineage() {
         for (sole_voter, lineage, expected) in [
-            (Some(1), Some(7), Ok(Plan::UseStoreAfterLog)),
-            (Some(1), None, Err(Refusal::Store(Ahead))),
-            (Some(1), Some(8), Err(Refusal::Store(Foreign))),
-            (Some(2), Some(7), Err(Refusal::Store(Ahead))),
-            (None, Some(7), Err(Refusal::Store(Ahead))),
+            (Some(1), Some(7), Ok(StartPlan::UseStoreAfterLog)),
+            (Some(1), None, Err(StartRefusal::Store(Ahead))),
+            (Some(1), Some(8), Err(StartRefusal::Store(Foreign))),
+            (Some(2), Some(7), Err(StartRefusal::Store(Ahead))),
+            (None, Some(7), Err(StartRefusal::Store(Ahead))),
         ] {
-            let store = at(25, 2).map(|state| State { sole_voter, lineage, ..state });
+            let store = at(25, 2).map(|state| StoredState { sole_voter, lineage, ..state });
             assert_eq!(judge(&facts(log(), store, None)), expected);
         }
     }
@@ -255,8 +261,8 @@ mod tests {
         let restored = Log { is_restored: true, ..whole.clone() };
         let received = Log { has_received_start: true, ..log() };
         assert_eq!(judge(&facts(whole, None, None)), Ok(UseStore));
-        assert_eq!(judge(&facts(restored, None, None)), Err(Refusal::LogWithoutState));
-        assert_eq!(judge(&facts(log(), blank(), blank())), Err(Refusal::LogWithoutState));
+        assert_eq!(judge(&facts(restored, None, None)), Err(StartRefusal::LogWithoutState));
+        assert_eq!(judge(&facts(log(), blank(), blank())), Err(StartRefusal::LogWithoutState));
         for (store, database) in [(None, None), (at(5, 2), None), (None, at(5, 2)), (at(4, 2), at(5, 2))] {
             assert_eq!(judge(&facts(received.clone(), store, database)), Ok(UseStore));
         }
@@ -264,7 +270,7 @@ mod tests {
 
     #[test]
     fn data_dir_with_two_states_uses_the_newer_unless_they_contradict() {
-        let refused = Err(Refusal::TwoStates);
+        let refused = Err(StartRefusal::TwoStates);
         for (store, database, if_agreeing, if_contradicting) in [
             (at(15, 2), at(15, 2), Ok(UseStore), refused),
             (at(15, 2), at(12, 2), Ok(UseStore), refused),

@@ -42,11 +42,11 @@ pub mod temporary;
 
 use std::path::{Path, PathBuf};
 
-pub use error::{Found, StorageError};
+pub use error::{FoundState, StorageError};
 pub use install::{InstallError, Installer};
 pub use lineage_files::LineageFiles;
 pub use logged_cluster::{LoggedCluster, members_after};
-pub use open::{Options, Storage, founder_count};
+pub use open::{Options, Storage, bootstrap_member_count};
 pub use raft_group::GroupMismatch;
 pub use refetch::{FetchError, Fetched, Fetching, Refetch};
 pub use state::{LoadStateError, LoadedState, StateOptions, count_keys, load_state};

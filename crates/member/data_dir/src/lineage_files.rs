@@ -6,7 +6,7 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use cluster_policy::lineage::{Founding, Lineage};
+use cluster_policy::lineage::{BootstrapRecord, Lineage};
 use disk::Disk;
 use serde::de::DeserializeOwned;
 
@@ -37,17 +37,17 @@ impl LineageFiles {
     }
 
     /// Reads the record of a bootstrap, which the store's file holds until the lineage gets its identity.
-    pub fn founding(&self) -> Option<Founding> {
+    pub fn bootstrap_record(&self) -> Option<BootstrapRecord> {
         read(&*self.disk, &self.of_store)
     }
 
     /// Records that this member is bootstrapping a lineage or, with `None`, that it is not. The member must
     /// have no identity yet, because this overwrites the store's file.
-    pub fn save_founding(&self, founding: Option<Founding>) -> io::Result<()> {
-        if self.founding() == founding {
+    pub fn save_bootstrap_record(&self, record: Option<BootstrapRecord>) -> io::Result<()> {
+        if self.bootstrap_record() == record {
             return Ok(());
         }
-        let json = serde_json::to_vec(&founding)?;
+        let json = serde_json::to_vec(&record)?;
         disk::replace_file(&*self.disk, &self.of_store, &[IoSlice::new(&json)])
     }
 

@@ -26,7 +26,7 @@ use wal::{SnapDir, Wal};
 
 use crate::force_new_cluster::remove_other_members;
 use crate::install::{self, InstallError};
-use crate::judge::{Facts, Plan, State};
+use crate::judge::{DirectoryFacts, StartPlan, StoredState};
 use crate::removal::{self, IMPORTED};
 use crate::survey::{ReadLog, Survey};
 use crate::{
@@ -38,7 +38,7 @@ const LOG_SEGMENT_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 64_000_000 };
 
 /// Returns the number of bootstrap members, if the log contains only the entries that add them. In that case,
 /// this member has not taken part in an election yet.
-pub fn founder_count(restored: &Restored) -> Option<u64> {
+pub fn bootstrap_member_count(restored: &Restored) -> Option<u64> {
     let last = restored.entries.last().map_or(restored.snapshot.index, |entry| entry.index);
     let is_restored = restored.hard_state.vote == RESTORED_VOTE && last == restored.snapshot.index;
     (restored.hard_state.term == BOOTSTRAP_TERM || is_restored).then_some(last)
@@ -108,7 +108,7 @@ impl Storage {
             let plan = Survey::of(disk, dir, &Options::default()).and_then(|survey| survey.plan(dir));
             // The log is checked again first. If data appeared during the survey, the survey has seen a store
             // without its log, and its error would be misleading.
-            if !has_log()? && plan? == Plan::Create {
+            if !has_log()? && plan? == StartPlan::Create {
                 return Ok(());
             }
         }
@@ -183,7 +183,7 @@ impl Storage {
         let plan = survey.plan(dir)?;
         let Survey { facts, log, mut store } = survey;
         let mut log = log.ok_or_else(|| StorageError::LogVanished(dir.wal()))?;
-        let state = if plan == Plan::ImportDatabase { &facts.database } else { &facts.store };
+        let state = if plan == StartPlan::ImportDatabase { &facts.database } else { &facts.store };
         let applied = state.as_ref().map_or(0, |state| state.index);
         if log.wal.dropped > applied {
             log.load_data(|entry| entry.index > applied)?;
@@ -197,7 +197,7 @@ impl Storage {
         }
 
         removal::discard_fetched(&*disk, dir)?;
-        if plan == Plan::ImportDatabase {
+        if plan == StartPlan::ImportDatabase {
             drop(store.take());
             pinned.unpin(&dir.store());
             if exists(&*disk, &dir.store())? {
@@ -258,7 +258,7 @@ impl Storage {
             recovered,
             restored,
         };
-        if plan == Plan::UseStoreAfterLog {
+        if plan == StartPlan::UseStoreAfterLog {
             tracing::warn!(
                 "applied-index" = storage.restored.applied,
                 "the store is newer than the raft log, as in a copy of a running member; continuing after the store"
@@ -389,8 +389,8 @@ fn open_store(
 fn move_database(
     disk: &dyn Disk,
     dir: &DataDir,
-    facts: &Facts,
-    plan: Plan,
+    facts: &DirectoryFacts,
+    plan: StartPlan,
     now: SystemTime,
 ) -> Result<Option<PathBuf>, StorageError> {
     let Some(database) = &facts.database else {
@@ -399,10 +399,10 @@ fn move_database(
     let path = dir.database();
     // Only a database that is older than the store is outdated. One at the same entry was imported just
     // before a crash, and is kept as the original.
-    let is_older = |store: &State| database.index < store.index;
+    let is_older = |store: &StoredState| database.index < store.index;
     let moved = if database.is_blank {
         removal::set_aside(disk, &path, "it is empty: etcd has failed to start here", now)
-    } else if plan == Plan::UseStore && facts.store.as_ref().is_some_and(is_older) {
+    } else if plan == StartPlan::UseStore && facts.store.as_ref().is_some_and(is_older) {
         removal::set_aside(disk, &path, "the store is newer", now)
     } else {
         removal::keep_original(disk, &path, IMPORTED, now)

@@ -32,10 +32,10 @@ pub fn compare(
     let last = left.revision.min(right.revision);
     let is_common = |change: &Result<Change, ReadError>| !matches!(change, Ok(it) if it.rev.main > last);
     let (mut lefts, mut rights) = (left_changes.take_while(is_common), right_changes.take_while(is_common));
-    let (mut ours, mut theirs) = (lefts.next().transpose()?, rights.next().transpose()?);
+    let (mut own, mut theirs) = (lefts.next().transpose()?, rights.next().transpose()?);
     let mut overlap = Overlap::Nothing;
     loop {
-        let (order, is_possible) = match (&ours, &theirs) {
+        let (order, is_possible) = match (&own, &theirs) {
             (None, None) => return Ok(overlap),
             (Some(a), Some(b)) if a.rev == b.rev => {
                 overlap = Overlap::Shared;
@@ -49,7 +49,7 @@ pub fn compare(
             return Ok(Overlap::Contradiction);
         }
         if order.is_le() {
-            ours = lefts.next().transpose()?;
+            own = lefts.next().transpose()?;
         }
         if order.is_ge() {
             theirs = rights.next().transpose()?;

@@ -189,15 +189,15 @@ fn relation<E>(
         return Ok(Relation::Different);
     }
     let (mut shares_request, mut shares_position) = (false, false);
-    for (index, ours) in older.entries.iter().filter(|(_, mark)| mark.term != 0) {
+    for (index, own) in older.entries.iter().filter(|(_, mark)| mark.term != 0) {
         let Some(theirs) = newer.entries.get(index).filter(|mark| mark.term != 0) else {
             continue;
         };
-        let has_same_data = ours.digest.zip(theirs.digest).map(|(a, b)| a == b);
-        match (ours.term == theirs.term, has_same_data) {
+        let has_same_data = own.digest.zip(theirs.digest).map(|(a, b)| a == b);
+        match (own.term == theirs.term, has_same_data) {
             (true, Some(false)) => return Ok(Relation::Different),
-            (true, Some(true)) if ours.is_unique => shares_request = true,
-            (true, _) => shares_position |= ours.term > BOOTSTRAP_TERM,
+            (true, Some(true)) if own.is_unique => shares_request = true,
+            (true, _) => shares_position |= own.term > BOOTSTRAP_TERM,
             (false, _) if *index <= newer.committed.min(older.committed) => return Ok(Relation::Different),
             // A leader has replaced an entry that was not committed.
             (false, _) => {}
@@ -299,11 +299,11 @@ mod tests {
     #[test]
     fn recover_counts_only_members_whose_log_is_shown_to_be_the_same() {
         let best = || member(2, &[2, 2]);
-        let founded_again = Copy { revision: 1, ..member_in(2, 3, 1, &[1, 1, 1]) };
+        let bootstrapped_again = Copy { revision: 1, ..member_in(2, 3, 1, &[1, 1, 1]) };
         for (other, keys) in [
             (member(2, &[2]), Overlap::Shared),
             (member_in(1, 3, 5, &[2]), Overlap::Shared),
-            (founded_again, Overlap::Nothing),
+            (bootstrapped_again, Overlap::Nothing),
             (backup(2, 11), Overlap::Shared),
         ] {
             assert_eq!(assessed(&[best(), other], keys), [(vec![0, 1], ONE_OF_THREE)]);

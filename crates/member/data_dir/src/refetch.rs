@@ -21,7 +21,7 @@ use mvcc::{Mvcc, Table};
 use proto::raftpb::{Snapshot, SnapshotMetadata};
 use proto::storepb::Commit;
 use proto::walpb;
-use state_transfer::{Received, Refusal, decode_state, encode_position};
+use state_transfer::{Received, TransferRefusal, decode_state, encode_position};
 use store::{IntactPart, Store, Tables};
 use thiserror::Error;
 use types::{ClusterId, Index, MemberId};
@@ -66,7 +66,7 @@ pub enum FetchError {
     #[error(transparent)]
     Format(#[from] state_transfer::FormatError),
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] TransferRefusal),
     #[error("the member has not finished a compaction")]
     Incomplete,
     #[error("the raft log cannot continue the state at entry {0}")]
@@ -239,7 +239,7 @@ impl Fetching {
             let handled = self.received.handle(&self.store, message).inspect_err(|refusal| {
                 // The parts received so far came from members with different compactions. They are
                 // dropped, or the next attempt would fail too.
-                if !matches!(refusal, Refusal::Failed(_)) {
+                if !matches!(refusal, TransferRefusal::Failed(_)) {
                     let _ = self.received.remove_all();
                 }
             })?;

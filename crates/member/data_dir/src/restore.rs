@@ -73,7 +73,7 @@ pub struct Restore {
 }
 
 /// A progress callback. It gets the name of the current step, the number of bytes done, and the total.
-pub type Report<'a> = &'a mut dyn FnMut(&'static str, u64, u64);
+pub type OnStepProgress<'a> = &'a mut dyn FnMut(&'static str, u64, u64);
 
 /// Why the directory was not created.
 #[derive(Debug, Error)]
@@ -122,7 +122,7 @@ pub fn check(restore: &Restore) -> Result<(), RestoreError> {
 }
 
 /// Creates the directory. If that fails, removes what was created.
-pub fn restore(restore: &Restore, report: Report<'_>) -> Result<(), RestoreError> {
+pub fn restore(restore: &Restore, report: OnStepProgress<'_>) -> Result<(), RestoreError> {
     Workspace::begin(restore)?.finish(restore, |db, new_cluster| {
         if !restore.skip_hash_check && !check_hash(&RealDisk, &restore.backup, report)? {
             return Err(RestoreError::HashMissing);
@@ -289,7 +289,11 @@ fn has_left_log(disk: &dyn Disk, restore: &Restore) -> bool {
 
 /// Compares the hash at the end of a backup with that of the data before it. Returns `false` if there is no
 /// hash, as in a copy of a member's database.
-pub(crate) fn check_hash(disk: &dyn Disk, backup: &Path, report: Report<'_>) -> Result<bool, RestoreError> {
+pub(crate) fn check_hash(
+    disk: &dyn Disk,
+    backup: &Path,
+    report: OnStepProgress<'_>,
+) -> Result<bool, RestoreError> {
     let read_error = |error| RestoreError::Backup { path: backup.to_owned(), error };
     let file = disk.open(backup).map_err(read_error)?;
     let bytes = file.len().map_err(read_error)?;

@@ -88,7 +88,7 @@ pub struct Backup {
 
 /// The kind of data at a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Source {
+pub enum RestoreSource {
     /// A backup, or etcd's database. The file need not exist.
     File(PathBuf),
     /// The directory `member` of a data directory, under any name.
@@ -97,35 +97,37 @@ pub enum Source {
     Store(PathBuf),
 }
 
-impl Source {
+impl RestoreSource {
     /// Determines what kind of data is at `path`. Scripts for etcd name a member's data as `member/snap/db`.
     /// If a store has replaced that file, the path stands for the whole member.
-    pub fn at(path: &Path) -> Source {
+    pub fn at(path: &Path) -> RestoreSource {
         let parent = disk::parent(path);
         if path.is_dir() {
             // `member/kv` stands for the whole member, unless that has a database too. In that case the user
             // wants to inspect each of the two separately.
             let is_only_state = path.ends_with("kv") && !parent.join("snap/db").exists();
             return match () {
-                () if path.join("member").is_dir() => Source::Member(path.join("member")),
-                () if is_only_state && parent.join("wal").is_dir() => Source::Member(parent.to_owned()),
-                () if path.join("MANIFEST").exists() => Source::Store(path.to_owned()),
-                () => Source::Member(path.to_owned()),
+                () if path.join("member").is_dir() => RestoreSource::Member(path.join("member")),
+                () if is_only_state && parent.join("wal").is_dir() => {
+                    RestoreSource::Member(parent.to_owned())
+                }
+                () if path.join("MANIFEST").exists() => RestoreSource::Store(path.to_owned()),
+                () => RestoreSource::Member(path.to_owned()),
             };
         }
         let absolute = std::path::absolute(path).unwrap_or_default();
         let member = disk::parent(disk::parent(&absolute));
         if absolute.ends_with("snap/db") && !path.exists() && member.join("kv").is_dir() {
-            Source::Member(member.to_owned())
+            RestoreSource::Member(member.to_owned())
         } else {
-            Source::File(path.to_owned())
+            RestoreSource::File(path.to_owned())
         }
     }
 
     /// If this is a member whose log is elsewhere (`--wal-dir`), returns its store or database, which may
     /// lack the last writes.
-    pub fn without_log(&self) -> Option<Source> {
-        let Source::Member(member) = self else {
+    pub fn without_log(&self) -> Option<RestoreSource> {
+        let RestoreSource::Member(member) = self else {
             return None;
         };
         state_of(member).filter(|_| !member.join("wal").is_dir())
@@ -135,20 +137,20 @@ impl Source {
     /// directory that must not exist yet.
     pub fn read(&self, scratch: &Path, now: SystemTime) -> Result<Backup, SourceError> {
         match self {
-            Source::File(file) => read_file(file),
-            Source::Member(member) => read_member(member, &member.join("wal"), scratch, now),
-            Source::Store(store) => read_store(store, scratch),
+            RestoreSource::File(file) => read_file(file),
+            RestoreSource::Member(member) => read_member(member, &member.join("wal"), scratch, now),
+            RestoreSource::Store(store) => read_store(store, scratch),
         }
     }
 }
 
 /// Returns the store of a member or, if there is none, its database.
-fn state_of(member: &Path) -> Option<Source> {
+fn state_of(member: &Path) -> Option<RestoreSource> {
     let (store, database) = (member.join("kv"), member.join("snap/db"));
     if store.is_dir() {
-        Some(Source::Store(store))
+        Some(RestoreSource::Store(store))
     } else {
-        database.exists().then_some(Source::File(database))
+        database.exists().then_some(RestoreSource::File(database))
     }
 }
 
@@ -187,7 +189,7 @@ fn read_store(store: &Path, scratch: &Path) -> Result<Backup, SourceError> {
     Ok(Backup { written: last_written(store, ".seg")?, ..read_file(&file)? })
 }
 
-/// Like [`Source::read`], for a directory `member` whose log is in `wal`. `member` must not contain another
+/// Like [`RestoreSource::read`], for a directory `member` whose log is in `wal`. `member` must not contain another
 /// log.
 pub fn read_member(
     member: &Path,

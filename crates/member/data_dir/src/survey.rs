@@ -15,8 +15,8 @@ use store::{Store, UnopenedStore};
 use types::{ClusterId, MemberId, Revision};
 use wal::{DataLimit, SnapDir, UnopenedWal, Wal};
 
-use crate::error::{Found, StorageError};
-use crate::judge::{Facts, Log, Misfit, Plan, Refusal, State, judge};
+use crate::error::{FoundState, StorageError};
+use crate::judge::{DirectoryFacts, Log, Misfit, StartPlan, StartRefusal, StoredState, judge};
 use crate::overlap::{self, Overlap};
 use crate::{BOOTSTRAP_TERM, DataDir, LineageFiles, Options, exists, raft_group};
 
@@ -26,7 +26,7 @@ const APPLIED_BYTES_MAX: usize = 16 << 20;
 
 /// A data directory that has been read but not changed. Its log and its store are locked.
 pub struct Survey {
-    pub facts: Facts,
+    pub facts: DirectoryFacts,
     pub log: Option<ReadLog>,
     pub store: Option<UnopenedStore>,
 }
@@ -49,7 +49,7 @@ impl Survey {
         let has_log = Wal::exists(&**disk, &dir.wal())?;
         let log = has_log.then(|| ReadLog::of(disk, dir)).transpose()?;
         let store = Store::read(disk.clone(), &dir.store(), options.store.clone())?;
-        let mut facts = Facts {
+        let mut facts = DirectoryFacts {
             log: log.as_ref().map(|log| log.facts(disk, dir)).transpose()?,
             store: store.as_ref().map(|store| store_state(store, &LineageFiles::new(disk.clone(), dir))),
             database: database_state(&**disk, &dir.database())?,
@@ -58,7 +58,7 @@ impl Survey {
         if let Some(store) = facts.store.as_mut().filter(|_| !options.is_for_member) {
             store.sole_voter = None;
         }
-        if let (Some(store), Some(State { is_blank: false, .. })) = (&store, &facts.database) {
+        if let (Some(store), Some(StoredState { is_blank: false, .. })) = (&store, &facts.database) {
             facts.overlap = compare(store, &Database::open(&**disk, &dir.database())?)?;
         }
         if let (Some(log), None, Some(database)) = (&facts.log, &facts.store, &facts.database)
@@ -72,15 +72,15 @@ impl Survey {
     }
 
     /// Decides how to start from the directory.
-    pub fn plan(&self, dir: &DataDir) -> Result<Plan, StorageError> {
+    pub fn plan(&self, dir: &DataDir) -> Result<StartPlan, StorageError> {
         judge(&self.facts).map_err(|refusal| self.explain(refusal, dir))
     }
 
-    fn explain(&self, refusal: Refusal, dir: &DataDir) -> StorageError {
+    fn explain(&self, refusal: StartRefusal, dir: &DataDir) -> StorageError {
         let log = self.facts.log.clone().unwrap_or_default();
-        let found = |path, state: &Option<State>| {
-            let State { index, term, .. } = state.clone().unwrap_or_default();
-            Found { path, index, term }
+        let found = |path, state: &Option<StoredState>| {
+            let StoredState { index, term, .. } = state.clone().unwrap_or_default();
+            FoundState { path, index, term }
         };
         let store = found(dir.store(), &self.facts.store);
         let database = found(dir.database(), &self.facts.database);
@@ -94,20 +94,25 @@ impl Survey {
             },
             wal: dir.wal(),
         };
-        let is_continued = |state: &Option<State>| state.iter().any(|state| log.continues(state).is_ok());
+        let is_continued =
+            |state: &Option<StoredState>| state.iter().any(|state| log.continues(state).is_ok());
         let file = snapshot_db::received(&dir.snapshots(), start);
         match (refusal, &self.store) {
-            (Refusal::StoreWithoutLog, _) => StorageError::LogMissing { data_dir: dir.path.clone(), wal },
-            (Refusal::DatabaseWithoutLog, _) => StorageError::GoLogMissing(dir.path.clone()),
+            (StartRefusal::StoreWithoutLog, _) => {
+                StorageError::LogMissing { data_dir: dir.path.clone(), wal }
+            }
+            (StartRefusal::DatabaseWithoutLog, _) => StorageError::GoLogMissing(dir.path.clone()),
             // Damage makes a store end early. This error also names the point at which it ends.
-            (Refusal::Store(Misfit::Behind) | Refusal::LogWithoutState, Some(read)) if start > 0 => {
+            (StartRefusal::Store(Misfit::Behind) | StartRefusal::LogWithoutState, Some(read))
+                if start > 0 =>
+            {
                 let error = read.gap(start.saturating_add(1));
                 StorageError::SnapshotMissing { error, file }
             }
-            (Refusal::LogWithoutState, _) => StorageError::StateMissing { member: dir.member(), wal },
-            (Refusal::Store(how), _) => misfit(store, how),
-            (Refusal::Database(how), _) => misfit(database, how),
-            (Refusal::TwoStates, _) => StorageError::TwoStates {
+            (StartRefusal::LogWithoutState, _) => StorageError::StateMissing { member: dir.member(), wal },
+            (StartRefusal::Store(how), _) => misfit(store, how),
+            (StartRefusal::Database(how), _) => misfit(database, how),
+            (StartRefusal::TwoStates, _) => StorageError::TwoStates {
                 states: Box::new([store, database]),
                 wal,
                 last,
@@ -235,9 +240,9 @@ fn ids(conf_state: Option<&raftpb::ConfState>) -> impl Iterator<Item = u64> {
     all.copied()
 }
 
-fn store_state(store: &UnopenedStore, files: &LineageFiles) -> State {
+fn store_state(store: &UnopenedStore, files: &LineageFiles) -> StoredState {
     let commit = store.commit();
-    State {
+    StoredState {
         index: commit.applied_index,
         term: Some(commit.term).filter(|term| *term != 0),
         members: ids(commit.conf_state.as_ref()).collect(),
@@ -252,28 +257,28 @@ fn store_state(store: &UnopenedStore, files: &LineageFiles) -> State {
 
 /// Reads the state of etcd's database. Its members are left out, because a database that etcdutl 3.5 has
 /// restored still has those of the former cluster.
-fn database_state(disk: &dyn Disk, path: &Path) -> Result<Option<State>, StorageError> {
+fn database_state(disk: &dyn Disk, path: &Path) -> Result<Option<StoredState>, StorageError> {
     if !exists(disk, path)? {
         return Ok(None);
     }
     if snapshot_db::is_blank(disk, path)? {
-        return Ok(Some(State { is_blank: true, ..State::default() }));
+        return Ok(Some(StoredState { is_blank: true, ..StoredState::default() }));
     }
     let position = snapshot_db::log_position(disk, path)?;
-    Ok(Some(State {
+    Ok(Some(StoredState {
         index: position.index.unwrap_or_default(),
         term: position.term.filter(|term| *term != 0),
-        ..State::default()
+        ..StoredState::default()
     }))
 }
 
 fn compare(store: &UnopenedStore, database: &Database) -> Result<Overlap, StorageError> {
     let store = store.snapshot()?;
     // Like the revision of the keys, that of users and roles never decreases.
-    let ours = (store.commit().applied_index, auth_revision(store.tables()));
+    let own = (store.commit().applied_index, auth_revision(store.tables()));
     let theirs = (database.commit.applied_index, auth_revision(&database.tables));
     let goes_back = |a: (u64, u64), b: (u64, u64)| a.0 <= b.0 && a.1 > b.1;
-    if goes_back(ours, theirs) || goes_back(theirs, ours) {
+    if goes_back(own, theirs) || goes_back(theirs, own) {
         return Ok(Overlap::Contradiction);
     }
     let compared =

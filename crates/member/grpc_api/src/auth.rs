@@ -9,7 +9,7 @@ use auth::Principal;
 use auth::password::BYTES_MAX;
 use call_middleware::access::login_limit::LoginAttempt;
 use call_middleware::access::passwords::LoginError;
-use call_middleware::access::{self, Access, Head};
+use call_middleware::access::{self, Access, CallHead};
 use call_middleware::{audit, status};
 use grpc::Reply;
 use grpc::etcdserverpb::auth_server;
@@ -47,7 +47,7 @@ impl Auth {
     /// Proposes a request on behalf of the caller.
     async fn propose(
         &self,
-        head: &Head,
+        head: &CallHead,
         request: InternalRaftRequest,
     ) -> Result<(Option<ResponseHeader>, auth::Response), Status> {
         self.access.admit(head)?;
@@ -72,7 +72,7 @@ impl Auth {
 
     async fn propose_for_names(
         &self,
-        head: &Head,
+        head: &CallHead,
         request: InternalRaftRequest,
     ) -> Result<(Option<ResponseHeader>, Vec<String>), Status> {
         match self.propose(head, request).await? {
@@ -107,7 +107,7 @@ impl Auth {
     /// own.
     async fn grant(
         &self,
-        head: &Head,
+        head: &CallHead,
         request: AuthRoleGrantPermissionRequest,
     ) -> Reply<AuthRoleGrantPermissionResponse> {
         self.access.admit(head)?;

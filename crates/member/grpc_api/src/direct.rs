@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use call_middleware::access::Head;
+use call_middleware::access::CallHead;
 use call_middleware::admission::Admission;
 use call_middleware::admission::response_memory::{Reserved, release_when_parts_are_sent, release_when_sent};
 use call_middleware::services::{DirectService, GrpcRequestBody};
@@ -27,7 +27,7 @@ use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 
 use crate::encode::{StreamedResponse, UnaryResponse, prefix};
-use crate::kv::{Encoder, Found, Kv, Write};
+use crate::kv::{Encoder, Kv, RangeReply, Write};
 use crate::lease::Leases;
 use crate::watch::Watches;
 
@@ -61,7 +61,7 @@ where
 
 /// Calls a handler that has tonic's types, and a small response.
 async fn call_tonic<M: prost::Message + Default, R: UnaryResponse, F>(
-    head: Head,
+    head: CallHead,
     message: Bytes,
     handler: impl FnOnce(Request<M>) -> F,
 ) -> Result<Message, Status>
@@ -110,7 +110,7 @@ pub struct DirectHandlers {
 impl DirectHandlers {
     fn write<W: Write + prost::Message + Default>(
         &self,
-        head: Head,
+        head: CallHead,
         message: Bytes,
         client: Option<Arc<ClientLoad>>,
     ) -> BoxFuture<Message> {
@@ -131,7 +131,7 @@ impl DirectService for DirectHandlers {
     fn call(
         &self,
         method: DirectMethod,
-        head: Head,
+        head: CallHead,
         message: Bytes,
         client: Option<&Arc<ClientLoad>>,
     ) -> DirectCall {
@@ -142,8 +142,8 @@ impl DirectService for DirectHandlers {
                 Box::pin(async move {
                     let call = kv.call(&head, client.as_deref());
                     let response = match call.range(grpc::decode_request(message)?, Encoder::Direct).await? {
-                        Found::Whole(response) => response,
-                        Found::Long(range) => return Ok(Message::Streamed(range)),
+                        RangeReply::Whole(response) => response,
+                        RangeReply::Long(range) => return Ok(Message::Streamed(range)),
                     };
                     respond(&kv.admission, response).await
                 })
@@ -178,7 +178,7 @@ impl DirectService for DirectHandlers {
         })
     }
 
-    fn call_stream(&self, method: DirectMethod, head: Head, body: GrpcRequestBody) -> DirectCall {
+    fn call_stream(&self, method: DirectMethod, head: CallHead, body: GrpcRequestBody) -> DirectCall {
         let max = Some(self.message_bytes_max);
         let (metadata, extensions, ()) = head.into_parts();
         DirectCall::Stream(match method {

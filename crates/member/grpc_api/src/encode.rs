@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use connections::direct::PREFIX_BYTES;
-use http2::Parts;
+use http2::BodyParts;
 use prost::Message;
 use prost::encoding::{WireType, encoded_len_varint};
 use proto::etcdserverpb::{LeaseGrantResponse, LeaseKeepAliveResponse, LeaseRevokeResponse};
@@ -42,7 +42,7 @@ pub trait UnaryResponse: Message + Sized {
     }
 
     /// Prepares to encode a large message while it is sent, and returns the length of all parts. Most types can't do that.
-    fn into_parts(self) -> Result<(Parts, usize), Self> {
+    fn into_parts(self) -> Result<(BodyParts, usize), Self> {
         Err(self)
     }
 }
@@ -63,7 +63,7 @@ impl UnaryResponse for raw::RangeResponse {
         bytes
     }
 
-    fn into_parts(mut self) -> Result<(Parts, usize), Self> {
+    fn into_parts(mut self) -> Result<(BodyParts, usize), Self> {
         let length = self.encoded_len();
         if length <= PART_BYTES {
             return Err(self);

@@ -7,7 +7,7 @@ mod long_range;
 mod read;
 mod write;
 
-use call_middleware::admission::fair_pool::Kind;
+use call_middleware::admission::fair_pool::TurnKind;
 use call_middleware::admission::response_memory::Reserved;
 use call_middleware::{access, audit, status, traces};
 use grpc::Reply;
@@ -29,7 +29,7 @@ use read::range_attributes;
 
 pub use call::Kv;
 pub use changes::ChangeLimits;
-pub use read::{Encoder, Found};
+pub use read::{Encoder, RangeReply};
 pub use write::Write;
 
 impl KvCall<'_> {
@@ -48,8 +48,10 @@ impl kv_server::Kv for Kv {
     async fn range(&self, request: Request<RangeRequest>) -> Reply<raw::RangeResponse> {
         let (head, request) = access::split(request);
         match self.call(&head, None).range(request, Encoder::Tonic).await? {
-            Found::Whole(response) => Ok(response.into()),
-            Found::Long(_) => Err(Status::internal("keelson: only a direct call can send a range in pieces")),
+            RangeReply::Whole(response) => Ok(response.into()),
+            RangeReply::Long(_) => {
+                Err(Status::internal("keelson: only a direct call can send a range in pieces"))
+            }
         }
     }
 
@@ -68,7 +70,7 @@ impl kv_server::Kv for Kv {
         self.access.may_read(&identity, &options.range).map_err(status)?;
         let bytes = chunks::reserved_bytes(&self.replica.config);
         let call = self.call(&head, None);
-        let requester = || call.requester(&identity, Kind::RangeStream);
+        let requester = || call.requester(&identity, TurnKind::RangeStream);
         let reservation = call.reserve(requester, bytes).await?;
         self.replica.metrics.mvcc_range_total.inc();
         let chunks = RangeChunks::new(self.access.clone(), identity, options).await?;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use auth::Principal;
 use bytes::Bytes;
-use call_middleware::access::{self, Access, Head};
-use call_middleware::admission::fair_pool::{Kind, Requester};
+use call_middleware::access::{self, Access, CallHead};
+use call_middleware::admission::fair_pool::{Requester, TurnKind};
 use call_middleware::admission::{Admission, write_coalescing};
 use call_middleware::{audit, status, traces};
 use cluster::leader_requests;
@@ -48,7 +48,7 @@ impl lease_server::Lease for Leases {
         self.access.admit(&head)?;
         self.replica.check_quota(check::LEASE_COST_BYTES).await.map_err(status)?;
         let identity = self.access.require_user(&head).await.map_err(status)?;
-        let requester = || Requester::new(Kind::LeaseGrant, &identity, &head, None);
+        let requester = || Requester::new(TurnKind::LeaseGrant, &identity, &head, None);
         let _write = self.admission.writes.begin(false, requester).await.map_err(status)?;
         let is_chosen = grant.id != 0;
         loop {
@@ -79,7 +79,7 @@ impl lease_server::Lease for Leases {
         let (head, request) = audit::split(request);
         self.access.admit(&head)?;
         let identity = self.access.require_user(&head).await.map_err(status)?;
-        let requester = || Requester::new(Kind::LeaseRevoke, &identity, &head, None);
+        let requester = || Requester::new(TurnKind::LeaseRevoke, &identity, &head, None);
         let _write = self.admission.writes.begin(true, requester).await.map_err(status)?;
         let mut span = traces::begin_span(&head, "lease_revoke", || [("id", Value::IntValue(request.id))]);
         let revoke = InternalRaftRequest { lease_revoke: Some(request), ..Default::default() };
@@ -145,7 +145,7 @@ impl lease_server::Lease for Leases {
 
 async fn propose_grant(
     replica: &Replica,
-    head: &Head,
+    head: &CallHead,
     identity: Principal,
     grant: LeaseGrantRequest,
 ) -> ProposalResult {
@@ -160,7 +160,7 @@ async fn propose_grant(
 ///
 /// A follower catches up first, because it may lag for any time and not know the latest keys and permissions. The leader
 /// does so only before it refuses: while it is slow to apply, the lease could expire.
-async fn may_renew(access: &Access, head: &Head, id: LeaseId) -> Result<(), ErrorKind> {
+async fn may_renew(access: &Access, head: &CallHead, id: LeaseId) -> Result<(), ErrorKind> {
     if !access.replica.status.auth_enabled()
         || access.replica.status.raft().leads && may_write_keys(access, head, id).await.is_ok()
     {
@@ -170,7 +170,7 @@ async fn may_renew(access: &Access, head: &Head, id: LeaseId) -> Result<(), Erro
     may_write_keys(access, head, id).await
 }
 
-async fn may_write_keys(access: &Access, head: &Head, id: LeaseId) -> Result<(), ErrorKind> {
+async fn may_write_keys(access: &Access, head: &CallHead, id: LeaseId) -> Result<(), ErrorKind> {
     let identity = access.require_user(head).await?;
     access.caller(&access.replica.status.auth(), &identity).may_write_keys_of(id)?;
     access.check_auth_revision(&identity)
@@ -200,7 +200,7 @@ fn may_list(access: &Access, identity: &Principal, leases: &[LeaseId]) -> Result
 async fn keep_alive(
     access: &Access,
     renewals: &Renewals,
-    head: &Head,
+    head: &CallHead,
     id: i64,
 ) -> Result<LeaseKeepAliveResponse, Status> {
     let _span = traces::begin_span(head, "lease_renew", || [("id", Value::IntValue(id))]);

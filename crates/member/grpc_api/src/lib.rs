@@ -25,4 +25,4 @@ mod responses;
 mod services;
 mod watch;
 
-pub use services::{Parts, Services};
+pub use services::{HandlerParts, Services};

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use call_middleware::access::{self, Access, Head};
+use call_middleware::access::{self, Access, CallHead};
 use call_middleware::audit::{self, Subject};
 use call_middleware::status;
 use grpc::encoded::etcdserverpb::kv_server::Kv as _;
 use grpc::etcdserverpb::lease_server::Lease;
-use lock_queue::{Contender, Grant, Queue, Step};
+use lock_queue::{Contender, Grant, LockStep, Queue};
 use prost::Message;
 use proto::etcdserverpb::{
     DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, LeaseRevokeRequest, RangeRequest,
@@ -53,7 +53,7 @@ pub struct LockSteps {
 /// Calls this member's services on behalf of a client.
 pub struct InternalClient {
     steps: Arc<LockSteps>,
-    head: Head,
+    head: CallHead,
 }
 
 impl InternalClient {
@@ -139,12 +139,12 @@ impl InternalClient {
     ) -> Result<Grant, Status> {
         while !response.is_closed() {
             match contender.step() {
-                Step::Txn(txn) => match self.txn(*txn).await {
+                LockStep::Txn(txn) => match self.txn(*txn).await {
                     Ok(response) => contender.responded(response),
                     Err(error) if is_compacted(&error) => contender.compacted(),
                     Err(error) => return Err(error),
                 },
-                Step::Wait { keys, from } => tokio::select! {
+                LockStep::Wait { keys, from } => tokio::select! {
                     deleted = self.wait_for_deletion(keys, from) => match deleted {
                         Ok(()) => contender.woken(),
                         Err(error) if is_compacted(&error) => contender.compacted(),
@@ -152,8 +152,8 @@ impl InternalClient {
                     },
                     () = response.closed() => {}
                 },
-                Step::Granted(grant) => return Ok(grant),
-                Step::Lost | Step::GaveUp => return Err(Status::unknown(lost_error)),
+                LockStep::Granted(grant) => return Ok(grant),
+                LockStep::Lost | LockStep::GaveUp => return Err(Status::unknown(lost_error)),
             }
         }
         Err(Status::cancelled("context canceled"))
@@ -245,7 +245,7 @@ impl QueueEntry {
             };
         }
         self.contender.give_up();
-        while let Step::Txn(txn) = self.contender.step() {
+        while let LockStep::Txn(txn) = self.contender.step() {
             // Propose the transaction even if it only reads, so that it sees all writes of this call.
             let txn = InternalRaftRequest { txn: Some(*txn), ..Default::default() };
             let done = self.replica.propose_as(Proposer::user(self.replica.root(), None), txn).await?;
@@ -289,8 +289,8 @@ pub fn is_deletion(event: &Event) -> bool {
 }
 
 /// Converts a response whose parts are already encoded into one with readable fields.
-fn decoded<T: Message + Default>(answer: &impl Message) -> Result<T, Status> {
-    T::decode(Bytes::from(answer.encode_to_vec())).map_err(|error| Status::data_loss(error.to_string()))
+fn decoded<T: Message + Default>(response: &impl Message) -> Result<T, Status> {
+    T::decode(Bytes::from(response.encode_to_vec())).map_err(|error| Status::data_loss(error.to_string()))
 }
 
 /// The error of an internal call as etcd returns it. etcd's lock service uses a client, which keeps only the

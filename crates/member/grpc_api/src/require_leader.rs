@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use call_middleware::access::{Head, requires_leader};
+use call_middleware::access::{CallHead, requires_leader};
 use call_middleware::status;
 use replica::Replica;
 use tokio_stream::Stream;
@@ -29,7 +29,7 @@ pub struct RequireLeader<S> {
 }
 
 impl<S> RequireLeader<S> {
-    pub fn new(replica: &Arc<Replica>, head: &Head, responses: S) -> Self {
+    pub fn new(replica: &Arc<Replica>, head: &CallHead, responses: S) -> Self {
         let lost = requires_leader(head).then(|| -> Lost {
             let replica = replica.clone();
             Box::pin(async move {

@@ -12,7 +12,7 @@ use archiver::Archiver;
 use archiver::times::Times;
 use call_middleware::access::Access;
 use call_middleware::admission::Admission;
-use call_middleware::admission::fair_pool::Kind;
+use call_middleware::admission::fair_pool::TurnKind;
 use call_middleware::admission::response_memory::{AsJson, Reservation};
 use call_middleware::services::{ConsoleCalls, DirectService, GrpcFuture, GrpcRequestBody, GrpcService};
 use call_middleware::slow_requests::SlowRequests;
@@ -62,7 +62,7 @@ use crate::repair::Repair;
 use crate::watch::Watches;
 
 /// The parts of a member that the handlers use.
-pub struct Parts {
+pub struct HandlerParts {
     pub replica: Arc<Replica>,
     pub access: Arc<Access>,
     pub admission: Arc<Admission>,
@@ -94,8 +94,8 @@ pub struct Services {
 }
 
 impl Services {
-    pub fn new(parts: Parts) -> Self {
-        let Parts { slow_requests, times, archiver, refetch_order, .. } = parts;
+    pub fn new(parts: HandlerParts) -> Self {
+        let HandlerParts { slow_requests, times, archiver, refetch_order, .. } = parts;
         let (replica, access) = (|| parts.replica.clone(), || parts.access.clone());
         let max = parts.replica.config.max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES);
         let limit = parts.replica.config.memory_limit;
@@ -254,7 +254,7 @@ async fn encode_elsewhere(
     let reservation = response.extensions().get::<Reservation>().cloned();
     // The messages of a stream are short, and not all of them exist yet.
     let Some(large) =
-        reservation.filter(|large| large.is_large() && large.requester().kind != Kind::RangeStream)
+        reservation.filter(|large| large.is_large() && large.requester().kind != TurnKind::RangeStream)
     else {
         return Ok(response);
     };

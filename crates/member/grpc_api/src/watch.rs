@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use call_middleware::access::{self, Access, Head};
+use call_middleware::access::{self, Access, CallHead};
 use call_middleware::admission::response_memory::counted_bytes;
 use call_middleware::status;
 use grpc::encoded::etcdserverpb::watch_server;
@@ -71,7 +71,7 @@ impl watch_server::Watch for Watches {
 async fn forward_requests(
     access: &Access,
     stream: OpenStream,
-    head: Head,
+    head: CallHead,
     mut requests: Streaming<WatchRequest>,
 ) -> Result<(), Status> {
     // One check for each stream, so that a client cannot start any number of tasks.
@@ -135,7 +135,7 @@ async fn warn_of_future_start(replica: Arc<Replica>, start_revision: i64, addres
 
 /// Checks that the caller may watch this range. A negative start revision is not checked here, because the
 /// watch loop rejects it with its own error, which takes precedence.
-pub async fn may_watch(access: &Access, head: &Head, create: &Create) -> Result<(), ErrorKind> {
+pub async fn may_watch(access: &Access, head: &CallHead, create: &Create) -> Result<(), ErrorKind> {
     if create.start_revision < 0 {
         return Ok(());
     }

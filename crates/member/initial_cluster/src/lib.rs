@@ -1,6 +1,6 @@
 //! The members of a cluster as `--initial-cluster` lists them, and the IDs that are computed from the list.
 //!
-//! Every founder computes the IDs of all members from the list and the cluster token. So all founders start
+//! Every bootstrap member computes the IDs of all members from the list and the cluster token. So all bootstrap members start
 //! with the same log entries before they have connected to each other. A member that is restored from a
 //! backup starts in the same way.
 

@@ -25,7 +25,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use call_middleware::admission::response_memory::{AsJson, Reservation, release_when_sent};
-use call_middleware::audit::{Record, Via};
+use call_middleware::audit::{AuditRecord, Via};
 use call_middleware::metered::{Metered, MeteredBody, MeteredFuture};
 use call_middleware::services::CallBody;
 use connections::request_memory::{Decoder, Share, UNCOUNTED_BYTES_MAX};
@@ -42,7 +42,7 @@ use http::request::Parts;
 use http::{Request, Response, StatusCode};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use json_gateway::{Method, Refusal, Values};
+use json_gateway::{ErrorResponse, Method, Values};
 use logging::Limit;
 use settings::{Config, GRPC_OVERHEAD_BYTES};
 use tokio::time::{Instant, sleep_until};
@@ -73,7 +73,7 @@ pub struct Gateway {
 }
 
 /// The body of a request, in chunks.
-type BodyChunks = Pin<Box<dyn Stream<Item = Result<Bytes, Refusal>> + Send>>;
+type BodyChunks = Pin<Box<dyn Stream<Item = Result<Bytes, ErrorResponse>> + Send>>;
 
 impl Gateway {
     pub fn new(services: Metered, config: &Config, stop: StopSignal) -> Self {
@@ -95,7 +95,7 @@ impl Gateway {
     }
 
     /// Begins the record of a request for the audit log, and adds it to the request.
-    pub fn audit(&self, request: &mut Parts) -> Option<Record> {
+    pub fn audit(&self, request: &mut Parts) -> Option<AuditRecord> {
         let audit = Some(self.channel.0.audit()).filter(|audit| audit.is_enabled())?;
         let method = Method::at(&route(request.uri.path()))?;
         let (via, headers) = if websocket::is_requested(&request.headers) {
@@ -105,7 +105,7 @@ impl Gateway {
         } else {
             return None;
         };
-        let record = Record::begin(audit, &method.rpc, via, &headers, &request.extensions)?;
+        let record = AuditRecord::begin(audit, &method.rpc, via, &headers, &request.extensions)?;
         request.extensions.insert(record.clone());
         Some(record)
     }
@@ -123,14 +123,14 @@ impl Gateway {
             return websocket::open(self, method, &request.into_parts().0, upgrade, guard);
         }
         if method.is_some() && request.method() != http::Method::POST {
-            return error_response(&Refusal::new(12, "Method Not Allowed"));
+            return error_response(&ErrorResponse::new(12, "Method Not Allowed"));
         }
         let (head, body) = request.into_parts();
         let chunks = body.into_data_stream().map(|chunk| {
             // The beginning of a request must not be taken for the whole.
             chunk.map_err(|error| match error.downcast::<Status>() {
                 Ok(status) => to_refusal(*status),
-                Err(_) => Refusal::new(3, "unexpected EOF"),
+                Err(_) => ErrorResponse::new(3, "unexpected EOF"),
             })
         });
         let mut chunks: BodyChunks = Box::pin(chunks);
@@ -153,7 +153,7 @@ impl Gateway {
         share: Option<Arc<Share>>,
     ) -> Response<ResponseBody> {
         let Some(method) = method else {
-            return error_response(&Refusal::new(5, "Not Found"));
+            return error_response(&ErrorResponse::new(5, "Not Found"));
         };
         let deadline = match deadline(&caller.headers) {
             Ok(deadline) => deadline,
@@ -222,7 +222,7 @@ struct Caller {
     /// Signals that the client has closed its side of the connection. `None` if this can't be detected.
     half_close: Option<HalfClose>,
     load: Option<Arc<ClientLoad>>,
-    record: Option<Record>,
+    record: Option<AuditRecord>,
 }
 
 impl Caller {
@@ -271,7 +271,7 @@ fn route(path: &str) -> String {
 }
 
 /// The deadline of the call, if the client has set one.
-fn deadline(headers: &HeaderMap) -> Result<Option<Instant>, Refusal> {
+fn deadline(headers: &HeaderMap) -> Result<Option<Instant>, ErrorResponse> {
     let Some(text) = headers.get("grpc-timeout") else {
         return Ok(None);
     };
@@ -308,15 +308,15 @@ struct RequestReader {
 
 impl RequestReader {
     /// Returns the next request, encoded as protobuf.
-    async fn next(&mut self) -> Result<Option<Bytes>, Refusal> {
+    async fn next(&mut self) -> Result<Option<Bytes>, ErrorResponse> {
         let request = self.read().await;
-        if request.as_ref().is_err_and(Refusal::is_over_limit) {
+        if request.as_ref().is_err_and(ErrorResponse::is_over_limit) {
             JSON_REQUEST.reached(None);
         }
         request
     }
 
-    async fn read(&mut self) -> Result<Option<Bytes>, Refusal> {
+    async fn read(&mut self) -> Result<Option<Bytes>, ErrorResponse> {
         loop {
             if let Some(json) = self.values.next(self.ended)? {
                 if let Some(share) = self.share.as_ref().filter(|_| json.len() > UNCOUNTED_BYTES_MAX) {
@@ -336,7 +336,7 @@ impl RequestReader {
     }
 
     /// Reads the request of a call that has only one. An empty body is an empty request.
-    async fn single_request(mut self) -> Result<Bytes, Refusal> {
+    async fn single_request(mut self) -> Result<Bytes, ErrorResponse> {
         Ok(self.next().await?.unwrap_or_default())
     }
 
@@ -353,16 +353,16 @@ impl RequestReader {
 /// Converts a message from or to JSON. Large messages are converted on another thread.
 async fn convert<T: Send + 'static>(
     bytes: Bytes,
-    task: impl FnOnce(Bytes) -> Result<T, Refusal> + Send + 'static,
-) -> Result<T, Refusal> {
+    task: impl FnOnce(Bytes) -> Result<T, ErrorResponse> + Send + 'static,
+) -> Result<T, ErrorResponse> {
     if bytes.len() <= INLINE_BYTES_MAX {
         return task(bytes);
     }
     tasks::run_blocking(move || task(bytes)).await.unwrap_or_else(|_| Err(server_stopped()))
 }
 
-fn server_stopped() -> Refusal {
-    Refusal::new(14, "etcdserver: server stopped")
+fn server_stopped() -> ErrorResponse {
+    ErrorResponse::new(14, "etcdserver: server stopped")
 }
 
 /// A call that has not been made yet.
@@ -377,7 +377,7 @@ struct Call {
 }
 
 impl Call {
-    async fn unary(mut self, reader: RequestReader) -> Result<ResponseBody, Refusal> {
+    async fn unary(mut self, reader: RequestReader) -> Result<ResponseBody, ErrorResponse> {
         let request = reader.single_request().await?;
         let (request, path) = self.request(request);
         let limits = self.limits.clone();
@@ -433,7 +433,7 @@ struct ResponseStream {
 
 impl ResponseStream {
     /// Returns the next response as a line of JSON.
-    async fn next(&mut self) -> Result<Option<Bytes>, Refusal> {
+    async fn next(&mut self) -> Result<Option<Bytes>, ErrorResponse> {
         let message = self.limits.run(async { self.messages.message().await.map_err(to_refusal) });
         let Some(message) = message.await? else {
             return Ok(None);
@@ -469,15 +469,15 @@ struct CallLimits {
 
 impl CallLimits {
     /// Runs a task within the limits. Returns an error if the call has to end before the task is done.
-    async fn run<T>(&self, task: impl Future<Output = Result<T, Refusal>>) -> Result<T, Refusal> {
-        let exceeded = || Err(Refusal::new(4, "context deadline exceeded"));
+    async fn run<T>(&self, task: impl Future<Output = Result<T, ErrorResponse>>) -> Result<T, ErrorResponse> {
+        let exceeded = || Err(ErrorResponse::new(4, "context deadline exceeded"));
         if self.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
             return exceeded();
         }
         tokio::select! {
             done = task => done,
             () = deadline_passed(self.deadline) => exceeded(),
-            () = half_closed(self.half_close.as_ref()) => Err(Refusal::new(1, "context canceled")),
+            () = half_closed(self.half_close.as_ref()) => Err(ErrorResponse::new(1, "context canceled")),
         }
     }
 }
@@ -489,8 +489,8 @@ async fn deadline_passed(deadline: Option<Instant>) {
     }
 }
 
-fn to_refusal(status: Status) -> Refusal {
-    Refusal::new(status.code() as i32, status.message())
+fn to_refusal(status: Status) -> ErrorResponse {
+    ErrorResponse::new(status.code() as i32, status.message())
 }
 
 /// A successful response.
@@ -506,7 +506,7 @@ fn ok_response(body: ResponseBody) -> Response<ResponseBody> {
 }
 
 /// A response that consists of an error.
-fn error_response(refusal: &Refusal) -> Response<ResponseBody> {
+fn error_response(refusal: &ErrorResponse) -> Response<ResponseBody> {
     let mut response = error_with_body(refusal, ResponseBody::http(refusal.body().into()));
     if let (16, Ok(problem)) = (refusal.code, HeaderValue::try_from(&*refusal.message)) {
         response.headers_mut().insert(WWW_AUTHENTICATE, problem);
@@ -515,12 +515,12 @@ fn error_response(refusal: &Refusal) -> Response<ResponseBody> {
 }
 
 /// A stream whose only line is an error.
-fn stream_error_response(refusal: Refusal) -> Response<ResponseBody> {
+fn stream_error_response(refusal: ErrorResponse) -> Response<ResponseBody> {
     let only = stream::iter([Bytes::from(refusal.line())]);
     error_with_body(&refusal, lines(only))
 }
 
-fn error_with_body(refusal: &Refusal, body: ResponseBody) -> Response<ResponseBody> {
+fn error_with_body(refusal: &ErrorResponse, body: ResponseBody) -> Response<ResponseBody> {
     let mut response = Response::new(body);
     *response.status_mut() =
         StatusCode::from_u16(refusal.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use call_middleware::access::Access;
-use call_middleware::audit::{AUTHENTICATE, Audit, Record, Via};
+use call_middleware::audit::{AUTHENTICATE, Audit, AuditRecord, Via};
 use call_middleware::services::ConsoleCalls;
 use connections::response::{HttpResponse, method_not_allowed, not_found, text, typed};
 use http::header::{HeaderValue, LOCATION, ORIGIN};
@@ -47,7 +47,7 @@ pub struct Console {
 }
 
 /// Counts a request for keys as load of its caller, and begins the audit record of a change or a login.
-pub fn begin(console: &Console, route: ConsoleRoute, request: &mut Parts) -> Option<Record> {
+pub fn begin(console: &Console, route: ConsoleRoute, request: &mut Parts) -> Option<AuditRecord> {
     if let ConsoleRoute::Keys(_) = route {
         let load =
             console.insight.client_loads.open(request.extensions.get().copied(), request.extensions.get());
@@ -56,7 +56,7 @@ pub fn begin(console: &Console, route: ConsoleRoute, request: &mut Parts) -> Opt
     }
     let record = match (route, &request.method) {
         (ConsoleRoute::Login, &Method::POST) => {
-            Record::begin_http(&console.audit, AUTHENTICATE, Via::Console, request)?
+            AuditRecord::begin_http(&console.audit, AUTHENTICATE, Via::Console, request)?
         }
         (ConsoleRoute::Keys(KeysRoute::Value), &Method::PUT | &Method::DELETE) => {
             write::audit(console, request)?

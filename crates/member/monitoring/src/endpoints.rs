@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use auth::Principal;
-use call_middleware::audit::Record;
+use call_middleware::audit::AuditRecord;
 use connections::response::{HttpResponse, method_not_allowed, not_found, typed};
 use connections::{ClientAddress, Port, TlsClient};
 use futures_util::future::BoxFuture;
@@ -25,7 +25,7 @@ use serde::Serialize;
 use settings::{Config, VERSION};
 
 use crate::member_status::MemberStatus;
-use crate::policy::{Caller, Decision, Denial, Distance, Grant, Login, decide};
+use crate::policy::{Decision, Denial, Distance, Grant, HttpCaller, Login, decide};
 use crate::request_checks::RequestChecks;
 use crate::response::refused;
 use crate::routes::Route;
@@ -58,7 +58,7 @@ impl HttpEndpoints {
     }
 
     /// Prepares a request before anything can refuse it. Returns its record, if the audit log has one for it.
-    pub fn begin(&self, request: &mut Parts) -> Option<Record> {
+    pub fn begin(&self, request: &mut Parts) -> Option<AuditRecord> {
         match Route::of(request.uri.path())? {
             Route::Console(route) if self.0.port == Port::Metrics && self.0.config.console => {
                 self.0.member.begin_console_request(route, request)
@@ -154,7 +154,7 @@ impl Inner {
     /// Applies [`decide`] to a request. A password or a token is checked only if nothing else is missing.
     async fn authorize(&self, route: Route, request: &Parts) -> Result<Grant, HttpResponse> {
         let address = request.extensions.get::<ClientAddress>();
-        let mut caller = Caller {
+        let mut caller = HttpCaller {
             port: self.port,
             distance: Distance::of(address.map(|address| address.0)),
             has_tls: request.extensions.get::<TlsClient>().is_some(),
@@ -171,7 +171,7 @@ impl Inner {
                 Err(_) if route == Route::Metrics => {}
                 Err(error) => {
                     let status = error.status();
-                    if let Some(record) = request.extensions.get::<Record>() {
+                    if let Some(record) = request.extensions.get::<AuditRecord>() {
                         record.end(&status);
                     }
                     return Err(refused(&status));

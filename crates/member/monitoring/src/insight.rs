@@ -1,6 +1,6 @@
 //! Load statistics for operators: requests by method, slow requests, callers, prefixes, and the last hour.
 //!
-//! `/keelson/insight` returns the current [`Report`], for `etcdctl top` and for scripts. The console shows the same.
+//! `/keelson/insight` returns the current [`InsightReport`], for `etcdctl top` and for scripts. The console shows the same.
 //!
 //! Requests only update counters. [`collect`] reads these every few seconds, and `Samples` turns them into rates,
 //! percentiles and charts.
@@ -43,7 +43,7 @@ pub use charts::Point;
 pub use events::{Event, current_events};
 pub use findings::find;
 pub use members::member_reports;
-pub use report::{Report, member_report, with_details};
+pub use report::{InsightReport, member_report, with_details};
 
 /// The collected statistics.
 pub struct Insight {

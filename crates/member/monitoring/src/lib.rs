@@ -33,7 +33,7 @@ pub use early::EarlyEndpoints;
 pub use endpoints::HttpEndpoints;
 pub use member_status::{MemberStatus, RaftProgress, RaftStatus};
 pub use policy::{
-    Caller, Decision, Denial, Distance, Grant, Login, decide, warn_about_open_peer_port,
+    Decision, Denial, Distance, Grant, HttpCaller, Login, decide, warn_about_open_peer_port,
     warn_about_peer_port_beside_users,
 };
 pub use routes::{ConsoleRoute, KeysRoute, ROUTES, Route};

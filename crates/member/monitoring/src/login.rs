@@ -13,7 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use call_middleware::access::Access;
 use call_middleware::access::login_limit::LoginAttempt;
 use call_middleware::access::passwords::LoginError;
-use call_middleware::audit::{AUTHENTICATE, Audit, Record, Via};
+use call_middleware::audit::{AUTHENTICATE, Audit, AuditRecord, Via};
 use call_middleware::services::ConsoleCalls;
 use call_middleware::status;
 use connections::response::{HttpResponse, text};
@@ -69,7 +69,7 @@ pub async fn identify(
     if let Some(load) = request.extensions.get::<Arc<ClientLoad>>() {
         load.set_user(&identity.user);
     }
-    if let Some(record) = request.extensions.get::<Record>() {
+    if let Some(record) = request.extensions.get::<AuditRecord>() {
         record.set_user(&identity.user);
     }
     with_login(access, identity)
@@ -104,7 +104,7 @@ async fn check_header(
     }
     let (name, password) = name_and_password(header).ok_or(ErrorKind::AuthFailed)?;
     let login = AuthenticateRequest { name, password };
-    let record = Record::begin_http(audit, AUTHENTICATE, Via::Http, request);
+    let record = AuditRecord::begin_http(audit, AUTHENTICATE, Via::Http, request);
     if let Some(record) = &record {
         record.describe(&login);
     }
@@ -140,7 +140,7 @@ pub async fn login_with_password(calls: &dyn ConsoleCalls, request: &Parts) -> R
     let (name, password) = login.and_then(name_and_password).ok_or_else(|| status(ErrorKind::AuthFailed))?;
     let login = as_call(request, AuthenticateRequest { name, password });
     let response = calls.authenticate(login).await;
-    if let Some(record) = request.extensions.get::<Record>() {
+    if let Some(record) = request.extensions.get::<AuditRecord>() {
         record.end_with(&response);
     }
     Ok(response?.token)

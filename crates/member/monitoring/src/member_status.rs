@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use auth::Principal;
 use call_middleware::access::passwords::LoginError;
-use call_middleware::audit::Record;
+use call_middleware::audit::AuditRecord;
 use connections::Port;
 use connections::response::HttpResponse;
 use http::request::Parts;
@@ -52,7 +52,7 @@ pub trait MemberStatus: Send + Sync {
     /// Adds the metrics that only some members have.
     fn write_metrics(&self, _out: &mut Text) {}
     /// Prepares a request to the console before it is checked. Returns its record, if the audit log has one for it.
-    fn begin_console_request(&self, _route: ConsoleRoute, _request: &mut Parts) -> Option<Record> {
+    fn begin_console_request(&self, _route: ConsoleRoute, _request: &mut Parts) -> Option<AuditRecord> {
         None
     }
     /// Checks the password, the token or the certificate of a request.

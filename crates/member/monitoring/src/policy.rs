@@ -24,7 +24,7 @@ use crate::routes::{ConsoleRoute, Route};
 
 /// The known properties of a request's sender.
 #[derive(Clone, Copy, Debug)]
-pub struct Caller {
+pub struct HttpCaller {
     pub port: Port,
     pub distance: Distance,
     /// Whether the caller has completed a TLS handshake, and so has a valid certificate if the port requires one.
@@ -76,7 +76,7 @@ pub enum Denial {
 }
 
 /// Decides what a caller gets from a route.
-pub fn decide(config: &Config, route: Route, caller: Caller) -> Decision {
+pub fn decide(config: &Config, route: Route, caller: HttpCaller) -> Decision {
     let all_or_nothing =
         |check: Result<(), Denial>| check.map_or_else(Decision::Refuse, |()| Decision::Serve);
     let client = check_client(config, caller);
@@ -115,7 +115,7 @@ pub fn decide(config: &Config, route: Route, caller: Caller) -> Decision {
 }
 
 /// Checks that the client port would accept this caller.
-fn check_client(config: &Config, caller: Caller) -> Result<(), Denial> {
+fn check_client(config: &Config, caller: HttpCaller) -> Result<(), Denial> {
     // Without the gateway, a port of `--listen-client-http-urls` serves no keys, so it is like the metrics port.
     let http_serves_keys = config.listen_client_http_urls.is_empty() || config.enable_grpc_gateway;
     if caller.port == Port::Client && http_serves_keys {
@@ -209,7 +209,7 @@ mod tests {
     use super::*;
     use crate::routes::ROUTES;
 
-    const STRANGER: Caller = Caller {
+    const STRANGER: HttpCaller = HttpCaller {
         port: Port::Metrics,
         distance: Distance::Network,
         has_tls: false,
@@ -226,7 +226,7 @@ mod tests {
 
     #[test]
     fn policy_requires_a_certificate_if_any_client_url_does() {
-        let with_tls = Caller { has_tls: true, ..STRANGER };
+        let with_tls = HttpCaller { has_tls: true, ..STRANGER };
         for (urls, is_required, expected) in [
             ("https://0.0.0.0:2379", true, WithoutDetails(NeedsCertificate)),
             ("http://127.0.0.1:2379,https://10.0.0.1:2379", true, WithoutDetails(NeedsCertificate)),
@@ -253,8 +253,8 @@ mod tests {
             ("http://[::]:2379", [Serve; 3]),
         ] {
             let config = config(urls, false);
-            let decisions =
-                distances.map(|distance| decide(&config, Route::Insight, Caller { distance, ..STRANGER }));
+            let decisions = distances
+                .map(|distance| decide(&config, Route::Insight, HttpCaller { distance, ..STRANGER }));
             assert_eq!(decisions, expected, "{urls}");
         }
     }
@@ -263,7 +263,7 @@ mod tests {
     fn policy_treats_an_http_port_without_gateway_like_the_metrics_port() {
         let mut config = config("https://0.0.0.0:2379", true);
         config.listen_client_http_urls = Url::parse_list("http://0.0.0.0:2382").unwrap();
-        let caller = Caller { port: Port::Client, ..STRANGER };
+        let caller = HttpCaller { port: Port::Client, ..STRANGER };
         let decisions = |config: &Config| {
             [Route::Metrics, Route::Insight, Route::Debug].map(|route| decide(config, route, caller))
         };
@@ -276,7 +276,7 @@ mod tests {
     #[test]
     fn policy_does_not_take_tls_on_the_peer_port_for_a_certificate() {
         let mut config = config("https://0.0.0.0:2379", true);
-        let caller = Caller { port: Port::Peer, has_tls: true, ..STRANGER };
+        let caller = HttpCaller { port: Port::Peer, has_tls: true, ..STRANGER };
         assert_eq!(decide(&config, Route::Report, caller), WithoutDetails(NeedsCertificate));
         config.peer_tls.settings.requires_certificate = true;
         assert_eq!(decide(&config, Route::Report, caller), Serve);
@@ -286,7 +286,7 @@ mod tests {
     fn policy_flags_change_only_their_routes() {
         let usual = config("http://0.0.0.0:2379", false);
         let changed = Config { console: false, public_prefix_metrics: true, ..usual.clone() };
-        let caller = Caller { is_host_known: false, ..STRANGER };
+        let caller = HttpCaller { is_host_known: false, ..STRANGER };
         assert_eq!(decide(&usual, Route::Metrics, caller), WithoutDetails(UnknownHost));
         for &(path, route) in ROUTES {
             let expected = match route {

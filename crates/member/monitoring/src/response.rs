@@ -4,7 +4,7 @@ use call_middleware::status;
 use connections::response::{HttpResponse, typed};
 use http::StatusCode;
 use http::header::{CACHE_CONTROL, HeaderValue};
-use json_gateway::Refusal;
+use json_gateway::ErrorResponse;
 use tonic::Status;
 use types::ErrorKind;
 
@@ -19,7 +19,7 @@ pub fn refused_with(error: ErrorKind) -> HttpResponse {
 
 /// An error response, in the form of the JSON gateway.
 pub fn refused(status: &Status) -> HttpResponse {
-    let refusal = Refusal::new(status.code() as i32, status.message());
+    let refusal = ErrorResponse::new(status.code() as i32, status.message());
     let code = match ErrorKind::from_text(status.message()) {
         // The gateway responds with 400, but here the request is valid and only lacks a login.
         Some(ErrorKind::UserEmpty | ErrorKind::AuthFailed) => StatusCode::UNAUTHORIZED,

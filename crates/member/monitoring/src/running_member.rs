@@ -5,11 +5,11 @@ use std::sync::Arc;
 use archiver::Archiver;
 use auth::Principal;
 use call_middleware::access::passwords::LoginError;
-use call_middleware::audit::{self, Record};
+use call_middleware::audit::{self, AuditRecord};
 use cluster::waiting::{CATCHING_UP, Waiting};
 use connections::Port;
 use connections::response::{HttpResponse, method_not_allowed, not_found};
-use consensus::{Progress, Role};
+use consensus::{FollowerProgress, Role};
 use http::Method;
 use http::request::Parts;
 use metrics::Text;
@@ -92,7 +92,7 @@ impl MemberStatus for RunningMember {
         audit::write_metrics(&self.console.audit, out);
     }
 
-    fn begin_console_request(&self, route: ConsoleRoute, request: &mut Parts) -> Option<Record> {
+    fn begin_console_request(&self, route: ConsoleRoute, request: &mut Parts) -> Option<AuditRecord> {
         console::begin(&self.console, route, request)
     }
 
@@ -110,7 +110,7 @@ impl MemberStatus for RunningMember {
         match route {
             Route::Console(route) => console::respond(&self.console, route, request, grant).await,
             _ if request.method != Method::GET => method_not_allowed(),
-            Route::Insight => json(&insight::Report::of(&self.console.insight, shows_details)),
+            Route::Insight => json(&insight::InsightReport::of(&self.console.insight, shows_details)),
             Route::Overview => console::state::respond(&self.console.insight, request, grant.hidden).await,
             Route::Report => {
                 json(&insight::with_details(insight::member_report(&self.console.insight), shows_details))
@@ -126,8 +126,8 @@ async fn raft_status(replica: &Replica) -> Option<RaftStatus> {
     let id = |id: Option<MemberId>| id.unwrap_or_default().to_string();
     let progress = progress.into_iter().map(|(id, progress)| {
         let state = match progress {
-            Progress { awaits_snapshot: true, .. } => "StateSnapshot",
-            Progress { is_probed: true, .. } => "StateProbe",
+            FollowerProgress { awaits_snapshot: true, .. } => "StateSnapshot",
+            FollowerProgress { is_probed: true, .. } => "StateProbe",
             _ => "StateReplicate",
         };
         let (matched, next) = (progress.matched, progress.next);

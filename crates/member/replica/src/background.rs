@@ -59,7 +59,7 @@ pub async fn publish(replica: Arc<Replica>) {
     };
     loop {
         let published = match replica.lineages.identity() {
-            LineageIdentity::Founding(origin) => {
+            LineageIdentity::Bootstrapping(origin) => {
                 // A leader that is still bootstrapping drops the proposals of members that have not confirmed
                 // its ID yet. So the proposal is repeated after an election timeout.
                 let proposed = propose_publication(&replica, Some(origin));
@@ -99,7 +99,7 @@ pub async fn propose_publication(replica: &Replica, origin: Option<Origin>) -> P
     let now = tasks::unix_time();
     let publication = Publication {
         request: InternalRaftRequest { cluster_member_attr_set: Some(set), ..Default::default() },
-        lineage: origin.map(|origin| Lineage { id: random_seed(), founded_secs: now.as_secs(), origin }),
+        lineage: origin.map(|origin| Lineage { id: random_seed(), bootstrap_secs: now.as_secs(), origin }),
     };
     replica.may_have_published.store(true, Ordering::SeqCst);
     replica.propose(publication).await

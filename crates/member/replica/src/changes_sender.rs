@@ -10,7 +10,7 @@ use mvcc::ReadError;
 use peer::{ChangesError, ChangesSender, Transport};
 use proto::raftpb::Message;
 use snapshot_db::v2store;
-use state_transfer::{Recipient, Source, decode_position};
+use state_transfer::{Recipient, TransferSource, decode_position};
 use store::Store;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, timeout_at};
@@ -27,7 +27,7 @@ const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// The parts of a member from which its state is sent.
 #[derive(Clone)]
-pub struct Sources {
+pub struct ChangeSources {
     pub store: Arc<Store>,
     pub compactions: Arc<Compactions>,
     pub transfers: OutgoingTransfers,
@@ -36,8 +36,12 @@ pub struct Sources {
 }
 
 /// Sends changes until the member has the whole state, and then `message`, a `MsgSnap`, for that state.
-pub async fn send(sources: &Sources, transport: &Transport, message: &Message) -> Result<(), ChangesError> {
-    let Sources { store, compactions, transfers, lineages, part_bytes_max } = sources;
+pub async fn send(
+    sources: &ChangeSources,
+    transport: &Transport,
+    message: &Message,
+) -> Result<(), ChangesError> {
+    let ChangeSources { store, compactions, transfers, lineages, part_bytes_max } = sources;
     let to = MemberId(message.to);
     let sender = transport.changes_sender(to).ok_or_else(|| failed("the member is unknown"))?;
     let Recipient { mut position, accepts_compression } = exchange(&sender, Bytes::new()).await?;
@@ -47,7 +51,7 @@ pub async fn send(sources: &Sources, transport: &Transport, message: &Message) -
     loop {
         let finished = compactions.finished();
         let snapshot = blocking(store, |store| store.snapshot()).await?;
-        let source = Source::new(snapshot, accepts_compression).within_budget(*part_bytes_max);
+        let source = TransferSource::new(snapshot, accepts_compression).within_budget(*part_bytes_max);
         let expires = Instant::now() + SNAPSHOT_AGE_MAX;
         let mut reading = Some(start_reading(source, position));
         while let Some(read) = reading.take().filter(|_| Instant::now() < expires) {
@@ -110,14 +114,14 @@ pub async fn send(sources: &Sources, transport: &Transport, message: &Message) -
 
 /// A part that was read from a snapshot of the store.
 struct PartRead {
-    source: Source,
+    source: TransferSource,
     from: Revision,
     /// It is `None` if the snapshot has no changes from there on.
     part: Option<Bytes>,
 }
 
 /// Reads the next part on another thread, while the previous one is sent.
-fn start_reading(mut source: Source, from: Revision) -> JoinHandle<Result<PartRead, ReadError>> {
+fn start_reading(mut source: TransferSource, from: Revision) -> JoinHandle<Result<PartRead, ReadError>> {
     spawn_blocking(move || {
         let part = source.part(from)?;
         Ok(PartRead { source, from, part })

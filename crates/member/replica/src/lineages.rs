@@ -26,21 +26,21 @@ const MEETING_TIMEOUT: Duration = Duration::from_secs(10);
 const CONTACTS_MAX: usize = 64;
 
 pub struct Lineages {
-    sources: Sources,
+    sources: LineageSources,
     state: Mutex<State>,
     called: Notify,
     entry_applied: Notify,
 }
 
 /// The parts of a member that describe its lineage.
-pub struct Sources {
+pub struct LineageSources {
     pub files: LineageFiles,
     pub status: Arc<SharedStatus>,
     pub mvcc: Arc<Mvcc>,
     pub lessor: Arc<Mutex<Lessor>>,
     pub metrics: Arc<Metrics>,
     /// Whether this process began with a log in which this member is the only bootstrap member.
-    pub founds_alone: bool,
+    pub bootstraps_alone: bool,
     /// Whether this process began with a log that has at most the entries that add the bootstrap members.
     pub began_empty: bool,
 }
@@ -51,7 +51,7 @@ struct State {
     /// for such entries.
     entries: u64,
     /// See [`LineageIdentity::after_entry`].
-    has_asked: bool,
+    has_queried: bool,
     /// The contacts with this cluster ID, and those with another. The same member ID can be in both.
     contacts: Contacts,
     of_other_clusters: Contacts,
@@ -101,11 +101,11 @@ pub struct Meeting {
 }
 
 impl Lineages {
-    pub fn new(identity: LineageIdentity, sources: Sources) -> Self {
+    pub fn new(identity: LineageIdentity, sources: LineageSources) -> Self {
         let state = State {
             identity,
             entries: 0,
-            has_asked: false,
+            has_queried: false,
             contacts: BTreeMap::new(),
             refused: BTreeSet::new(),
             confirmers: Confirmers::default(),
@@ -121,14 +121,14 @@ impl Lineages {
     }
 
     /// Whether this member is bootstrapping a cluster of one, and has not served clients yet.
-    pub fn is_founding_alone(&self) -> bool {
-        self.sources.founds_alone && self.identity().is_founding()
+    pub fn is_bootstrapping_alone(&self) -> bool {
+        self.sources.bootstraps_alone && self.identity().is_bootstrapping()
     }
 
     /// Whether this member is the only voter. Only such a member can be sure that it has applied every
     /// membership change.
     pub fn is_alone(&self) -> bool {
-        self.is_founding_alone() || self.sources.status.raft().lone_leader
+        self.is_bootstrapping_alone() || self.sources.status.raft().lone_leader
     }
 
     /// Returns the members that have confirmed the ID of this one. The guard holds the lock, so calling
@@ -145,7 +145,7 @@ impl Lineages {
         // Messages from a refused leader are dropped too, or its heartbeats would keep the followers from
         // electing another.
         !state.refused.contains(&from)
-            && (!state.identity.is_founding() || state.confirmers.receive_message(from))
+            && (!state.identity.is_bootstrapping() || state.confirmers.receive_message(from))
     }
 
     pub fn summary(&self) -> Summary {
@@ -187,7 +187,7 @@ impl Lineages {
     pub fn apply_entry(&self, lineage: Lineage) -> Vec<MemberId> {
         let others = self.update(|state| {
             state.entries += 1;
-            self.complete_from_leader(state.identity.after_entry(lineage, state.has_asked), state)
+            self.complete_from_leader(state.identity.after_entry(lineage, state.has_queried), state)
         });
         self.entry_applied.notify_one();
         others
@@ -197,7 +197,7 @@ impl Lineages {
     /// [`adopt`](Self::adopt).
     pub fn skip_entries(&self) -> Vec<MemberId> {
         self.update(|state| {
-            (state.entries, state.has_asked) = (state.entries + 1, false);
+            (state.entries, state.has_queried) = (state.entries + 1, false);
             self.complete_from_leader(state.identity.after_snapshot(), state)
         })
     }
@@ -223,7 +223,7 @@ impl Lineages {
 
     /// Marks the start of a query for the other members' identities. Pass the result to
     /// [`found_none`](Self::found_none).
-    pub fn begin_asking(&self) -> u64 {
+    pub fn begin_query(&self) -> u64 {
         self.state.lock().entries
     }
 
@@ -233,7 +233,7 @@ impl Lineages {
     pub fn found_none(&self, began: u64) -> bool {
         let mut state = self.state.lock();
         let is_current = state.entries == began;
-        state.has_asked |= is_current;
+        state.has_queried |= is_current;
         is_current
     }
 

@@ -12,7 +12,7 @@ use http::HeaderValue;
 use parking_lot::{Mutex, RwLock};
 use peer::{ChangesError, ChangesReceived, Incoming, Refused};
 use proto::raftpb::{Message, MessageType};
-use state_transfer::{Handled, Progress, Received, Refusal, encode_position};
+use state_transfer::{Handled, Received, TransferProgress, TransferRefusal, encode_position};
 use store::Store;
 use tracing::info;
 use types::MemberId;
@@ -95,8 +95,8 @@ impl PeerReceiver {
 }
 
 /// Logs the progress of a transfer each time another tenth has arrived.
-fn log_progress(before: Option<Progress>, after: Option<Progress>) {
-    let tenths = |progress: Progress| progress.percent() / 10;
+fn log_progress(before: Option<TransferProgress>, after: Option<TransferProgress>) {
+    let tenths = |progress: TransferProgress| progress.percent() / 10;
     if let Some(progress) = after
         && before.map(tenths) != Some(tenths(progress))
     {
@@ -165,15 +165,15 @@ impl Incoming for PeerReceiver {
         let handled = self.received.handle(&self.store, request);
         log_progress(before, progress());
         let Handled { position, message } = handled.map_err(|refusal| match refusal {
-            Refusal::NeedsDatabase(reason) => {
+            TransferRefusal::NeedsDatabase(reason) => {
                 tracing::warn!(error = reason, "cannot use the received changes; requesting a database");
                 ChangesError::NeedsDatabase(reason)
             }
-            Refusal::OtherLineage(id) => {
+            TransferRefusal::OtherLineage(id) => {
                 self.lineages.refuse(id);
                 ChangesError::Failed(refusal.to_string())
             }
-            Refusal::Failed(reason) => {
+            TransferRefusal::Failed(reason) => {
                 tracing::warn!(error = reason, "failed to receive changes");
                 ChangesError::Failed(reason)
             }

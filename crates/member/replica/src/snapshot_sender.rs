@@ -17,7 +17,7 @@ use thiserror::Error;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use types::MemberId;
 
-use crate::changes_sender::{self, Sources};
+use crate::changes_sender::{self, ChangeSources};
 use crate::outgoing_transfers::Content;
 use crate::snapshot_stream::{Aborted, send_piece};
 
@@ -51,12 +51,12 @@ pub struct OutgoingSnapshot {
 /// Prepares snapshots for other members.
 #[derive(Clone)]
 pub struct SnapshotSender {
-    sources: Sources,
+    sources: ChangeSources,
     permits: Arc<Semaphore>,
 }
 
 impl SnapshotSender {
-    pub(crate) fn new(sources: Sources) -> Self {
+    pub(crate) fn new(sources: ChangeSources) -> Self {
         SnapshotSender { sources, permits: Arc::new(Semaphore::new(SENDING_MAX)) }
     }
 

@@ -21,7 +21,7 @@ use replica::Replica;
 
 use crate::ports::PeerEndpoints;
 
-pub struct Parts {
+pub struct MemberParts {
     pub replica: Arc<Replica>,
     pub audit: Audit,
     pub insight: Arc<Insight>,
@@ -34,7 +34,7 @@ pub struct Parts {
     pub peer_endpoints: PeerEndpoints,
 }
 
-impl Parts {
+impl MemberParts {
     pub fn new(
         replica: Arc<Replica>,
         runtime: tokio::runtime::Handle,
@@ -55,7 +55,7 @@ impl Parts {
         let insight =
             Arc::new(Insight::new(replica.clone(), audit.clone(), archiver.clone(), waiting.clone()));
         let refetch_order = Arc::new(OrderSlot::default());
-        let services = Arc::new(Services::new(grpc_api::Parts {
+        let services = Arc::new(Services::new(grpc_api::HandlerParts {
             replica: replica.clone(),
             access: access.clone(),
             admission: Arc::new(Admission::new(
@@ -76,13 +76,14 @@ impl Parts {
             insight: insight.clone(),
             calls: services.clone(),
         };
-        Parts {
+        MemberParts {
             timekeeper: Timekeeper { replica: replica.clone(), times, archiver: archiver.clone() },
             first_user: FirstUser {
                 replica: replica.clone(),
                 access: access.clone(),
                 audit: audit.clone(),
-                is_founder: replica.lineages.identity() == LineageIdentity::Founding(Origin::Nothing),
+                is_bootstrap_member: replica.lineages.identity()
+                    == LineageIdentity::Bootstrapping(Origin::Nothing),
             },
             member_status: Arc::new(RunningMember {
                 replica: replica.clone(),

@@ -111,7 +111,7 @@ pub struct Config {
     /// Whether to remove all other members from the cluster and to keep its data, after the others were lost.
     pub force_new_cluster: bool,
     pub max_learners: usize,
-    /// Whether a new cluster begins only when all its founders run, instead of a majority.
+    /// Whether a new cluster begins only when all its bootstrap members run, instead of a majority.
     pub wait_for_all_bootstrap_members: bool,
     /// Time for which a member without data waits to be added to an existing cluster. `None`: it ends with an error at once.
     pub join_timeout: Option<Duration>,
@@ -184,7 +184,7 @@ pub struct Config {
     /// Minimum length of a new password in characters.
     pub auth_min_password_length: usize,
     pub bcrypt_cost: u32,
-    /// The password of the user `root` that this member creates if it founds a cluster.
+    /// The password of the user `root` that this member creates if it bootstraps a cluster.
     pub root_password: Option<Password>,
     /// Whether a root password is configured, but cannot be read or is invalid.
     pub is_root_password_invalid: bool,
@@ -381,7 +381,7 @@ pub enum Discovery {
     Service(DiscoverySettings),
 }
 
-/// Whether a member without data founds a new cluster or joins a running one.
+/// Whether a member without data bootstraps a new cluster or joins a running one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ClusterState {

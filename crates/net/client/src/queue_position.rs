@@ -2,7 +2,7 @@
 //! and this module carries it out.
 
 use bytes::Bytes;
-use lock_queue::{Contender, Grant, Queue, Step, resign};
+use lock_queue::{Contender, Grant, LockStep, Queue, resign};
 use tokio::sync::oneshot;
 use tracing::warn;
 use types::ErrorKind;
@@ -68,13 +68,13 @@ impl QueuePosition {
     ) -> Result<Grant, Error> {
         while let (State::Contending(contender), false) = (&mut self.state, response.is_closed()) {
             match contender.step() {
-                Step::Txn(txn) => match self.client.repeatable_txn(*txn).await {
+                LockStep::Txn(txn) => match self.client.repeatable_txn(*txn).await {
                     Ok(response) => contender.responded(response),
                     Err(error) if error.kind() == Some(ErrorKind::Compacted) => contender.compacted(),
                     Err(error) => return Err(error),
                 },
-                Step::Wait { .. } if if_locked == IfLocked::Fail => return Err(Error::Locked),
-                Step::Wait { keys: [older, own], from } => {
+                LockStep::Wait { .. } if if_locked == IfLocked::Fail => return Err(Error::Locked),
+                LockStep::Wait { keys: [older, own], from } => {
                     tokio::select! {
                         deleted = self.client.wait_for_deletion(older, from - 1) => deleted?,
                         deleted = self.client.wait_for_deletion(own, from - 1) => deleted?,
@@ -82,12 +82,12 @@ impl QueuePosition {
                     }
                     contender.woken();
                 }
-                Step::Granted(grant) => {
+                LockStep::Granted(grant) => {
                     let (key, created) = (grant.key.clone(), grant.created);
                     self.state = State::Held { key, created };
                     return Ok(grant);
                 }
-                Step::Lost | Step::GaveUp => return Err(Error::SessionExpired),
+                LockStep::Lost | LockStep::GaveUp => return Err(Error::SessionExpired),
             }
         }
         Err(Error::Closed)
@@ -98,7 +98,7 @@ impl QueuePosition {
         match &mut self.state {
             State::Contending(contender) => {
                 contender.give_up();
-                while let Step::Txn(txn) = contender.step() {
+                while let LockStep::Txn(txn) = contender.step() {
                     contender.responded(self.client.repeatable_txn(*txn).await?);
                 }
             }

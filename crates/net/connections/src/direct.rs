@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use http2::{Connection, Parts, StreamId};
+use http2::{BodyParts, Connection, StreamId};
 use tonic::{Request, Status};
 
 use crate::client::Client;
@@ -18,7 +18,7 @@ use crate::request_body::RequestBody;
 pub const PREFIX_BYTES: usize = 5;
 
 /// A call's metadata and extensions, without the message.
-pub type Head = Request<()>;
+pub type CallHead = Request<()>;
 
 /// The handlers of direct calls.
 pub trait DirectCalls {
@@ -29,7 +29,7 @@ pub trait DirectCalls {
     fn begin(
         &self,
         method: DirectMethod,
-        head: &mut Head,
+        head: &mut CallHead,
         version: Option<&[u8]>,
         client: &Client,
     ) -> Box<dyn CallProgress>;
@@ -38,13 +38,13 @@ pub trait DirectCalls {
     fn call(
         &self,
         method: DirectMethod,
-        head: Head,
+        head: CallHead,
         message: Bytes,
         client: Option<&Arc<ClientLoad>>,
     ) -> DirectCall;
 
     /// Starts the handler of a call with a stream of messages.
-    fn call_stream(&self, method: DirectMethod, head: Head, body: RequestBody) -> DirectCall;
+    fn call_stream(&self, method: DirectMethod, head: CallHead, body: RequestBody) -> DirectCall;
 }
 
 /// Receives the events of a direct call. If it is dropped before the call has ended, the call was canceled.
@@ -120,7 +120,7 @@ pub enum Message {
     /// Bytes whose owner has to live until they are sent.
     Held(Bytes),
     /// Parts that are encoded while they are sent, and their total length.
-    Parts(Parts, usize),
+    Parts(BodyParts, usize),
     /// A message that is still being read from the store while it is sent. The call can still fail.
     Streamed(Box<dyn MessageStream>),
 }

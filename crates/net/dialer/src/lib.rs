@@ -49,8 +49,8 @@ pub enum Problem {
     #[error("no name server responded in time")]
     NoResponse,
     /// The first error that a name server returned.
-    #[error("name server {server}: {says}")]
-    Server { server: SocketAddr, says: String },
+    #[error("name server {server}: {problem}")]
+    Server { server: SocketAddr, problem: String },
     /// The lookup could not be started on this machine.
     #[error("{0}")]
     System(String),

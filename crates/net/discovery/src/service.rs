@@ -251,9 +251,9 @@ impl<'a> Service<'a> {
             let mut last = Error::Config("no endpoints".to_owned());
             for _ in 0..self.endpoints.len() {
                 match self.attempt(&call).await {
-                    Ok(answer) => {
+                    Ok(response) => {
                         self.failures = 0;
-                        return Ok(answer);
+                        return Ok(response);
                     }
                     Err(Failed::Permanent(error)) => return Err(error),
                     Err(Failed::Temporary(error)) => {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Buf;
 
 use crate::frame::{
-    ConnectionError, ErrorCode, HEAD_BYTES, Head, INITIAL_WINDOW, PAYLOAD_MAX, flag, goaway, kind,
+    ConnectionError, ErrorCode, FrameHead, HEAD_BYTES, INITIAL_WINDOW, PAYLOAD_MAX, flag, goaway, kind,
     window_increment, without_padding,
 };
 use crate::hpack::Encoder;
@@ -19,7 +19,7 @@ use crate::request::{HeadersDecoder, RequestHead};
 use crate::stall::Stall;
 use crate::{PREFACE, StreamId};
 use responses::Pending;
-pub use responses::{Parts, Trailers};
+pub use responses::{BodyParts, Trailers};
 
 /// The limits of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -206,7 +206,7 @@ impl Connection {
             self.has_preface = true;
         }
         while let Some(head) = input.first_chunk() {
-            let head = Head::parse(head);
+            let head = FrameHead::parse(head);
             if head.length > PAYLOAD_MAX {
                 return Err(ConnectionError::new(ErrorCode::FrameSize, "a frame is too large"));
             }
@@ -221,7 +221,11 @@ impl Connection {
         Ok(None)
     }
 
-    fn frame<'a>(&mut self, head: Head, payload: &'a [u8]) -> Result<Option<Event<'a>>, ConnectionError> {
+    fn frame<'a>(
+        &mut self,
+        head: FrameHead,
+        payload: &'a [u8],
+    ) -> Result<Option<Event<'a>>, ConnectionError> {
         if !self.has_settings && (head.kind != kind::SETTINGS || head.has(flag::ACK)) {
             return Err(ConnectionError::protocol("the first frame is not SETTINGS"));
         }
@@ -261,7 +265,7 @@ impl Connection {
         Ok(None)
     }
 
-    fn headers<'a>(&mut self, head: Head, payload: &[u8]) -> Result<Option<Event<'a>>, ConnectionError> {
+    fn headers<'a>(&mut self, head: FrameHead, payload: &[u8]) -> Result<Option<Event<'a>>, ConnectionError> {
         check_stream(head.stream % 2 == 1)?;
         let mut payload = without_padding(head, payload)?;
         if head.has(flag::PRIORITY) {
@@ -277,7 +281,11 @@ impl Connection {
         Ok(None)
     }
 
-    fn continuation<'a>(&mut self, head: Head, payload: &[u8]) -> Result<Option<Event<'a>>, ConnectionError> {
+    fn continuation<'a>(
+        &mut self,
+        head: FrameHead,
+        payload: &[u8],
+    ) -> Result<Option<Event<'a>>, ConnectionError> {
         self.budget.spend(self.now)?;
         let Some(mut block) = self.block.take() else {
             return Err(ConnectionError::protocol("unexpected CONTINUATION frame"));
@@ -357,7 +365,7 @@ impl Connection {
         Ok(Some(Event::Request { stream: id, head, is_end }))
     }
 
-    fn data<'a>(&mut self, head: Head, payload: &'a [u8]) -> Result<Option<Event<'a>>, ConnectionError> {
+    fn data<'a>(&mut self, head: FrameHead, payload: &'a [u8]) -> Result<Option<Event<'a>>, ConnectionError> {
         let id = head.stream;
         check_stream(id % 2 == 1 && id <= self.last_stream)?;
         let data = without_padding(head, payload)?;
@@ -438,7 +446,7 @@ impl Connection {
 
     fn reset_by_client<'a>(
         &mut self,
-        head: Head,
+        head: FrameHead,
         payload: &[u8],
     ) -> Result<Option<Event<'a>>, ConnectionError> {
         self.budget.spend(self.now)?;
@@ -451,7 +459,7 @@ impl Connection {
 
     fn window_update<'a>(
         &mut self,
-        head: Head,
+        head: FrameHead,
         payload: &[u8],
     ) -> Result<Option<Event<'a>>, ConnectionError> {
         let increment = payload.try_into().map(window_increment);
@@ -485,7 +493,7 @@ impl Connection {
         Ok(None)
     }
 
-    fn client_settings(&mut self, head: Head, payload: &[u8]) -> Result<(), ConnectionError> {
+    fn client_settings(&mut self, head: FrameHead, payload: &[u8]) -> Result<(), ConnectionError> {
         self.budget.spend(self.now)?;
         self.has_settings = true;
         check_stream(head.stream == 0)?;
@@ -511,7 +519,7 @@ impl Connection {
             }
         }
         // Goes before any data that needs the new settings, because the client applies them when it receives this.
-        self.output.append(|out| out.extend_from_slice(&Head::bytes(0, kind::SETTINGS, flag::ACK, 0)));
+        self.output.append(|out| out.extend_from_slice(&FrameHead::bytes(0, kind::SETTINGS, flag::ACK, 0)));
         if window == self.client_window { Ok(()) } else { self.set_client_window(window) }
     }
 
@@ -537,7 +545,7 @@ impl Connection {
         Ok(())
     }
 
-    fn ping_by_client(&mut self, head: Head, payload: &[u8]) -> Result<(), ConnectionError> {
+    fn ping_by_client(&mut self, head: FrameHead, payload: &[u8]) -> Result<(), ConnectionError> {
         check_stream(head.stream == 0)?;
         check_length(payload.len() == 8)?;
         if head.has(flag::ACK) {
@@ -550,7 +558,7 @@ impl Connection {
         }
         self.budget.ping(self.now)?;
         self.output.append(|out| {
-            out.extend_from_slice(&Head::bytes(payload.len(), kind::PING, flag::ACK, 0));
+            out.extend_from_slice(&FrameHead::bytes(payload.len(), kind::PING, flag::ACK, 0));
             out.extend_from_slice(payload);
         });
         Ok(())
@@ -595,7 +603,7 @@ impl Connection {
             if *unreleased >= size / 2 {
                 *window += i64::from(*unreleased);
                 output.append(|out| {
-                    out.extend_from_slice(&Head::bytes(4, kind::WINDOW_UPDATE, 0, id));
+                    out.extend_from_slice(&FrameHead::bytes(4, kind::WINDOW_UPDATE, 0, id));
                     out.extend_from_slice(&unreleased.to_be_bytes());
                 });
                 *unreleased = 0;
@@ -621,7 +629,7 @@ impl Connection {
         {
             stream.receive_window += i64::from(increment);
             self.output.append(|out| {
-                out.extend_from_slice(&Head::bytes(4, kind::WINDOW_UPDATE, 0, id));
+                out.extend_from_slice(&FrameHead::bytes(4, kind::WINDOW_UPDATE, 0, id));
                 out.extend_from_slice(&increment.to_be_bytes());
             });
         }
@@ -638,7 +646,7 @@ impl Connection {
     fn reset(&mut self, id: StreamId, code: ErrorCode) -> Option<usize> {
         let stream = self.remove(id);
         self.output.append(|out| {
-            out.extend_from_slice(&Head::bytes(4, kind::RST_STREAM, 0, id));
+            out.extend_from_slice(&FrameHead::bytes(4, kind::RST_STREAM, 0, id));
             out.extend_from_slice(&(code as u32).to_be_bytes());
         });
         if self.recent_resets.len() == REMEMBERED_RESETS {
@@ -691,7 +699,7 @@ impl Connection {
 
     fn write_ping(&mut self, payload: [u8; 8]) {
         self.output.append(|out| {
-            out.extend_from_slice(&Head::bytes(payload.len(), kind::PING, 0, 0));
+            out.extend_from_slice(&FrameHead::bytes(payload.len(), kind::PING, 0, 0));
             out.extend_from_slice(&payload);
         });
     }
@@ -724,14 +732,14 @@ impl Connection {
 fn write_settings(out: &mut Vec<u8>, settings: &Settings) {
     let values =
         [(3u16, settings.streams_max), (4, settings.stream_window), (6, settings.header_bytes_max as u32)];
-    out.extend_from_slice(&Head::bytes(6 * values.len(), kind::SETTINGS, 0, 0));
+    out.extend_from_slice(&FrameHead::bytes(6 * values.len(), kind::SETTINGS, 0, 0));
     for (name, value) in values {
         out.extend_from_slice(&name.to_be_bytes());
         out.extend_from_slice(&value.to_be_bytes());
     }
     if let Some(more) = settings.connection_window.checked_sub(INITIAL_WINDOW as u32).filter(|more| *more > 0)
     {
-        out.extend_from_slice(&Head::bytes(4, kind::WINDOW_UPDATE, 0, 0));
+        out.extend_from_slice(&FrameHead::bytes(4, kind::WINDOW_UPDATE, 0, 0));
         out.extend_from_slice(&more.to_be_bytes());
     }
 }

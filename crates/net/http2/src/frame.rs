@@ -66,17 +66,17 @@ impl ConnectionError {
 
 /// The head of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Head {
+pub struct FrameHead {
     pub length: usize,
     pub kind: u8,
     pub flags: u8,
     pub stream: u32,
 }
 
-impl Head {
+impl FrameHead {
     pub fn parse(bytes: &[u8; HEAD_BYTES]) -> Self {
         let [a, b, c, kind, flags, stream @ ..] = *bytes;
-        Head {
+        FrameHead {
             length: u32::from_be_bytes([0, a, b, c]) as usize,
             kind,
             flags,
@@ -103,13 +103,13 @@ pub fn window_increment(payload: [u8; 4]) -> u32 {
 
 /// A whole GOAWAY frame. `last` is the last stream that is served.
 pub fn goaway(last: u32, code: ErrorCode, reason: &str) -> Vec<u8> {
-    let head = Head::bytes(8 + reason.len(), kind::GOAWAY, 0, 0);
+    let head = FrameHead::bytes(8 + reason.len(), kind::GOAWAY, 0, 0);
     let (last, code) = (last.to_be_bytes(), (code as u32).to_be_bytes());
     [&head[..], &last, &code, reason.as_bytes()].concat()
 }
 
 /// The payload of a DATA or HEADERS frame without its padding.
-pub fn without_padding(head: Head, payload: &[u8]) -> Result<&[u8], ConnectionError> {
+pub fn without_padding(head: FrameHead, payload: &[u8]) -> Result<&[u8], ConnectionError> {
     if !head.has(flag::PADDED) {
         return Ok(payload);
     }

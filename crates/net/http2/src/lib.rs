@@ -34,7 +34,7 @@ mod output;
 mod request;
 mod stall;
 
-pub use connection::{Connection, Event, Parts, Settings, Trailers};
+pub use connection::{BodyParts, Connection, Event, Settings, Trailers};
 pub use frame::{ConnectionError, ErrorCode};
 pub use hpack::{Decoder, Encoder, Field, HeaderBlock, Malformed};
 pub use limits::{Budget, FrameLimits};

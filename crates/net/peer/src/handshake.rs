@@ -112,8 +112,8 @@ pub(crate) fn check(
 ) -> Result<(), &'static str> {
     let remote = Version::of(headers, SERVER_VERSION);
     let oldest = Version::of(headers, MIN_CLUSTER_VERSION);
-    let ours = Version::parse(config.version);
-    let fits = remote.is_some_and(|remote| remote >= OLDEST) && oldest.is_some() && oldest <= ours;
+    let own = Version::parse(config.version);
+    let fits = remote.is_some_and(|remote| remote >= OLDEST) && oldest.is_some() && oldest <= own;
     let result = match fits {
         false => Err(INCOMPATIBLE_VERSION),
         true if text(headers, CLUSTER_ID) != config.cluster_id.to_string() => Err(CLUSTER_MISMATCH),

@@ -406,15 +406,15 @@ impl Peer {
     /// Describes why the peer and this member are not compatible.
     pub fn incompatibility(&self, headers: &HeaderMap, text: &str) -> String {
         let config = &self.shared.config;
-        let ours = (config.version, config.cluster_id);
+        let own = (config.version, config.cluster_id);
         let version = handshake::text(headers, handshake::SERVER_VERSION);
         let cluster = handshake::text(headers, CLUSTER_ID);
         match text {
             handshake::INCOMPATIBLE_VERSION => {
-                format!("the peer has an incompatible version: {version:?}, this member has {}", ours.0)
+                format!("the peer has an incompatible version: {version:?}, this member has {}", own.0)
             }
             handshake::CLUSTER_MISMATCH => {
-                format!("the peer belongs to another cluster: {cluster}, this member to {}", ours.1)
+                format!("the peer belongs to another cluster: {cluster}, this member to {}", own.1)
             }
             other => format!("the peer refused the request: {other}"),
         }

@@ -21,7 +21,7 @@ const ERROR_TEXT_BYTES_MAX: usize = 64 << 10;
 /// The waits between attempts to connect, by the number of failures. After one failure the wait is still
 /// short: if the peer's process has ended, this has to be detected quickly so that another member can take
 /// over. The longest wait is short too, so that a peer that has lost its data hears of its cluster before it
-/// founds another.
+/// bootstraps another.
 const RETRY_DELAYS: [Duration; 4] = [
     Duration::from_millis(10),
     Duration::from_millis(10),

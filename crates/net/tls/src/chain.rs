@@ -44,7 +44,7 @@ pub enum Purpose<'a> {
 
 /// Why a certificate is rejected. The texts are Go's, because operators search for them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum CertificateRefusal {
     /// It has a critical extension that is not supported.
     #[error("x509: unhandled critical extension")]
     UnhandledExtension,
@@ -142,7 +142,7 @@ pub enum Fault {
     PathLength,
     /// It is not valid now, or has a critical extension that is not supported.
     #[error(transparent)]
-    Invalid(Box<Refusal>),
+    Invalid(Box<CertificateRefusal>),
 }
 
 /// The trusted certificates.
@@ -186,12 +186,12 @@ impl Authorities {
         purpose: Purpose<'_>,
         now: i64,
         algorithms: &WebPkiSupportedAlgorithms,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CertificateRefusal> {
         check_validity(presented, now)?;
         if let Purpose::Server(host) = purpose
             && !presented.names.match_host(host)
         {
-            return Err(Refusal::Host {
+            return Err(CertificateRefusal::Host {
                 host: host.to_owned(),
                 names: Box::new(presented.names.clone()),
                 common_name: presented.common_name.clone(),
@@ -213,7 +213,7 @@ impl Authorities {
         if search.extend(&mut vec![presented]) {
             Ok(())
         } else {
-            Err(search.refusal.unwrap_or(Refusal::UnknownAuthority(search.fault)))
+            Err(search.refusal.unwrap_or(CertificateRefusal::UnknownAuthority(search.fault)))
         }
     }
 }
@@ -230,7 +230,7 @@ struct Search<'a> {
     /// The first candidate that was rejected, and why.
     fault: Option<Candidate>,
     /// Why the last complete chain was rejected.
-    refusal: Option<Refusal>,
+    refusal: Option<CertificateRefusal>,
 }
 
 impl<'a> Search<'a> {
@@ -318,23 +318,23 @@ fn is_in_chain(candidate: &Certificate, chain: &[&Certificate]) -> bool {
 }
 
 /// Checks that a certificate is valid at `now` and has no critical extension that is not supported.
-pub fn check_validity(certificate: &Certificate, now: i64) -> Result<(), Refusal> {
+pub fn check_validity(certificate: &Certificate, now: i64) -> Result<(), CertificateRefusal> {
     if certificate.has_unhandled_extension {
-        return Err(Refusal::UnhandledExtension);
+        return Err(CertificateRefusal::UnhandledExtension);
     }
     let (from, until) = (certificate.not_before, certificate.not_after);
     match () {
-        _ if now < from => Err(Refusal::NotValidNow { now, limit: from }),
-        _ if now > until => Err(Refusal::NotValidNow { now, limit: until }),
+        _ if now < from => Err(CertificateRefusal::NotValidNow { now, limit: from }),
+        _ if now > until => Err(CertificateRefusal::NotValidNow { now, limit: until }),
         _ => Ok(()),
     }
 }
 
 /// Checks that the policies, purposes and name constraints of the whole chain allow `purpose`.
-fn check_restrictions(chain: &[&Certificate], purpose: Purpose<'_>) -> Result<(), Refusal> {
+fn check_restrictions(chain: &[&Certificate], purpose: Purpose<'_>) -> Result<(), CertificateRefusal> {
     let policies = chain.iter().map(|link| (&link.policies, link.issuer == link.subject));
     if !policies::are_valid(&policies.collect::<Vec<_>>()) {
-        return Err(Refusal::Policy);
+        return Err(CertificateRefusal::Policy);
     }
     let serves = |certificate: &&Certificate| {
         certificate.purposes.is_none_or(|purposes| match purpose {
@@ -343,14 +343,14 @@ fn check_restrictions(chain: &[&Certificate], purpose: Purpose<'_>) -> Result<()
         })
     };
     if !chain.iter().all(serves) {
-        return Err(Refusal::Purpose);
+        return Err(CertificateRefusal::Purpose);
     }
     for (place, authority) in chain.iter().enumerate() {
         let Some(constraints) = &authority.constraints else {
             continue;
         };
         for below in &chain[..place] {
-            constraints.check(&below.names).map_err(Refusal::Name)?;
+            constraints.check(&below.names).map_err(CertificateRefusal::Name)?;
         }
     }
     Ok(())

@@ -6,20 +6,20 @@ use std::io;
 
 use rustls::{AlertDescription, CertificateError, Error, PeerMisbehaved};
 
-use crate::chain::Refusal;
+use crate::chain::CertificateRefusal;
 use crate::signature::BadSignature;
 
 tokio::task_local! {
     /// Why a certificate was rejected in the current handshake. rustls passes on only the kind of error, from
     /// which it chooses the alert.
-    static REFUSAL: RefCell<Option<Refusal>>;
+    static REFUSAL: RefCell<Option<CertificateRefusal>>;
 }
 
 /// The error of a handshake that failed because of a certificate, with the reason.
 #[derive(Debug)]
 struct Refused {
     error: io::Error,
-    refusal: Refusal,
+    refusal: CertificateRefusal,
 }
 
 impl fmt::Display for Refused {
@@ -35,7 +35,7 @@ impl std::error::Error for Refused {
 }
 
 /// Stores the reason for [`with_reason`], which runs the handshake.
-pub fn store_reason(refusal: Refusal) {
+pub fn store_reason(refusal: CertificateRefusal) {
     // This fails if the handshake runs without `with_reason`. Then the reason is not needed.
     let _ = REFUSAL.try_with(|noted| noted.replace(Some(refusal)));
 }
@@ -99,7 +99,7 @@ impl Flaw {
     /// Reads a text of [`describe`], for callers that get no more than that.
     pub fn from_description(text: &str) -> Option<Self> {
         let texts = [
-            (Flaw::KeyUsage, Refusal::Purpose.to_string()),
+            (Flaw::KeyUsage, CertificateRefusal::Purpose.to_string()),
             (Flaw::InsecureAlgorithm, BadSignature::Insecure("").to_string()),
             (Flaw::Encoding, CertificateError::BadEncoding.to_string()),
         ];

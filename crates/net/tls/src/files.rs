@@ -15,7 +15,7 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer};
 use crate::certificate::{Certificate, serial_number};
 use crate::chain::{Authorities, check_validity};
 use crate::keys::signing_key;
-use crate::pem::{self, Kind, Parts, quoted};
+use crate::pem::{self, PartKind, PemParts, quoted};
 use crate::{Identity, TlsError};
 
 /// Explains permission errors. A process that has given up some of its rights can't read all files that its
@@ -42,7 +42,7 @@ impl Contents {
         Contents(files.iter().map(|file| (file.clone(), content(file))).collect())
     }
 
-    fn parts_of(&self, file: &Path) -> Result<Parts, TlsError> {
+    fn parts_of(&self, file: &Path) -> Result<PemParts, TlsError> {
         let unreadable =
             |cause: &str| TlsError::Unreadable { file: file.to_owned(), cause: cause.to_owned() };
         match self.0.get(file) {
@@ -58,7 +58,7 @@ impl Contents {
         for file in self.0.keys() {
             let parts = self.parts_of(file)?;
             if !parts.is_as_whole_as(&used.parts_of(file).unwrap_or_default()) {
-                return Err(unusable(file, parts.explain(Kind::CutOff, file)));
+                return Err(unusable(file, parts.explain(PartKind::CutOff, file)));
             }
         }
         Ok(())
@@ -86,7 +86,7 @@ impl Contents {
             keys.push(signing_key(der, provider).map_err(|cause| unusable(&identity.key, cause))?);
         }
         if keys.is_empty() {
-            return Err(missing("key", &identity.key, &parts, Kind::PrivateKey));
+            return Err(missing("key", &identity.key, &parts, PartKind::PrivateKey));
         }
         let certificates = self.certificates(&identity.cert)?;
         for key in keys {
@@ -133,10 +133,10 @@ impl Contents {
         let parts = self.parts_of(file)?;
         let certificates = parts.certificates();
         if certificates.is_empty() {
-            return Err(missing("certificate", file, &parts, Kind::Certificate));
+            return Err(missing("certificate", file, &parts, PartKind::Certificate));
         }
         if !parts.is_whole() {
-            let cause = parts.explain(Kind::CutOff, file);
+            let cause = parts.explain(PartKind::CutOff, file);
             warn!(file = %file.display(), "not all certificates can be read: {cause}");
         }
         Ok(certificates)
@@ -147,11 +147,11 @@ impl Contents {
     pub fn revoked(&self, file: &Path) -> Result<BTreeSet<Vec<u8>>, TlsError> {
         let parts = self.parts_of(file)?;
         let no_list = |cause: String| TlsError::NoRevocations { file: file.to_owned(), cause };
-        if !parts.is_whole() || parts.of(Kind::RevocationList).next().is_none() {
-            return Err(no_list(parts.explain(Kind::RevocationList, file)));
+        if !parts.is_whole() || parts.of(PartKind::RevocationList).next().is_none() {
+            return Err(no_list(parts.explain(PartKind::RevocationList, file)));
         }
         let mut serials = BTreeSet::new();
-        for der in parts.of(Kind::RevocationList) {
+        for der in parts.of(PartKind::RevocationList) {
             serials.extend(revoked_serials(der).ok_or_else(|| no_list("the list is malformed".into()))?);
         }
         Ok(serials)
@@ -224,7 +224,7 @@ pub fn comparison_commands(identity: &Identity) -> String {
     )
 }
 
-fn missing(what: &'static str, file: &Path, parts: &Parts, wanted: Kind) -> TlsError {
+fn missing(what: &'static str, file: &Path, parts: &PemParts, wanted: PartKind) -> TlsError {
     TlsError::Missing { what, file: file.to_owned(), cause: parts.explain(wanted, file) }
 }
 

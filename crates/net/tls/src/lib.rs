@@ -48,7 +48,7 @@ use std::path::{Path, PathBuf};
 
 pub use address::{AddressError, check_address};
 pub use certificate::Certificate;
-pub use chain::{Authorities, Purpose, Refusal};
+pub use chain::{Authorities, CertificateRefusal, Purpose};
 pub use client::Client;
 pub use describe::{Flaw, cause, describe};
 pub use files::set_permission_hint;

@@ -9,7 +9,7 @@
 //! never taken for something else. And if the text still has its line ends, a block has to begin on its own
 //! line, as in Go: an authority that was commented out stays disabled.
 //!
-//! **Errors never contain a file's content**, since it may be a key. [`Parts::explain`] says what kind of
+//! **Errors never contain a file's content**, since it may be a key. [`PemParts::explain`] says what kind of
 //! file it is.
 
 use std::path::Path;
@@ -30,7 +30,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 
 /// The kinds of parts that files have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum PartKind {
     /// An X.509 certificate.
     Certificate,
     /// A private key without a password: PKCS#8, PKCS#1 or SEC1.
@@ -77,21 +77,21 @@ pub enum Kind {
 
 #[derive(Clone, PartialEq, Eq)]
 pub struct Part {
-    pub kind: Kind,
+    pub kind: PartKind,
     /// Empty if the part can't be used.
     pub der: Vec<u8>,
 }
 
 /// The parts of a file, in the file's order.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Parts {
+pub struct PemParts {
     parts: Vec<Part>,
     /// Whether the file contains nothing but white space.
     is_empty: bool,
 }
 
 /// Splits a file's content into its parts.
-pub fn read(content: &[u8]) -> Parts {
+pub fn read(content: &[u8]) -> PemParts {
     let mut parts = vec![];
     let mut rest = content;
     // Several DER files may have been joined, also with PEM files.
@@ -114,39 +114,39 @@ pub fn read(content: &[u8]) -> Parts {
     // If there are other parts, binary data in the text is a damaged DER part.
     let is_binary = |letter: char| letter.is_control() && !letter.is_whitespace();
     if !parts.is_empty() && text.contains(is_binary) {
-        parts.push(part(Kind::Damaged, &[]));
+        parts.push(part(PartKind::Damaged, &[]));
     }
     let is_empty = parts.is_empty() && text.trim().is_empty();
-    Parts { parts, is_empty }
+    PemParts { parts, is_empty }
 }
 
-impl Parts {
+impl PemParts {
     /// The DER of all parts of one kind.
-    pub fn of(&self, kind: Kind) -> impl Iterator<Item = &[u8]> {
+    pub fn of(&self, kind: PartKind) -> impl Iterator<Item = &[u8]> {
         self.parts.iter().filter(move |part| part.kind == kind).map(|part| part.der.as_slice())
     }
 
     pub fn certificates(&self) -> Vec<CertificateDer<'static>> {
-        self.of(Kind::Certificate).map(|der| der.to_vec().into()).collect()
+        self.of(PartKind::Certificate).map(|der| der.to_vec().into()).collect()
     }
 
     pub fn private_keys(&self) -> Vec<PrivateKeyDer<'static>> {
-        self.of(Kind::PrivateKey).filter_map(|der| PrivateKeyDer::try_from(der.to_vec()).ok()).collect()
+        self.of(PartKind::PrivateKey).filter_map(|der| PrivateKeyDer::try_from(der.to_vec()).ok()).collect()
     }
 
     /// Whether no part is cut off or damaged.
     pub fn is_whole(&self) -> bool {
-        !self.parts.iter().any(|part| matches!(part.kind, Kind::CutOff | Kind::Damaged))
+        !self.parts.iter().any(|part| matches!(part.kind, PartKind::CutOff | PartKind::Damaged))
     }
 
     /// Whether no more parts are cut off, and no more are damaged, than in `other`.
-    pub fn is_as_whole_as(&self, other: &Parts) -> bool {
-        let mut kinds = [Kind::CutOff, Kind::Damaged].into_iter();
+    pub fn is_as_whole_as(&self, other: &PemParts) -> bool {
+        let mut kinds = [PartKind::CutOff, PartKind::Damaged].into_iter();
         kinds.all(|kind| self.of(kind).count() <= other.of(kind).count())
     }
 
     /// Says why nothing of the wanted kind was found: what the file contains instead, and how to convert it.
-    pub fn explain(&self, wanted: Kind, file: &Path) -> String {
+    pub fn explain(&self, wanted: PartKind, file: &Path) -> String {
         if self.is_empty {
             return "the file is empty".into();
         }
@@ -159,12 +159,14 @@ impl Parts {
     }
 
     /// The kind of the part that explains best what went wrong.
-    fn most_relevant_kind(&self, wanted: Kind) -> Option<Kind> {
+    fn most_relevant_kind(&self, wanted: PartKind) -> Option<PartKind> {
         let kinds = || self.parts.iter().map(|part| part.kind);
-        let is_relevant = |kind: &Kind| *kind != Kind::Parameters && *kind != Kind::Unknown;
-        let is_likely = |kind: &Kind| match wanted {
-            Kind::PrivateKey => matches!(kind, Kind::EncryptedKey | Kind::CutOff | Kind::Damaged),
-            _ => matches!(kind, Kind::TrustSettings | Kind::CutOff | Kind::Damaged),
+        let is_relevant = |kind: &PartKind| *kind != PartKind::Parameters && *kind != PartKind::Unknown;
+        let is_likely = |kind: &PartKind| match wanted {
+            PartKind::PrivateKey => {
+                matches!(kind, PartKind::EncryptedKey | PartKind::CutOff | PartKind::Damaged)
+            }
+            _ => matches!(kind, PartKind::TrustSettings | PartKind::CutOff | PartKind::Damaged),
         };
         kinds().find(is_likely).or_else(|| kinds().find(is_relevant)).or_else(|| kinds().next())
     }
@@ -172,84 +174,86 @@ impl Parts {
 
 /// What a file contains instead of what is wanted, and a command that helps. `FILE` stands for the file's
 /// path in it.
-fn explanation(found: Kind, wanted: Kind) -> (&'static str, &'static str) {
+fn explanation(found: PartKind, wanted: PartKind) -> (&'static str, &'static str) {
     match (found, wanted) {
-        (Kind::EncryptedKey, _) => (
+        (PartKind::EncryptedKey, _) => (
             "the key is encrypted with a password, which is not supported",
             "remove the password with `openssl pkey -in FILE -out plain.key`",
         ),
-        (Kind::OpenSshKey, _) => (
+        (PartKind::OpenSshKey, _) => (
             "it is a key in OpenSSH's own format",
             "convert a copy of it with `ssh-keygen -p -N '' -m PKCS8 -f FILE`",
         ),
-        (Kind::PuttyKey, _) => (
+        (PartKind::PuttyKey, _) => (
             "it is a key in PuTTY's own format",
             "convert it with `puttygen FILE -O private-openssh -o ssh.key` and then `ssh-keygen -p -N '' -m \
              PKCS8 -f ssh.key`",
         ),
-        (Kind::OpenSshPublicKey, _) => {
+        (PartKind::OpenSshPublicKey, _) => {
             ("it is a public key in OpenSSH's own format", "convert it with `ssh-keygen -e -m PKCS8 -f FILE`")
         }
-        (Kind::Pkcs12, Kind::PrivateKey) => (
+        (PartKind::Pkcs12, PartKind::PrivateKey) => (
             "it is a PKCS#12 container",
             "extract the key with `openssl pkcs12 -in FILE -nocerts -noenc -out plain.key`",
         ),
-        (Kind::Pkcs12, _) => (
+        (PartKind::Pkcs12, _) => (
             "it is a PKCS#12 container",
             "extract the certificates with `openssl pkcs12 -in FILE -nokeys -out plain.pem`",
         ),
-        (Kind::Pkcs7, Kind::Certificate) => (
+        (PartKind::Pkcs7, PartKind::Certificate) => (
             "it is a PKCS#7 container",
             "extract the certificates with `openssl pkcs7 -in FILE -print_certs -out plain.pem` (with \
              `-inform DER` if the file is binary)",
         ),
-        (Kind::JavaKeyStore, _) => (
+        (PartKind::JavaKeyStore, _) => (
             "it is a Java key store",
             "convert it with `keytool -importkeystore -srckeystore FILE -destkeystore store.p12 \
              -deststoretype pkcs12`, and extract the key and the certificate from store.p12 with `openssl \
              pkcs12`",
         ),
-        (Kind::Request, Kind::Certificate) => (
+        (PartKind::Request, PartKind::Certificate) => (
             "it is a certificate signing request",
             "a CA has to sign it: `openssl x509 -req -in FILE -CA ca.pem -CAkey ca.key -CAcreateserial \
              -copy_extensions copy -out signed.pem`",
         ),
-        (Kind::TrustSettings, _) => (
+        (PartKind::TrustSettings, _) => (
             "its certificate has OpenSSL's trust settings, which are not supported",
             "remove them with `openssl x509 -in FILE -out plain.pem` if the certificate may be trusted for \
              all purposes",
         ),
-        (Kind::Vault, _) => (
+        (PartKind::Vault, _) => (
             "it is encrypted by Ansible Vault or SOPS",
             "decrypt it first: `ansible-vault decrypt FILE` or `sops -d -i FILE`",
         ),
-        (Kind::Html, _) => ("it is an HTML page, probably from a failed download", ""),
-        (Kind::CutOff, _) => ("the file is incomplete: a BEGIN line has no END line", ""),
-        (Kind::Damaged, _) => {
+        (PartKind::Html, _) => ("it is an HTML page, probably from a failed download", ""),
+        (PartKind::CutOff, _) => ("the file is incomplete: a BEGIN line has no END line", ""),
+        (PartKind::Damaged, _) => {
             ("the text between BEGIN and END is damaged: characters are missing or have changed", "")
         }
-        (Kind::Certificate, Kind::PrivateKey) => {
+        (PartKind::Certificate, PartKind::PrivateKey) => {
             ("it contains a certificate; was it given instead of the key?", "")
         }
-        (Kind::Certificate, _) => ("it contains a certificate", ""),
-        (Kind::PrivateKey, Kind::Certificate) => {
+        (PartKind::Certificate, _) => ("it contains a certificate", ""),
+        (PartKind::PrivateKey, PartKind::Certificate) => {
             ("it contains a private key; was it given instead of the certificate?", "")
         }
-        (Kind::PrivateKey, _) => ("it contains a private key", ""),
-        (Kind::PublicKey | Kind::RsaPublicKey, Kind::PrivateKey) => {
+        (PartKind::PrivateKey, _) => ("it contains a private key", ""),
+        (PartKind::PublicKey | PartKind::RsaPublicKey, PartKind::PrivateKey) => {
             ("it contains a public key, but the private key is needed", "")
         }
-        (Kind::PublicKey | Kind::RsaPublicKey, _) => ("it contains a public key without a certificate", ""),
-        (Kind::RevocationList, _) => ("it contains a list of revoked certificates", ""),
-        (Kind::Request, _) => ("it contains a certificate signing request", ""),
-        (Kind::Pkcs7, _) => ("it contains a PKCS#7 container, which has only certificates", ""),
-        (Kind::DsaKey, _) => (
+        (PartKind::PublicKey | PartKind::RsaPublicKey, _) => {
+            ("it contains a public key without a certificate", "")
+        }
+        (PartKind::RevocationList, _) => ("it contains a list of revoked certificates", ""),
+        (PartKind::Request, _) => ("it contains a certificate signing request", ""),
+        (PartKind::Pkcs7, _) => ("it contains a PKCS#7 container, which has only certificates", ""),
+        (PartKind::DsaKey, _) => (
             "it contains a DSA key, which TLS no longer supports",
             "create another one with `openssl ecparam -genkey -name prime256v1 -noout -out new.key`, and a \
              certificate for it",
         ),
-        (Kind::Parameters, _) => ("it contains the parameters of a key, but no key", ""),
-        (Kind::Unknown, _) => ("it contains another type of data", ""),
+        (PartKind::Parameters, _) => ("it contains the parameters of a key, but no key", ""),
+        (PartKind::Unknown, _) => ("it contains another type of data", ""),
     }
 }
 
@@ -270,7 +274,7 @@ fn split_der(content: &[u8]) -> Option<(Part, &[u8])> {
     let (after, _) = Any::from_der(content).ok()?;
     let der = &content[..content.len() - after.len()];
     match classify(der) {
-        Kind::Unknown | Kind::Parameters => None,
+        PartKind::Unknown | PartKind::Parameters => None,
         kind => Some((part(kind, der), after)),
     }
 }
@@ -281,24 +285,26 @@ fn after_blocks(content: &[u8]) -> Option<&[u8]> {
     Some(content[last + DASHES..].trim_ascii_start())
 }
 
-fn part(kind: Kind, der: &[u8]) -> Part {
+fn part(kind: PartKind, der: &[u8]) -> Part {
     Part { kind, der: der.to_vec() }
 }
 
 /// Recognizes formats of other tools by the beginning of the file.
-fn foreign_format(content: &[u8], text: &str) -> Option<Kind> {
+fn foreign_format(content: &[u8], text: &str) -> Option<PartKind> {
     let text = text.trim_start();
     let begins = |starts: &[&str]| starts.iter().any(|start| text.starts_with(start));
     match () {
-        _ if content.starts_with(&[0xfe, 0xed, 0xfe, 0xed]) => Some(Kind::JavaKeyStore),
+        _ if content.starts_with(&[0xfe, 0xed, 0xfe, 0xed]) => Some(PartKind::JavaKeyStore),
         // PKCS#12 with indefinite lengths, as Windows and Java write it.
-        _ if content.starts_with(&[0x30, 0x80, 0x02, 0x01, 0x03]) => Some(Kind::Pkcs12),
-        _ if begins(&["PuTTY-User-Key-File"]) => Some(Kind::PuttyKey),
-        _ if begins(&["ssh-", "ecdsa-sha2-", "---- BEGIN SSH2 PUBLIC KEY"]) => Some(Kind::OpenSshPublicKey),
-        _ if begins(&["$ANSIBLE_VAULT", "ENC[AES256_GCM"]) || text.contains("\"data\": \"ENC[AES256_GCM") => {
-            Some(Kind::Vault)
+        _ if content.starts_with(&[0x30, 0x80, 0x02, 0x01, 0x03]) => Some(PartKind::Pkcs12),
+        _ if begins(&["PuTTY-User-Key-File"]) => Some(PartKind::PuttyKey),
+        _ if begins(&["ssh-", "ecdsa-sha2-", "---- BEGIN SSH2 PUBLIC KEY"]) => {
+            Some(PartKind::OpenSshPublicKey)
         }
-        _ if begins(&["<!DOCTYPE", "<!doctype", "<html", "<HTML"]) => Some(Kind::Html),
+        _ if begins(&["$ANSIBLE_VAULT", "ENC[AES256_GCM"]) || text.contains("\"data\": \"ENC[AES256_GCM") => {
+            Some(PartKind::Vault)
+        }
+        _ if begins(&["<!DOCTYPE", "<!doctype", "<html", "<HTML"]) => Some(PartKind::Html),
         _ => None,
     }
 }
@@ -423,7 +429,7 @@ fn blocks(text: &str) -> Vec<Part> {
         if is_active_block(&text[at.min(block.start)..block.start], inner) {
             let found = match end {
                 Some(_) => decode(block.label, inner),
-                None => part(Kind::CutOff, &[]),
+                None => part(PartKind::CutOff, &[]),
             };
             parts.push(found);
         }
@@ -445,22 +451,22 @@ fn is_active_block(before: &str, inner: &str) -> bool {
 
 fn decode(label: &str, inner: &str) -> Part {
     match label {
-        "OPENSSH PRIVATE KEY" => return part(Kind::OpenSshKey, &[]),
-        "SSH2 PUBLIC KEY" => return part(Kind::OpenSshPublicKey, &[]),
-        _ if inner.contains("Proc-Type") => return part(Kind::EncryptedKey, &[]),
-        _ if label.ends_with("PARAMETERS") => return part(Kind::Parameters, &[]),
-        _ if label.starts_with("PGP ") => return part(Kind::Unknown, &[]),
+        "OPENSSH PRIVATE KEY" => return part(PartKind::OpenSshKey, &[]),
+        "SSH2 PUBLIC KEY" => return part(PartKind::OpenSshPublicKey, &[]),
+        _ if inner.contains("Proc-Type") => return part(PartKind::EncryptedKey, &[]),
+        _ if label.ends_with("PARAMETERS") => return part(PartKind::Parameters, &[]),
+        _ if label.starts_with("PGP ") => return part(PartKind::Unknown, &[]),
         _ => {}
     }
     let Some(der) = decode_base64(inner) else {
-        return part(Kind::Damaged, &[]);
+        return part(PartKind::Damaged, &[]);
     };
     match Any::from_der(&der) {
         Ok(([], _)) => part(classify(&der), &der),
         Ok((settings, _)) if label == "TRUSTED CERTIFICATE" => {
             read_trusted(&der[..der.len() - settings.len()], settings)
         }
-        _ => part(Kind::Damaged, &[]),
+        _ => part(PartKind::Damaged, &[]),
     }
 }
 
@@ -470,7 +476,7 @@ fn read_trusted(certificate: &[u8], settings: &[u8]) -> Part {
     let tags = children(settings).map(|children| tags(&children));
     // These are the tags of the alias and the key ID, which restrict nothing.
     let restricts = tags.is_none_or(|tags| tags.iter().any(|tag| !matches!(tag, 0x0c | 0x04)));
-    if restricts { part(Kind::TrustSettings, &[]) } else { part(classify(certificate), certificate) }
+    if restricts { part(PartKind::TrustSettings, &[]) } else { part(classify(certificate), certificate) }
 }
 
 /// The elements of a DER sequence.
@@ -500,7 +506,7 @@ fn tags(elements: &[Any<'_>]) -> Vec<u8> {
 }
 
 /// Recognizes what DER contains by the tags of its first elements.
-fn classify(der: &[u8]) -> Kind {
+fn classify(der: &[u8]) -> PartKind {
     const INTEGER: u8 = 0x02;
     const BITS: u8 = 0x03;
     const BYTES: u8 = 0x04;
@@ -512,8 +518,8 @@ fn classify(der: &[u8]) -> Kind {
 
     let Some(outer) = children(der) else {
         return match der.first() {
-            Some(&OBJECT) => Kind::Parameters,
-            _ => Kind::Unknown,
+            Some(&OBJECT) => PartKind::Parameters,
+            _ => PartKind::Unknown,
         };
     };
     let inner = |place: usize| {
@@ -526,20 +532,20 @@ fn classify(der: &[u8]) -> Kind {
     match *tags(&outer) {
         [SEQUENCE, SEQUENCE, BITS] => match *inner(0) {
             [VERSION, INTEGER, SEQUENCE, ..]
-            | [INTEGER, SEQUENCE, SEQUENCE, SEQUENCE, SEQUENCE, SEQUENCE, ..] => Kind::Certificate,
+            | [INTEGER, SEQUENCE, SEQUENCE, SEQUENCE, SEQUENCE, SEQUENCE, ..] => PartKind::Certificate,
             [INTEGER, SEQUENCE, SEQUENCE, UTC_TIME | TIME, ..]
-            | [SEQUENCE, SEQUENCE, UTC_TIME | TIME, ..] => Kind::RevocationList,
-            [INTEGER, SEQUENCE, SEQUENCE, ..] => Kind::Request,
-            _ => Kind::Unknown,
+            | [SEQUENCE, SEQUENCE, UTC_TIME | TIME, ..] => PartKind::RevocationList,
+            [INTEGER, SEQUENCE, SEQUENCE, ..] => PartKind::Request,
+            _ => PartKind::Unknown,
         },
-        [INTEGER, SEQUENCE, BYTES, ..] | [INTEGER, BYTES, ..] => Kind::PrivateKey,
-        [INTEGER, INTEGER, INTEGER, INTEGER, INTEGER, INTEGER] => Kind::DsaKey,
-        [INTEGER, INTEGER, INTEGER, INTEGER, INTEGER, INTEGER, INTEGER, ..] => Kind::PrivateKey,
-        [INTEGER, INTEGER] => Kind::RsaPublicKey,
-        [SEQUENCE, BITS] => Kind::PublicKey,
-        [SEQUENCE, BYTES] => Kind::EncryptedKey,
-        [INTEGER, SEQUENCE] | [INTEGER, SEQUENCE, SEQUENCE] => Kind::Pkcs12,
-        [OBJECT, VERSION] => Kind::Pkcs7,
-        _ => Kind::Unknown,
+        [INTEGER, SEQUENCE, BYTES, ..] | [INTEGER, BYTES, ..] => PartKind::PrivateKey,
+        [INTEGER, INTEGER, INTEGER, INTEGER, INTEGER, INTEGER] => PartKind::DsaKey,
+        [INTEGER, INTEGER, INTEGER, INTEGER, INTEGER, INTEGER, INTEGER, ..] => PartKind::PrivateKey,
+        [INTEGER, INTEGER] => PartKind::RsaPublicKey,
+        [SEQUENCE, BITS] => PartKind::PublicKey,
+        [SEQUENCE, BYTES] => PartKind::EncryptedKey,
+        [INTEGER, SEQUENCE] | [INTEGER, SEQUENCE, SEQUENCE] => PartKind::Pkcs12,
+        [OBJECT, VERSION] => PartKind::Pkcs7,
+        _ => PartKind::Unknown,
     }
 }

@@ -13,7 +13,7 @@ use rustls::{
 
 use crate::Allowed;
 use crate::certificate::Certificate;
-use crate::chain::{Authorities, Purpose, Refusal};
+use crate::chain::{Authorities, CertificateRefusal, Purpose};
 use crate::describe::store_reason;
 use crate::signature::{check_tls12, check_tls13};
 
@@ -57,26 +57,28 @@ fn read(
 }
 
 /// Stores the reason for the error text, and converts it to the error for which rustls sends the right alert.
-fn rustls_error(refusal: Refusal, now: UnixTime, host: Option<&ServerName<'_>>) -> Error {
+fn rustls_error(refusal: CertificateRefusal, now: UnixTime, host: Option<&ServerName<'_>>) -> Error {
     let time = |time: i64| UnixTime::since_unix_epoch(std::time::Duration::from_secs(time.max(0) as u64));
     let error = match &refusal {
-        Refusal::UnhandledExtension => CertificateError::UnhandledCriticalExtension,
-        Refusal::NotValidNow { now: at, limit } if at < limit => {
+        CertificateRefusal::UnhandledExtension => CertificateError::UnhandledCriticalExtension,
+        CertificateRefusal::NotValidNow { now: at, limit } if at < limit => {
             CertificateError::NotValidYetContext { time: now, not_before: time(*limit) }
         }
-        Refusal::NotValidNow { limit, .. } => {
+        CertificateRefusal::NotValidNow { limit, .. } => {
             CertificateError::ExpiredContext { time: now, not_after: time(*limit) }
         }
-        Refusal::Host { names, .. } => match host {
+        CertificateRefusal::Host { names, .. } => match host {
             Some(host) => CertificateError::NotValidForNameContext {
                 expected: host.to_owned(),
                 presented: names.hosts.clone(),
             },
             None => CertificateError::NotValidForName,
         },
-        Refusal::UnknownAuthority(_) => CertificateError::UnknownIssuer,
-        Refusal::Purpose => CertificateError::InvalidPurpose,
-        Refusal::Name(_) | Refusal::Policy => CertificateError::Other(OtherError(Arc::new(refusal.clone()))),
+        CertificateRefusal::UnknownAuthority(_) => CertificateError::UnknownIssuer,
+        CertificateRefusal::Purpose => CertificateError::InvalidPurpose,
+        CertificateRefusal::Name(_) | CertificateRefusal::Policy => {
+            CertificateError::Other(OtherError(Arc::new(refusal.clone())))
+        }
     };
     store_reason(refusal);
     error.into()

@@ -7,15 +7,15 @@ use mvcc::KvFields;
 use store::Snapshot;
 
 use crate::catalog::{Base, Catalog};
-use crate::format::Kind;
+use crate::format::ObjectKind;
 use crate::history_directory::note_unreadable;
-use crate::repeated::Place;
-use crate::replay::{Plan, Reached};
-use crate::{Error, HistoryDirectory, Member, Report, Target};
+use crate::repeated::EventPosition;
+use crate::replay::{Reached, ReplayPlan};
+use crate::{ArchivingMember, Error, HistoryDirectory, OnReplayProgress, Target};
 
 impl HistoryDirectory {
     /// Reads every object as a restore would. Returns an error for each one that is missing or can't be read.
-    pub fn verify(&self, report: Report<'_>) -> Result<Vec<Error>, Error> {
+    pub fn verify(&self, report: OnReplayProgress<'_>) -> Result<Vec<Error>, Error> {
         let catalog = self.catalog()?;
         let summary = self.summary_of(&catalog)?;
         let (mut problems, mut done) = (summary.problems, 0);
@@ -51,14 +51,14 @@ impl HistoryDirectory {
     /// exist there. It writes no files, and needs about 20 bytes of memory per key.
     pub(crate) fn keys_at(
         &self,
-        member: &Member<'_>,
+        member: &ArchivingMember<'_>,
         catalog: &Catalog,
         base: &Base,
         sequence: u64,
     ) -> Result<(CurrentKeys, Reached), Error> {
         let mut keys = CurrentKeys::default();
         let mut sink = |kind| {
-            if let Kind::Change(change) = kind {
+            if let ObjectKind::Change(change) = kind {
                 keys.add(change.tombstone, &change.kv)?;
             }
             member.step()
@@ -70,7 +70,7 @@ impl HistoryDirectory {
     /// Fails if the archived keys or tables at the end of section `sequence` differ from those of `snapshot`.
     pub(crate) fn compare(
         &self,
-        member: &Member<'_>,
+        member: &ArchivingMember<'_>,
         catalog: &Catalog,
         base: &Base,
         (snapshot, sequence): (&Snapshot, u64),
@@ -96,7 +96,7 @@ impl HistoryDirectory {
     /// compared, or 0 if there was none.
     pub(crate) fn last_shared(
         &self,
-        member: &Member<'_>,
+        member: &ArchivingMember<'_>,
         catalog: &Catalog,
         base: &Base,
         revision: i64,
@@ -111,13 +111,13 @@ impl HistoryDirectory {
 }
 
 /// Returns a plan that replays all events up to the end of section `last_sequence`.
-fn whole(catalog: &Catalog, last_sequence: u64) -> Plan {
-    Plan {
+fn whole(catalog: &Catalog, last_sequence: u64) -> ReplayPlan {
+    ReplayPlan {
         catalog: catalog.clone(),
         bases: Vec::new(),
         last_sequence,
         target: Target::Latest,
-        first_mark: Place::default(),
+        first_mark: EventPosition::default(),
     }
 }
 
@@ -127,7 +127,7 @@ pub(crate) struct CurrentKeys(HashMap<u64, u64>);
 
 impl CurrentKeys {
     /// Returns the keys that a store had at `revision`, and the revision of the last change up to there.
-    fn of(member: &Member<'_>, snapshot: &Snapshot, revision: i64) -> Result<(Self, i64), Error> {
+    fn of(member: &ArchivingMember<'_>, snapshot: &Snapshot, revision: i64) -> Result<(Self, i64), Error> {
         let mut keys = Self::default();
         let mut last = 0;
         for change in snapshot.changes() {

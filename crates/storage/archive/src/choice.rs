@@ -8,9 +8,9 @@
 use types::Revision;
 
 use crate::descent::{Descent, ORIGIN_ROW, URL_ROW, meta_row};
-use crate::format::{LastChange, Position};
-use crate::history_directory::{Head, if_readable};
-use crate::{Error, Fork, HistoryName, Member, Recorded};
+use crate::format::{LastChange, SectionEnd};
+use crate::history_directory::{LastSection, if_readable};
+use crate::{ArchivingMember, Error, Fork, HistoryName, Recorded};
 
 /// The evidence that a history belongs to this cluster, from the weakest to the strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,7 +42,7 @@ struct Candidate {
     is_replaced: bool,
 }
 
-pub(crate) struct Facts {
+pub(crate) struct HistoryFacts {
     /// All histories of the archive, the oldest first.
     histories: Vec<Candidate>,
     /// A history that should be at this URL, but has no objects: a member has recorded it, or the cluster was
@@ -68,7 +68,7 @@ pub(crate) enum Choice {
     Foreign(HistoryName),
 }
 
-impl Facts {
+impl HistoryFacts {
     pub fn choose(&self) -> Choice {
         let strongest = self.histories.iter().max_by_key(|it| (it.tie, it.name));
         let own = strongest.filter(|it| it.tie >= Tie::Lineage);
@@ -94,11 +94,11 @@ impl Facts {
     /// histories in `left` have contradicted the store before. They are not compared again, because they
     /// could seem to fit once the store has compacted their last change.
     pub fn gather(
-        member: &Member<'_>,
+        member: &ArchivingMember<'_>,
         records: &[Recorded],
         (url, descent): (&str, &Descent),
         left: &[HistoryName],
-    ) -> Result<Facts, Error> {
+    ) -> Result<HistoryFacts, Error> {
         let snapshot = member.snapshot()?;
         let is_listed = |name: &HistoryName| descent.catalog(*name).is_some();
         let origin = meta_row(snapshot.tables(), ORIGIN_ROW).and_then(HistoryName::parse);
@@ -116,7 +116,7 @@ impl Facts {
                 match history.head_of(catalog) {
                     Ok(head) => {
                         let head = head.unwrap_or_default();
-                        let (mut fit, Position { revision, secs, .. }) = (head.fit(member)?, head.position);
+                        let (mut fit, SectionEnd { revision, secs, .. }) = (head.fit(member)?, head.position);
                         // After a restore under etcd, the last change alone can be equal by chance, for
                         // example if it is a heartbeat. So all keys are compared.
                         if tie == Tie::ClusterId
@@ -148,7 +148,7 @@ impl Facts {
             };
             histories.push(Candidate { name, tie, fit, is_replaced: descent.is_replaced(name) });
         }
-        Ok(Facts {
+        Ok(HistoryFacts {
             histories,
             vanished,
             predecessor,
@@ -157,7 +157,12 @@ impl Facts {
     }
 }
 
-fn tie(member: &Member<'_>, name: HistoryName, records: &[Recorded], origin: Option<HistoryName>) -> Tie {
+fn tie(
+    member: &ArchivingMember<'_>,
+    name: HistoryName,
+    records: &[Recorded],
+    origin: Option<HistoryName>,
+) -> Tie {
     if name.cluster_id != member.cluster_id {
         Tie::None
     } else if records.iter().any(|it| it.history == name) {
@@ -171,9 +176,9 @@ fn tie(member: &Member<'_>, name: HistoryName, records: &[Recorded], origin: Opt
     }
 }
 
-impl Head {
-    pub fn fit(&self, member: &Member<'_>) -> Result<Fit, Error> {
-        let Position { index, last, .. } = self.position;
+impl LastSection {
+    pub fn fit(&self, member: &ArchivingMember<'_>) -> Result<Fit, Error> {
+        let SectionEnd { index, last, .. } = self.position;
         let has_reached = || {
             let commit = member.store.appended();
             commit.applied_index >= index && Revision::new(commit.revision + 1, 0) >= self.position.next()
@@ -204,16 +209,16 @@ mod tests {
     use super::Choice::{Begin, Continue, Foreign, Leave, Vanished};
     use super::Fit::{Continues, Contradicts, Unknown};
     use super::Tie::{ClusterId, Lineage, Recorded};
-    use super::{Candidate, Choice, Facts, Fit, HistoryName, Tie};
+    use super::{Candidate, Choice, Fit, HistoryFacts, HistoryName, Tie};
 
     fn name(generation: u32) -> HistoryName {
         HistoryName { generation, cluster_id: 1, id: 7 }
     }
 
-    fn facts(histories: &[(Tie, Fit)]) -> Facts {
+    fn facts(histories: &[(Tie, Fit)]) -> HistoryFacts {
         let candidate =
             |(generation, &(tie, fit))| Candidate { name: name(generation), tie, fit, is_replaced: false };
-        Facts {
+        HistoryFacts {
             histories: (1..).zip(histories).map(candidate).collect(),
             vanished: None,
             is_restored: false,

@@ -11,7 +11,7 @@ use mvcc::Table;
 use store::Tables;
 
 use crate::catalog::Catalog;
-use crate::replay::Plan;
+use crate::replay::ReplayPlan;
 use crate::{Archive, Error, HistoryDirectory, HistoryName, Target};
 
 /// A restore writes this row of table `meta`, which names the archive's newest history. It shows that the
@@ -231,7 +231,7 @@ impl Descent {
 impl HistoryDirectory {
     /// Finds the objects that restore `target`. They are in this history or, if the target precedes the fork,
     /// in one of its ancestors.
-    pub(crate) fn locate(&self, target: Target) -> Result<(HistoryDirectory, Plan), Error> {
+    pub(crate) fn locate(&self, target: Target) -> Result<(HistoryDirectory, ReplayPlan), Error> {
         let error = match self.follow_parents(target) {
             Err(error) if error.precedes_history() => error,
             result => return result,
@@ -244,7 +244,7 @@ impl HistoryDirectory {
         Err(Error::Elsewhere { error: Box::new(error), names: join(others.iter().map(|it| it.name)) })
     }
 
-    fn follow_parents(&self, target: Target) -> Result<(HistoryDirectory, Plan), Error> {
+    fn follow_parents(&self, target: Target) -> Result<(HistoryDirectory, ReplayPlan), Error> {
         let (mut history, mut own_error) = (self.clone(), None);
         loop {
             let catalog = history.catalog()?;

@@ -21,9 +21,9 @@ pub(crate) struct Object {
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Section {
     #[prost(message, required, tag = "1")]
-    pub from: Position,
+    pub from: SectionEnd,
     #[prost(message, required, tag = "2")]
-    pub to: Position,
+    pub to: SectionEnd,
     #[prost(message, repeated, tag = "3")]
     pub events: Vec<Event>,
     /// In the result of a check, this is the reason why it failed. It is empty if the check passed.
@@ -31,7 +31,7 @@ pub(crate) struct Section {
     pub failure: String,
     /// A random number that identifies the process that wrote the section. Release 0.3.0 does not know this
     /// and the following fields, and drops them when it merges sections. So they can't be part of a
-    /// [`Position`], which must be equal on both sides of a section boundary.
+    /// [`SectionEnd`], which must be equal on both sides of a section boundary.
     #[prost(fixed64, tag = "9")]
     pub run: u64,
     /// Whether the events include every single table change. If not, the tables are unknown until the next
@@ -45,7 +45,7 @@ pub(crate) struct Section {
 
 /// The end of a section.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct Position {
+pub struct SectionEnd {
     /// The number of the section that ends here. The first is 1.
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
@@ -100,12 +100,12 @@ pub struct LastChange {
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Event {
-    #[prost(oneof = "Kind", tags = "1, 2, 3, 4")]
-    pub kind: Option<Kind>,
+    #[prost(oneof = "ObjectKind", tags = "1, 2, 3, 4")]
+    pub kind: Option<ObjectKind>,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
-pub(crate) enum Kind {
+pub(crate) enum ObjectKind {
     #[prost(message, tag = "1")]
     Change(ArchivedChange),
     #[prost(message, tag = "2")]
@@ -129,7 +129,7 @@ pub(crate) struct Row {
     pub value: Option<Bytes>,
 }
 
-impl Position {
+impl SectionEnd {
     /// Returns the revision of the first change that is not archived.
     pub fn next(&self) -> Revision {
         match self.last.filter(|last| last.main > self.revision) {
@@ -145,21 +145,21 @@ impl From<&Change> for LastChange {
     }
 }
 
-impl From<Kind> for Event {
-    fn from(kind: Kind) -> Self {
+impl From<ObjectKind> for Event {
+    fn from(kind: ObjectKind) -> Self {
         Event { kind: Some(kind) }
     }
 }
 
-impl From<Change> for Kind {
+impl From<Change> for ObjectKind {
     fn from(Change { rev, tombstone, kv, .. }: Change) -> Self {
-        Kind::Change(ArchivedChange { main: rev.main, sub: rev.sub, tombstone, kv })
+        ObjectKind::Change(ArchivedChange { main: rev.main, sub: rev.sub, tombstone, kv })
     }
 }
 
-impl From<TableChange> for Kind {
+impl From<TableChange> for ObjectKind {
     fn from(TableChange { table, key, value }: TableChange) -> Self {
-        Kind::Row(Row { table: table as u32, key, value })
+        ObjectKind::Row(Row { table: table as u32, key, value })
     }
 }
 
@@ -169,21 +169,21 @@ impl Row {
     }
 }
 
-impl Kind {
+impl ObjectKind {
     /// Whether this may change leases, users or roles.
     pub fn changes_client_tables(&self) -> bool {
         let tables = [Table::Lease, Table::Auth, Table::AuthUsers, Table::AuthRoles];
         match self {
-            Kind::Row(row) => row.table().is_some_and(|table| tables.contains(&table)),
-            other => *other == Kind::ClearTables(()),
+            ObjectKind::Row(row) => row.table().is_some_and(|table| tables.contains(&table)),
+            other => *other == ObjectKind::ClearTables(()),
         }
     }
 
     /// Applies the event to `tables`. Key changes and marks have no effect.
     pub fn apply_to(&self, tables: &mut Tables) {
         match self {
-            Kind::ClearTables(()) => tables.clear(),
-            Kind::Row(row) => {
+            ObjectKind::ClearTables(()) => tables.clear(),
+            ObjectKind::Row(row) => {
                 let Some(rows) = row.table().map(|table| tables.entry(table).or_default()) else {
                     return;
                 };
@@ -196,41 +196,42 @@ impl Kind {
                     None => rows.remove(&row.key),
                 };
             }
-            Kind::Change(_) | Kind::Mark(_) => {}
+            ObjectKind::Change(_) | ObjectKind::Mark(_) => {}
         }
     }
 }
 
 /// Returns one event for each row of `table`.
-pub(crate) fn rows_of(tables: &Tables, table: Table) -> impl Iterator<Item = Kind> {
+pub(crate) fn rows_of(tables: &Tables, table: Table) -> impl Iterator<Item = ObjectKind> {
     let rows = tables.get(&table).into_iter().flatten();
     rows.map(move |(key, value)| {
-        Kind::from(TableChange { table, key: key.clone(), value: Some(value.clone()) })
+        ObjectKind::from(TableChange { table, key: key.clone(), value: Some(value.clone()) })
     })
 }
 
 /// Returns the events that clear all tables and then write their current rows.
-pub(crate) fn all_rows(tables: &Tables) -> impl Iterator<Item = Kind> {
+pub(crate) fn all_rows(tables: &Tables) -> impl Iterator<Item = ObjectKind> {
     let rows = Table::ALL.into_iter().flat_map(|table| rows_of(tables, table));
-    std::iter::once(Kind::ClearTables(())).chain(rows)
+    std::iter::once(ObjectKind::ClearTables(())).chain(rows)
 }
 
 impl Section {
     /// Whether table changes are missing from this section. The tables are then unknown from its start until
     /// they are replaced as a whole.
     pub fn lacks_rows(&self) -> bool {
-        let has =
-            |is_kind: fn(&Kind) -> bool| self.events.iter().filter_map(|it| it.kind.as_ref()).any(is_kind);
+        let has = |is_kind: fn(&ObjectKind) -> bool| {
+            self.events.iter().filter_map(|it| it.kind.as_ref()).any(is_kind)
+        };
         // Release 0.3.0 does not write `has_each_row`. Its sections lack rows if they replace the tables, or
         // if they have key changes while the log index stands still.
         let seems_to = || {
-            has(|it| matches!(it, Kind::ClearTables(())))
-                || self.to.index == self.from.index && has(|it| matches!(it, Kind::Change(_)))
+            has(|it| matches!(it, ObjectKind::ClearTables(())))
+                || self.to.index == self.from.index && has(|it| matches!(it, ObjectKind::Change(_)))
         };
         self.has_each_row.map_or_else(seems_to, |has_each| !has_each)
     }
 
     pub fn has_only_marks(&self) -> bool {
-        self.events.iter().all(|event| matches!(event.kind, Some(Kind::Mark(_))))
+        self.events.iter().all(|event| matches!(event.kind, Some(ObjectKind::Mark(_))))
     }
 }

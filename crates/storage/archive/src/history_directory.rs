@@ -5,8 +5,8 @@ use prost::Message;
 use proto::keelson::v1::ArchiveCheck;
 
 use crate::catalog::{Base, Catalog, Changes, LEVEL_MAX};
-use crate::format::{Object, Position, RepeatedTimes, Section};
-use crate::{Archive, Error, Fork, HistoryName, Keys, Listed, Member};
+use crate::format::{Object, RepeatedTimes, Section, SectionEnd};
+use crate::{Archive, ArchivingMember, Error, Fork, HistoryName, Keys, Listed};
 
 #[derive(Clone)]
 pub struct HistoryDirectory {
@@ -20,19 +20,19 @@ pub struct Span {
     pub first: Mark,
     pub last: Mark,
     pub(crate) bases: Vec<Base>,
-    pub(crate) end: Position,
+    pub(crate) end: SectionEnd,
 }
 
 /// The last section of a history, without its events.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Head {
-    pub position: Position,
+pub(crate) struct LastSection {
+    pub position: SectionEnd,
     pub run: u64,
     pub tables: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Summary {
+pub struct HistorySummary {
     pub spans: Vec<Span>,
     pub bytes: u64,
     pub objects: u64,
@@ -44,7 +44,7 @@ pub struct Summary {
     pub fork: Option<Fork>,
     /// The first and the last of the seconds that may occur twice, because a clock was set back.
     pub repeated_secs: Option<[i64; 2]>,
-    pub(crate) head: Option<Head>,
+    pub(crate) head: Option<LastSection>,
 }
 
 impl HistoryDirectory {
@@ -52,11 +52,11 @@ impl HistoryDirectory {
         HistoryDirectory { name, archive }
     }
 
-    pub fn summary(&self) -> Result<Summary, Error> {
+    pub fn summary(&self) -> Result<HistorySummary, Error> {
         self.summary_of(&self.catalog()?)
     }
 
-    pub(crate) fn summary_of(&self, catalog: &Catalog) -> Result<Summary, Error> {
+    pub(crate) fn summary_of(&self, catalog: &Catalog) -> Result<HistorySummary, Error> {
         let missing = catalog.missing().into_iter();
         let mut problems: Vec<Error> = missing.map(|name| Error::Missing(self.path(&name))).collect();
         let spans = self.spans(catalog, &mut problems)?;
@@ -71,7 +71,7 @@ impl HistoryDirectory {
                 failure: section.failure,
             });
         }
-        Ok(Summary {
+        Ok(HistorySummary {
             repeated_secs: end.repeated_in(&spans).map(|it| [it.first, it.last]),
             fork: catalog.parent.map(|it| it.fork),
             head,
@@ -161,11 +161,11 @@ impl HistoryDirectory {
         self.archive.bucket.list(self.path(dir).trim_end_matches('/'), &after, take)
     }
 
-    pub(crate) fn head_of(&self, catalog: &Catalog) -> Result<Option<Head>, Error> {
+    pub(crate) fn head_of(&self, catalog: &Catalog) -> Result<Option<LastSection>, Error> {
         let Some(changes) = catalog.needed().last() else {
             return Ok(None);
         };
-        Ok(self.read_changes(changes)?.last().map(|section| Head {
+        Ok(self.read_changes(changes)?.last().map(|section| LastSection {
             position: section.to,
             run: section.run,
             tables: section.tables,
@@ -173,7 +173,7 @@ impl HistoryDirectory {
     }
 
     /// Returns the position of a base. It reads only the last part, which has no events and so is small.
-    pub(crate) fn read_base_end(&self, base: &Base) -> Result<Position, Error> {
+    pub(crate) fn read_base_end(&self, base: &Base) -> Result<SectionEnd, Error> {
         let name = base.part(base.last_part.unwrap_or(0));
         let section = self.read(&name)?.pop();
         section.map(|it| it.to).ok_or_else(|| Error::damaged(&self.path(&name), "it has no section"))
@@ -210,7 +210,7 @@ impl HistoryDirectory {
     fn span_from(
         &self,
         base: &Base,
-        mut end: Position,
+        mut end: SectionEnd,
         catalog: &Catalog,
         problems: &mut Vec<Error>,
     ) -> Result<Span, Error> {
@@ -291,16 +291,16 @@ impl HistoryDirectory {
     }
 }
 
-impl Head {
+impl LastSection {
     /// Whether the member's current tables differ from those at the end of this section. It is false if the
     /// section has no digest.
-    pub fn has_other_tables(&self, member: &Member<'_>) -> Result<bool, Error> {
+    pub fn has_other_tables(&self, member: &ArchivingMember<'_>) -> Result<bool, Error> {
         let own = state_transfer::digest_tables(member.snapshot()?.tables());
         Ok(self.tables.is_some_and(|digest| digest != own))
     }
 }
 
-impl Position {
+impl SectionEnd {
     /// Returns the seconds that a clock has repeated, unless retention has removed the sections concerned.
     pub(crate) fn repeated_in(&self, spans: &[Span]) -> Option<RepeatedTimes> {
         let first = spans.first()?.bases.first()?.name.sequence;

@@ -18,7 +18,7 @@
 //!   was replaced and has expired;
 //! * the names of objects alone decide which history a restore reads.
 //!
-//! All calls block. The crate reads the clock only through [`Member`], and reaches the storage only through
+//! All calls block. The crate reads the clock only through [`ArchivingMember`], and reaches the storage only through
 //! [`Bucket`].
 
 mod bucket;
@@ -48,13 +48,13 @@ pub use bucket::{Bucket, Listed};
 pub use descent::{Fork, RestoredHistory, Selection};
 pub use envelope::{Keys, generate_key, is_secret_key};
 pub use error::Error;
-pub use format::{LastChange, Position, RepeatedTimes};
-pub use history_directory::{HistoryDirectory, Span, Summary};
+pub use format::{LastChange, RepeatedTimes, SectionEnd};
+pub use history_directory::{HistoryDirectory, HistorySummary, Span};
 pub use history_name::HistoryName;
-pub use member::{Member, Now, Recorded, Settings};
-pub use replay::{Report, Target};
-pub use restore::{Restore, Restored};
-pub use status::Status;
+pub use member::{ArchivingMember, Now, Recorded, Settings};
+pub use replay::{OnReplayProgress, Target};
+pub use restore::{Restore, RestoredArchive};
+pub use status::ArchiveStatus;
 pub use upkeep::{Repair, Upkeep};
 pub use uploader::{Archived, Uploader};
 

@@ -8,7 +8,7 @@ use store::{Snapshot, Store};
 
 use crate::{Error, HistoryName};
 
-pub struct Member<'a> {
+pub struct ArchivingMember<'a> {
     pub id: u64,
     pub cluster_id: u64,
     /// The ID of the cluster's lineage, if it has one.
@@ -86,7 +86,7 @@ impl Settings {
     }
 }
 
-impl Member<'_> {
+impl ArchivingMember<'_> {
     pub(crate) fn snapshot(&self) -> Result<Snapshot, Error> {
         Ok(self.store.snapshot()?)
     }

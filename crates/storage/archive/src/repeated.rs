@@ -1,13 +1,13 @@
 //! Finds the mark for a given second when the marks are out of order, because a clock was set back.
 
 use crate::catalog::Catalog;
-use crate::format::{Kind, RepeatedTimes};
+use crate::format::{ObjectKind, RepeatedTimes};
 use crate::section::QUIET_MARK_SECS;
 use crate::{Error, HistoryDirectory};
 
 /// Locates an event in a history, by the number of its section and its index in that section.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
+pub(crate) struct EventPosition {
     pub sequence: u64,
     pub event: usize,
 }
@@ -21,14 +21,14 @@ impl HistoryDirectory {
         catalog: &Catalog,
         secs: i64,
         repeated: RepeatedTimes,
-    ) -> Result<Place, Error> {
+    ) -> Result<EventPosition, Error> {
         let refusal = Error::RepeatedTime { first: repeated.first, last: repeated.last };
         let (mut found, mut before) = (None, None);
         for changes in catalog.needed() {
             for section in self.read_changes(changes)? {
                 let sequence = section.to.sequence;
                 for (event, kind) in section.events.into_iter().enumerate() {
-                    let Some(Kind::Mark(mark)) = kind.kind else {
+                    let Some(ObjectKind::Mark(mark)) = kind.kind else {
                         continue;
                     };
                     let is_passed = before.replace(mark).is_some_and(|before| {
@@ -37,7 +37,8 @@ impl HistoryDirectory {
                             && mark.secs.abs_diff(before.secs) <= 2 * QUIET_MARK_SECS.unsigned_abs()
                     });
                     if mark.secs == secs || is_passed {
-                        let (_, revision) = *found.get_or_insert((Place { sequence, event }, mark.revision));
+                        let (_, revision) =
+                            *found.get_or_insert((EventPosition { sequence, event }, mark.revision));
                         if revision != mark.revision {
                             return Err(refusal);
                         }

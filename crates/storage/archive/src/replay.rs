@@ -7,8 +7,8 @@ use store::Tables;
 use types::{KeyRange, Revision};
 
 use crate::catalog::{Base, Catalog, Changes};
-use crate::format::{Kind, Position, Section};
-use crate::repeated::Place;
+use crate::format::{ObjectKind, Section, SectionEnd};
+use crate::repeated::EventPosition;
 use crate::{Error, HistoryDirectory, Span};
 
 /// The number of objects that are fetched and decrypted at the same time.
@@ -31,12 +31,12 @@ pub enum Target {
 
 /// A progress callback. It gets the number of bytes read so far, and an upper bound for the total. If it
 /// returns an error, the reading ends.
-pub type Report<'a> = &'a mut dyn FnMut(u64, u64) -> Result<(), Error>;
+pub type OnReplayProgress<'a> = &'a mut dyn FnMut(u64, u64) -> Result<(), Error>;
 
-type Sink<'a> = &'a mut dyn FnMut(Kind) -> Result<(), Error>;
+type Sink<'a> = &'a mut dyn FnMut(ObjectKind) -> Result<(), Error>;
 
 /// The objects from which a moment can be read.
-pub(crate) struct Plan {
+pub(crate) struct ReplayPlan {
     pub catalog: Catalog,
     /// A restore can begin with any of these bases. The newest is the fastest.
     pub bases: Vec<Base>,
@@ -44,7 +44,7 @@ pub(crate) struct Plan {
     pub target: Target,
     /// If the target is a time, marks before this one are not compared with it, because their clock was
     /// wrong.
-    pub first_mark: Place,
+    pub first_mark: EventPosition,
 }
 
 /// The moment at which a replay has ended.
@@ -63,11 +63,11 @@ pub(crate) struct Reached {
 impl HistoryDirectory {
     /// Finds the objects that restore `target`. If there are none, the error names the nearest moments that
     /// can be restored.
-    pub(crate) fn plan(&self, target: Target) -> Result<Plan, Error> {
+    pub(crate) fn plan(&self, target: Target) -> Result<ReplayPlan, Error> {
         self.plan_of(self.catalog()?, target)
     }
 
-    pub(crate) fn plan_of(&self, catalog: Catalog, target: Target) -> Result<Plan, Error> {
+    pub(crate) fn plan_of(&self, catalog: Catalog, target: Target) -> Result<ReplayPlan, Error> {
         let mut problems = Vec::new();
         let spans = self.spans(&catalog, &mut problems)?;
         self.plan_with(catalog, &spans, &problems, target)
@@ -81,7 +81,7 @@ impl HistoryDirectory {
         spans: &[Span],
         problems: &[Error],
         target: Target,
-    ) -> Result<Plan, Error> {
+    ) -> Result<ReplayPlan, Error> {
         let wrong_key = problems.iter().rev().find(|it| !it.is_damage());
         let Some(newest) = spans.last() else {
             return Err(wrong_key.or(problems.first()).cloned().unwrap_or(Error::NoBase));
@@ -115,7 +115,7 @@ impl HistoryDirectory {
         };
         let has_target = |span: &&Span| span.bases.first().is_some_and(is_before) && is_after(span);
         let span = spans.iter().rev().find(has_target).ok_or_else(|| outside(target))?;
-        Ok(Plan {
+        Ok(ReplayPlan {
             bases: span.bases.iter().filter(|it| is_before(it)).cloned().collect(),
             last_sequence: span.end.sequence,
             first_mark: first_mark.unwrap_or_default(),
@@ -127,10 +127,10 @@ impl HistoryDirectory {
     /// Passes the events up to the plan's target to `sink`.
     pub(crate) fn replay(
         &self,
-        plan: &Plan,
+        plan: &ReplayPlan,
         base: &Base,
         sink: Sink<'_>,
-        report: Report<'_>,
+        report: OnReplayProgress<'_>,
     ) -> Result<Reached, Error> {
         let needed = |catalog: &Catalog, after| -> Vec<Changes> {
             catalog
@@ -214,7 +214,7 @@ impl HistoryDirectory {
         let send = std::cell::RefCell::new(|message| send(message).then_some(()).ok_or(Error::Interrupted));
         let mut sink = |kind| {
             match kind {
-                Kind::Change(mut change)
+                ObjectKind::Change(mut change)
                     if KvFields::parse(&change.kv).is_ok_and(|kv| range.contains(kv.key)) =>
                 {
                     // The value is copied, so that the message does not keep the whole object in memory.
@@ -222,7 +222,7 @@ impl HistoryDirectory {
                     bytes += change.kv.len() + size_of_val(&change);
                     message.changes.push(change);
                 }
-                Kind::Mark(mark) => {
+                ObjectKind::Mark(mark) => {
                     bytes += size_of_val(&mark);
                     message.marks.push(mark);
                 }
@@ -301,15 +301,15 @@ impl Target {
 struct Replay<'a> {
     target: Target,
     sink: Sink<'a>,
-    position: Position,
+    position: SectionEnd,
     last_change: Revision,
     revision: i64,
     /// The last mark that was replayed, or that of the base if there was none yet.
     mark: Mark,
     /// Table changes are held back until the next change or mark, which may show that they are later than the
     /// target.
-    rows: Vec<Kind>,
-    first_mark: Place,
+    rows: Vec<ObjectKind>,
+    first_mark: EventPosition,
     has_tables: bool,
     /// The tables at the end of the current section, and the digest that the section's writer recorded for
     /// them.
@@ -318,13 +318,13 @@ struct Replay<'a> {
 }
 
 impl<'a> Replay<'a> {
-    fn new(base: &Base, plan: &Plan, sink: Sink<'a>) -> Self {
+    fn new(base: &Base, plan: &ReplayPlan, sink: Sink<'a>) -> Self {
         Replay {
             target: plan.target,
             first_mark: plan.first_mark,
             has_tables: true,
             sink,
-            position: Position::default(),
+            position: SectionEnd::default(),
             last_change: Revision::new(Revision::FIRST, u32::MAX),
             revision: base.name.revision,
             mark: base.mark(),
@@ -384,36 +384,36 @@ impl<'a> Replay<'a> {
         self.follow_tables(&section);
         for (event, kind) in section.events.into_iter().enumerate() {
             let target = match self.target {
-                Target::Time(_) if (Place { sequence, event }) < self.first_mark => Target::Latest,
+                Target::Time(_) if (EventPosition { sequence, event }) < self.first_mark => Target::Latest,
                 target => target,
             };
             match (self.check(name, kind.kind)?, target) {
-                (Kind::Change(change), _) if !(0..=1).contains(&(change.main - self.revision)) => {
+                (ObjectKind::Change(change), _) if !(0..=1).contains(&(change.main - self.revision)) => {
                     return Err(Error::damaged(name, "a revision is missing"));
                 }
-                (Kind::Change(change), Target::Revision(last)) if change.main > last => {
+                (ObjectKind::Change(change), Target::Revision(last)) if change.main > last => {
                     return self.finish().map(Some);
                 }
-                (Kind::Change(change), _) => {
+                (ObjectKind::Change(change), _) => {
                     self.revision = change.main;
-                    self.pass_on(Kind::Change(change))?;
+                    self.pass_on(ObjectKind::Change(change))?;
                 }
-                (Kind::Mark(mark), Target::Time(secs)) if mark.secs > secs => {
+                (ObjectKind::Mark(mark), Target::Time(secs)) if mark.secs > secs => {
                     if self.revision != self.mark.revision {
                         return Err(self.target.between(Some(self.mark), Some(self.mark_at(mark.secs))));
                     }
                     self.doubt_untimed_rows();
                     return Ok(Some(Mark { secs, ..self.mark }));
                 }
-                (Kind::Mark(mark), target) => {
+                (ObjectKind::Mark(mark), target) => {
                     self.mark = self.mark_at(mark.secs);
-                    self.pass_on(Kind::Mark(mark))?;
+                    self.pass_on(ObjectKind::Mark(mark))?;
                     if target == Target::Time(self.mark.secs) {
                         return Ok(Some(self.mark));
                     }
                 }
                 (row, _) => {
-                    self.has_tables |= row == Kind::ClearTables(());
+                    self.has_tables |= row == ObjectKind::ClearTables(());
                     self.rows.push(row);
                 }
             }
@@ -428,10 +428,10 @@ impl<'a> Replay<'a> {
     /// Marks the tables as uncertain if leases, users or roles changed after the last mark. Those changes
     /// have no time, so they may be earlier or later than the target.
     fn doubt_untimed_rows(&mut self) {
-        self.has_tables &= !self.rows.iter().any(Kind::changes_client_tables);
+        self.has_tables &= !self.rows.iter().any(ObjectKind::changes_client_tables);
     }
 
-    fn pass_on(&mut self, kind: Kind) -> Result<(), Error> {
+    fn pass_on(&mut self, kind: ObjectKind) -> Result<(), Error> {
         self.rows.drain(..).chain([kind]).try_for_each(&mut *self.sink)
     }
 
@@ -446,16 +446,16 @@ impl<'a> Replay<'a> {
         Ok(self.mark_at(self.mark.secs))
     }
 
-    fn check(&mut self, name: &str, kind: Option<Kind>) -> Result<Kind, Error> {
+    fn check(&mut self, name: &str, kind: Option<ObjectKind>) -> Result<ObjectKind, Error> {
         let is_valid = match &kind {
-            Some(Kind::Change(change)) => {
+            Some(ObjectKind::Change(change)) => {
                 let rev = Revision::new(change.main, change.sub);
                 let fits =
                     |kv: KvFields<'_>| !kv.key.is_empty() && (change.tombstone || kv.mod_rev == rev.main);
                 rev > std::mem::replace(&mut self.last_change, rev)
                     && KvFields::parse(&change.kv).is_ok_and(fits)
             }
-            Some(Kind::Row(row)) => row.table().is_some(),
+            Some(ObjectKind::Row(row)) => row.table().is_some(),
             _ => true,
         };
         kind.filter(|_| is_valid).ok_or_else(|| Error::damaged(name, "it has an invalid event"))

@@ -16,9 +16,9 @@ use types::Revision;
 
 use crate::catalog::Base;
 use crate::descent::{FORK_ROW, ORIGIN_ROW, URL_ROW};
-use crate::format::Kind;
-use crate::replay::{Plan, Reached};
-use crate::{Error, Fork, HistoryDirectory, HistoryName, Report, Target};
+use crate::format::ObjectKind;
+use crate::replay::{Reached, ReplayPlan};
+use crate::{Error, Fork, HistoryDirectory, HistoryName, OnReplayProgress, Target};
 
 /// A lease gets this TTL if keys use it but the archive lacks its row. That happens if it was granted and
 /// ended while no member could archive the table changes one by one.
@@ -27,7 +27,7 @@ const UNKNOWN_TTL_SECS: i64 = 60;
 pub struct Restore<'a> {
     pub target: Target,
     /// If set, later sections are ignored. That repeats an earlier restore which returned this
-    /// [`Restored::last_section`].
+    /// [`RestoredArchive::last_section`].
     pub last_section: Option<u64>,
     pub disk: Arc<dyn Disk>,
     /// An empty directory for the store. The caller removes it.
@@ -37,7 +37,7 @@ pub struct Restore<'a> {
     pub compacts: bool,
 }
 
-pub struct Restored {
+pub struct RestoredArchive {
     pub snapshot: Snapshot,
     /// The restored revision, and the time of the last mark up to that moment.
     pub reached: Mark,
@@ -55,14 +55,18 @@ pub struct Restored {
 }
 
 impl HistoryDirectory {
-    pub fn restore(&self, restore: &Restore<'_>, report: Report<'_>) -> Result<Restored, Error> {
+    pub fn restore(
+        &self,
+        restore: &Restore<'_>,
+        report: OnReplayProgress<'_>,
+    ) -> Result<RestoredArchive, Error> {
         let (history, mut plan) = self.locate(restore.target)?;
         plan.last_sequence = restore.last_section.unwrap_or(plan.last_sequence);
         plan.bases.retain(|it| it.name.sequence <= plan.last_sequence);
         let mut damage: Vec<Error> = Vec::new();
         for base in plan.bases.iter().rev() {
             match history.load(restore, &plan, base, report) {
-                Ok(restored) => return Ok(Restored { damage, ..restored }),
+                Ok(restored) => return Ok(RestoredArchive { damage, ..restored }),
                 // Only a damaged base is a reason to try an older one, which would need the same sections and
                 // more.
                 Err(error) if error.is_damage_of(&base.name.to_string()) => damage.push(error),
@@ -75,15 +79,15 @@ impl HistoryDirectory {
     fn load(
         &self,
         restore: &Restore<'_>,
-        plan: &Plan,
+        plan: &ReplayPlan,
         base: &Base,
-        report: Report<'_>,
-    ) -> Result<Restored, Error> {
+        report: OnReplayProgress<'_>,
+    ) -> Result<RestoredArchive, Error> {
         let options = store::Options { compression: false, ..store::Options::default() };
         let (store, empty) = Store::open(restore.disk.clone(), restore.dir, options)?;
         let (mut load, mut tables) = (store.load()?, Tables::new());
         let mut sink = |kind| match kind {
-            Kind::Change(it) => load
+            ObjectKind::Change(it) => load
                 .push_change(Revision::new(it.main, it.sub), it.tombstone, &it.kv)
                 .map_err(Error::of_store),
             other => {
@@ -133,7 +137,7 @@ impl HistoryDirectory {
         let digest = state_transfer::digest_current(&snapshot, &empty.mvcc)?;
         batch.table(commit.revision, Table::Meta, RESTORED_DIGEST_ROW, Some(&digest.to_be_bytes()));
         store.append(batch.seal(commit));
-        Ok(Restored {
+        Ok(RestoredArchive {
             snapshot: store.snapshot()?,
             reached,
             damage: Vec::new(),

@@ -5,8 +5,8 @@ use proto::keelson::v1::Mark;
 use store::{Changes, Snapshot};
 use types::{Index, Revision};
 
-use crate::format::{Event, Kind, LastChange, Position, RepeatedTimes, Section, all_rows, rows_of};
-use crate::{Error, Member};
+use crate::format::{Event, LastChange, ObjectKind, RepeatedTimes, Section, SectionEnd, all_rows, rows_of};
+use crate::{ArchivingMember, Error};
 
 /// If an archived time is further in the future than this, a clock must have been wrong.
 pub(crate) const CLOCK_SKEW_MAX_SECS: i64 = 60;
@@ -18,11 +18,11 @@ pub(crate) const QUIET_MARK_SECS: i64 = 300;
 struct Placed {
     revision: i64,
     index: Index,
-    kind: Kind,
+    kind: ObjectKind,
 }
 
 /// Whether the member has anything to upload after `head`. It reads no files, so it is cheap to call often.
-pub(crate) fn has_news(member: &Member<'_>, head: &Position) -> bool {
+pub(crate) fn has_news(member: &ArchivingMember<'_>, head: &SectionEnd) -> bool {
     let commit = member.store.appended();
     let has_rows = || member.store.rows_after(head.index).is_none_or(|rows| !rows.is_empty());
     head.gap == 0
@@ -33,7 +33,7 @@ pub(crate) fn has_news(member: &Member<'_>, head: &Position) -> bool {
 
 /// If the member has a mark that the archive lacks, returns how many seconds its last mark is later than the
 /// archive's.
-pub(crate) fn unmarked_secs(member: &Member<'_>, head: &Position) -> Option<i64> {
+pub(crate) fn unmarked_secs(member: &ArchivingMember<'_>, head: &SectionEnd) -> Option<i64> {
     let last = member.timeline.lock().marks().next_back()?;
     (last.secs > marked_until(member, head) && follows(&last, head))
         .then(|| last.secs.saturating_sub(head.secs))
@@ -42,12 +42,12 @@ pub(crate) fn unmarked_secs(member: &Member<'_>, head: &Position) -> Option<i64>
 /// Builds the section that follows `head`. The snapshot must be at least as new as `head`. The section is a
 /// gap if it is the first one, or if the store no longer has the next changes.
 pub(crate) fn next_section(
-    member: &Member<'_>,
+    member: &ArchivingMember<'_>,
     snapshot: &Snapshot,
-    head: &Position,
+    head: &SectionEnd,
     bytes_max: usize,
 ) -> Result<Section, Error> {
-    let to = Position { sequence: head.sequence + 1, uploader: member.id, ..*head };
+    let to = SectionEnd { sequence: head.sequence + 1, uploader: member.id, ..*head };
     let mut section = Section { from: *head, to, run: member.run, ..Section::default() };
     match snapshot.all_changes_from(head.next()).filter(|_| head.gap > 0) {
         Some(changes) => section.fill(member, snapshot, changes, bytes_max)?,
@@ -65,7 +65,7 @@ impl Section {
     fn skip_to(&mut self, snapshot: &Snapshot, secs: i64) -> Result<(), Error> {
         let commit = snapshot.commit();
         let last = snapshot.changes_from(Revision::new(commit.revision, 0)).last();
-        self.to = Position {
+        self.to = SectionEnd {
             gap: self.to.sequence,
             revision: commit.revision,
             index: commit.applied_index,
@@ -91,7 +91,7 @@ impl Section {
 
     fn fill(
         &mut self,
-        member: &Member<'_>,
+        member: &ArchivingMember<'_>,
         snapshot: &Snapshot,
         changes: Changes<'_>,
         bytes_max: usize,
@@ -124,9 +124,9 @@ impl Section {
         Ok(())
     }
 
-    fn push(&mut self, kind: Kind) {
-        self.to.is_timed = matches!(kind, Kind::Mark(_));
-        if let Kind::Mark(mark) = &kind {
+    fn push(&mut self, kind: ObjectKind) {
+        self.to.is_timed = matches!(kind, ObjectKind::Mark(_));
+        if let ObjectKind::Mark(mark) = &kind {
             self.set_time(mark.secs);
         }
         self.events.push(kind.into());
@@ -136,7 +136,11 @@ impl Section {
 /// Returns the table changes and marks between `head` and the snapshot, in order, and whether every single
 /// table change is among them. If the store no longer has them all, the events replace the tables at the end
 /// instead. The current leases are then also written at the start, because the key changes may refer to them.
-fn rows_and_marks(member: &Member<'_>, snapshot: &Snapshot, head: &Position) -> (Vec<Placed>, bool) {
+fn rows_and_marks(
+    member: &ArchivingMember<'_>,
+    snapshot: &Snapshot,
+    head: &SectionEnd,
+) -> (Vec<Placed>, bool) {
     let (commit, tables) = (snapshot.commit(), snapshot.tables());
     let place = |revision, index| move |kind| Placed { revision, index, kind };
     let rows = member.store.rows_after(head.index);
@@ -157,23 +161,23 @@ fn rows_and_marks(member: &Member<'_>, snapshot: &Snapshot, head: &Position) -> 
 
 /// Returns the second after which the member's marks still have to be archived. If the archive's time is in
 /// the future, its clock was wrong, and all marks count as new.
-fn marked_until(member: &Member<'_>, head: &Position) -> i64 {
+fn marked_until(member: &ArchivingMember<'_>, head: &SectionEnd) -> i64 {
     let is_ahead = head.secs > member.now().secs + CLOCK_SKEW_MAX_SECS;
     if is_ahead { 0 } else { head.secs }
 }
 
-fn follows(mark: &human_time::timeline::Mark, head: &Position) -> bool {
+fn follows(mark: &human_time::timeline::Mark, head: &SectionEnd) -> bool {
     Revision::new(mark.revision + 1, 0) >= head.next() && mark.index >= head.index
 }
 
-fn marks(member: &Member<'_>, head: &Position) -> Vec<Placed> {
+fn marks(member: &ArchivingMember<'_>, head: &SectionEnd) -> Vec<Placed> {
     let after = marked_until(member, head);
     let timeline = member.timeline.lock();
     let later = timeline.marks_after(after).filter(|it| follows(it, head));
     let place = |human_time::timeline::Mark { secs, revision, index }| Placed {
         revision,
         index,
-        kind: Kind::Mark(Mark { secs, revision }),
+        kind: ObjectKind::Mark(Mark { secs, revision }),
     };
     later.map(place).collect()
 }

@@ -4,18 +4,18 @@ use std::time::Duration;
 
 use crate::catalog::Catalog;
 use crate::choice::Fit;
-use crate::format::Position;
-use crate::history_directory::Head;
-use crate::{Archived, Error, Member, Repair, Settings, Summary, Target};
+use crate::format::SectionEnd;
+use crate::history_directory::LastSection;
+use crate::{Archived, ArchivingMember, Error, HistorySummary, Repair, Settings, Target};
 
 /// The status passes if the archive lags by at most one interval plus this time. Any usable link uploads the
 /// largest object within it.
 const UPLOAD_SECS_MAX: i64 = 30;
 
 #[derive(Clone, Debug, Default)]
-pub struct Status {
+pub struct ArchiveStatus {
     /// The summary of this member's history.
-    pub summary: Summary,
+    pub summary: HistorySummary,
     /// The number of revisions that a restore would lack, and the age of the first change that it would lack.
     pub lag_revisions: i64,
     pub lag_secs: i64,
@@ -27,7 +27,7 @@ pub struct Status {
     pub is_shortened: bool,
 }
 
-impl Status {
+impl ArchiveStatus {
     pub fn passes(&self) -> bool {
         let check = self.summary.last_check.as_ref();
         self.problem.is_none() && check.is_none_or(|it| it.failure.is_empty())
@@ -46,7 +46,7 @@ impl Status {
 impl Archived {
     /// Computes the status by listing each history and reading a few objects of this one. It writes nothing
     /// to the archive, and does not wait for an upload.
-    pub fn status(&self, member: &Member<'_>, settings: &Settings) -> Result<Status, Error> {
+    pub fn status(&self, member: &ArchivingMember<'_>, settings: &Settings) -> Result<ArchiveStatus, Error> {
         let is_current = (member.catch_up)();
         let history = &self.history;
         let revision = member.store.appended().revision;
@@ -95,7 +95,7 @@ impl Archived {
         let findings = self.findings.lock();
         summary.bytes += findings.unlisted.0;
         summary.objects += findings.unlisted.1;
-        Ok(Status {
+        Ok(ArchiveStatus {
             removal_error: findings.removal_error.clone(),
             is_shortened: is_shortened(member, catalog),
             lag_revisions: (revision - end.revision).max(0),
@@ -108,7 +108,7 @@ impl Archived {
 
 /// Whether something other than retention has removed the start of the history. Retention always keeps one
 /// base that is older than the retention period.
-fn is_shortened(member: &Member<'_>, catalog: &Catalog) -> bool {
+fn is_shortened(member: &ArchivingMember<'_>, catalog: &Catalog) -> bool {
     /// A history gets its first base before it has this many sections.
     const FIRST_BASE_MAX: u64 = 1000;
     let (Some(base), Some(changes)) = (catalog.complete_bases().next(), catalog.changes.first()) else {
@@ -123,7 +123,12 @@ fn is_shortened(member: &Member<'_>, catalog: &Catalog) -> bool {
 
 /// Returns the seconds since the archive, which ends at `end`, was last known to have everything. The result
 /// is at least 1 if the archive lacks anything.
-fn lag_secs(member: &Member<'_>, revision: i64, end: &Position, head: Option<&Head>) -> Result<i64, Error> {
+fn lag_secs(
+    member: &ArchivingMember<'_>,
+    revision: i64,
+    end: &SectionEnd,
+    head: Option<&LastSection>,
+) -> Result<i64, Error> {
     let first_lacking_row = match (member.store.rows_after(end.index), head) {
         (Some(rows), _) => rows.first().map(|row| row.index),
         (None, Some(head)) => head.has_other_tables(member)?.then_some(end.index.saturating_add(1)),

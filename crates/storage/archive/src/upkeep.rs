@@ -13,7 +13,7 @@ use proto::keelson::v1::ArchiveCheck;
 use crate::catalog::{Base, BaseName, Catalog, Changes, CheckName};
 use crate::format::Section;
 use crate::uploader::Aligned;
-use crate::{Archived, Error, HistoryName, Member, Settings, Uploader};
+use crate::{Archived, ArchivingMember, Error, HistoryName, Settings, Uploader};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const CHECK_PERIOD_SECS: u64 = 24 * 3600;
@@ -72,7 +72,7 @@ impl Upkeep {
 
     /// Does a round of work if one is due, and returns whether it did. A successful round completes any
     /// requested repair.
-    pub fn step(&mut self, member: &Member<'_>, uploader: &Mutex<Uploader>) -> Result<bool, Error> {
+    pub fn step(&mut self, member: &ArchivingMember<'_>, uploader: &Mutex<Uploader>) -> Result<bool, Error> {
         let Some(end) = uploader.lock().archived() else {
             return Ok(false);
         };
@@ -100,7 +100,7 @@ impl Upkeep {
 
     fn round(
         &mut self,
-        member: &Member<'_>,
+        member: &ArchivingMember<'_>,
         uploader: &Mutex<Uploader>,
         mut end: Archived,
     ) -> Result<(), Error> {
@@ -177,7 +177,11 @@ impl Upkeep {
     /// Reads the archive as a restore would, compares the result with the store, and records the outcome. If
     /// the comparison fails, a new base follows. If there is no base, it writes one and fails with
     /// [`Error::NoBase`], so that the caller can try again.
-    pub fn check(&self, member: &Member<'_>, uploader: &Mutex<Uploader>) -> Result<ArchiveCheck, Error> {
+    pub fn check(
+        &self,
+        member: &ArchivingMember<'_>,
+        uploader: &Mutex<Uploader>,
+    ) -> Result<ArchiveCheck, Error> {
         if !(member.catch_up)() {
             return Err(Error::Lagging);
         }
@@ -222,7 +226,7 @@ impl Upkeep {
 
     /// Removes merged and expired objects. A failure is logged and shown in the status but not returned,
     /// because the archive works without removals.
-    fn remove(&mut self, member: &Member<'_>, end: &Archived) -> Result<(), Error> {
+    fn remove(&mut self, member: &ArchivingMember<'_>, end: &Archived) -> Result<(), Error> {
         let pause = self.settings.upkeep_period() * IDLE_PERIODS;
         if self.removal_failed_at.is_some_and(|at| member.since(at) < pause) {
             return Ok(());

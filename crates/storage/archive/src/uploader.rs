@@ -12,13 +12,13 @@ use parking_lot::Mutex;
 use store::Snapshot;
 
 use crate::catalog::{Catalog, Changes};
-use crate::choice::{Choice, Facts, Fit};
+use crate::choice::{Choice, Fit, HistoryFacts};
 use crate::descent::{Descent, ParentName};
 use crate::findings::Findings;
-use crate::format::Position;
-use crate::history_directory::{Head, if_readable};
+use crate::format::SectionEnd;
+use crate::history_directory::{LastSection, if_readable};
 use crate::section::{QUIET_MARK_SECS, has_news, next_section, unmarked_secs};
-use crate::{Archive, Error, Fork, HistoryDirectory, HistoryName, Member, Settings};
+use crate::{Archive, ArchivingMember, Error, Fork, HistoryDirectory, HistoryName, Settings};
 
 /// An unreadable section must have been the last one for this many intervals before a member skips it with a
 /// gap.
@@ -58,7 +58,7 @@ pub struct Uploader {
 #[derive(Clone)]
 pub struct Archived {
     pub history: HistoryDirectory,
-    pub position: Position,
+    pub position: SectionEnd,
     pub(crate) findings: Arc<Mutex<Findings>>,
     run: u64,
     seen_at: Duration,
@@ -103,14 +103,14 @@ impl Uploader {
     /// Forgets the end that this member wrote if the archive has a later section. Normally the uploader
     /// notices another writer because the next name is taken. But after a loss, that writer skips so many
     /// numbers that the names would never collide.
-    pub(crate) fn note_last_section(&mut self, member: &Member<'_>, sequence: u64) {
+    pub(crate) fn note_last_section(&mut self, member: &ArchivingMember<'_>, sequence: u64) {
         self.end.take_if(|it| it.position.uploader == member.id && it.position.sequence < sequence);
     }
 
     /// Uploads what the archive lacks, unless another member is doing that. It makes no request if there is
     /// nothing new. The last step before a stop (`is_last`) also archives a mark, which shows until when the
     /// cluster ran.
-    pub fn step(&mut self, member: &Member<'_>, is_last: bool) -> Result<(), Error> {
+    pub fn step(&mut self, member: &ArchivingMember<'_>, is_last: bool) -> Result<(), Error> {
         let quiet_secs = if is_last { 1 } else { QUIET_MARK_SECS };
         let is_mark_due =
             |end: &Archived| unmarked_secs(member, &end.position).is_some_and(|secs| secs >= quiet_secs);
@@ -123,7 +123,7 @@ impl Uploader {
         }
         let validity = self.settings.head_validity();
         let uploads_elsewhere =
-            |it: &Position| it.uploader != member.id && (member.is_connected)(it.uploader);
+            |it: &SectionEnd| it.uploader != member.id && (member.is_connected)(it.uploader);
         if uploads_elsewhere(&seen.position)
             && member.since(*self.waiting_since.get_or_insert(member.now().uptime)) < validity
         {
@@ -151,7 +151,7 @@ impl Uploader {
 
     /// Tests the storage before the first upload. Finding the history does not depend on the test, so that
     /// the status and removals still work when the storage is full.
-    fn probe(&mut self, member: &Member<'_>) -> Result<(), Error> {
+    fn probe(&mut self, member: &ArchivingMember<'_>) -> Result<(), Error> {
         if !self.is_probed {
             self.archive.probe(member.id)?;
             self.is_probed = true;
@@ -161,7 +161,7 @@ impl Uploader {
 
     /// Looks up this member's history again. If another history has replaced it, this writes one more
     /// section, which cancels the replacement.
-    pub(crate) fn review(&mut self, member: &Member<'_>) -> Result<(), Error> {
+    pub(crate) fn review(&mut self, member: &ArchivingMember<'_>) -> Result<(), Error> {
         self.forget_end();
         let end = self.find_end(member)?;
         if end.position.gap == 0 || self.archive.descent()?.is_replaced(end.history.name) {
@@ -172,7 +172,7 @@ impl Uploader {
 
     /// Brings the archive up to date with the store, even if another member is the uploader, and returns the
     /// matching snapshot. With `adds_mark`, it also archives the latest mark if nothing else has changed.
-    pub(crate) fn align(&mut self, member: &Member<'_>, adds_mark: bool) -> Result<Aligned, Error> {
+    pub(crate) fn align(&mut self, member: &ArchivingMember<'_>, adds_mark: bool) -> Result<Aligned, Error> {
         const ATTEMPTS_MAX: usize = 5;
         for _ in 0..ATTEMPTS_MAX {
             let end = self.find_end(member)?;
@@ -187,7 +187,7 @@ impl Uploader {
 
     /// Writes sections until the archive has caught up with a new snapshot. Returns `None` if another member
     /// wrote first. With `insists`, it writes a section even if nothing has changed.
-    fn upload(&mut self, member: &Member<'_>, insists: bool) -> Result<Option<Aligned>, Error> {
+    fn upload(&mut self, member: &ArchivingMember<'_>, insists: bool) -> Result<Option<Aligned>, Error> {
         let mut end = self.find_end(member)?;
         self.probe(member)?;
         // The next section is a gap. A lagging member must catch up first, or the history would resume at an
@@ -246,9 +246,9 @@ impl Uploader {
 
     fn remember(
         &mut self,
-        member: &Member<'_>,
+        member: &ArchivingMember<'_>,
         history: HistoryDirectory,
-        position: Position,
+        position: SectionEnd,
         run: u64,
     ) -> Archived {
         member.store.hold(position.revision, position.index);
@@ -264,7 +264,7 @@ impl Uploader {
     }
 
     /// Returns the last position that this member saw, if that was in the history `name`.
-    fn seen_in(&self, name: HistoryName) -> Option<Position> {
+    fn seen_in(&self, name: HistoryName) -> Option<SectionEnd> {
         let end = self.last_seen.as_ref().filter(|it| it.history.name == name)?;
         Some(end.position)
     }
@@ -273,7 +273,7 @@ impl Uploader {
     /// that a check can report it.
     fn refresh(
         &mut self,
-        member: &Member<'_>,
+        member: &ArchivingMember<'_>,
         end: Archived,
         keeps_damaged: bool,
     ) -> Result<Archived, Error> {
@@ -298,7 +298,7 @@ impl Uploader {
     }
 
     /// Finds the history that this member continues, or begins a new one.
-    fn find_end(&mut self, member: &Member<'_>) -> Result<Archived, Error> {
+    fn find_end(&mut self, member: &ArchivingMember<'_>) -> Result<Archived, Error> {
         // After the key has changed, the end is looked up again as after a restart. So the member continues
         // only a section that the present keys can decrypt.
         let key = self.archive.keys()?.public_key();
@@ -320,7 +320,8 @@ impl Uploader {
             id: member.history_id.unwrap_or(0),
         };
         let restored = descent.restored_from(member.snapshot()?.tables());
-        let facts = Facts::gather(member, &records, (&self.archive.bucket.url(), &descent), &self.left)?;
+        let facts =
+            HistoryFacts::gather(member, &records, (&self.archive.bucket.url(), &descent), &self.left)?;
         let (name, parent) = match facts.choose() {
             Choice::Continue(name) => (name, restored),
             Choice::Begin => {
@@ -343,9 +344,9 @@ impl Uploader {
         }
         let head = match history.head_of(catalog) {
             Ok(head) => head.unwrap_or_default(),
-            Err(error) => Head {
+            Err(error) => LastSection {
                 position: self.skip_unreadable(member, catalog.last_sequence(), error)?,
-                ..Head::default()
+                ..LastSection::default()
             },
         };
         if self.seen_in(name).is_none() {
@@ -359,13 +360,13 @@ impl Uploader {
     /// with that history, which is where its new history forks.
     fn leave(&mut self, parent: HistoryName) -> Fork {
         self.left.push(parent);
-        let Position { revision, secs, .. } = self.seen_in(parent).unwrap_or_default();
+        let SectionEnd { revision, secs, .. } = self.seen_in(parent).unwrap_or_default();
         Fork { parent, revision, secs }
     }
 
     /// Returns `head`, unless sections after it were lost. In that case it returns a position beyond all
     /// numbers that may have been used, from which the next section is a gap.
-    fn skip_lost(&self, name: HistoryName, catalog: &Catalog, head: Position) -> Position {
+    fn skip_lost(&self, name: HistoryName, catalog: &Catalog, head: SectionEnd) -> SectionEnd {
         let seen = self.seen_in(name).unwrap_or_default();
         if catalog.last_number().max(seen.sequence) <= head.sequence {
             return head;
@@ -374,17 +375,17 @@ impl Uploader {
         // sections.
         let after_seen = seen.sequence + if seen.gap == 0 { 0 } else { UNSEEN_SECTIONS_MAX };
         let sequence = after_seen.max(catalog.last_number() + UNSEEN_SECTIONS_MAX);
-        Position { sequence, secs: head.secs, repeated: head.repeated, ..Position::default() }
+        SectionEnd { sequence, secs: head.secs, repeated: head.repeated, ..SectionEnd::default() }
     }
 
     /// Returns a position that skips the unreadable last section with a gap. It returns `error` instead until
     /// the other members have had time to continue that section, or if the section must not be skipped.
     fn skip_unreadable(
         &mut self,
-        member: &Member<'_>,
+        member: &ArchivingMember<'_>,
         sequence: u64,
         error: Error,
-    ) -> Result<Position, Error> {
+    ) -> Result<SectionEnd, Error> {
         let has_other_key = matches!(error, Error::WrongKey { .. });
         let may_skip = matches!(error, Error::Damaged { .. }) || has_other_key && !self.has_skipped_other_key;
         self.unreadable.take_if(|(known, _)| *known != sequence);
@@ -393,7 +394,7 @@ impl Uploader {
             return Err(error);
         }
         self.has_skipped_other_key |= has_other_key;
-        Ok(Position { sequence, ..Position::default() })
+        Ok(SectionEnd { sequence, ..SectionEnd::default() })
     }
 }
 

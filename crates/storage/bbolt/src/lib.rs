@@ -9,4 +9,4 @@ mod writer;
 
 pub use layout::PAGE_SIZE;
 pub use reader::{ReadError, Reader};
-pub use writer::{Plan, Writer};
+pub use writer::{FileLayout, Writer};

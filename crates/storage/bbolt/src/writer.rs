@@ -32,15 +32,15 @@ const FIRST_DATA_PAGE: u64 = FREELIST + 1;
 
 /// The number of the root page of each bucket, and the length of the file.
 #[derive(Default)]
-pub struct Plan {
+pub struct FileLayout {
     /// Root page of each bucket, in order.
     roots: Vec<(String, u64)>,
     data_pages: u64,
 }
 
-impl Plan {
+impl FileLayout {
     pub fn new() -> Self {
-        Plan::default()
+        FileLayout::default()
     }
 
     /// Adds a bucket. `sizes` are the key size and the value size of each element, in key order.
@@ -123,7 +123,7 @@ impl Fill {
 
 /// Writes the planned file. Each call appends whole pages to `out`, which the caller may empty between calls.
 pub struct Writer {
-    plan: Plan,
+    plan: FileLayout,
     label: u64,
     next_page: u64,
     bucket: Option<usize>,
@@ -149,7 +149,7 @@ impl Page {
 }
 
 impl Writer {
-    pub fn new(plan: Plan) -> Self {
+    pub fn new(plan: FileLayout) -> Self {
         Writer { plan, label: 0, next_page: FIRST_DATA_PAGE, bucket: None, levels: vec![Page::default()] }
     }
 
@@ -270,7 +270,7 @@ mod tests {
     #[test]
     fn bbolt_writer_emits_branches_while_it_writes_leaves() {
         const KEYS: u32 = 100_000;
-        let mut plan = Plan::new();
+        let mut plan = FileLayout::new();
         plan.bucket("key", (0..KEYS).map(|_| (4, 2000)));
         let (mut writer, mut out) = (Writer::new(plan), Vec::new());
         let mut left = writer.file_len() as usize;

@@ -4,7 +4,7 @@ use std::io::IoSlice;
 use std::path::Path;
 use std::sync::Arc;
 
-use bbolt::{Plan, ReadError, Reader, Writer};
+use bbolt::{FileLayout, ReadError, Reader, Writer};
 use disk::{Disk, File, RealDisk};
 use proptest::prelude::*;
 
@@ -12,7 +12,7 @@ type Entries = Vec<(Vec<u8>, Vec<u8>)>;
 type Buckets = Vec<(&'static str, Entries)>;
 
 fn write(buckets: &Buckets) -> Vec<u8> {
-    let mut plan = Plan::new();
+    let mut plan = FileLayout::new();
     for (name, entries) in buckets {
         plan.bucket(name, entries.iter().map(|(key, value)| (key.len(), value.len())));
     }

@@ -8,12 +8,12 @@ use proto::storepb::Commit;
 use store::Tables;
 use types::Revision;
 
-use crate::import::{ImportError, LogPosition, Source};
+use crate::import::{ImportError, ImportFile, LogPosition};
 use crate::{AUTH_REVISION, CONSISTENT_INDEX, KEY_BUCKET};
 
 /// A bbolt file whose rows have been checked.
 pub struct Database {
-    source: Source,
+    source: ImportFile,
     /// The file's position in the log, and its revisions. The term is 0 if the file does not have it.
     pub commit: Commit,
     pub tables: Tables,
@@ -22,7 +22,7 @@ pub struct Database {
 impl Database {
     /// Opens the file, and checks all of its rows.
     pub fn open(disk: &dyn Disk, path: &Path) -> Result<Database, ImportError> {
-        let source = Source::open(disk, path)?;
+        let source = ImportFile::open(disk, path)?;
         let mut tables = source.tables()?;
         let mut commit = source.take_commit(&mut tables, &LogPosition::default())?;
         let mut last = Revision::default();
@@ -52,7 +52,7 @@ pub fn is_blank(disk: &dyn Disk, path: &Path) -> Result<bool, ImportError> {
     if disk.open(path).and_then(|file| file.is_empty()).unwrap_or(false) {
         return Ok(true);
     }
-    let source = Source::open(disk, path)?;
+    let source = ImportFile::open(disk, path)?;
     for bucket in source.buckets()? {
         let is_table = Table::ALL.iter().any(|table| table.name() == bucket);
         if !is_table && source.rows(&bucket)?.next().is_some() {

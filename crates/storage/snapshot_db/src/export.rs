@@ -50,8 +50,8 @@ impl Buckets {
         Buckets { tables, bump }
     }
 
-    fn plan(&self, snapshot: &Snapshot) -> bbolt::Plan {
-        let mut plan = bbolt::Plan::new();
+    fn plan(&self, snapshot: &Snapshot) -> bbolt::FileLayout {
+        let mut plan = bbolt::FileLayout::new();
         for (name, rows) in &self.tables {
             match *name {
                 KEY_BUCKET => {

@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use disk::Disk;
-use mvcc::{Change, HashKv, KeyIndex, KvFields, Mvcc, RangeError, ReadError, Restored, Values, Wait};
+use mvcc::{Change, HashKv, KeyIndex, KvFields, Mvcc, RangeError, ReadError, RestoredChange, Values, Wait};
 use thiserror::Error;
 use types::Revision;
 
 use crate::KEY_BUCKET;
-use crate::import::{ImportError, LogPosition, Report, Source, row_bytes};
+use crate::import::{ImportError, ImportFile, LogPosition, OnProgress, row_bytes};
 
 /// Why the keys could not be hashed.
 #[derive(Debug, Error)]
@@ -27,14 +27,19 @@ pub enum HashError {
 
 /// Hashes the keys in a file up to `revision`, where 0 stands for the newest. `report` gets the progress of
 /// building the index.
-pub fn hash_kv(disk: &dyn Disk, path: &Path, revision: i64, report: Report<'_>) -> Result<HashKv, HashError> {
+pub fn hash_kv(
+    disk: &dyn Disk,
+    path: &Path,
+    revision: i64,
+    report: OnProgress<'_>,
+) -> Result<HashKv, HashError> {
     let mvcc = open_keys(disk, path, report)?;
     mvcc.hash_kv(revision).map_err(HashError::Range)
 }
 
 /// Builds the key index of a file. The values stay in the file, which the result keeps open.
-pub fn open_keys(disk: &dyn Disk, path: &Path, report: Report<'_>) -> Result<Arc<Mvcc>, ImportError> {
-    let source = Source::open(disk, path)?;
+pub fn open_keys(disk: &dyn Disk, path: &Path, report: OnProgress<'_>) -> Result<Arc<Mvcc>, ImportError> {
+    let source = ImportFile::open(disk, path)?;
     let commit = source.take_commit(&mut source.tables()?, &LogPosition::default())?;
     let compacted = commit.compact_revision;
     let (mut index, mut dropped) = (KeyIndex::new(), Vec::new());
@@ -50,7 +55,8 @@ pub fn open_keys(disk: &dyn Disk, path: &Path, report: Report<'_>) -> Result<Arc
         }
         let (rev, tombstone) = source.change(&key, &kv, last)?;
         let fields = KvFields::parse(&kv).map_err(|_| source.damaged(KEY_BUCKET, &key, "not a KeyValue"))?;
-        let change = Restored { rev, create_rev: fields.create_rev, version: fields.version, tombstone };
+        let change =
+            RestoredChange { rev, create_rev: fields.create_rev, version: fields.version, tombstone };
         index.restore(fields.key, change, compacted, &mut dropped);
         dropped.clear();
         last = rev;
@@ -61,7 +67,7 @@ pub fn open_keys(disk: &dyn Disk, path: &Path, report: Report<'_>) -> Result<Arc
     Ok(mvcc)
 }
 
-impl Source {
+impl ImportFile {
     /// Returns the changes from revision `from` on. The rows must have been checked already.
     pub(crate) fn changes_from(
         &self,
@@ -82,7 +88,7 @@ impl Source {
 }
 
 /// The changes in a file whose rows are already checked.
-struct FileValues(Source);
+struct FileValues(ImportFile);
 
 impl Values for FileValues {
     fn get_many(&self, revs: &[Revision], _: Wait, out: &mut Vec<Bytes>) -> Result<(), ReadError> {

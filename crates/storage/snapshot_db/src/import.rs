@@ -96,7 +96,7 @@ impl From<OpenError> for ImportError {
 }
 
 /// A progress callback. It gets the number of bytes done, and the total.
-pub type Report<'a> = &'a mut dyn FnMut(u64, u64);
+pub type OnProgress<'a> = &'a mut dyn FnMut(u64, u64);
 
 /// The position of a file in the raft log. A field that the caller sets overrides what the file has. For a
 /// raft snapshot, the position is in the message that came with the file.
@@ -116,7 +116,7 @@ pub struct LogPosition {
 
 /// Reads from a bbolt file which position in the log it has.
 pub fn log_position(disk: &dyn Disk, db: &Path) -> Result<LogPosition, ImportError> {
-    let source = Source::open(disk, db)?;
+    let source = ImportFile::open(disk, db)?;
     let mut tables = source.tables()?;
     let has_term = tables.get(&Table::Meta).is_some_and(|rows| rows.contains_key(TERM.as_bytes()));
     let commit = source.take_commit(&mut tables, &LogPosition::default())?;
@@ -130,7 +130,7 @@ pub fn log_position(disk: &dyn Disk, db: &Path) -> Result<LogPosition, ImportErr
 
 /// Reads all buckets of a bbolt file except the keys.
 pub fn tables(disk: &dyn Disk, db: &Path) -> Result<Tables, ImportError> {
-    Source::open(disk, db)?.tables()
+    ImportFile::open(disk, db)?.tables()
 }
 
 /// Converts a bbolt file to a store. The directory `into`, which must not exist, is created atomically and
@@ -168,7 +168,7 @@ pub fn load<'a>(
     position: &LogPosition,
     store: &'a Store,
 ) -> Result<Loaded<'a>, ImportError> {
-    let source = Source::open(disk, db)?;
+    let source = ImportFile::open(disk, db)?;
     let mut tables = source.tables()?;
     let mut commit = source.take_commit(&mut tables, position)?;
     source.correct_members(&mut tables, &commit, position)?;
@@ -192,13 +192,13 @@ pub(crate) fn row_bytes(key: &[u8], value: &[u8]) -> u64 {
 }
 
 /// The file that is being read.
-pub(crate) struct Source {
+pub(crate) struct ImportFile {
     path: PathBuf,
     bytes: u64,
     reader: bbolt::Reader,
 }
 
-impl Source {
+impl ImportFile {
     pub fn label(&self) -> Option<u64> {
         self.reader.label().ok().flatten()
     }
@@ -208,7 +208,7 @@ impl Source {
         let bytes = file.len().map_err(|error| ImportError::Open { file: path.to_owned(), error })?;
         let reader =
             bbolt::Reader::open(file).map_err(|error| ImportError::Read { file: path.to_owned(), error })?;
-        Ok(Source { path: path.to_owned(), bytes, reader })
+        Ok(ImportFile { path: path.to_owned(), bytes, reader })
     }
 
     /// Size of the database, without the checksum at the end of a backup.

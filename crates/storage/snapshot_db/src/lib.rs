@@ -28,11 +28,11 @@ pub mod v2store;
 pub use database::{Database, auth_revision, is_blank};
 pub use export::{Export, backup, hash};
 pub use hash::{HashError, hash_kv, open_keys};
-pub use import::{ImportError, LogPosition, Report, import, load, log_position, tables};
+pub use import::{ImportError, LogPosition, OnProgress, import, load, log_position, tables};
 pub use mvcc::HashKv;
 pub use received::{UnfitError, received, received_position, remove_incomplete, remove_received};
 pub use rewrite::{Change, NewCluster, rewrite};
-pub use status::{Status, status, storage_version};
+pub use status::{DatabaseStatus, status, storage_version};
 
 /// The bucket of the keys. All others are small tables.
 const KEY_BUCKET: &str = "key";

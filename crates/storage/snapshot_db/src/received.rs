@@ -17,7 +17,7 @@ use mvcc::Table;
 use proto::raftpb::{ConfState, SnapshotMetadata};
 use types::Index;
 
-use crate::import::{ImportError, STORAGE_VERSION, Source, log_position};
+use crate::import::{ImportError, ImportFile, STORAGE_VERSION, log_position};
 
 const SUFFIX: &str = ".snap.db";
 /// Suffix of files whose transfer is not complete: `<index>.snap.db.<n>.tmp`.
@@ -87,7 +87,7 @@ pub fn received_position(
 /// the bucket of members. In older databases, this bucket may have removed members, and the saved conf state
 /// may be outdated while the log is being replayed. So there the two must agree.
 fn group(disk: &dyn Disk, db: &Path, saved: Option<ConfState>) -> Result<Option<ConfState>, ImportError> {
-    let tables = Source::open(disk, db)?.tables()?;
+    let tables = ImportFile::open(disk, db)?.tables()?;
     let rows = |table| tables.get(&table).into_iter().flatten();
     let Ok(members) = rows(Table::Members)
         .map(|(_, row)| serde_json::from_slice::<state_machine::Member>(row))

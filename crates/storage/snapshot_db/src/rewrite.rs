@@ -16,7 +16,7 @@ use state_machine::Version;
 use store::Tables;
 use types::{Index, Revision, Term};
 
-use crate::import::{ImportError, STORAGE_VERSION, Source};
+use crate::import::{ImportError, ImportFile, STORAGE_VERSION};
 use crate::{
     CONF_STATE, CONSISTENT_INDEX, KEY_BUCKET, SCHEDULED_COMPACT, TERM, compact_revision, conf_state,
 };
@@ -57,7 +57,7 @@ pub fn rewrite(
     change: &Change<'_>,
     mut at: impl FnMut(u64, u64),
 ) -> Result<(), ImportError> {
-    let source = Source::open(disk, from)?;
+    let source = ImportFile::open(disk, from)?;
     let mut tables = source.tables()?;
     let last = last_revision(&source, &tables)?;
     let bump = apply(change, &mut tables, last);
@@ -113,7 +113,7 @@ fn rows_of<'a>(tables: &'a Tables, name: &str) -> impl Iterator<Item = (&'a Byte
 }
 
 /// The revision at which a member would start from the file.
-fn last_revision(source: &Source, tables: &Tables) -> Result<i64, ImportError> {
+fn last_revision(source: &ImportFile, tables: &Tables) -> Result<i64, ImportError> {
     let mut last = Revision::FIRST;
     for row in source.rows(KEY_BUCKET)? {
         let (key, _) = row?;
@@ -124,8 +124,12 @@ fn last_revision(source: &Source, tables: &Tables) -> Result<i64, ImportError> {
         .fold(last, i64::max))
 }
 
-fn plan(source: &Source, tables: &Tables, bump: Option<Revision>) -> Result<bbolt::Plan, ImportError> {
-    let mut plan = bbolt::Plan::new();
+fn plan(
+    source: &ImportFile,
+    tables: &Tables,
+    bump: Option<Revision>,
+) -> Result<bbolt::FileLayout, ImportError> {
+    let mut plan = bbolt::FileLayout::new();
     for name in names() {
         if name != KEY_BUCKET {
             plan.bucket(name, rows_of(tables, name).map(|(key, value)| (key.len(), value.len())));

@@ -9,11 +9,11 @@ use disk::Disk;
 use mvcc::{KvFields, Table};
 use types::Revision;
 
-use crate::import::{ImportError, Report, STORAGE_VERSION, Source, row_bytes};
+use crate::import::{ImportError, ImportFile, OnProgress, STORAGE_VERSION, row_bytes};
 use crate::{KEY_BUCKET, compact_revision};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Status {
+pub struct DatabaseStatus {
     /// CRC-32C over all buckets: names, keys and values.
     pub hash: u32,
     /// Revision of the last change, or the compact revision if that is later.
@@ -28,15 +28,16 @@ pub struct Status {
 
 /// Returns the release that wrote a file. Releases before 3.6 do not store it.
 pub fn storage_version(disk: &dyn Disk, path: &Path) -> Result<Option<String>, ImportError> {
-    let tables = Source::open(disk, path)?.tables()?;
+    let tables = ImportFile::open(disk, path)?.tables()?;
     let version = tables.get(&Table::Meta).and_then(|rows| rows.get(STORAGE_VERSION.as_bytes()));
     Ok(version.map(|version| String::from_utf8_lossy(version).into_owned()))
 }
 
 /// Reads the whole file, and so checks all its pages. `report` gets the progress.
-pub fn status(disk: &dyn Disk, path: &Path, report: Report<'_>) -> Result<Status, ImportError> {
-    let source = Source::open(disk, path)?;
-    let mut status = Status { hash: 0, revision: 0, keys: 0, bytes: source.bytes(), version: String::new() };
+pub fn status(disk: &dyn Disk, path: &Path, report: OnProgress<'_>) -> Result<DatabaseStatus, ImportError> {
+    let source = ImportFile::open(disk, path)?;
+    let mut status =
+        DatabaseStatus { hash: 0, revision: 0, keys: 0, bytes: source.bytes(), version: String::new() };
     let mut living: HashSet<Bytes> = HashSet::new();
     let mut read = 0;
     for name in source.buckets()? {

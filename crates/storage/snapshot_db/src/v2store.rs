@@ -62,24 +62,24 @@ pub fn encode(
             let attributes = json!({ "name": member.name, "clientURLs": member.client_ur_ls });
             rows.insert("attributes".into(), file(&format!("{path}/attributes"), &attributes.to_string()));
         }
-        listed.insert(id, folder(&path, rows));
+        listed.insert(id, directory(&path, rows));
     }
     let mut cluster = Map::new();
-    cluster.insert("members".into(), folder("/0/members", listed));
+    cluster.insert("members".into(), directory("/0/members", listed));
     let removed: Map<String, Value> = removed
         .into_iter()
         .map(|id| (id.clone(), file(&format!("/0/removed_members/{id}"), "removed")))
         .collect();
     if !removed.is_empty() {
-        cluster.insert("removed_members".into(), folder("/0/removed_members", removed));
+        cluster.insert("removed_members".into(), directory("/0/removed_members", removed));
     }
     if let Some(version) = cluster_version {
         cluster.insert("version".into(), file("/0/version", version));
     }
     let mut top = Map::new();
-    top.insert("0".into(), folder("/0", cluster));
-    top.insert("1".into(), folder("/1", Map::new()));
-    json!({ "Root": folder("/", top), "CurrentIndex": 0, "CurrentVersion": 2 }).to_string().into_bytes()
+    top.insert("0".into(), directory("/0", cluster));
+    top.insert("1".into(), directory("/1", Map::new()));
+    json!({ "Root": directory("/", top), "CurrentIndex": 0, "CurrentVersion": 2 }).to_string().into_bytes()
 }
 
 /// Reads the members from a v2 store. The list is empty if the data is not valid.
@@ -99,7 +99,7 @@ pub fn members(data: &[u8]) -> Vec<state_machine::Member> {
     listed.into_iter().flatten().filter_map(member).collect()
 }
 
-fn folder(path: &str, children: Map<String, Value>) -> Value {
+fn directory(path: &str, children: Map<String, Value>) -> Value {
     node(path, "", Value::Object(children))
 }
 

@@ -28,7 +28,7 @@ fn bytes(text: &str) -> Bytes {
 }
 
 fn file_of(buckets: &Buckets) -> Vec<u8> {
-    let mut plan = bbolt::Plan::new();
+    let mut plan = bbolt::FileLayout::new();
     for (name, rows) in buckets {
         plan.bucket(name, rows.iter().map(|(key, value)| (key.len(), value.len())));
     }

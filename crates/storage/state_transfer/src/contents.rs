@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use mvcc::{Cursor, KvFields, Mvcc, RangeError, ReadError, Restored, Table};
+use mvcc::{Cursor, KvFields, Mvcc, RangeError, ReadError, RestoredChange, Table};
 use prost::Message;
 use proto::authpb::User;
 use store::{Snapshot, Tables};
@@ -55,7 +55,7 @@ impl Contents {
         let commit = snapshot.commit();
         let step = || proceed().then_some(()).ok_or(ContentsError::Interrupted);
         // A tombstone at the compact revision does not count, because only some releases of etcd keep it.
-        let counts = |change: &Restored| !change.tombstone || change.rev.main > commit.compact_revision;
+        let counts = |change: &RestoredChange| !change.tombstone || change.rev.main > commit.compact_revision;
 
         // The index is read first, because unlike the snapshot it changes with the next compaction.
         let (mut index, mut cursor, mut key) = (0u64, Cursor::default(), vec![]);
@@ -77,7 +77,7 @@ impl Contents {
         for change in snapshot.changes() {
             let change = change?;
             let kv = KvFields::parse(&change.kv).map_err(|error| ReadError::Damaged(error.to_string()))?;
-            let read = Restored {
+            let read = RestoredChange {
                 rev: change.rev,
                 create_rev: kv.create_rev,
                 version: kv.version,
@@ -103,7 +103,7 @@ impl Contents {
     }
 }
 
-fn digest(change: &Restored, bytes: &[u8]) -> u64 {
+fn digest(change: &RestoredChange, bytes: &[u8]) -> u64 {
     mix([
         change.rev.main as u64,
         u64::from(change.rev.sub) << 1 | u64::from(change.tombstone),

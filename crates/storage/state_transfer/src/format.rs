@@ -30,7 +30,7 @@ pub enum FormatError {
 
 /// The first revision that a member lacks.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Position {
+pub(crate) struct TransferPosition {
     /// The newest version of the format that the member knows.
     #[prost(uint32, tag = "1")]
     version: u32,
@@ -51,16 +51,16 @@ pub(crate) enum RequestKind {
     #[prost(message, tag = "1")]
     Part(Part),
     #[prost(message, tag = "2")]
-    End(Box<End>),
+    End(Box<LastRequest>),
 }
 
 /// Consecutive live changes.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Part {
     #[prost(message, required, tag = "1")]
-    pub from: Position,
+    pub from: TransferPosition,
     #[prost(message, required, tag = "2")]
-    pub next: Position,
+    pub next: TransferPosition,
     /// The puts and tombstones, encoded as in a segment.
     #[prost(bytes = "bytes", tag = "3")]
     pub records: Bytes,
@@ -74,7 +74,7 @@ pub(crate) struct Part {
 
 /// The last request of a transfer, with everything that the state has besides its changes.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct End {
+pub(crate) struct LastRequest {
     /// The `MsgSnap` for raft.
     #[prost(message, required, tag = "1")]
     pub message: raftpb::Message,
@@ -95,7 +95,7 @@ pub(crate) struct End {
 
 /// The response to a member that fetches the state: encoded [`Request`]s, as a leader would send them.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct State {
+pub(crate) struct StateResponse {
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub messages: Vec<Bytes>,
 }
@@ -111,13 +111,13 @@ pub(crate) struct TableEntry {
     value: Bytes,
 }
 
-impl From<Revision> for Position {
+impl From<Revision> for TransferPosition {
     fn from(rev: Revision) -> Self {
-        Position { version: VERSION, main: rev.main, sub: rev.sub }
+        TransferPosition { version: VERSION, main: rev.main, sub: rev.sub }
     }
 }
 
-impl Position {
+impl TransferPosition {
     pub fn revision(&self) -> Revision {
         Revision::new(self.main, self.sub)
     }
@@ -146,8 +146,8 @@ impl Part {
     }
 }
 
-impl End {
-    pub fn new(message: raftpb::Message, commit: Commit, tables: &Tables) -> End {
+impl LastRequest {
+    pub fn new(message: raftpb::Message, commit: Commit, tables: &Tables) -> LastRequest {
         let rows = tables.iter().flat_map(|(table, rows)| {
             rows.iter().map(|(key, value)| TableEntry {
                 table: *table as u32,
@@ -155,7 +155,7 @@ impl End {
                 value: value.clone(),
             })
         });
-        End { message, commit, tables: rows.collect(), ..End::default() }
+        LastRequest { message, commit, tables: rows.collect(), ..LastRequest::default() }
     }
 
     pub fn tables(&self) -> Result<Tables, FormatError> {
@@ -172,7 +172,7 @@ impl End {
 
 /// Encodes the body of a response, which reports the first revision that the member lacks.
 pub fn encode_position(rev: Revision) -> Bytes {
-    encode(&Position::from(rev))
+    encode(&TransferPosition::from(rev))
 }
 
 /// The receiving member's position and capabilities, as its response reports them.
@@ -185,7 +185,7 @@ pub struct Recipient {
 
 /// Reads the body of a response.
 pub fn decode_position(body: Bytes) -> Result<Recipient, FormatError> {
-    let position: Position = decode(body)?;
+    let position: TransferPosition = decode(body)?;
     match position.version {
         0 => Err(FormatError::Unknown),
         version => Ok(Recipient {
@@ -195,10 +195,10 @@ pub fn decode_position(body: Bytes) -> Result<Recipient, FormatError> {
     }
 }
 
-/// Reads the response of [`Source::respond`](crate::Source::respond). Returns the messages for
+/// Reads the response of [`Source::respond`](crate::TransferSource::respond). Returns the messages for
 /// [`Received::handle`](crate::Received::handle).
 pub fn decode_state(response: Bytes) -> Result<Vec<Bytes>, FormatError> {
-    decode(response).map(|state: State| state.messages)
+    decode(response).map(|state: StateResponse| state.messages)
 }
 
 pub(crate) fn encode(message: &impl Message) -> Bytes {
@@ -229,7 +229,7 @@ mod tests {
     #[test]
     fn members_with_version_1_get_no_compressed_parts() {
         let position = Revision::new(7, 2);
-        let old = Position { version: 1, ..position.into() };
+        let old = TransferPosition { version: 1, ..position.into() };
         for (body, accepts_compression) in [(encode(&old), false), (encode_position(position), true)] {
             let expected = Recipient { position, accepts_compression };
             assert_eq!(decode_position(body), Ok(expected));

@@ -22,7 +22,7 @@
 //! * the source keeps no state about a transfer, except for a snapshot of its store while it reads.
 //!
 //! A member with a damaged store does not wait for the leader. It requests single changes
-//! ([`record_requests`]), or the same parts and end that a leader would send ([`Source::respond`]).
+//! ([`record_requests`]), or the same parts and end that a leader would send ([`TransferSource::respond`]).
 //! `docs/formats/repair.md` describes that. [`Contents`] shows whether two members have the same state.
 //!
 //! etcd members and older releases do not serve this path. They get the whole state from crate `snapshot_db`.
@@ -41,6 +41,6 @@ pub use contents::{
     Contents, ContentsError, RESTORED_DIGEST_ROW, digest_current, digest_tables, restored_digest,
 };
 pub use format::{FormatError, Recipient, decode_position, decode_state, encode_position};
-pub use received::{Handled, LoadError, Progress, Received, Refusal};
+pub use received::{Handled, LoadError, Received, TransferProgress, TransferRefusal};
 pub use records::{decode_records, read_records, record_requests};
-pub use source::Source;
+pub use source::TransferSource;

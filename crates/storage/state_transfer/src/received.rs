@@ -14,7 +14,7 @@ use store::{ChangeSize, Loaded, Store, SyncError};
 use types::{Index, MemberId, Revision};
 
 use crate::amount::Amount;
-use crate::format::{End, FormatError, Part, Request, RequestKind, decode};
+use crate::format::{FormatError, LastRequest, Part, Request, RequestKind, decode};
 use crate::live::{Checksum, LiveChanges};
 
 /// The name of the subdirectory in the store's directory.
@@ -24,7 +24,7 @@ const END: &str = ".end";
 
 /// Why a request had no effect.
 #[derive(Debug, thiserror::Error)]
-pub enum Refusal {
+pub enum TransferRefusal {
     /// The state can't be completed from changes, so the member needs a whole database.
     #[error("{0}")]
     NeedsDatabase(String),
@@ -48,7 +48,7 @@ pub struct Handled {
 
 /// The progress of a transfer to this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Progress {
+pub struct TransferProgress {
     /// Bytes that have arrived, including those from before a restart.
     pub received: u64,
     pub total: u64,
@@ -56,7 +56,7 @@ pub struct Progress {
     pub position: Revision,
 }
 
-impl Progress {
+impl TransferProgress {
     fn amount(self) -> Amount {
         Amount { done: self.received, total: self.total }
     }
@@ -66,7 +66,7 @@ impl Progress {
     }
 }
 
-impl fmt::Display for Progress {
+impl fmt::Display for TransferProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.amount().fmt(f)
     }
@@ -92,7 +92,7 @@ pub struct Received {
     dir: PathBuf,
     /// This is locked while a request is handled, so that the requests of two leaders do not interleave.
     turn: Mutex<()>,
-    progress: Mutex<Option<Progress>>,
+    progress: Mutex<Option<TransferProgress>>,
 }
 
 fn end_name(index: Index) -> String {
@@ -120,7 +120,7 @@ impl Received {
     }
 
     /// Handles the request of a leader.
-    pub fn handle(&self, store: &Store, request: Bytes) -> Result<Handled, Refusal> {
+    pub fn handle(&self, store: &Store, request: Bytes) -> Result<Handled, TransferRefusal> {
         let _turn = self.turn.lock();
         // The position is cached, because listing the files for each part would take quadratic time.
         let known = self.progress(store.synced().revision).filter(|_| !request.is_empty());
@@ -135,10 +135,10 @@ impl Received {
         }
         let decoded: Request = decode(request.clone()).map_err(|error| match error {
             FormatError::Checksum => failed(error),
-            FormatError::Unknown => Refusal::NeedsDatabase(error.to_string()),
+            FormatError::Unknown => TransferRefusal::NeedsDatabase(error.to_string()),
         })?;
         match decoded.kind {
-            None => Err(Refusal::NeedsDatabase(FormatError::Unknown.to_string())),
+            None => Err(TransferRefusal::NeedsDatabase(FormatError::Unknown.to_string())),
             // The part was sent twice, or another leader has already sent these changes.
             Some(RequestKind::Part(part)) if part.from.revision() != position => handled(position, None),
             Some(RequestKind::Part(part)) => {
@@ -154,7 +154,7 @@ impl Received {
                     return Err(failed(error));
                 }
                 let received = before + request.len() as u64;
-                *self.progress.lock() = Some(Progress {
+                *self.progress.lock() = Some(TransferProgress {
                     received,
                     total: received.saturating_add(part.bytes_left),
                     position: next,
@@ -166,8 +166,8 @@ impl Received {
                 if let Err(error) = self.check_state(store, &end) {
                     self.discard().map_err(failed)?;
                     return Err(match error {
-                        CheckError::Different => Refusal::OtherLineage(MemberId(end.message.from)),
-                        error => Refusal::NeedsDatabase(error.to_string()),
+                        CheckError::Different => TransferRefusal::OtherLineage(MemberId(end.message.from)),
+                        error => TransferRefusal::NeedsDatabase(error.to_string()),
                     });
                 }
                 // The new state includes what the store already has, so that must be durable too.
@@ -180,7 +180,7 @@ impl Received {
 
     /// Returns the progress of a transfer, or `None` if a store at `revision` already has everything that has
     /// arrived.
-    pub fn progress(&self, revision: i64) -> Option<Progress> {
+    pub fn progress(&self, revision: i64) -> Option<TransferProgress> {
         let progress = *self.progress.lock();
         progress.filter(|progress| progress.position.main > revision)
     }
@@ -261,7 +261,7 @@ impl Received {
     /// Compares this member's live changes, stored and received, with the leader's list. The stored ones are
     /// read from disk only if their contents have to be compared, or if the store is damaged and a database
     /// may have to replace it.
-    fn check_state(&self, store: &Store, end: &End) -> Result<(), CheckError> {
+    fn check_state(&self, store: &Store, end: &LastRequest) -> Result<(), CheckError> {
         let live = LiveChanges::parse(end.live.clone())?;
         end.tables()?;
         let own = store.snapshot()?;
@@ -390,12 +390,12 @@ enum CheckError {
     Different,
 }
 
-fn failed(error: impl fmt::Display) -> Refusal {
-    Refusal::Failed(error.to_string())
+fn failed(error: impl fmt::Display) -> TransferRefusal {
+    TransferRefusal::Failed(error.to_string())
 }
 
 /// Checks that the changes are in order and in the range of the part. Returns the position after it.
-fn check_part(part: &Part) -> Result<Revision, Refusal> {
+fn check_part(part: &Part) -> Result<Revision, TransferRefusal> {
     let (mut last, next) = (None, part.next.revision());
     for change in part.changes().map_err(failed)? {
         let rev = change.map_err(failed)?.rev;
@@ -411,7 +411,7 @@ fn check_part(part: &Part) -> Result<Revision, Refusal> {
 }
 
 /// Checks that the message names the state that it came with. Returns the applied index.
-fn check_message(end: &End) -> Result<Index, Refusal> {
+fn check_message(end: &LastRequest) -> Result<Index, TransferRefusal> {
     let snapshot = end.message.snapshot.as_ref();
     let metadata = snapshot.and_then(|snapshot| snapshot.metadata.as_ref());
     let named = metadata.map(|metadata| (metadata.index, metadata.term));

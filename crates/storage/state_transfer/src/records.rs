@@ -8,7 +8,7 @@ use prost::Message;
 use store::{ChangeSize, Store};
 use types::Revision;
 
-use crate::format::{FormatError, Position, decode, encode};
+use crate::format::{FormatError, TransferPosition, decode, encode};
 
 /// One request names at most this many changes, so that it stays below the limit for small requests on the
 /// peer port.
@@ -27,7 +27,7 @@ struct Records {
 #[derive(Clone, PartialEq, Message)]
 struct Record {
     #[prost(message, required, tag = "1")]
-    position: Position,
+    position: TransferPosition,
     #[prost(bytes = "bytes", tag = "2")]
     kv: Bytes,
 }

@@ -8,7 +8,7 @@ use store::{ChangeSize, Snapshot};
 use types::Revision;
 
 use crate::compression::compress;
-use crate::format::{End, Part, Request, RequestKind, State, encode};
+use crate::format::{LastRequest, Part, Request, RequestKind, StateResponse, encode};
 use crate::live::LiveList;
 
 /// A part ends at this size, before compression. That is large enough to use the connection well, and small
@@ -16,7 +16,7 @@ use crate::live::LiveList;
 const PART_BYTES: usize = 8 << 20;
 
 /// The state of this member as of a snapshot.
-pub struct Source {
+pub struct TransferSource {
     snapshot: Snapshot,
     /// The expected first revision of the next part, and the bytes of the changes from there on.
     rest: Option<(Revision, u64)>,
@@ -27,20 +27,27 @@ pub struct Source {
     sent_bytes: u64,
 }
 
-impl Source {
+impl TransferSource {
     /// `compresses` is whether the receiving member accepts compressed parts.
-    pub fn new(snapshot: Snapshot, compresses: bool) -> Source {
-        Source { snapshot, rest: None, part_bytes: PART_BYTES, compresses, read_bytes: 0, sent_bytes: 0 }
+    pub fn new(snapshot: Snapshot, compresses: bool) -> TransferSource {
+        TransferSource {
+            snapshot,
+            rest: None,
+            part_bytes: PART_BYTES,
+            compresses,
+            read_bytes: 0,
+            sent_bytes: 0,
+        }
     }
 
     /// Ends parts at this size, if it is below the usual one.
-    pub fn within_budget(self, bytes: u64) -> Source {
+    pub fn within_budget(self, bytes: u64) -> TransferSource {
         self.with_part_bytes(bytes.min(PART_BYTES as u64) as usize)
     }
 
     /// Ends parts at another size.
-    pub fn with_part_bytes(self, part_bytes: usize) -> Source {
-        Source { part_bytes, ..self }
+    pub fn with_part_bytes(self, part_bytes: usize) -> TransferSource {
+        TransferSource { part_bytes, ..self }
     }
 
     pub fn snapshot(&self) -> &Snapshot {
@@ -98,7 +105,7 @@ impl Source {
         let is_last = self.snapshot.changes_from(self.position()).next().is_none();
         let end = message.filter(|_| is_last).map(|message| self.end(message));
         let messages = part.into_iter().chain(end).collect();
-        Ok(encode(&State { messages }))
+        Ok(encode(&StateResponse { messages }))
     }
 
     /// Returns the position that a member has once it has received the last part that was read.
@@ -139,11 +146,11 @@ impl Source {
     fn end_with(&self, message: Message, contents: Option<u32>) -> Bytes {
         let mut live = LiveList::default();
         self.snapshot.sizes().for_each(|size| live.push(size));
-        request(RequestKind::End(Box::new(End {
+        request(RequestKind::End(Box::new(LastRequest {
             live: live.bytes.into(),
             checksum: live.checksum.0,
             contents,
-            ..End::new(message, self.snapshot.commit().clone(), self.snapshot.tables())
+            ..LastRequest::new(message, self.snapshot.commit().clone(), self.snapshot.tables())
         })))
     }
 }

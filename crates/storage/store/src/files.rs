@@ -12,7 +12,7 @@ use proto::storepb::Commit;
 
 use crate::error::{Damage, DiskError, OpenError};
 use crate::revision_index::BitSet;
-use crate::state::Position;
+use crate::state::StorePosition;
 
 /// The file that names all segments and checkpoints of the store.
 pub(crate) const MANIFEST: &str = "MANIFEST";
@@ -130,8 +130,8 @@ impl ManifestSegment {
 
 impl StateFile {
     /// The end of the records that the checkpoint includes.
-    pub fn position(&self) -> Position {
-        Position { segment_id: self.segment_id, offset: self.segment_offset }
+    pub fn position(&self) -> StorePosition {
+        StorePosition { segment_id: self.segment_id, offset: self.segment_offset }
     }
 }
 

@@ -9,7 +9,7 @@ use std::sync::mpsc::sync_channel;
 
 use bytes::Bytes;
 use disk::Disk;
-use mvcc::{IndexBuilder, KeyIndex, KeyParts, Restored};
+use mvcc::{IndexBuilder, KeyIndex, KeyParts, RestoredChange};
 use prost::Message;
 use prost::encoding::{decode_varint, encode_varint};
 use types::Revision;
@@ -100,7 +100,7 @@ pub(crate) struct KeysPart {
 
 impl KeysPart {
     /// Adds the next key. `changes` is not empty.
-    pub fn push(&mut self, key: KeyParts<'_>, changes: &[Restored]) {
+    pub fn push(&mut self, key: KeyParts<'_>, changes: &[RestoredChange]) {
         let KeysPart { bytes, last, key: buf, .. } = self;
         buf.clear();
         key.write_to(buf);
@@ -159,7 +159,7 @@ fn restore_keys(mut part: &[u8], index: &mut IndexBuilder) -> Option<u64> {
         let main = i64::try_from(number(&mut part)?).ok()?;
         let sub = u32::try_from(number(&mut part)?).ok()?;
         let version = number(&mut part)? as i64;
-        let mut change = Restored {
+        let mut change = RestoredChange {
             rev: Revision::new(main, sub),
             create_rev: main.wrapping_sub(number(&mut part)? as i64),
             version,
@@ -170,7 +170,7 @@ fn restore_keys(mut part: &[u8], index: &mut IndexBuilder) -> Option<u64> {
         for _ in 1..count {
             let main = change.rev.main.checked_add_unsigned(number(&mut part)?)?;
             let sub = number(&mut part)?;
-            change = Restored {
+            change = RestoredChange {
                 rev: Revision::new(main, u32::try_from(sub >> 1).ok()?),
                 create_rev: 0,
                 version: 0,

@@ -25,7 +25,7 @@ use crate::lz4::Compressor;
 use crate::recovery::{StoreFiles, StoreParts};
 use crate::rewrite_plan::COMPRESSED_TOGETHER;
 use crate::segment::{Segment, SegmentFile};
-use crate::state::Position;
+use crate::state::StorePosition;
 use crate::verify::Verification;
 use crate::writer::remove_leftover;
 use crate::{Store, Tables};
@@ -218,10 +218,12 @@ impl<'a> Load<'a> {
     }
 
     /// Makes everything durable. Returns the files, the entries of the segments, and where the last one ends.
-    pub(crate) fn into_segments(self) -> Result<(NewFiles<'a>, Vec<ManifestSegment>, Position), LoadError> {
+    pub(crate) fn into_segments(
+        self,
+    ) -> Result<(NewFiles<'a>, Vec<ManifestSegment>, StorePosition), LoadError> {
         debug_assert!(self.pending.is_empty() && self.compressor.is_none());
         self.sync()?;
-        let end = Position { segment_id: self.open.id, offset: self.open.len };
+        let end = StorePosition { segment_id: self.open.id, offset: self.open.len };
         let mut segments = self.sealed;
         segments.push(self.open.open_entry());
         Ok((self.files, segments, end))

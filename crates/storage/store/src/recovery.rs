@@ -36,7 +36,7 @@ use crate::index_writer::IndexCoverage;
 use crate::leftovers::unlisted_segments;
 use crate::replay::{Limits, Replay, find_last_batch, to_tables};
 use crate::segment::{SEGMENT_HEADER, Segment, SegmentFile};
-use crate::state::{Position, State};
+use crate::state::{StorePosition, StoreState};
 use crate::tail::Tail;
 use crate::verify::Verification;
 use crate::writer::Writer;
@@ -268,7 +268,7 @@ pub(crate) struct StoreFiles {
     pub commit: Commit,
     tables: Tables,
     index: KeyIndex,
-    checkpoint: Option<Position>,
+    checkpoint: Option<StorePosition>,
     /// Size of the state checkpoint, and number of bytes in segments after it.
     checkpoint_bytes: u64,
     bytes_since_checkpoint: u64,
@@ -308,7 +308,7 @@ impl StoreFiles {
         let checkpoint = state.as_ref().map(StateFile::position);
         let checkpoint_bytes = state.as_ref().map_or(0, |state| state.encoded_len() as u64);
         let number =
-            |position: Position| segments.iter().position(|segment| segment.id == position.segment_id);
+            |position: StorePosition| segments.iter().position(|segment| segment.id == position.segment_id);
         // Table records and commits before this position are in the checkpoint.
         let (start, start_at) = match checkpoint {
             None => (0, 0),
@@ -438,7 +438,7 @@ impl StoreFiles {
             keeps_segments: false,
             poisoned: false,
         };
-        let state = State {
+        let state = StoreState {
             sealed: Arc::new(sealed.into_iter().map(Arc::new).collect()),
             open,
             tail: Tail::default(),
@@ -453,7 +453,7 @@ impl StoreFiles {
 
 /// What an open store has in memory.
 pub(crate) struct StoreParts {
-    pub state: State,
+    pub state: StoreState,
     pub writer: Writer,
     pub index: KeyIndex,
     pub size: u64,

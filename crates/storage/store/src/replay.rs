@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
 use bytes::{Bytes, BytesMut};
-use mvcc::record::{Content, DecodeError, Frame, Kind};
-use mvcc::{Cursor, KeyIndex, KvFields, Restored, Table, TableChange};
+use mvcc::record::{Content, DecodeError, Frame, RecordKind};
+use mvcc::{Cursor, KeyIndex, KvFields, RestoredChange, Table, TableChange};
 use prost::Message;
 use proto::storepb::Commit;
 use types::Revision;
@@ -34,7 +34,7 @@ const READ_AHEAD: usize = 1;
 const UNKNOWN_COMMIT: &str = "the commit record has an unknown format";
 
 /// The end of the last complete batch in the open segment.
-pub(crate) struct End {
+pub(crate) struct LastBatchEnd {
     pub offset: u64,
     /// The beginning of the first batch that may have been written together with that one. What precedes it
     /// is durable.
@@ -46,12 +46,12 @@ pub(crate) struct End {
 }
 
 /// Reads the records in a range of the open segment, which begins with a batch.
-pub(crate) fn find_last_batch(open: &Arc<SegmentFile>, range: Range<u64>) -> Result<End, OpenError> {
+pub(crate) fn find_last_batch(open: &Arc<SegmentFile>, range: Range<u64>) -> Result<LastBatchEnd, OpenError> {
     let mut scanner = Scanner::new(Arc::clone(open), range.start, range.end);
     let (mut offset, mut commit, mut starts) = (range.start, None, VecDeque::new());
     let why = loop {
         match scanner.next()? {
-            Scanned::Record { at, frame, .. } if frame.kind == Kind::Commit => {
+            Scanned::Record { at, frame, .. } if frame.kind == RecordKind::Commit => {
                 let unknown = |_| Damage::new(&open.path, at, UNKNOWN_COMMIT);
                 commit = Some(Commit::decode(frame.body).map_err(unknown)?);
                 starts.push_back(offset);
@@ -70,7 +70,7 @@ pub(crate) fn find_last_batch(open: &Arc<SegmentFile>, range: Range<u64>) -> Res
         }
     };
     let synced = starts.front().copied().unwrap_or(offset);
-    Ok(End { offset, synced, commit, why })
+    Ok(LastBatchEnd { offset, synced, commit, why })
 }
 
 /// Which part of a segment to read, and which revisions it may have.
@@ -222,7 +222,7 @@ struct KeyChange {
     head: u64,
     /// Where the key is in [`SegmentContents::keys`].
     key: Range<usize>,
-    change: Restored,
+    change: RestoredChange,
 }
 
 /// What was read from a segment.
@@ -310,7 +310,7 @@ impl SegmentContents {
     fn add(&mut self, limits: &Limits, at: u64, frame: Frame<'_>, bytes: &[u8]) -> Result<(), &'static str> {
         let Frame { kind, rev, body, is_compressed } = frame;
         match kind {
-            Kind::Put | Kind::Tombstone => {
+            RecordKind::Put | RecordKind::Tombstone => {
                 let decompressed;
                 let body = if is_compressed {
                     decompressed = decompress(body, &self.segment.file.dictionary, &mut BytesMut::new())?;
@@ -324,7 +324,7 @@ impl SegmentContents {
                 if !in_order || !(self.segment.first..limits.next_first).contains(&rev.main) {
                     return Err("the record's revision is out of order");
                 }
-                let (number, tombstone) = (revisions.len(), kind == Kind::Tombstone);
+                let (number, tombstone) = (revisions.len(), kind == RecordKind::Tombstone);
                 self.segment.push(NewChange {
                     rev,
                     tombstone,
@@ -346,17 +346,20 @@ impl SegmentContents {
                     Some(first) => shared_len(&self.keys[first.key.start..][..self.shared], kv.key),
                 };
                 self.keys.extend_from_slice(kv.key);
-                let change = Restored { rev, create_rev: kv.create_rev, version: kv.version, tombstone };
+                let change =
+                    RestoredChange { rev, create_rev: kv.create_rev, version: kv.version, tombstone };
                 let key = start..self.keys.len();
                 self.changes.push(KeyChange { head: 0, key, change });
             }
-            Kind::Dictionary => {}
+            RecordKind::Dictionary => {}
             _ if at < limits.checkpoint_end => {}
-            Kind::TablePut | Kind::TableDelete => match Content::read(&Bytes::copy_from_slice(bytes), 0) {
-                Ok((Content::Table(change), _)) => self.tables.push(change),
-                _ => return Err("the table record has an unknown format"),
-            },
-            Kind::Commit => {
+            RecordKind::TablePut | RecordKind::TableDelete => {
+                match Content::read(&Bytes::copy_from_slice(bytes), 0) {
+                    Ok((Content::Table(change), _)) => self.tables.push(change),
+                    _ => return Err("the table record has an unknown format"),
+                }
+            }
+            RecordKind::Commit => {
                 let commit = Commit::decode(body).map_err(|_| UNKNOWN_COMMIT)?;
                 if self.commit.as_ref().is_some_and(|before| !follows(&commit, before)) {
                     return Err(OUT_OF_ORDER_COMMIT);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use disk::{Disk, File};
-use mvcc::record::{DecodeError, Frame, HEADER_LEN, Kind, encode_dictionary};
+use mvcc::record::{DecodeError, Frame, HEADER_LEN, RecordKind, encode_dictionary};
 use mvcc::{Change, ReadError, Wait};
 use parking_lot::Mutex;
 use types::Revision;
@@ -329,7 +329,9 @@ fn read_dictionary(path: &Path, file: &dyn File) -> Result<Vec<u8>, OpenError> {
     record.truncate(read.map_err(DiskError::at("reading", path))?);
     let damaged = |what: &dyn std::fmt::Display| Damage::new(path, SEGMENT_HEADER.into(), what);
     match Frame::decode(&record) {
-        Ok(frame) if frame.kind == Kind::Dictionary && !frame.body.is_empty() => Ok(frame.body.to_vec()),
+        Ok(frame) if frame.kind == RecordKind::Dictionary && !frame.body.is_empty() => {
+            Ok(frame.body.to_vec())
+        }
         Ok(_) => Err(damaged(&"it does not begin with a dictionary").into()),
         Err(error) => Err(damaged(&error).into()),
     }
@@ -451,7 +453,7 @@ impl RecordLocation {
     /// Verifies that these bytes are the record that was written here.
     fn verify<'a>(&self, record: &'a [u8]) -> Result<Frame<'a>, ReadError> {
         let frame = Frame::decode(record).map_err(|error| self.damaged(error))?;
-        let kind = if self.tombstone { Kind::Tombstone } else { Kind::Put };
+        let kind = if self.tombstone { RecordKind::Tombstone } else { RecordKind::Put };
         if (frame.rev, frame.kind, frame.len()) != (self.rev, kind, record.len()) {
             return Err(self.damaged("a different record was found here"));
         }

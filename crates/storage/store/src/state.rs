@@ -15,7 +15,7 @@ use crate::tail::Tail;
 /// All batches of one sync begin within this many bytes. That limits what a start has to write again.
 pub(crate) const SYNC_BYTES: u64 = 4 << 20;
 
-pub(crate) struct State {
+pub(crate) struct StoreState {
     /// In revision order. The list is replaced as a whole, so a reader can continue with the one it has
     /// cloned.
     pub sealed: Arc<Vec<Arc<Segment>>>,
@@ -40,7 +40,7 @@ pub(crate) struct DroppedDuringRewrite {
 
 /// A position in the sequence of segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Position {
+pub(crate) struct StorePosition {
     pub segment_id: u64,
     pub offset: u64,
 }
@@ -58,15 +58,15 @@ pub(crate) fn has_lease(change: &Change) -> bool {
     KvRef::parse(&change.kv).is_ok_and(|kv| kv.fields.lease != 0)
 }
 
-impl State {
+impl StoreState {
     /// All segments, in revision order.
     pub fn segments(&self) -> impl DoubleEndedIterator<Item = &Segment> {
         self.sealed.iter().map(|segment| &**segment).chain([&self.open])
     }
 
     /// The end of what is synced.
-    pub fn end(&self) -> Position {
-        Position { segment_id: self.open.id, offset: self.open.len }
+    pub fn end(&self) -> StorePosition {
+        StorePosition { segment_id: self.open.id, offset: self.open.len }
     }
 
     /// Returns the batches that the open segment gets next. With the last of them it may exceed `target`
@@ -139,7 +139,7 @@ impl State {
     }
 }
 
-impl State {
+impl StoreState {
     /// Checks the invariants.
     ///
     /// # Panics

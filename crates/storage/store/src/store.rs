@@ -15,7 +15,7 @@ use types::Revision;
 use crate::error::SyncError;
 use crate::hold::Hold;
 use crate::segment::{SEGMENT_HEADER, Segment};
-use crate::state::State;
+use crate::state::StoreState;
 use crate::verify::Verification;
 use crate::writer::Writer;
 
@@ -85,7 +85,7 @@ pub struct Store {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
     pub(crate) options: Options,
-    pub(crate) state: RwLock<State>,
+    pub(crate) state: RwLock<StoreState>,
     pub(crate) writer: Mutex<Writer>,
     pub(crate) verification: Mutex<Verification>,
     /// No other lock is taken while this one is held.

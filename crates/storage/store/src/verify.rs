@@ -10,8 +10,8 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use mvcc::record::{Frame, Kind};
-use mvcc::{KvFields, Mvcc, ReadError, Restored};
+use mvcc::record::{Frame, RecordKind};
+use mvcc::{KvFields, Mvcc, ReadError, RestoredChange};
 
 use crate::Store;
 use crate::compression::decompress;
@@ -19,7 +19,7 @@ use crate::error::Damage;
 use crate::index_writer::IndexCoverage;
 use crate::revision_index::BitSet;
 use crate::segment::{SEGMENT_HEADER, Scanned, Scanner, Segment};
-use crate::state::{State, segment_of};
+use crate::state::{StoreState, segment_of};
 
 /// The result of [`Store::verify_step`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ struct Current {
 
 impl Verification {
     /// Starts with the segments that the index checkpoint describes, or from which it has changes.
-    pub fn new(state: &State, coverage: &IndexCoverage) -> Verification {
+    pub fn new(state: &StoreState, coverage: &IndexCoverage) -> Verification {
         let all = state.segments();
         let covered =
             all.filter(|segment| coverage.segments.contains(&segment.id) || coverage.has(segment.first));
@@ -61,7 +61,7 @@ impl Verification {
     }
 
     /// Returns the next segment, or the one that it was rewritten to unless that was checked.
-    fn next_segment(&mut self, state: &State) -> Option<Arc<Segment>> {
+    fn next_segment(&mut self, state: &StoreState) -> Option<Arc<Segment>> {
         let (id, first) = self.segments.pop()?;
         if id == state.open.id {
             return Some(Arc::new(state.open.freeze()));
@@ -131,7 +131,7 @@ impl Current {
             match scanner.next() {
                 Ok(Scanned::Record { at, frame, .. }) => {
                     read += frame.len() as u64;
-                    if !matches!(frame.kind, Kind::Put | Kind::Tombstone) {
+                    if !matches!(frame.kind, RecordKind::Put | RecordKind::Tombstone) {
                         continue;
                     }
                     let number = *changes;
@@ -141,7 +141,7 @@ impl Current {
                     {
                         return Err(damaged(at, &"a different record was found here"));
                     }
-                    if frame.kind == Kind::Put && !dead.contains(number) {
+                    if frame.kind == RecordKind::Put && !dead.contains(number) {
                         let corrected = correct_index(mvcc, frame, &segment.file.dictionary);
                         *corrected_keys += u64::from(corrected.map_err(|what| damaged(at, &what))?);
                     }
@@ -162,6 +162,7 @@ fn correct_index(mvcc: &Mvcc, put: Frame<'_>, dictionary: &[u8]) -> Result<bool,
         put.is_compressed.then(|| decompress(put.body, dictionary, &mut BytesMut::new())).transpose()?;
     let kv = KvFields::parse(decompressed.as_deref().unwrap_or(put.body));
     let kv = kv.map_err(|_| "the record does not contain a KeyValue")?;
-    let put = Restored { rev: put.rev, create_rev: kv.create_rev, version: kv.version, tombstone: false };
+    let put =
+        RestoredChange { rev: put.rev, create_rev: kv.create_rev, version: kv.version, tombstone: false };
     Ok(mvcc.correct(kv.key, &put))
 }

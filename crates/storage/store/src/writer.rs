@@ -19,7 +19,7 @@ use crate::index_schedule::KeptTombstones;
 use crate::index_writer::{IndexCoverage, IndexJob};
 use crate::rewrite::Job;
 use crate::segment::{Segment, SegmentFile};
-use crate::state::{PendingWrite, Position};
+use crate::state::{PendingWrite, StorePosition};
 use crate::{Store, Tables};
 
 /// Sealing takes a dozen disk operations, and a small store that grows quickly would do it in nearly every sync. So a
@@ -35,7 +35,7 @@ pub(crate) struct Writer {
     /// first.
     pub tables: Arc<Tables>,
     /// The end of the records that the state checkpoint includes, if there is a checkpoint.
-    pub checkpoint: Option<Position>,
+    pub checkpoint: Option<StorePosition>,
     /// Size of the state checkpoint, and number of bytes written to segments since.
     pub checkpoint_bytes: u64,
     pub bytes_since_checkpoint: u64,
@@ -62,7 +62,7 @@ pub(crate) struct Writer {
 pub(crate) struct Edit {
     pub manifest: Manifest,
     /// Write a state checkpoint as of the last synced commit, which ends here.
-    pub state: Option<Position>,
+    pub state: Option<StorePosition>,
     /// Write this dead checkpoint.
     pub dead: Option<DeadFile>,
 }
@@ -72,7 +72,7 @@ pub(crate) struct Staged {
     manifest: Manifest,
     file: Arc<dyn File>,
     /// Position and size of the new state checkpoint.
-    state: Option<(Position, u64)>,
+    state: Option<(StorePosition, u64)>,
     /// Names of the checkpoints that are replaced.
     old: Vec<String>,
 }
@@ -127,7 +127,7 @@ impl Writer {
         let next = next.map_err(SyncError::retryable)?;
         manifest.segments.pop();
         manifest.segments.extend([full, next.open_entry()]);
-        let start = Position { segment_id: next.id, offset: next.len };
+        let start = StorePosition { segment_id: next.id, offset: next.len };
         // There is a new checkpoint only after at least as many bytes of segments, so checkpoints at most
         // double the bytes written.
         let state = (self.bytes_since_checkpoint >= self.checkpoint_bytes).then_some(start);
@@ -223,7 +223,7 @@ pub(crate) fn apply_table_change(tables: &mut Tables, change: &TableChange) {
     }
 }
 
-pub(crate) fn state_file(tables: &Tables, commit: Commit, position: Position) -> StateFile {
+pub(crate) fn state_file(tables: &Tables, commit: Commit, position: StorePosition) -> StateFile {
     let entries = tables.iter().flat_map(|(table, rows)| {
         let row = |(key, value): (&Bytes, &Bytes)| TableEntry {
             table: *table as u32,

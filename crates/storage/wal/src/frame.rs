@@ -18,7 +18,7 @@ pub(crate) const SYNC_MARK_FRAME_MAX_BYTES: u64 = 32;
 
 /// The types of `walpb.Record`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum WalRecordType {
     Metadata = 1,
     Entry = 2,
     HardState = 3,
@@ -26,18 +26,24 @@ pub(crate) enum Kind {
     Snapshot = 5,
 }
 
-impl Kind {
-    fn from_wire(kind: u64) -> Option<Kind> {
-        [Kind::Metadata, Kind::Entry, Kind::HardState, Kind::Checksum, Kind::Snapshot]
-            .into_iter()
-            .find(|known| *known as u64 == kind)
+impl WalRecordType {
+    fn from_wire(kind: u64) -> Option<WalRecordType> {
+        [
+            WalRecordType::Metadata,
+            WalRecordType::Entry,
+            WalRecordType::HardState,
+            WalRecordType::Checksum,
+            WalRecordType::Snapshot,
+        ]
+        .into_iter()
+        .find(|known| *known as u64 == kind)
     }
 }
 
 /// A decoded record. Its checksum is not verified yet.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Record<'a> {
-    pub kind: Kind,
+    pub kind: WalRecordType,
     pub crc: u32,
     pub data: &'a [u8],
 }
@@ -47,7 +53,7 @@ impl Record<'_> {
     /// records.
     pub fn verify(&self, before: u32) -> Result<u32, Damage> {
         let computed = match self.kind {
-            Kind::Checksum => before,
+            WalRecordType::Checksum => before,
             _ => crc32c::crc32c_append(before, self.data),
         };
         if computed == self.crc { Ok(computed) } else { Err(Damage::Checksum { found: self.crc, computed }) }
@@ -100,12 +106,16 @@ pub(crate) fn starts_with_valid_record(bytes: &[u8], before: u32, is_first: bool
     else {
         return false;
     };
-    let data = match (Kind::from_wire(kind), fields.next()) {
-        (Some(Kind::Checksum), Some((3, Value::Bytes(offset)))) if is_first || !offset.is_empty() => b"",
+    let data = match (WalRecordType::from_wire(kind), fields.next()) {
+        (Some(WalRecordType::Checksum), Some((3, Value::Bytes(offset))))
+            if is_first || !offset.is_empty() =>
+        {
+            b""
+        }
         // A checksum record after the first is a sync mark and contains its offset. Without the offset, the
         // mark is torn.
-        (Some(Kind::Checksum), _) if is_first => b"",
-        (Some(Kind::Checksum), _) => return false,
+        (Some(WalRecordType::Checksum), _) if is_first => b"",
+        (Some(WalRecordType::Checksum), _) => return false,
         (Some(_), Some((3, Value::Bytes(data)))) => data,
         _ => return false,
     };
@@ -116,7 +126,7 @@ pub(crate) fn starts_with_valid_record(bytes: &[u8], before: u32, is_first: bool
 /// contains this same offset.
 pub(crate) fn is_sync_mark(rest: &[u8], at: u64) -> bool {
     match read(rest) {
-        Frame::Record(Record { kind: Kind::Checksum, data, .. }, _) => data == sync_mark_data(at),
+        Frame::Record(Record { kind: WalRecordType::Checksum, data, .. }, _) => data == sync_mark_data(at),
         _ => false,
     }
 }
@@ -144,7 +154,7 @@ fn parse(record: &[u8]) -> Option<Record<'_>> {
     let mut fields = Fields(record);
     for (number, value) in &mut fields {
         match (number, value) {
-            (1, Value::Varint(v)) if kind.is_none() => kind = Some(Kind::from_wire(v)?),
+            (1, Value::Varint(v)) if kind.is_none() => kind = Some(WalRecordType::from_wire(v)?),
             (2, Value::Varint(v)) if crc.is_none() => crc = Some(u32::try_from(v).ok()?),
             (3, Value::Bytes(v)) if data.is_none() => data = Some(v),
             _ => return None,
@@ -201,8 +211,8 @@ pub(crate) struct Encoder {
 impl Encoder {
     /// Appends a record whose data is the concatenation of `parts`. Without parts, the record has no data
     /// field.
-    pub fn push(&mut self, kind: Kind, parts: &[&[u8]]) {
-        if kind != Kind::Checksum {
+    pub fn push(&mut self, kind: WalRecordType, parts: &[&[u8]]) {
+        if kind != WalRecordType::Checksum {
             self.crc = parts.iter().fold(self.crc, |crc, part| crc32c::crc32c_append(crc, part));
         }
         let data_len: usize = parts.iter().map(|part| part.len()).sum();
@@ -226,7 +236,7 @@ impl Encoder {
     /// Appends a sync mark. `offset` is the position of the buffer in the file.
     pub fn push_sync_mark(&mut self, offset: u64) {
         let own = offset + self.bytes.len() as u64;
-        self.push(Kind::Checksum, &[&sync_mark_data(own)]);
+        self.push(WalRecordType::Checksum, &[&sync_mark_data(own)]);
     }
 }
 
@@ -236,7 +246,7 @@ mod tests {
     use prost::Message;
     use proto::walpb;
 
-    fn records(bytes: &[u8]) -> Vec<(Kind, Vec<u8>)> {
+    fn records(bytes: &[u8]) -> Vec<(WalRecordType, Vec<u8>)> {
         let (mut found, mut rest) = (Vec::new(), bytes);
         while let Frame::Record(record, size) = read(rest) {
             found.push((record.kind, record.data.to_vec()));
@@ -256,7 +266,7 @@ mod tests {
         assert!(cut.min().is_none_or(|len| len > 8), "kind and checksum alone are no mark");
 
         let mut encoder = Encoder::default();
-        encoder.push(Kind::Checksum, &[]);
+        encoder.push(WalRecordType::Checksum, &[]);
         assert!(starts_with_valid_record(&encoder.bytes[LENGTH_BYTES..], 0, true));
     }
 
@@ -266,10 +276,10 @@ mod tests {
         let mut expect = Vec::new();
         for len in (0..40).chain([127, 128, 129, 16384]) {
             let (at, data) = (encoder.bytes.len(), vec![len as u8; len]);
-            encoder.push(Kind::Entry, &[&data[..len / 2], &data[len / 2..]]);
+            encoder.push(WalRecordType::Entry, &[&data[..len / 2], &data[len / 2..]]);
             let record = walpb::Record { r#type: 2, crc: encoder.crc, data: Some(data.clone().into()) };
             assert_eq!(encoder.bytes[at + 8..][..record.encoded_len()], record.encode_to_vec());
-            expect.push((Kind::Entry, data));
+            expect.push((WalRecordType::Entry, data));
         }
         assert_eq!(records(&encoder.bytes), expect);
     }
@@ -277,7 +287,7 @@ mod tests {
     #[test]
     fn encoder_writes_first_frame_like_etcd() {
         let mut encoder = Encoder::default();
-        encoder.push(Kind::Checksum, &[]);
+        encoder.push(WalRecordType::Checksum, &[]);
         assert_eq!(encoder.bytes, [4, 0, 0, 0, 0, 0, 0, 0x84, 8, 4, 0x10, 0, 0, 0, 0, 0]);
     }
 

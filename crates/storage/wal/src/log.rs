@@ -16,10 +16,10 @@ use types::Index;
 use crate::{
     Damage, DataLimit, OpenError, Repaired, Replay, WriteError,
     buffered::BufferedFile,
-    frame::{Encoder, Kind, Record},
+    frame::{Encoder, Record, WalRecordType},
     preparer::{self, Preparer},
     replay::{self, Replayer, Snapshots},
-    segment::{self, Name, Position, ReadError},
+    segment::{self, Name, ReadError, RecordBoundary},
 };
 
 /// Capacity of the write buffer that is kept for the next batch. Memory beyond it is freed after a large
@@ -107,7 +107,7 @@ impl Wal {
     }
 
     /// Creates a log with its first entries. After a crash there is either no log or one with all of them. So
-    /// an empty log always belongs to a member that joins a cluster, never to one that founds it.
+    /// an empty log always belongs to a member that joins a cluster, never to one that bootstraps it.
     pub fn create_with(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -235,13 +235,13 @@ impl Wal {
         let mut head = Vec::new();
         for entry in entries {
             replay::encode_entry_head(entry, &mut head);
-            self.push(Kind::Entry, &[&head, entry.data.as_deref().unwrap_or_default()]);
+            self.push(WalRecordType::Entry, &[&head, entry.data.as_deref().unwrap_or_default()]);
             self.must_sync = true;
             self.last = entry.index;
         }
         if let Some(&state) = hard_state.filter(|state| **state != self.hard_state) {
             let voted = (state.term, state.vote) != (self.hard_state.term, self.hard_state.vote);
-            self.push(Kind::HardState, &[&state.encode_to_vec()]);
+            self.push(WalRecordType::HardState, &[&state.encode_to_vec()]);
             self.must_sync |= voted;
             self.hard_state = state;
         }
@@ -253,7 +253,7 @@ impl Wal {
     /// after the snapshot. Otherwise a torn write could leave entries that follow an uncommitted snapshot,
     /// and so follow nothing.
     pub fn save_snapshot(&mut self, snapshot: &walpb::Snapshot) {
-        self.push(Kind::Snapshot, &[&snapshot.encode_to_vec()]);
+        self.push(WalRecordType::Snapshot, &[&snapshot.encode_to_vec()]);
         self.must_sync = true;
         self.last = self.last.max(snapshot.index);
         let raftpb::HardState { term, vote, commit } = self.hard_state;
@@ -332,7 +332,7 @@ impl Wal {
         self.removed.clone()
     }
 
-    fn push(&mut self, kind: Kind, parts: &[&[u8]]) {
+    fn push(&mut self, kind: WalRecordType, parts: &[&[u8]]) {
         if std::mem::take(&mut self.sync_mark_due) {
             self.encoder.push_sync_mark(self.end);
         }
@@ -411,10 +411,10 @@ impl Wal {
         self.next = Some(name);
         self.end = 0;
         self.sync_mark_due = false;
-        self.encoder.push(Kind::Checksum, &[]);
-        self.encoder.push(Kind::Metadata, &[&self.metadata]);
+        self.encoder.push(WalRecordType::Checksum, &[]);
+        self.encoder.push(WalRecordType::Metadata, &[&self.metadata]);
         if self.hard_state != raftpb::HardState::default() {
-            self.encoder.push(Kind::HardState, &[&self.hard_state.encode_to_vec()]);
+            self.encoder.push(WalRecordType::HardState, &[&self.hard_state.encode_to_vec()]);
         }
     }
 
@@ -460,7 +460,7 @@ impl UnopenedWal {
         let written = reserved.and_then(|()| segment::write_again(&*tail.file, tail.end));
         written.map_err(io_error(&tail.path))?;
 
-        let Position { at, crc } = tail.end.position;
+        let RecordBoundary { at, crc } = tail.end.position;
         // Most segments but the first are filled. A wrong guess only costs time.
         let is_first = segments.back().is_some_and(|last| last.name.sequence == 0);
         let mut wal = Wal::new(disk, &dir, options, replay.metadata.clone());
@@ -480,7 +480,7 @@ impl UnopenedWal {
 struct Tail {
     path: PathBuf,
     file: Arc<dyn File>,
-    end: segment::End,
+    end: segment::SegmentEnd,
 }
 
 impl Tail {
@@ -521,7 +521,7 @@ fn read_segments(
     dir: &Path,
     names: &[Name],
     mut open: impl FnMut(Name, &Path) -> Result<Arc<dyn File>, OpenError>,
-    mut visit: impl FnMut(&Record<'_>, Position) -> Result<(), Damage>,
+    mut visit: impl FnMut(&Record<'_>, RecordBoundary) -> Result<(), Damage>,
 ) -> Result<Option<Tail>, OpenError> {
     let mut tail: Option<Tail> = None;
     for name in names {

@@ -10,8 +10,8 @@ use types::{Index, Term};
 use crate::{
     Damage,
     entries::{DataLimit, Entries},
-    frame::{Fields, Kind, Record, Value},
-    segment::Position,
+    frame::{Fields, Record, Value, WalRecordType},
+    segment::RecordBoundary,
 };
 
 /// The content of a log, as a member reads it at its start.
@@ -66,7 +66,7 @@ pub(crate) struct Replayer<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Orphans {
     /// The offset of the first one's record.
-    pub position: Position,
+    pub position: RecordBoundary,
     /// Index of the first one.
     index: Index,
 }
@@ -85,30 +85,30 @@ impl<'a> Replayer<'a> {
         }
     }
 
-    pub fn apply(&mut self, record: &Record<'_>, position: Position) -> Result<(), Damage> {
+    pub fn apply(&mut self, record: &Record<'_>, position: RecordBoundary) -> Result<(), Damage> {
         if let Some(Orphans { index, .. }) = self.orphans {
             return match record.kind {
-                Kind::Entry => entry(record.data).map(drop),
+                WalRecordType::Entry => entry(record.data).map(drop),
                 // The orphaned entries are not the end of the log, so entries before them are missing.
                 _ => Err(Damage::Gap { index }),
             };
         }
         match record.kind {
-            Kind::Metadata if !self.has_metadata => {
+            WalRecordType::Metadata if !self.has_metadata => {
                 self.replay.metadata = Bytes::copy_from_slice(record.data);
                 self.has_metadata = true;
                 Ok(())
             }
-            Kind::Metadata if self.replay.metadata != record.data => Err(Damage::Metadata),
-            Kind::Metadata | Kind::Checksum => Ok(()),
-            Kind::Entry => self.entry(entry(record.data)?, position),
-            Kind::HardState => self.hard_state(hard_state(record.data)?),
-            Kind::Snapshot => self.snapshot(snapshot(record.data)?),
+            WalRecordType::Metadata if self.replay.metadata != record.data => Err(Damage::Metadata),
+            WalRecordType::Metadata | WalRecordType::Checksum => Ok(()),
+            WalRecordType::Entry => self.entry(entry(record.data)?, position),
+            WalRecordType::HardState => self.hard_state(hard_state(record.data)?),
+            WalRecordType::Snapshot => self.snapshot(snapshot(record.data)?),
         }
     }
 
     /// Adds an entry. It replaces the one at its index and all later ones.
-    fn entry(&mut self, entry: raftpb::Entry, position: Position) -> Result<(), Damage> {
+    fn entry(&mut self, entry: raftpb::Entry, position: RecordBoundary) -> Result<(), Damage> {
         let last = std::mem::replace(&mut self.last, entry.index);
         let Some(behind) = entry.index.checked_sub(self.start.index).filter(|behind| *behind > 0) else {
             return Ok(());
@@ -172,9 +172,9 @@ pub(crate) struct Snapshots {
 impl Snapshots {
     pub fn apply(&mut self, record: &Record<'_>) -> Result<(), Damage> {
         match record.kind {
-            Kind::Snapshot => self.found.push(snapshot(record.data)?),
-            Kind::HardState => self.commit = hard_state(record.data)?.commit,
-            Kind::Metadata | Kind::Entry | Kind::Checksum => {}
+            WalRecordType::Snapshot => self.found.push(snapshot(record.data)?),
+            WalRecordType::HardState => self.commit = hard_state(record.data)?.commit,
+            WalRecordType::Metadata | WalRecordType::Entry | WalRecordType::Checksum => {}
         }
         Ok(())
     }

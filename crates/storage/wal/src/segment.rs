@@ -13,7 +13,7 @@ use types::Index;
 use crate::{
     Damage,
     buffered::BufferedFile,
-    frame::{self, Frame, Kind, LENGTH_BYTES, Record, SYNC_MARK_FRAME_MAX_BYTES},
+    frame::{self, Frame, LENGTH_BYTES, Record, SYNC_MARK_FRAME_MAX_BYTES, WalRecordType},
 };
 
 /// The unit that a disk writes completely or not at all, in bytes.
@@ -68,7 +68,7 @@ pub(crate) struct Context {
 
 /// A boundary between two records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Position {
+pub(crate) struct RecordBoundary {
     /// Offset in the file.
     pub at: u64,
     /// The running checksum of all records before it.
@@ -77,13 +77,13 @@ pub(crate) struct Position {
 
 /// The end of a segment's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct End {
+pub(crate) struct SegmentEnd {
     /// After the last intact record.
-    pub position: Position,
+    pub position: RecordBoundary,
     /// Whether a torn write follows.
     pub torn: bool,
     /// The last sync mark, or the end of the header. Only what precedes it is known to be durable.
-    pub synced: Position,
+    pub synced: RecordBoundary,
 }
 
 /// Why a segment cannot be read.
@@ -105,21 +105,21 @@ impl From<io::Error> for ReadError {
 pub(crate) fn read(
     file: &dyn File,
     context: Context,
-    mut visit: impl FnMut(&Record<'_>, Position) -> Result<(), Damage>,
-) -> Result<End, ReadError> {
+    mut visit: impl FnMut(&Record<'_>, RecordBoundary) -> Result<(), Damage>,
+) -> Result<SegmentEnd, ReadError> {
     let mut segment = BufferedFile::new(file)?;
     let mut position = read_header(&mut segment, context.previous_crc, &mut visit)?;
     let mut synced = position;
     loop {
-        let Position { at, crc } = position;
+        let RecordBoundary { at, crc } = position;
         let wrong = match read_frame(&mut segment, at)? {
             Frame::Record(record, size) => match record.verify(crc) {
                 Ok(after) => {
                     visit(&record, position).map_err(|what| ReadError::Damaged(at, what))?;
-                    if record.kind == Kind::Checksum {
+                    if record.kind == WalRecordType::Checksum {
                         synced = position;
                     }
-                    position = Position { at: at + size, crc: after };
+                    position = RecordBoundary { at: at + size, crc: after };
                     continue;
                 }
                 Err(what) => Some(what),
@@ -132,14 +132,14 @@ pub(crate) fn read(
             Tail::Torn(_) if context.is_last => true,
             Tail::Torn(what) | Tail::Damaged(what) => return Err(ReadError::Damaged(at, what)),
         };
-        return Ok(End { position, torn, synced });
+        return Ok(SegmentEnd { position, torn, synced });
     }
 }
 
 /// Makes the records after the last sync mark durable. The last process may have ended before their sync, or
 /// because that failed.
-pub(crate) fn write_again(file: &dyn File, end: End) -> io::Result<()> {
-    let Position { mut at, mut crc } = end.synced;
+pub(crate) fn write_again(file: &dyn File, end: SegmentEnd) -> io::Result<()> {
+    let RecordBoundary { mut at, mut crc } = end.synced;
     disk::write_again(file, at..end.position.at)?;
     let mut segment = BufferedFile::new(file)?;
     while at < end.position.at
@@ -162,19 +162,20 @@ fn read_frame<'a>(segment: &'a mut BufferedFile<'_>, at: u64) -> io::Result<Fram
 fn read_header(
     segment: &mut BufferedFile<'_>,
     previous_crc: Option<u32>,
-    visit: &mut impl FnMut(&Record<'_>, Position) -> Result<(), Damage>,
-) -> Result<Position, ReadError> {
+    visit: &mut impl FnMut(&Record<'_>, RecordBoundary) -> Result<(), Damage>,
+) -> Result<RecordBoundary, ReadError> {
     let damaged = |at| move |what| ReadError::Damaged(at, what);
-    let (checksum, at) = expect_kind(read_frame(segment, 0)?, Kind::Checksum).map_err(damaged(0))?;
+    let (checksum, at) = expect_kind(read_frame(segment, 0)?, WalRecordType::Checksum).map_err(damaged(0))?;
     let crc = checksum.verify(previous_crc.unwrap_or(checksum.crc)).map_err(damaged(0))?;
-    let (metadata, size) = expect_kind(read_frame(segment, at)?, Kind::Metadata).map_err(damaged(at))?;
+    let (metadata, size) =
+        expect_kind(read_frame(segment, at)?, WalRecordType::Metadata).map_err(damaged(at))?;
     let after = metadata.verify(crc).map_err(damaged(at))?;
-    visit(&metadata, Position { at, crc }).map_err(damaged(at))?;
-    Ok(Position { at: at + size, crc: after })
+    visit(&metadata, RecordBoundary { at, crc }).map_err(damaged(at))?;
+    Ok(RecordBoundary { at: at + size, crc: after })
 }
 
 /// Returns the record in a frame and the size of the frame in bytes, if the record is of this kind.
-fn expect_kind(frame: Frame<'_>, kind: Kind) -> Result<(Record<'_>, u64), Damage> {
+fn expect_kind(frame: Frame<'_>, kind: WalRecordType) -> Result<(Record<'_>, u64), Damage> {
     match frame {
         Frame::Record(record, size) if record.kind == kind => Ok((record, size)),
         Frame::Bad(what) => Err(what),
@@ -199,10 +200,10 @@ enum Tail {
 /// all of it. No sync mark follows a torn write, because a mark is written only after a sync.
 fn classify_tail(
     segment: &mut BufferedFile<'_>,
-    position: Position,
+    position: RecordBoundary,
     wrong: Option<Damage>,
 ) -> io::Result<Tail> {
-    let Position { at, crc } = position;
+    let RecordBoundary { at, crc } = position;
     let Some(what) = wrong else {
         let rest_of_sector = at..(at + 1).next_multiple_of(SECTOR);
         return Ok(if segment.is_zero(at..u64::MAX)? {

@@ -15,7 +15,7 @@ const ADD_OFFSET: &str = "add the offset, such as +08:00, or UTC";
 pub fn parse(text: &str, now: i64, zone: &Zone) -> Result<i64, String> {
     match unix_time(text) {
         Some(secs) => Ok(secs),
-        None => Parts::parse(text).ok_or(FORMS)?.resolve(now, zone),
+        None => TimeParts::parse(text).ok_or(FORMS)?.resolve(now, zone),
     }
 }
 
@@ -31,7 +31,7 @@ fn unix_time(text: &str) -> Option<i64> {
 }
 
 #[derive(Default)]
-pub struct Parts<'a> {
+pub struct TimeParts<'a> {
     /// From 0 for Monday.
     weekday: Option<i8>,
     year: Option<i16>,
@@ -47,10 +47,10 @@ pub struct Parts<'a> {
     abbreviation: Option<&'a str>,
 }
 
-impl<'a> Parts<'a> {
+impl<'a> TimeParts<'a> {
     pub fn parse(text: &'a str) -> Option<Self> {
         let text = text.strip_prefix('[').and_then(|it| it.strip_suffix(']')).unwrap_or(text);
-        let mut parts = Parts::default();
+        let mut parts = TimeParts::default();
         // Go adds its monotonic clock.
         for word in text.split_whitespace().filter(|word| !word.starts_with("m=")) {
             parts.add_word(word.trim_end_matches(','))?;

@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use jiff::Timestamp;
 use jiff::tz::{Offset, TimeZone};
 
-use absolute::Parts;
+use absolute::TimeParts;
 
 const FORMS: &str = "write 2026-12-26T14:05:00Z, '2026-12-26 14:05', 14:05 or '10m ago'";
 const DAY_SECS: u64 = 24 * 3600;
@@ -43,7 +43,7 @@ pub fn age(secs: i64, now: i64) -> String {
 
 /// Whether a text has the form of a time, even one that [`parse`] refuses because of its zone.
 pub fn is_time(text: &str) -> bool {
-    relative::parse(text).is_some() || Parts::parse(text).is_some()
+    relative::parse(text).is_some() || TimeParts::parse(text).is_some()
 }
 
 /// Parses a duration in Go's syntax, which may begin with days: `7d`, `1d12h`.

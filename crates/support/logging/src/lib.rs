@@ -31,7 +31,7 @@ mod severity;
 
 pub use limit::Limit;
 pub use line::{Line, harmless_json, source_location, timestamp};
-pub use log::{Log, Plan};
+pub use log::{Log, LogSetup};
 pub use options::Options;
 pub use outputs::Destination;
 pub use queued::QueuedLog;

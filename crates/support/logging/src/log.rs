@@ -51,14 +51,14 @@ struct Recent {
 }
 
 /// The log that the flags configure: checked, but not open yet.
-pub struct Plan {
+pub struct LogSetup {
     min_severity: Severity,
     format: Format,
     destinations: Vec<Destination>,
     audit_log: Option<Destination>,
 }
 
-impl Plan {
+impl LogSetup {
     /// Checks the flags. The errors have etcd's messages.
     pub fn new(options: &Options) -> Result<Self, String> {
         match options.logger.as_str() {
@@ -84,7 +84,7 @@ impl Plan {
             }
         };
         let destinations = Destination::all(options)?;
-        Ok(Plan {
+        Ok(LogSetup {
             min_severity,
             format,
             audit_log: Destination::of_audit_log(options, &destinations)?,
@@ -173,8 +173,8 @@ impl Log {
     /// Whether lines of this log statement can ever be written. The workspace's own files are compiled with
     /// relative paths, those of libraries with absolute ones.
     fn admits(&self, metadata: &Metadata<'_>) -> bool {
-        let ours = metadata.file().is_some_and(|file| Path::new(file).is_relative());
-        let min_severity = if ours { self.min_severity } else { self.min_severity.max(Severity::Warn) };
+        let is_own = metadata.file().is_some_and(|file| Path::new(file).is_relative());
+        let min_severity = if is_own { self.min_severity } else { self.min_severity.max(Severity::Warn) };
         metadata.is_event() && *metadata.level() <= min_severity.filter()
     }
 }
@@ -376,13 +376,13 @@ mod tests {
         let log = |change: fn(&mut Options)| {
             let mut options = Options::default();
             change(&mut options);
-            Plan::new(&options).and_then(|plan| plan.open()).map(|_| ()).unwrap_err()
+            LogSetup::new(&options).and_then(|plan| plan.open()).map(|_| ()).unwrap_err()
         };
         let unsaid = Options { log_level: String::new(), log_format: String::new(), ..Options::default() };
-        assert!(Plan::new(&unsaid).is_ok_and(|plan| plan.min_severity == Severity::Info));
+        assert!(LogSetup::new(&unsaid).is_ok_and(|plan| plan.min_severity == Severity::Info));
         for level in ["warn", "warning", "WARNING"] {
             let options = Options { log_level: level.into(), ..Options::default() };
-            assert!(Plan::new(&options).is_ok_and(|plan| plan.min_severity == Severity::Warn));
+            assert!(LogSetup::new(&options).is_ok_and(|plan| plan.min_severity == Severity::Warn));
         }
         assert_eq!(
             log(|options| options.logger = "foo".into()),
@@ -405,9 +405,9 @@ mod tests {
                 log_outputs: outputs.iter().map(|output| output.to_string()).collect(),
                 ..Options::default()
             };
-            assert!(Plan::new(&options).is_ok());
+            assert!(LogSetup::new(&options).is_ok());
             options.enable_log_rotation = true;
-            let refusal = Plan::new(&options).map(|_| ()).unwrap_err();
+            let refusal = LogSetup::new(&options).map(|_| ()).unwrap_err();
             assert!(refusal.starts_with("--log-outputs requires a single file path"), "{why}");
         }
         assert!(
@@ -425,7 +425,7 @@ mod tests {
                 enable_log_rotation: rotates,
                 ..Options::default()
             };
-            Plan::new(&options).unwrap()
+            LogSetup::new(&options).unwrap()
         };
         std::fs::write(dir.path().join("file"), "").unwrap();
         for (name, rotates) in [
@@ -454,7 +454,7 @@ mod tests {
         let path = dir.path().join("log");
         let options = Options { log_outputs: vec![path.to_str().unwrap().into()], ..Options::default() };
         for _ in 0..2 {
-            tracing::subscriber::with_default(Plan::new(&options).unwrap().open().unwrap(), || {
+            tracing::subscriber::with_default(LogSetup::new(&options).unwrap().open().unwrap(), || {
                 tracing::info!("once")
             });
         }

@@ -13,7 +13,7 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use crate::input::Verb;
-use crate::plan::{Plan, PlannedMember};
+use crate::plan::{DemoPlan, PlannedMember};
 use crate::relays::Relays;
 use crate::slow_disk::{self, SLOW_DISK_MS};
 
@@ -40,7 +40,7 @@ pub enum Role {
 }
 
 #[derive(Debug, Default)]
-pub struct Member {
+pub struct DemoMember {
     child: Option<Child>,
     is_to_start: bool,
     /// Whether its data is deleted before the next start.
@@ -63,29 +63,29 @@ pub struct Member {
 /// All members. Dropping the cluster kills their processes.
 #[derive(Debug)]
 pub struct Cluster {
-    plan: Plan,
+    plan: DemoPlan,
     relays: Relays,
-    members: Vec<Member>,
+    members: Vec<DemoMember>,
     news: Vec<String>,
 }
 
 impl Cluster {
     /// The processes are not started here, but by the first [`Cluster::poll_members`].
-    pub fn new(mut plan: Plan) -> Self {
+    pub fn new(mut plan: DemoPlan) -> Self {
         let listeners = mem::take(&mut plan.listeners);
         Self {
             relays: Relays::open(&plan.planned_members, listeners),
-            members: plan.planned_members.iter().map(|_| Member::new()).collect(),
+            members: plan.planned_members.iter().map(|_| DemoMember::new()).collect(),
             news: Vec::new(),
             plan,
         }
     }
 
-    pub fn members(&self) -> &[Member] {
+    pub fn members(&self) -> &[DemoMember] {
         &self.members
     }
 
-    pub fn plan(&self) -> &Plan {
+    pub fn plan(&self) -> &DemoPlan {
         &self.plan
     }
 
@@ -206,7 +206,7 @@ impl Cluster {
     }
 }
 
-impl Member {
+impl DemoMember {
     fn new() -> Self {
         Self { is_to_start: true, ..Self::default() }
     }
@@ -264,7 +264,7 @@ impl Drop for Cluster {
 
 /// Starts a member's process, in a process group of its own so that Ctrl-C in the terminal does not signal
 /// it.
-fn spawn(plan: &Plan, planned: &PlannedMember) -> Result<Child, String> {
+fn spawn(plan: &DemoPlan, planned: &PlannedMember) -> Result<Child, String> {
     let log = File::options()
         .create(true)
         .append(true)
@@ -273,8 +273,8 @@ fn spawn(plan: &Plan, planned: &PlannedMember) -> Result<Child, String> {
     let program = env::current_exe().map_err(|error| error.to_string())?;
     let mut process = Process::new(program);
     process.arg(MEMBER_COMMAND).args(plan.flags(planned));
-    let ours = env::vars_os().map(|(name, _)| name);
-    for name in ours.filter(|name| name.to_string_lossy().starts_with("ETCD_")) {
+    let inherited = env::vars_os().map(|(name, _)| name);
+    for name in inherited.filter(|name| name.to_string_lossy().starts_with("ETCD_")) {
         process.env_remove(name);
     }
     process.env_remove("NOTIFY_SOCKET");
@@ -295,7 +295,7 @@ async fn request_metrics(planned: &PlannedMember) -> Option<String> {
 }
 
 /// Messages about a member that ended by itself: its last log line, and the path of its log.
-fn exit_messages(plan: &Plan, planned: &PlannedMember, status: ExitStatus) -> [String; 2] {
+fn exit_messages(plan: &DemoPlan, planned: &PlannedMember, status: ExitStatus) -> [String; 2] {
     let path = plan.log(planned);
     let log = fs::read_to_string(&path).unwrap_or_default();
     let last = log.lines().last().map_or_else(|| status.to_string(), message_of);
@@ -319,7 +319,7 @@ mod tests {
     #[test]
     fn demo_reads_member_state_from_metrics() {
         let read = |has, is, alarm| {
-            let mut member = Member::new();
+            let mut member = DemoMember::new();
             member.read_metrics(&format!(
                 "etcd_debugging_mvcc_current_revision 7\n# HELP x\netcd_server_has_leader {has}\netcd_server_is_leader {is}\n\
                  etcd_debugging_server_alarms{{server_id=\"a\",alarm_type=\"NOSPACE\"}} {alarm}\n"

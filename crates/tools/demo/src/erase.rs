@@ -15,7 +15,7 @@ const ALL: &str = "\0";
 /// Reads of the archive, a pause apart, after which the demo gives up. The last write is there within a second.
 const ATTEMPTS_MAX: usize = 400;
 
-pub async fn erase_and_restore(client: Client, tell: impl Fn(String)) -> Result<(), Error> {
+pub async fn erase_and_restore(client: Client, report: impl Fn(String)) -> Result<(), Error> {
     let mut revision = 0;
     for name in ["a", "b", "c"] {
         revision = client.put(put(name, "precious".into())).await?.header.unwrap_or_default().revision;
@@ -27,15 +27,15 @@ pub async fn erase_and_restore(client: Client, tell: impl Fn(String)) -> Result<
         .await?;
     let revision = deleted.header.unwrap_or_default().revision;
     client.compact(CompactionRequest { revision, physical: false }).await?;
-    tell(format!("the demo has deleted all {} keys and compacted their history", deleted.deleted));
+    report(format!("the demo has deleted all {} keys and compacted their history", deleted.deleted));
     let keys = read_when_archived(&client, revision - 1).await?;
     // The keys of leases have owners, which may be gone.
     let keys: Vec<_> = keys.into_iter().filter(|kv| kv.lease == 0).collect();
     for KeyValue { key, value, .. } in keys.iter().cloned() {
         client.put(PutRequest { key, value, ..PutRequest::default() }).await?;
     }
-    tell(format!("{} keys are back from the archive", keys.len()));
-    tell(format!("as by: etcdctl undo --prefix '' --rev {}", revision - 1));
+    report(format!("{} keys are back from the archive", keys.len()));
+    report(format!("as by: etcdctl undo --prefix '' --rev {}", revision - 1));
     Ok(())
 }
 

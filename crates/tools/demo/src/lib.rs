@@ -43,7 +43,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use cluster::Cluster;
 pub use cluster::MEMBER_COMMAND;
 use input::{Command, Input, read_input};
-use plan::{MEMBERS_MAX, Plan};
+use plan::{DemoPlan, MEMBERS_MAX};
 use screen::Screen;
 use writer::Writer;
 
@@ -120,7 +120,7 @@ fn run_demo(members: usize, tls: bool) -> Result<(), String> {
         .map_err(|error| error.to_string())?;
     let result = runtime.block_on(async {
         let leftovers = plan::remove_leftovers(&env::temp_dir());
-        let plan = Plan::new(members, tls).map_err(|error| error.to_string())?;
+        let plan = DemoPlan::new(members, tls).map_err(|error| error.to_string())?;
         let mut screen = Screen::new(&plan, cli::terminal::is_interactive());
         for directory in leftovers {
             let directory = directory.display();

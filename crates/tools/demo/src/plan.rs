@@ -64,7 +64,7 @@ pub struct PlannedMember {
 }
 
 #[derive(Debug)]
-pub struct Plan {
+pub struct DemoPlan {
     /// Directory for data, logs and certificates.
     pub directory: TempDir,
     _lock: File,
@@ -75,7 +75,7 @@ pub struct Plan {
     pub tls: bool,
 }
 
-impl Plan {
+impl DemoPlan {
     /// Chooses the ports, and creates the directory and the certificates.
     pub fn new(members: usize, tls: bool) -> Result<Self, PlanError> {
         let parent = std::env::temp_dir();
@@ -288,7 +288,7 @@ mod tests {
 
     #[test]
     fn demo_uses_tls_for_all_urls_except_metrics() {
-        let plan = Plan::new(1, true).unwrap();
+        let plan = DemoPlan::new(1, true).unwrap();
         let flags = plan.flags(&plan.planned_members[0]).join(" ");
         assert_eq!(flags.matches("http://").count(), 1);
         assert!(flags.contains("--listen-metrics-urls=http://") && flags.contains("--peer-trusted-ca-file="));

@@ -6,9 +6,9 @@ use std::io::{self, Stdout, Write, stdout};
 use cli::terminal::{self, Line, RawMode, Style};
 use types::print::size;
 
-use crate::cluster::{Cluster, Member, Role};
+use crate::cluster::{Cluster, DemoMember, Role};
 use crate::input::Verb;
-use crate::plan::{Plan, PlannedMember};
+use crate::plan::{DemoPlan, PlannedMember};
 
 /// Most lines of news below the table.
 const NEWS_MAX: usize = 8;
@@ -38,7 +38,7 @@ pub struct Screen {
 
 impl Screen {
     /// Prints how to reach the cluster.
-    pub fn new(plan: &Plan, is_terminal: bool) -> Self {
+    pub fn new(plan: &DemoPlan, is_terminal: bool) -> Self {
         let members = plan.planned_members.len();
         let raw_mode = is_terminal.then(RawMode::enable).and_then(Result::ok);
         let mut screen = Self {
@@ -141,9 +141,9 @@ impl Screen {
     }
 
     /// Reports when the connected members are no longer a majority.
-    fn majority(&mut self, members: &[Member]) -> Option<String> {
+    fn majority(&mut self, members: &[DemoMember]) -> Option<String> {
         let (count, needed) = (members.len(), members.len() / 2 + 1);
-        let is_up = |member: &&Member| member.role != Role::Down;
+        let is_up = |member: &&DemoMember| member.role != Role::Down;
         let left = members.iter().filter(is_up).filter(|member| !member.is_cut).count();
         // A member that is cut off still has its own vote.
         let together = left.max(usize::from(members.iter().any(|member| is_up(&member))));
@@ -188,7 +188,7 @@ impl Screen {
     }
 }
 
-fn head(plan: &Plan, is_terminal: bool) -> String {
+fn head(plan: &DemoPlan, is_terminal: bool) -> String {
     let members = plan.planned_members.len();
     let mut text =
         format!("etcd demo: a cluster of {members}, files in {}\n\n", plan.directory.path().display());
@@ -216,7 +216,7 @@ fn row(number: &str, name: &str, state: &str, revision: &str, store: &str, clien
     format!("  {number:2} {name:7} {state:19} {revision:9} {store:7} {clients}")
 }
 
-fn member_row(number: usize, member: &Member, planned: &PlannedMember, plan: &Plan) -> Line {
+fn member_row(number: usize, member: &DemoMember, planned: &PlannedMember, plan: &DemoPlan) -> Line {
     let faults =
         [(member.is_cut, ", cut off"), (member.has_slow_disk, ", slow disk"), (member.is_full, ", full")];
     let faults: String = faults.into_iter().filter(|(is_so, _)| *is_so).map(|(_, name)| name).collect();

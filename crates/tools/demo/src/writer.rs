@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use types::ErrorKind;
 
 use crate::erase::erase_and_restore;
-use crate::plan::Plan;
+use crate::plan::DemoPlan;
 
 /// The keys that the demo writes.
 const PREFIX: &str = "demo/";
@@ -36,7 +36,7 @@ pub struct Writer {
 
 impl Writer {
     /// Returns a receiver for what the user should know, too.
-    pub fn new(plan: &Plan) -> (Self, UnboundedReceiver<String>) {
+    pub fn new(plan: &DemoPlan) -> (Self, UnboundedReceiver<String>) {
         let (news, receiver) = unbounded_channel();
         let endpoints = plan.planned_members.iter().map(|member| plan.endpoint(member));
         let config = Config {
@@ -73,9 +73,9 @@ impl Writer {
     /// Deletes all keys, and gets them back from the archive.
     pub fn erase(&mut self) {
         let (config, news) = (self.config.clone(), self.news.clone());
-        let tell = move |text| drop(news.send(text));
+        let report = move |text| drop(news.send(text));
         self.begin("get the keys back", async move {
-            erase_and_restore(Client::connect(config).await?, tell).await
+            erase_and_restore(Client::connect(config).await?, report).await
         });
     }
 
@@ -105,8 +105,8 @@ async fn write_constantly(config: Config) -> Result<(), Error> {
 
 async fn fill(config: Config, news: &UnboundedSender<String>) -> Result<(), Error> {
     let client = Client::connect(config).await?;
-    let tell = |text: &str| drop(news.send(text.to_owned()));
-    tell("the demo writes until the quota is used up");
+    let report = |text: &str| drop(news.send(text.to_owned()));
+    report("the demo writes until the quota is used up");
     let mut number = 0;
     loop {
         match client.put(put(&format!("fill/{number}"), random_value())).await {
@@ -116,7 +116,7 @@ async fn fill(config: Config, news: &UnboundedSender<String>) -> Result<(), Erro
             Err(_) => sleep(PAUSE).await,
         }
     }
-    tell("the store is full: alarm NOSPACE, and writes fail");
+    report("the store is full: alarm NOSPACE, and writes fail");
     let all = DeleteRangeRequest {
         key: format!("{PREFIX}fill/").into(),
         range_end: prefix_end(format!("{PREFIX}fill/").as_bytes()),
@@ -128,11 +128,11 @@ async fn fill(config: Config, news: &UnboundedSender<String>) -> Result<(), Erro
         ..CompactionRequest::default()
     };
     client.compact(history).await?;
-    tell("the demo has deleted its values and compacted the history");
+    report("the demo has deleted its values and compacted the history");
     while client.put(put("time", Vec::new())).await.is_err() {
         sleep(PAUSE).await;
     }
-    tell("the cluster has cleared the alarm: writes succeed again");
+    report("the cluster has cleared the alarm: writes succeed again");
     Ok(())
 }
 

@@ -11,7 +11,7 @@ use settings::{Config, show_cluster};
 use types::go;
 
 use crate::config::join;
-use crate::flags::{FLAGS, Flag, OutputFormat, Settings, Source};
+use crate::flags::{FLAGS, Flag, OutputFormat, SettingSource, Settings};
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct Row {
@@ -61,9 +61,9 @@ fn row(flag: &Flag, settings: &Settings, config: &Config) -> Row {
     let completed = value != given_text;
     let (source, variable, line) = match given.map(|given| &given.source) {
         None => ("default", None, None),
-        Some(Source::Flag) => ("flag", None, None),
-        Some(Source::Variable(name)) => ("variable", Some(name.clone()), None),
-        Some(Source::Line(line)) => ("file", None, Some(*line)),
+        Some(SettingSource::Flag) => ("flag", None, None),
+        Some(SettingSource::Variable(name)) => ("variable", Some(name.clone()), None),
+        Some(SettingSource::Line(line)) => ("file", None, Some(*line)),
     };
     Row { name: flag.name(), value: masked(&flag.name(), &value), source, variable, line, completed }
 }

@@ -32,7 +32,7 @@ use tracing::{info, warn};
 
 pub use help::{USAGE, help};
 pub use table::{FLAGS, Flag, Flags, Support};
-pub use value::{Kind, parse_time, without_url_extras};
+pub use value::{ValueKind, parse_time, without_url_extras};
 
 use crate::root_password::{PASSWORD, PASSWORD_FILE};
 use file::Setting;
@@ -56,7 +56,7 @@ pub enum OutputFormat {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Source {
+pub enum SettingSource {
     Flag,
     /// The environment variable with this name.
     Variable(String),
@@ -67,7 +67,7 @@ pub enum Source {
 /// A value that was set explicitly.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Given {
-    pub source: Source,
+    pub source: SettingSource,
     /// The value as a flag would have it.
     pub text: String,
 }
@@ -117,7 +117,7 @@ impl Settings {
 
 /// Why the command line or a setting is refused.
 #[derive(Debug, Error)]
-pub enum Refusal {
+pub enum FlagError {
     /// The command line can't be parsed: exit code 2, with the usage text.
     #[error("{0}")]
     Usage(String),
@@ -171,13 +171,13 @@ pub enum RemovedSetting {
 
 impl RemovedSetting {
     /// The error for this setting with `--strict-flags`.
-    fn refusal(&self) -> Refusal {
+    fn refusal(&self) -> FlagError {
         let place = match self {
             RemovedSetting::Flag(flag) => return undefined(flag.trim_start_matches('-')),
             RemovedSetting::Variable(name) => format!("the variable {name}"),
             RemovedSetting::Key { path, line, key } => format!("{path}: line {line}: the key {key}"),
         };
-        Refusal::Usage(format!("{place} is of an earlier release, which --strict-flags refuses"))
+        FlagError::Usage(format!("{place} is of an earlier release, which --strict-flags refuses"))
     }
 
     /// Its kind, the way to remove it, and its source, for the log.
@@ -241,7 +241,7 @@ pub fn parse(
     args: &[String],
     env: &[(String, String)],
     read_file: impl Fn(&str) -> io::Result<String>,
-) -> Result<Invocation, Refusal> {
+) -> Result<Invocation, FlagError> {
     if args.first().is_none_or(|first| first != "check-config") {
         return parse_server(args, env, read_file);
     }
@@ -253,7 +253,7 @@ pub fn parse(
 }
 
 /// Removes `-w` and its value from the arguments of `check-config`. The others are a server's.
-fn take_output_format(args: &[String]) -> Result<(OutputFormat, Vec<String>), Refusal> {
+fn take_output_format(args: &[String]) -> Result<(OutputFormat, Vec<String>), FlagError> {
     let (mut output_format, mut rest) = (OutputFormat::Table, Vec::new());
     let mut args = args.iter();
     while let Some(arg) = args.next() {
@@ -268,7 +268,7 @@ fn take_output_format(args: &[String]) -> Result<(OutputFormat, Vec<String>), Re
             "json" => OutputFormat::Json,
             _ => {
                 let problem = format!("invalid value {value:?} for {name}: write 'table' or 'json'");
-                return Err(Refusal::Usage(problem));
+                return Err(FlagError::Usage(problem));
             }
         };
     }
@@ -279,7 +279,7 @@ fn parse_server(
     args: &[String],
     env: &[(String, String)],
     read_file: impl Fn(&str) -> io::Result<String>,
-) -> Result<Invocation, Refusal> {
+) -> Result<Invocation, FlagError> {
     let mut settings = Settings::default();
     let Some(rest) = settings.read_args(args)? else {
         return Ok(Invocation::Help);
@@ -315,8 +315,8 @@ pub fn read_file(path: &str) -> io::Result<String> {
     }
 }
 
-fn undefined(name: &str) -> Refusal {
-    Refusal::Usage(hints::explain_name(name))
+fn undefined(name: &str) -> FlagError {
+    FlagError::Usage(hints::explain_name(name))
 }
 
 /// Known variables with the prefix `ETCD_` that do not set a flag.
@@ -350,7 +350,7 @@ impl Known {
 impl Settings {
     /// Parses flags up to the first argument that is not one. Returns the remaining arguments, or `None` if
     /// help is requested.
-    fn read_args<'a>(&mut self, args: &'a [String]) -> Result<Option<&'a [String]>, Refusal> {
+    fn read_args<'a>(&mut self, args: &'a [String]) -> Result<Option<&'a [String]>, FlagError> {
         let mut rest = args;
         while let Some((arg, tail)) = rest.split_first() {
             let Some(name) = arg.strip_prefix('-').filter(|name| !name.is_empty()) else {
@@ -362,7 +362,7 @@ impl Settings {
             }
             let name = name.strip_prefix('-').unwrap_or(name);
             if name.starts_with(['-', '=']) {
-                return Err(Refusal::Usage(format!("bad flag syntax: {arg}")));
+                return Err(FlagError::Usage(format!("bad flag syntax: {arg}")));
             }
             let (name, value) = match name.split_once('=') {
                 Some((name, value)) => (name, Some(value)),
@@ -378,30 +378,30 @@ impl Settings {
                 None if known.is_bool() => "true",
                 None => rest
                     .split_off_first()
-                    .ok_or_else(|| Refusal::Usage(format!("flag needs an argument: -{name}")))?
+                    .ok_or_else(|| FlagError::Usage(format!("flag needs an argument: -{name}")))?
                     .as_str(),
             };
-            self.set(name, known, value, &Source::Flag)
+            self.set(name, known, value, &SettingSource::Flag)
                 .map_err(|problem| Self::usage(name, known, value, &problem))?;
         }
         Ok(Some(rest))
     }
 
-    fn usage(name: &str, known: Known, value: &str, problem: &str) -> Refusal {
+    fn usage(name: &str, known: Known, value: &str, problem: &str) -> FlagError {
         match known {
             Known::Removed(Replacement::Only(_)) => undefined(name),
             _ if known.is_bool() => {
-                Refusal::Usage(format!("invalid boolean value {value:?} for -{name}: {problem}"))
+                FlagError::Usage(format!("invalid boolean value {value:?} for -{name}: {problem}"))
             }
             _ => {
                 let value = masked(name, value);
-                Refusal::Usage(format!("invalid value {value:?} for flag -{name}: {problem}"))
+                FlagError::Usage(format!("invalid value {value:?} for flag -{name}: {problem}"))
             }
         }
     }
 
     /// Reads the environment variables. One for a flag that is on the command line is an error.
-    fn read_env(&mut self, env: &[(String, String)]) -> Result<(), Refusal> {
+    fn read_env(&mut self, env: &[(String, String)]) -> Result<(), FlagError> {
         let on_command_line = self.given.clone();
         for (name, value) in env {
             let Some(flag) = name.strip_prefix("ETCD_") else {
@@ -415,7 +415,7 @@ impl Settings {
             let known = Known::find(&flag).filter(|_| *name == name.to_uppercase());
             match known {
                 Some(Known::Flag(known)) if on_command_line.contains_key(known.field) => {
-                    return Err(Refusal::Conflict { flag, env: name.clone() });
+                    return Err(FlagError::Conflict { flag, env: name.clone() });
                 }
                 Some(Known::Ignored) => {}
                 Some(_) if value.is_empty() => {}
@@ -424,7 +424,7 @@ impl Settings {
                     self.note(Note::Dropped { old });
                 }
                 Some(known) => {
-                    let set = self.set(&flag, known, value, &Source::Variable(name.clone()));
+                    let set = self.set(&flag, known, value, &SettingSource::Variable(name.clone()));
                     let (name, value) = (name.clone(), masked(&flag, value));
                     match (set, known) {
                         (Ok(()), _) => self.note(Note::EnvUsed { name, value }),
@@ -446,7 +446,7 @@ impl Settings {
         Ok(())
     }
 
-    fn set(&mut self, name: &str, known: Known, value: &str, source: &Source) -> Result<(), String> {
+    fn set(&mut self, name: &str, known: Known, value: &str, source: &SettingSource) -> Result<(), String> {
         match known {
             Known::Flag(flag) => self.set_flag(flag, value, source),
             Known::Ignored => Ok(()),
@@ -454,14 +454,14 @@ impl Settings {
         }
     }
 
-    fn set_flag(&mut self, flag: &'static Flag, value: &str, source: &Source) -> Result<(), String> {
+    fn set_flag(&mut self, flag: &'static Flag, value: &str, source: &SettingSource) -> Result<(), String> {
         let value = file_name_without_key(flag.field, value);
         (flag.set)(&mut self.flags, value).map_err(|problem| hints::explain_value(flag, value, &problem))?;
         self.record(flag, value.to_owned(), source);
         Ok(())
     }
 
-    fn record(&mut self, flag: &'static Flag, text: String, source: &Source) {
+    fn record(&mut self, flag: &'static Flag, text: String, source: &SettingSource) {
         let source = source.clone();
         self.given.insert(flag.field, Given { source, text });
     }
@@ -471,10 +471,10 @@ impl Settings {
         name: &str,
         replacement: Replacement,
         value: &str,
-        source: &Source,
+        source: &SettingSource,
     ) -> Result<(), String> {
         let old = match source {
-            Source::Variable(variable) => RemovedSetting::Variable(variable.clone()),
+            SettingSource::Variable(variable) => RemovedSetting::Variable(variable.clone()),
             _ => RemovedSetting::Flag(format!("--{name}")),
         };
         match replacement {
@@ -490,7 +490,7 @@ impl Settings {
             Replacement::Gate(gate) => {
                 let on = types::go::parse_bool(value).ok_or("parse error; write true or false")?;
                 match source {
-                    Source::Flag => self.flags.feature_gates.set(gate, on),
+                    SettingSource::Flag => self.flags.feature_gates.set(gate, on),
                     _ => self.set_gate_default(gate, on),
                 }
                 let new = format!("--feature-gates={}={on}", gate.name());
@@ -499,7 +499,7 @@ impl Settings {
             Replacement::Only(allowed) if value != allowed => match source {
                 // The variable may have been set since the member was new. It is an error only if there is no
                 // data.
-                Source::Variable(variable) => {
+                SettingSource::Variable(variable) => {
                     self.removed_bootstrap_variables.push(variable.clone());
                     self.note(Note::Dropped { old });
                 }
@@ -525,7 +525,7 @@ impl Settings {
 
     /// Sets the flags that replace the removed one: one trusts this CA, the other requires certificates that it
     /// has signed. Returns their names.
-    fn set_trusted_ca(&mut self, prefix: &str, file: &str, source: &Source) -> Result<String, String> {
+    fn set_trusted_ca(&mut self, prefix: &str, file: &str, source: &SettingSource) -> Result<String, String> {
         let mut new = Vec::new();
         for (name, value) in [("trusted-ca-file", file), ("client-cert-auth", "true")] {
             let flag = Flag::find(&format!("{prefix}{name}")).ok_or("there is no such flag")?;
@@ -555,7 +555,7 @@ impl Settings {
         read: impl Fn(&str) -> io::Result<String>,
         beside: &Settings,
         env: &[(String, String)],
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, FlagError> {
         let text =
             read(&path).map_err(|error| self.invalid(format!("open {path}: {error} (--config-file)")))?;
         self.set_entries(&path, &text).map_err(|problem| self.invalid(format!("{path}: {problem}")))?;
@@ -578,7 +578,7 @@ impl Settings {
         });
         let variables = env.iter().filter_map(|(name, value)| {
             let flag = FLAGS.iter().find(|flag| *name == flag.variable())?;
-            let source = Source::Variable(name.clone());
+            let source = SettingSource::Variable(name.clone());
             let text = value.clone();
             (!text.is_empty()).then(|| (flag, name.clone(), Given { source, text }))
         });
@@ -635,7 +635,7 @@ impl Settings {
             };
             set.map_err(|problem| entry.refused(flag, &text, &problem))?;
         }
-        self.record(flag, text, &Source::Line(entry.line));
+        self.record(flag, text, &SettingSource::Line(entry.line));
         Ok(())
     }
 
@@ -649,11 +649,11 @@ impl Settings {
                 Some(flag.name())
             }
             Replacement::TrustedCa(prefix) => {
-                let file = text(Kind::Text).filter(|file| !file.is_empty())?;
-                self.set_trusted_ca(prefix, &file, &Source::Line(entry.line)).ok()
+                let file = text(ValueKind::Text).filter(|file| !file.is_empty())?;
+                self.set_trusted_ca(prefix, &file, &SettingSource::Line(entry.line)).ok()
             }
             Replacement::Gate(gate) => {
-                let on = types::go::parse_bool(&text(Kind::Bool)?)?;
+                let on = types::go::parse_bool(&text(ValueKind::Bool)?)?;
                 self.set_gate_default(gate, on);
                 Some(format!("feature-gates: {}={on}", gate.name()))
             }
@@ -668,8 +668,8 @@ impl Settings {
         self.notes.push(note);
     }
 
-    fn invalid(&mut self, problem: String) -> Refusal {
-        Refusal::Invalid { problem, notes: std::mem::take(&mut self.notes) }
+    fn invalid(&mut self, problem: String) -> FlagError {
+        FlagError::Invalid { problem, notes: std::mem::take(&mut self.notes) }
     }
 }
 

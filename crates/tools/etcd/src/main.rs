@@ -28,7 +28,7 @@ use std::{fs, process};
 
 use diagnostics::secrets::command_line;
 use logging::fields::json;
-use logging::{Log, Plan};
+use logging::{Log, LogSetup};
 use rustix::process::Signal;
 use server::RunError;
 use server::bootstrap::BootstrapError;
@@ -39,7 +39,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing::{error, info, warn};
 
 use config::Invalid;
-use flags::{Invocation, Note, OutputFormat, Refusal, Settings, USAGE};
+use flags::{FlagError, Invocation, Note, OutputFormat, Settings, USAGE};
 use systemd::Systemd;
 
 /// Signals that end a process by default. etcd ignores them, because Go does.
@@ -112,13 +112,13 @@ fn version() -> String {
     )
 }
 
-fn refuse(refusal: Refusal, args: &[String]) -> ExitCode {
+fn refuse(refusal: FlagError, args: &[String]) -> ExitCode {
     match refusal {
-        Refusal::Usage(problem) => {
+        FlagError::Usage(problem) => {
             let _ = write!(stderr(), "{problem}\n{USAGE}");
             ExitCode::from(2)
         }
-        Refusal::Invalid { problem, notes } => {
+        FlagError::Invalid { problem, notes } => {
             Log::fallback().start();
             log_invocation(&notes, args);
             if args.get(1).is_some_and(|command| command == "check-config") {
@@ -127,7 +127,7 @@ fn refuse(refusal: Refusal, args: &[String]) -> ExitCode {
                 failed_to_verify(&problem)
             }
         }
-        Refusal::Conflict { ref flag, ref env } => {
+        FlagError::Conflict { ref flag, ref env } => {
             Log::fallback().start();
             let hint = format!("{env} and --{flag} set the same option; unset {env}, or omit --{flag}");
             error!(level = "fatal", "environment-variable" = %env, flag = format!("--{flag}"), cure = hint, "{refusal}");
@@ -159,7 +159,7 @@ fn failed_check(problem: &str) -> ExitCode {
 fn check_config(settings: &Settings, output_format: OutputFormat) -> Result<(), String> {
     Log::fallback().start();
     settings.notes.iter().for_each(Note::log);
-    let plan = Plan::new(&config::log_options(&settings.flags))
+    let plan = LogSetup::new(&config::log_options(&settings.flags))
         .map_err(|problem| config::explain_problem(settings, &problem))?;
     let config = config::build(settings, default_host).map_err(|invalid| invalid.explain(settings))?;
     config::advise(settings, &config);
@@ -201,7 +201,8 @@ fn has_data(config: &Config) -> bool {
 }
 
 fn serve(settings: &Settings, args: &[String]) -> ExitCode {
-    let opened = Plan::new(&config::log_options(&settings.flags)).and_then(|plan| Ok((plan.open()?, plan)));
+    let opened =
+        LogSetup::new(&config::log_options(&settings.flags)).and_then(|plan| Ok((plan.open()?, plan)));
     let (log, plan) = match opened {
         Ok((log, plan)) => (log, Ok(plan)),
         Err(problem) => (Log::fallback(), Err(problem)),

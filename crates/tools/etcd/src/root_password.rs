@@ -1,4 +1,4 @@
-//! Reads `ETCD_ROOT_PASSWORD`, with which the founders of a cluster create the user `root`. It is for platforms that can
+//! Reads `ETCD_ROOT_PASSWORD`, with which the bootstrap members of a cluster create the user `root`. It is for platforms that can
 //! set environment variables but run no commands afterwards. `ETCD_ROOT_PASSWORD_FILE` names a file with the password
 //! instead, such as a mounted secret. These are not flags, because every user of the machine can read command lines.
 //!
@@ -45,8 +45,8 @@ pub enum PasswordError {
 
 /// The password in the environment, if there is one.
 ///
-/// etcd ignores the variables, and scripts around it use them. So an invalid password is an error only for a new founder.
-/// The server refuses to start if it finds that an interrupted founding needs the password.
+/// etcd ignores the variables, and scripts around it use them. So an invalid password is an error only for a new bootstrap member.
+/// The server refuses to start if it finds that an interrupted bootstrap needs the password.
 pub fn from_environment(config: &Config, has_data: bool) -> Result<Option<Password>, PasswordError> {
     let checked = password().and_then(|found| match found {
         Some((source, password))

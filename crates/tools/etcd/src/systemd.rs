@@ -29,8 +29,8 @@ impl Systemd {
     pub fn new(variable: impl Fn(&str) -> Option<String>, process: u32) -> Self {
         let number = |name| variable(name)?.parse::<u64>().ok();
         // Variables for another process were inherited by mistake.
-        let is_ours = number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(process));
-        let limit = number("WATCHDOG_USEC").filter(|limit| *limit > 0 && is_ours);
+        let is_own = number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(process));
+        let limit = number("WATCHDOG_USEC").filter(|limit| *limit > 0 && is_own);
         Systemd {
             socket: variable("NOTIFY_SOCKET").filter(|name| !name.is_empty()),
             watchdog: limit.map(Duration::from_micros),

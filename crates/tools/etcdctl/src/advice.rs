@@ -8,7 +8,7 @@ use client::{Cause, Error, Unreachable};
 use tls::Flaw;
 use types::ErrorKind;
 
-use crate::failure::{Failure, Status};
+use crate::failure::{ExitReason, Failure};
 
 const NO_LEADER: &str = "The cluster is electing a leader, or has no quorum. `etcdctl endpoint status --cluster` \
                          shows which members can be reached.";
@@ -45,8 +45,8 @@ impl From<Error> for Failure {
 pub fn with_creation_status<T>(made: Result<T, Error>) -> Result<T, Failure> {
     made.map_err(|error| {
         let status = match error {
-            Error::Config(_) => Status::Arguments,
-            _ => Status::Connection,
+            Error::Config(_) => ExitReason::Arguments,
+            _ => ExitReason::Connection,
         };
         Failure { status: status as u8, ..error.into() }
     })

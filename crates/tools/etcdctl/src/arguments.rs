@@ -126,7 +126,7 @@ pub enum Command {
     /// Restores keys to an earlier time or revision (Keelson)
     Undo(Undo),
     /// Manages the members of the cluster
-    Member(Group<Member>),
+    Member(Group<MemberCommand>),
     /// Shows the health, status and hashes of endpoints
     Endpoint(Endpoints),
     /// Shows the load of a cluster, updated continuously (Keelson)
@@ -592,7 +592,7 @@ impl Past {
 }
 
 #[derive(Debug, Subcommand)]
-pub enum Member {
+pub enum MemberCommand {
     /// Adds a member: add <name> --peer-urls=...
     Add {
         #[arg(hide = true)]

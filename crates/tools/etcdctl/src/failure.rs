@@ -4,7 +4,7 @@ use std::{fmt, io};
 
 /// The exit statuses of etcd's etcdctl.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Status {
+pub enum ExitReason {
     /// The server returned an error, or an error occurred that has no status of its own.
     Error = 1,
     /// No endpoint could be connected, or the user could not be authenticated.
@@ -31,17 +31,17 @@ pub struct Failure {
 
 impl Failure {
     /// A failure without advice.
-    pub fn new(status: Status, text: impl fmt::Display) -> Self {
+    pub fn new(status: ExitReason, text: impl fmt::Display) -> Self {
         Self { status: status as u8, text: text.to_string(), advice: None }
     }
 
     /// A failure with the general exit status, 1.
     pub fn error(text: impl fmt::Display) -> Self {
-        Self::new(Status::Error, text)
+        Self::new(ExitReason::Error, text)
     }
 
     pub fn arguments(text: impl fmt::Display) -> Self {
-        Self::new(Status::Arguments, text)
+        Self::new(ExitReason::Arguments, text)
     }
 
     /// A failure that only sets the exit status, because its message has been printed already.

@@ -26,13 +26,13 @@ pub use model::{Health, Output, Style};
 pub use tree::{Value, map};
 pub use types::print::{quoted, size};
 
-use crate::failure::{Failure, Status};
+use crate::failure::{ExitReason, Failure};
 pub use crate::plural::count;
 
 impl Style {
     /// The bytes to write to standard output.
     pub fn render(self, output: &Output) -> Result<Vec<u8>, Failure> {
-        let unsupported = || Failure::new(Status::Feature, self.format.unsupported());
+        let unsupported = || Failure::new(ExitReason::Feature, self.format.unsupported());
         match self.format {
             Format::Simple => Ok(simple::render(output, self)),
             Format::Fields => fields::render(output, self.hex).ok_or_else(unsupported),
@@ -48,7 +48,7 @@ impl Style {
         match self.format {
             Format::Json => Ok(json::render(tree)),
             Format::Yaml => Ok(yaml::render(tree, self.hex)),
-            other => Err(Failure::new(Status::Feature, other.unsupported())),
+            other => Err(Failure::new(ExitReason::Feature, other.unsupported())),
         }
     }
 

@@ -104,7 +104,7 @@ pub enum Command {
     Man {
         /// The directory.
         #[arg(value_name = "DIRECTORY")]
-        folder: PathBuf,
+        directory: PathBuf,
     },
     /// Prints the version
     Version,

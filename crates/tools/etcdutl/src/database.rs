@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use data_dir::removal::NewDir;
-use data_dir::source::{Backup, Source};
+use data_dir::source::{Backup, RestoreSource};
 
 use crate::Failure;
 
@@ -26,7 +26,7 @@ impl Database {
             return Database::from_stdin(data_dir);
         }
         check_no_stream(path)?;
-        let mut source = Source::at(path);
+        let mut source = RestoreSource::at(path);
         if let Some(alone) = source.without_log() {
             eprintln!(
                 "Warning: there is no member/wal, so the last writes may be missing. If the raft log is elsewhere \
@@ -34,7 +34,7 @@ impl Database {
             );
             source = alone;
         }
-        if let Source::File(file) = source {
+        if let RestoreSource::File(file) = source {
             check_exists(&file, operation)?;
             if file.ends_with("snap/db") && disk::parent(disk::parent(&file)).join("kv").is_dir() {
                 eprintln!(

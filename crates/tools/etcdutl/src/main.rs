@@ -238,8 +238,8 @@ fn run(arguments: Arguments) -> Result<String, Failure> {
             });
             drop(progress);
             let done = done.map_err(|error| {
-                let folder = data_dir.display();
-                Failure::new(1, format!("Failed to defragment etcd data[{folder}] ({error})"))
+                let directory = data_dir.display();
+                Failure::new(1, format!("Failed to defragment etcd data[{directory}] ({error})"))
             })?;
             if let maintain::Outcome::Rewritten(before, after) = done {
                 tracing::info!(
@@ -281,11 +281,12 @@ fn run(arguments: Arguments) -> Result<String, Failure> {
             let script = cli::completion::script(shell, Arguments::command(), "etcdutl");
             Ok(String::from_utf8_lossy(&script).into_owned())
         }
-        Command::Man { folder } => {
-            let written = std::fs::create_dir_all(&folder)
-                .and_then(|()| clap_mangen::generate_to(Arguments::command(), &folder));
-            written
-                .map_err(|error| Failure::new(1, format!("cannot write to {}: {error}", folder.display())))?;
+        Command::Man { directory } => {
+            let written = std::fs::create_dir_all(&directory)
+                .and_then(|()| clap_mangen::generate_to(Arguments::command(), &directory));
+            written.map_err(|error| {
+                Failure::new(1, format!("cannot write to {}: {error}", directory.display()))
+            })?;
             Ok(String::new())
         }
         Command::Version => Ok(format!(
@@ -369,7 +370,7 @@ fn set_aside(path: &Path) -> Result<String, Failure> {
 fn data_dir_of(flags: &NewMember) -> String {
     match flags.data_dir.as_str() {
         "" => format!("{}.etcd", flags.name),
-        folder => folder.to_owned(),
+        directory => directory.to_owned(),
     }
 }
 
@@ -377,7 +378,7 @@ fn restore_request(flags: NewMember, backup: PathBuf) -> Result<data_dir::restor
     Ok(data_dir::restore::Restore {
         backup,
         data_dir: data_dir_of(&flags).into(),
-        wal_dir: Some(flags.wal_dir).filter(|folder| !folder.is_empty()).map(PathBuf::from),
+        wal_dir: Some(flags.wal_dir).filter(|directory| !directory.is_empty()).map(PathBuf::from),
         name: flags.name,
         initial_cluster: parse_initial_cluster(&flags.initial_cluster).map_err(initial_cluster_failure)?,
         token: flags.initial_cluster_token,

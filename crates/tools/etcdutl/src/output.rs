@@ -45,7 +45,7 @@ pub fn render(format: Format, fields: &[Field]) -> Result<String, &'static str> 
 }
 
 /// The result of `snapshot status`.
-pub fn status_fields(status: snapshot_db::Status) -> [Field; 5] {
+pub fn status_fields(status: snapshot_db::DatabaseStatus) -> [Field; 5] {
     [
         field(["HASH", "Hash", "hash"], status.hash.into(), format!("{:x}", status.hash)),
         number(["REVISION", "Revision", "revision"], status.revision.into()),
@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     fn snapshot_status_output_matches_etcdutl() {
-        let output = status_fields(snapshot_db::Status {
+        let output = status_fields(snapshot_db::DatabaseStatus {
             hash: 0x1f,
             revision: 7,
             keys: 5,

@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use cli::output::Format;
 use data_dir::recover::{Completeness, RelatedCopies, lineages};
 use data_dir::restore;
-use data_dir::source::{Backup, Source};
+use data_dir::source::{Backup, RestoreSource};
 use initial_cluster::{Url, parse_initial_cluster};
 use serde_json::json;
 
@@ -95,10 +95,10 @@ pub fn recover(flags: Recover, format: Format) -> Result<String, Failure> {
 
 /// Whether a source has the record that a member with `--archive-url` keeps beside its store. A backup has none.
 fn had_archive(path: &Path) -> bool {
-    match Source::at(path) {
-        Source::Member(member) => member.join("kv/ARCHIVE").exists(),
-        Source::Store(store) => store.join("ARCHIVE").exists(),
-        Source::File(_) => false,
+    match RestoreSource::at(path) {
+        RestoreSource::Member(member) => member.join("kv/ARCHIVE").exists(),
+        RestoreSource::Store(store) => store.join("ARCHIVE").exists(),
+        RestoreSource::File(_) => false,
     }
 }
 
@@ -118,7 +118,7 @@ fn read_all(paths: &[PathBuf], scratch: &Path) -> Sources {
     let mut sources = Sources { found: Vec::new(), failed: Vec::new() };
     for (number, path) in paths.iter().enumerate() {
         eprintln!("Reading {}", path.display());
-        match Source::at(path).read(&scratch.join(number.to_string()), SystemTime::now()) {
+        match RestoreSource::at(path).read(&scratch.join(number.to_string()), SystemTime::now()) {
             Ok(found) => sources.found.push((path.clone(), found)),
             Err(error) => sources.failed.push((path.clone(), error.to_string())),
         }

@@ -83,11 +83,11 @@ async fn targets(config: &Config) -> Result<Vec<Target>, ProxyError> {
 }
 
 struct Gateway {
-    members: Vec<Member>,
+    members: Vec<Backend>,
     turn: AtomicUsize,
 }
 
-struct Member {
+struct Backend {
     target: Target,
     /// The last attempt to connect has failed.
     is_unreachable: AtomicBool,
@@ -98,7 +98,7 @@ impl Gateway {
         Gateway {
             members: targets
                 .into_iter()
-                .map(|target| Member { target, is_unreachable: AtomicBool::new(false) })
+                .map(|target| Backend { target, is_unreachable: AtomicBool::new(false) })
                 .collect(),
             turn: AtomicUsize::new(0),
         }
@@ -143,11 +143,11 @@ impl Gateway {
 
     /// Picks a member that can be reached and has the best priority: at random by weight, or in turn if no
     /// weights are given.
-    fn pick(&self, turn: usize, rng: &mut Rng) -> Option<&Member> {
+    fn pick(&self, turn: usize, rng: &mut Rng) -> Option<&Backend> {
         let there = || self.members.iter().filter(|member| !member.is_unreachable.load(Ordering::Relaxed));
         let best = there().map(|member| member.target.priority).min()?;
         let best: Vec<_> = there().filter(|member| member.target.priority == best).collect();
-        let weight = |member: &&Member| u32::from(member.target.weight);
+        let weight = |member: &&Backend| u32::from(member.target.weight);
         let all: u32 = best.iter().map(weight).sum();
         if all == 0 {
             return best.get(turn % best.len()).copied();

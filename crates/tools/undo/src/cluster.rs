@@ -13,7 +13,7 @@ use tonic::Code;
 use types::ErrorKind;
 
 use crate::error::is_kind;
-use crate::{Error, Moment, Selection, Source, State};
+use crate::{Error, KeyState, Moment, Selection, Source};
 
 /// Checks that a revision can be read, without fetching any keys. Revision 0 is the current one. Returns the
 /// header of the response.
@@ -38,7 +38,7 @@ pub async fn each_key(
     mut take: impl FnMut(KeyValue),
 ) -> Result<(), Error> {
     let mut pages =
-        State::open(&Source::Cluster(client.clone()), selection, Moment::Latest).await?.pages(false);
+        KeyState::open(&Source::Cluster(client.clone()), selection, Moment::Latest).await?.pages(false);
     while let Some(page) = pages.next().await? {
         page.kvs.into_iter().for_each(&mut take);
     }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use proto::mvccpb::KeyValue;
 
 use crate::kubernetes::{Namespace, is_recreated};
-use crate::{Error, Pages, State};
+use crate::{Error, KeyState, Pages};
 
 /// A key whose existence, value or lease differs. At least one side exists.
 #[derive(Clone, Debug, PartialEq)]
@@ -34,7 +34,7 @@ pub struct Diff {
 
 impl Diff {
     /// Both states must have the same selection.
-    pub fn new(before: &State, after: &State) -> Diff {
+    pub fn new(before: &KeyState, after: &KeyState) -> Diff {
         Diff {
             before: Side::of(before),
             after: Side::of(after),
@@ -85,7 +85,7 @@ struct Side {
 }
 
 impl Side {
-    fn of(state: &State) -> Self {
+    fn of(state: &KeyState) -> Self {
         Side { pages: state.pages(false), page: VecDeque::new() }
     }
 

@@ -21,7 +21,7 @@ use types::ErrorKind;
 
 use crate::error::is_kind;
 use crate::plan_file::{REFUSED, SENT};
-use crate::{Allow, Content, Error, Plan, PlanFile, Reason, Step, cluster};
+use crate::{Allow, Content, Error, PlanFile, Reason, Step, UndoPlan, cluster};
 
 /// The encoding adds at most this many bytes to a step in a transaction.
 const STEP_OVERHEAD_BYTES: usize = 80;
@@ -48,7 +48,7 @@ impl Limits {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
+pub struct UndoProgress {
     /// Keys that were put or deleted.
     pub written: u64,
     /// Writes of the plan that were left out during the execution.
@@ -63,7 +63,7 @@ pub struct Progress {
 
 pub struct Execution {
     client: Client,
-    plan: Plan,
+    plan: UndoPlan,
     file: PlanFile,
     steps: Box<dyn Iterator<Item = Result<Step, Error>> + Send + Sync>,
     /// Writes that were taken from `steps` and are not done.
@@ -71,10 +71,10 @@ pub struct Execution {
     /// The round of the last transaction.
     round: u32,
     limits: Limits,
-    progress: Progress,
+    progress: UndoProgress,
 }
 
-impl Plan {
+impl UndoPlan {
     /// Prepares the execution. `file` is the result of [`save`](Self::save). Nothing is written before
     /// [`Execution::next`] is called.
     pub fn execute(&self, client: &Client, file: PlanFile) -> Execution {
@@ -87,13 +87,13 @@ impl Plan {
             pending: VecDeque::new(),
             round: 0,
             limits: Limits::DEFAULT,
-            progress: Progress::default(),
+            progress: UndoProgress::default(),
         }
     }
 }
 
 impl Execution {
-    pub fn progress(&self) -> Progress {
+    pub fn progress(&self) -> UndoProgress {
         self.progress
     }
 

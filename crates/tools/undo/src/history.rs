@@ -16,7 +16,7 @@ use types::Revision;
 use crate::archived::{self, Archived};
 use crate::backlog::Backlog;
 use crate::state::{Located, locate};
-use crate::{Error, Moment, Selection, Source, State, cluster, kubernetes, local};
+use crate::{Error, KeyState, Moment, Selection, Source, cluster, kubernetes, local};
 
 /// Interval of progress requests to a silent watch. The server ignores them while the watch is catching up.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -357,14 +357,14 @@ impl Reader<'_> {
             None if self.compacted == Compacted::Nothing => self.coverage.skipped = Some(revision),
             None => {
                 let source = Source::Cluster(client.clone());
-                self.read_kept_puts(State::open(&source, self.selection, moment).await?).await?;
+                self.read_kept_puts(KeyState::open(&source, self.selection, moment).await?).await?;
             }
         }
         self.reached = revision;
         Ok(())
     }
 
-    async fn read_kept_puts(&mut self, state: State) -> Result<(), Error> {
+    async fn read_kept_puts(&mut self, state: KeyState) -> Result<(), Error> {
         self.note_compacted(state.revision);
         let (mut pages, mut backlog) = (state.pages(false), Backlog::default());
         while let Some(page) = pages.next().await? {
@@ -415,7 +415,7 @@ impl Reader<'_> {
         self.coverage.header = local::header(copy.revision);
         let compacted = copy.mvcc.compacted().max(Revision::FIRST);
         if compacted > self.start() {
-            self.read_kept_puts(State::of_copy(&copy, self.selection, compacted)).await?;
+            self.read_kept_puts(KeyState::of_copy(&copy, self.selection, compacted)).await?;
         }
         let mut next = Some(Revision::new(compacted + 1, 0));
         while let Some(from) = next {

@@ -23,7 +23,7 @@ pub(crate) use review::Review;
 use serde_json::Value;
 pub(crate) use versions::Versions;
 
-use crate::{Content, Error, Note, State};
+use crate::{Content, Error, KeyState, Note};
 pub use namespace::Namespace;
 
 /// The default of the API server's `--etcd-prefix`.
@@ -87,7 +87,7 @@ pub(crate) fn is_recreated(prefix: &str, kv: &KeyValue) -> bool {
 }
 
 /// Returns a note if the state is that of a namespace whose deletion has begun but not ended.
-pub(crate) async fn terminating(state: &State) -> Result<Option<Note>, Error> {
+pub(crate) async fn terminating(state: &KeyState) -> Result<Option<Note>, Error> {
     let Some(namespace) = state.selection().namespace() else {
         return Ok(None);
     };

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use data_dir::source::{Source, SourceError};
+use data_dir::source::{RestoreSource, SourceError};
 use disk::RealDisk;
 use human_time::timeline::{Mark, Timeline};
 use mvcc::{Batch, KvFields, Mvcc, Wait};
@@ -66,17 +66,17 @@ pub async fn open_path(path: &Path, moment: Moment) -> Result<Copy, Error> {
 
 /// The times in a data directory. Backups have none.
 pub fn times(path: &Path) -> Option<Timeline> {
-    let store = match Source::at(path) {
-        Source::Member(member) => member.join("kv"),
-        Source::Store(store) => store,
-        Source::File(_) => return None,
+    let store = match RestoreSource::at(path) {
+        RestoreSource::Member(member) => member.join("kv"),
+        RestoreSource::Store(store) => store,
+        RestoreSource::File(_) => return None,
     };
     let bytes = std::fs::read(store.join(human_time::timeline::file::FILE_NAME)).ok()?;
     Some(human_time::timeline::file::decode(&bytes).into_iter().collect())
 }
 
 fn read_path(path: &Path, scratch: &Path) -> Result<Copy, Error> {
-    let source = Source::at(path);
+    let source = RestoreSource::at(path);
     let without_log = source.without_log();
     let missing = without_log.is_some().then(|| "there is no member/wal".to_owned());
     let backup = without_log.unwrap_or(source).read(scratch, SystemTime::now());

@@ -32,7 +32,7 @@ pub struct Options {
 
 /// The numbers of keys in a plan.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Summary {
+pub struct PlanSummary {
     pub create: u64,
     pub update: u64,
     pub delete: u64,
@@ -42,7 +42,7 @@ pub struct Summary {
     pub recreated: u64,
 }
 
-impl Summary {
+impl PlanSummary {
     pub fn writes(&self) -> u64 {
         self.create + self.update + self.delete
     }
@@ -107,8 +107,8 @@ impl Header {
 }
 
 #[derive(Clone)]
-pub struct Plan {
-    pub summary: Summary,
+pub struct UndoPlan {
+    pub summary: PlanSummary,
     pub notes: Vec<Note>,
     /// A warning about the source, such as a missing hash.
     pub warning: Option<String>,
@@ -127,7 +127,7 @@ pub struct Plan {
     pub(crate) continues: Option<SavedFile>,
 }
 
-impl Plan {
+impl UndoPlan {
     pub fn statement(&self) -> &Statement {
         &self.header.statement
     }
@@ -160,7 +160,7 @@ pub(crate) struct Builder<'a> {
     /// The steps for Kubernetes objects. They come after all other steps, and are not in the order of their
     /// keys.
     objects: Writer,
-    summary: Summary,
+    summary: PlanSummary,
     request_bytes: usize,
     /// Whether leases have ended, by their IDs.
     leases: HashMap<i64, bool>,
@@ -175,7 +175,7 @@ impl<'a> Builder<'a> {
             client,
             steps: Writer::new()?,
             objects: Writer::new()?,
-            summary: Summary::default(),
+            summary: PlanSummary::default(),
             request_bytes: 0,
             leases: HashMap::new(),
             claim_owners: ClaimOwners::default(),
@@ -262,7 +262,7 @@ impl<'a> Builder<'a> {
         Ok(has_ended)
     }
 
-    pub async fn finish(mut self) -> Result<(Plan, Review), Error> {
+    pub async fn finish(mut self) -> Result<(UndoPlan, Review), Error> {
         let (mut objects, mut dependents, mut round) = (self.objects.finish()?.start, HashSet::new(), 0);
         for place in self.order.into_sorted() {
             (objects.offset, round) = (place.offset, place.round);
@@ -279,7 +279,7 @@ impl<'a> Builder<'a> {
             self.steps.push(&step)?;
         }
         self.header.steps = self.steps.len();
-        let plan = Plan {
+        let plan = UndoPlan {
             is_atomic: round == 0
                 && Limits::DEFAULT.admit(self.summary.writes() as usize, self.request_bytes),
             summary: self.summary,

@@ -24,10 +24,10 @@ use proto::mvccpb::KeyValue;
 use crate::history::{self, Compacted};
 use crate::kubernetes::has_only_new_status;
 use crate::plan::{Builder, Header};
-use crate::spool::{self, Position, Spool};
+use crate::spool::{self, FileCursor, Spool};
 use crate::{
-    Allow, Change, Error, Moment, Note, Period, Plan, Reason, Selection, Source, Statement, Step, cluster,
-    harmless, temporary,
+    Allow, Change, Error, Moment, Note, Period, Reason, Selection, Source, Statement, Step, UndoPlan,
+    cluster, harmless, temporary,
 };
 
 /// The last byte is the version.
@@ -83,7 +83,7 @@ impl PlanFile {
         }
     }
 
-    pub(crate) fn create(plan: &Plan, chosen: Option<&Path>) -> Result<PlanFile, Error> {
+    pub(crate) fn create(plan: &UndoPlan, chosen: Option<&Path>) -> Result<PlanFile, Error> {
         let write = |path: PathBuf| PlanFile::new(write_new(&path, plan), path);
         if let Some(path) = chosen {
             return write(std::path::absolute(path).unwrap_or_else(|_| path.to_owned()));
@@ -110,7 +110,7 @@ impl PlanFile {
     }
 
     /// Plans the steps of a saved plan that are not written yet. `allowed` adds to what that plan allowed.
-    pub async fn continued(path: &Path, client: &Client, allowed: &[Allow]) -> Result<Plan, Error> {
+    pub async fn continued(path: &Path, client: &Client, allowed: &[Allow]) -> Result<UndoPlan, Error> {
         let saved = Saved::read(path)?;
         let mut header = saved.header.clone();
         header.revision = saved.check_cluster(client, allowed).await?.revision;
@@ -154,7 +154,7 @@ impl PlanFile {
     }
 
     /// Plans the opposite of those steps of a saved plan that were written.
-    pub async fn taken_back(path: &Path, client: &Client, allowed: &[Allow]) -> Result<Plan, Error> {
+    pub async fn taken_back(path: &Path, client: &Client, allowed: &[Allow]) -> Result<UndoPlan, Error> {
         let saved = Saved::read(path)?;
         let present = saved.check_cluster(client, allowed).await?;
         let header = Header {
@@ -258,7 +258,7 @@ fn state_directory() -> Option<PathBuf> {
 }
 
 /// Creates the file so that only its owner can read it, because it contains values.
-fn write_new(path: &Path, plan: &Plan) -> io::Result<File> {
+fn write_new(path: &Path, plan: &UndoPlan) -> io::Result<File> {
     let mut file = OpenOptions::new().append(true).create_new(true).mode(0o600).open(path)?;
     let mut write = || {
         file.write_all(&[&MAGIC[..], &spool::record(&plan.header)].concat())?;
@@ -296,7 +296,7 @@ impl Saved {
             return Err(io::Error::other("it is not a regular file"));
         }
         let file = Arc::new(File::open(path)?);
-        let (mut position, mut magic) = (Position::start(file), [0; MAGIC.len()]);
+        let (mut position, mut magic) = (FileCursor::start(file), [0; MAGIC.len()]);
         if position.read_exact(&mut magic).is_err() || magic != *MAGIC {
             return Err(io::Error::other("it is no plan of an undo, or one of a later release"));
         }

@@ -7,8 +7,8 @@ use crate::kubernetes::{self, Deletions};
 use crate::plan::{Builder, Header};
 use crate::provenance::Provenance;
 use crate::{
-    Allow, Alternative, Diff, Error, Moment, Note, Options, Origin, Plan, Scope, Selection, Source, State,
-    Statement, Step, cluster, range_slip, statement,
+    Allow, Alternative, Diff, Error, KeyState, Moment, Note, Options, Scope, Selection, Source, StateOrigin,
+    Statement, Step, UndoPlan, cluster, range_slip, statement,
 };
 
 /// Compares the selected keys of `source` at a moment with those that the cluster has now. Nothing is
@@ -20,13 +20,13 @@ pub async fn propose(
     selection: &Selection,
     given: Option<Moment>,
     options: &Options,
-) -> Result<Plan, Error> {
+) -> Result<UndoPlan, Error> {
     let deletions = match (given, selection.namespace()) {
         (None, Some(namespace)) => Some(Deletions::of(namespace, source).await?),
         _ => None,
     };
     let moment = given.or(deletions.as_ref().map(Deletions::moment)).unwrap_or_default();
-    let target = State::open(source, selection, moment).await?;
+    let target = KeyState::open(source, selection, moment).await?;
     let name = statement::name_of(&target, source);
     let present = cluster::probe(client, selection, 0).await?;
     let provenance = match source {
@@ -46,7 +46,7 @@ pub async fn propose(
     }
 
     let cluster = Source::Cluster(client.clone());
-    let now = State::open(&cluster, selection, Moment::Revision(present.revision)).await?;
+    let now = KeyState::open(&cluster, selection, Moment::Revision(present.revision)).await?;
     let mut builder = Builder::new(client, Header::new(statement, &present, selection, options))?;
     let mut diff = Diff::new(&target, &now);
     let mut has_differences = false;
@@ -59,7 +59,7 @@ pub async fn propose(
     }
     let (mut plan, review) = builder.finish().await?;
     plan.summary.recreated = diff.recreated();
-    plan.is_from_archive = target.origin == Origin::Archive;
+    plan.is_from_archive = target.origin == StateOrigin::Archive;
     plan.warning = target.warning.clone();
 
     if !matches!(source, Source::Cluster(_)) && plan.summary.delete > 0 && !target.has_keys().await? {
@@ -80,7 +80,11 @@ pub async fn propose(
     Ok(plan)
 }
 
-async fn why_nothing_differs(source: &Source, target: &State, moment: Moment) -> Result<Option<Note>, Error> {
+async fn why_nothing_differs(
+    source: &Source,
+    target: &KeyState,
+    moment: Moment,
+) -> Result<Option<Note>, Error> {
     let (selection, revision) = (target.selection(), target.revision);
     if let (Source::Archive(_), Moment::Latest) = (source, moment) {
         let text = "This is the end of the archive, which has the mistake too. Set an earlier moment.";
@@ -101,9 +105,9 @@ async fn why_nothing_differs(source: &Source, target: &State, moment: Moment) ->
 }
 
 /// Whether the state differs from that of the revision before it, as far as that can be read.
-async fn has_changed_at(source: &Source, state: &State) -> bool {
+async fn has_changed_at(source: &Source, state: &KeyState) -> bool {
     let difference = async {
-        let before = State::open(source, state.selection(), Moment::Revision(state.revision - 1)).await?;
+        let before = KeyState::open(source, state.selection(), Moment::Revision(state.revision - 1)).await?;
         Diff::new(&before, state).next().await
     };
     matches!(difference.await, Ok(Some(_)))

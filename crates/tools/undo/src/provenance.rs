@@ -11,7 +11,7 @@ use proto::etcdserverpb::{MemberListRequest, ResponseHeader};
 use types::print::quoted;
 
 use crate::state::SourceIds;
-use crate::{Diff, Error, Moment, Selection, Source, State, cluster};
+use crate::{Diff, Error, KeyState, Moment, Selection, Source, cluster};
 
 /// At most this many pages of the cluster, about 2,000 keys, are compared with the source.
 const CLUSTER_PAGES_MAX: usize = 6;
@@ -32,7 +32,11 @@ pub enum Provenance {
 
 impl Provenance {
     /// `header` must come from a current response of the cluster.
-    pub async fn of(source: &State, client: &Client, header: &ResponseHeader) -> Result<Provenance, Error> {
+    pub async fn of(
+        source: &KeyState,
+        client: &Client,
+        header: &ResponseHeader,
+    ) -> Result<Provenance, Error> {
         if source
             .ids
             .children
@@ -47,7 +51,7 @@ impl Provenance {
             return Ok(Provenance::OtherCluster(why));
         }
         let own = Source::Cluster(client.clone());
-        let open = async |revision| State::open(&own, selection, Moment::Revision(revision)).await;
+        let open = async |revision| KeyState::open(&own, selection, Moment::Revision(revision)).await;
         let then = match cluster::probe(client, selection, revision).await {
             Err(Error::Compacted) => open(revision).await.ok(),
             probed => Some(open(probed.map(|_| revision)?).await?),
@@ -117,7 +121,7 @@ struct Evidence {
 }
 
 impl Evidence {
-    async fn add(&mut self, source: &State, cluster: &State) -> Result<(), Error> {
+    async fn add(&mut self, source: &KeyState, cluster: &KeyState) -> Result<(), Error> {
         self.compare(cluster, source, CLUSTER_PAGES_MAX).await?;
         if cluster.revision == source.revision {
             // Only one page is compared in this direction, because each key costs a call to the cluster.
@@ -128,7 +132,12 @@ impl Evidence {
 
     /// Looks up the keys of the first pages of `later` in `earlier`, which may also be at the same revision,
     /// and notes matches and contradictions.
-    async fn compare(&mut self, later: &State, earlier: &State, mut pages_left: usize) -> Result<(), Error> {
+    async fn compare(
+        &mut self,
+        later: &KeyState,
+        earlier: &KeyState,
+        mut pages_left: usize,
+    ) -> Result<(), Error> {
         let mut pages = later.pages(false);
         while pages_left > 0
             && self.contradiction.is_none()

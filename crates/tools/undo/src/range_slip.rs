@@ -7,15 +7,15 @@ use bytes::Bytes;
 use types::ErrorKind;
 
 use crate::error::is_kind;
-use crate::{Alternative, Error, Moment, Note, Plan, Selection, Source, State};
+use crate::{Alternative, Error, KeyState, Moment, Note, Selection, Source, UndoPlan};
 
 /// Fails if a bound may be a stray word, and the plan writes a key that neither bound names. Returns a note
 /// if the end of the range names existing keys, because the range excludes them.
 pub async fn check(
-    plan: &Plan,
+    plan: &UndoPlan,
     source: &Source,
-    target: &State,
-    now: &State,
+    target: &KeyState,
+    now: &KeyState,
     has_stray_word: bool,
 ) -> Result<Option<Note>, Error> {
     let range = target.selection();
@@ -41,20 +41,20 @@ pub async fn check(
 async fn named_by(
     name: &Bytes,
     source: &Source,
-    target: &State,
-    now: &State,
+    target: &KeyState,
+    now: &KeyState,
 ) -> Result<Option<Selection>, Error> {
     let Some(last) = name.last() else {
         return Ok(None);
     };
     let separator: &[u8] = if last.is_ascii_punctuation() { b"" } else { b"/" };
-    let folder = Selection::prefix(&[name, separator].concat());
-    for selection in [Selection::range(name.clone(), ""), folder] {
+    let directory = Selection::prefix(&[name, separator].concat());
+    for selection in [Selection::range(name.clone(), ""), directory] {
         for state in [now, target] {
             let has_keys = async {
                 let state = match state.of_other(selection.clone()) {
                     Some(state) => state,
-                    None => State::open(source, &selection, Moment::Revision(state.revision)).await?,
+                    None => KeyState::open(source, &selection, Moment::Revision(state.revision)).await?,
                 };
                 state.has_keys().await
             };

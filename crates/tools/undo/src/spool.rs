@@ -62,13 +62,13 @@ impl Writer {
     }
 
     pub fn finish(self) -> io::Result<Spool> {
-        Ok(Spool { start: Position::start(Arc::new(self.file.into_inner()?)), steps: self.steps })
+        Ok(Spool { start: FileCursor::start(Arc::new(self.file.into_inner()?)), steps: self.steps })
     }
 }
 
 #[derive(Clone)]
 pub struct Spool {
-    pub start: Position,
+    pub start: FileCursor,
     pub steps: u64,
 }
 
@@ -144,18 +144,18 @@ pub fn damaged() -> io::Error {
 
 /// Reads a file independently of its other readers.
 #[derive(Clone)]
-pub struct Position {
+pub struct FileCursor {
     file: Arc<File>,
     pub offset: u64,
 }
 
-impl Position {
+impl FileCursor {
     pub fn start(file: Arc<File>) -> Self {
-        Position { file, offset: 0 }
+        FileCursor { file, offset: 0 }
     }
 }
 
-impl Read for Position {
+impl Read for FileCursor {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.file.read_at(buffer, self.offset)?;
         self.offset += read as u64;

@@ -26,7 +26,7 @@ const RUNS_MAX: usize = 32;
 
 /// The kind of source in which a state was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum StateOrigin {
     Cluster,
     Archive,
     Path,
@@ -34,11 +34,11 @@ pub enum Origin {
 
 /// The keys of a selection at one revision. Cheap to clone.
 #[derive(Clone)]
-pub struct State {
+pub struct KeyState {
     keys: Keys,
     selection: Selection,
     pub revision: i64,
-    pub origin: Origin,
+    pub origin: StateOrigin,
     /// A warning about a backup or a data directory.
     pub warning: Option<String>,
     pub(crate) ids: SourceIds,
@@ -63,9 +63,9 @@ pub struct SourceIds {
     pub children: Vec<RestoredHistory>,
 }
 
-impl State {
-    pub async fn open(source: &Source, selection: &Selection, moment: Moment) -> Result<State, Error> {
-        let state = |keys, revision, origin| State {
+impl KeyState {
+    pub async fn open(source: &Source, selection: &Selection, moment: Moment) -> Result<KeyState, Error> {
+        let state = |keys, revision, origin| KeyState {
             keys,
             selection: selection.clone(),
             revision,
@@ -77,29 +77,33 @@ impl State {
         let mut archived = match source {
             Source::Path(path) => {
                 let copy = local::open_path(path, moment).await?;
-                return Ok(State::of_copy(&copy, selection, copy.revision));
+                return Ok(KeyState::of_copy(&copy, selection, copy.revision));
             }
             Source::Archive(location) => {
                 Archived::at(location, archived::request(selection, moment, 0)).await?
             }
             Source::Cluster(client) => match locate(client, selection, moment, 0).await? {
                 Located::Cluster(revision) => {
-                    return Ok(state(Keys::Cluster(client.clone()), revision, Origin::Cluster));
+                    return Ok(state(Keys::Cluster(client.clone()), revision, StateOrigin::Cluster));
                 }
                 Located::Archive(archived) => archived,
             },
         };
         let (mvcc, mark) = local::load(&mut archived, selection).await?;
         let revision = mvcc.current();
-        Ok(State { ids: archived.source, mark, ..state(Keys::Local(mvcc), revision, Origin::Archive) })
+        Ok(KeyState {
+            ids: archived.source,
+            mark,
+            ..state(Keys::Local(mvcc), revision, StateOrigin::Archive)
+        })
     }
 
-    pub(crate) fn of_copy(copy: &local::Copy, selection: &Selection, revision: i64) -> State {
-        State {
+    pub(crate) fn of_copy(copy: &local::Copy, selection: &Selection, revision: i64) -> KeyState {
+        KeyState {
             keys: Keys::Local(copy.mvcc.clone()),
             selection: selection.clone(),
             revision,
-            origin: Origin::Path,
+            origin: StateOrigin::Path,
             warning: copy.warning.clone(),
             ids: copy.ids.clone(),
             mark: None,
@@ -112,8 +116,8 @@ impl State {
 
     /// Returns another selection at the same moment. It is `None` for an archive, from which only the
     /// selected keys were read.
-    pub(crate) fn of_other(&self, selection: Selection) -> Option<State> {
-        (self.origin != Origin::Archive).then(|| State { selection, ..self.clone() })
+    pub(crate) fn of_other(&self, selection: Selection) -> Option<KeyState> {
+        (self.origin != StateOrigin::Archive).then(|| KeyState { selection, ..self.clone() })
     }
 
     pub async fn has_keys(&self) -> Result<bool, Error> {
@@ -186,7 +190,7 @@ pub(crate) async fn locate(
 }
 
 pub struct Pages {
-    state: State,
+    state: KeyState,
     keys_only: bool,
     next_key: Option<Bytes>,
     limit: usize,

@@ -8,7 +8,7 @@ use human_time::timeline::{Mark, Timeline};
 use prost::Message;
 use types::print::without_user;
 
-use crate::{Moment, Origin, Source, State, cluster, harmless, local};
+use crate::{KeyState, Moment, Source, StateOrigin, cluster, harmless, local};
 
 /// A statement is saved in the file of its plan.
 #[derive(Clone, Message)]
@@ -30,7 +30,7 @@ pub struct Statement {
 
 impl Statement {
     /// `provenance` is the text on whether a backup, a data directory or an archive belongs to the cluster.
-    pub(crate) async fn of(state: &State, source: &Source, moment: Moment, provenance: &str) -> Statement {
+    pub(crate) async fn of(state: &KeyState, source: &Source, moment: Moment, provenance: &str) -> Statement {
         let (earliest, latest) = match moment {
             Moment::Time(secs) => (Some(secs), Some(secs)),
             _ => time_of(state, source).await,
@@ -67,9 +67,11 @@ impl Statement {
     }
 }
 
-pub(crate) fn name_of(state: &State, source: &Source) -> String {
+pub(crate) fn name_of(state: &KeyState, source: &Source) -> String {
     match source {
-        Source::Cluster(_) if state.origin == Origin::Archive => "the archive of this cluster".to_owned(),
+        Source::Cluster(_) if state.origin == StateOrigin::Archive => {
+            "the archive of this cluster".to_owned()
+        }
         Source::Cluster(_) => "this cluster".to_owned(),
         Source::Path(path) => harmless(&path.to_string_lossy()),
         Source::Archive(location) => format!("the archive {}", harmless(&without_user(&location.url))),
@@ -77,7 +79,7 @@ pub(crate) fn name_of(state: &State, source: &Source) -> String {
 }
 
 /// Returns the bounds of the last known time at which the state was the newest.
-async fn time_of(state: &State, source: &Source) -> (Option<i64>, Option<i64>) {
+async fn time_of(state: &KeyState, source: &Source) -> (Option<i64>, Option<i64>) {
     let (times, end) = match source {
         Source::Cluster(client) => (cluster::times(client).await.ok().flatten(), Some(SystemTime::now())),
         Source::Path(path) if path.is_file() => (None, path.metadata().and_then(|it| it.modified()).ok()),
@@ -86,7 +88,7 @@ async fn time_of(state: &State, source: &Source) -> (Option<i64>, Option<i64>) {
     };
     let (first, last) = bounds(&times.unwrap_or_default(), state.mark, state.revision);
     // Without a lower bound, the present would be a useless upper bound.
-    let end = end.filter(|_| first.is_some() || state.origin == Origin::Path);
+    let end = end.filter(|_| first.is_some() || state.origin == StateOrigin::Path);
     (first, last.or(end.map(human_time::secs)))
 }
 

@@ -17,7 +17,7 @@ pub enum Advice {
     Disarm,
     /// Stop all members, make a new cluster from their data, and add the others.
     Recover,
-    /// Move all data directories away, and found an empty cluster.
+    /// Move all data directories away, and bootstrap an empty cluster.
     BeginEmpty,
 }
 

@@ -24,7 +24,7 @@ use crate::grpc_client::channel;
 const PAUSE: Duration = Duration::from_millis(150);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-const FOUNDING_KEY: &str = "branch/founding";
+const BOOTSTRAP_KEY: &str = "branch/bootstrap";
 const MARK_PREFIX: &str = "branch/mark/";
 const WRITE_PREFIX: &str = "write/";
 
@@ -58,15 +58,15 @@ impl Client {
         let mut operations: Vec<_> = marks.collect();
         operations.push(put(format!("{WRITE_PREFIX}{number:06}"), disks::value(number)));
         operations.push(RequestOp { request: Some(Request::RequestRange(range("branch/", "branch0"))) });
-        let founding = put(FOUNDING_KEY.into(), number.to_string().into());
+        let bootstrap = put(BOOTSTRAP_KEY.into(), number.to_string().into());
         let request = TxnRequest {
             compare: vec![Compare {
-                key: FOUNDING_KEY.into(),
+                key: BOOTSTRAP_KEY.into(),
                 target: CompareTarget::Version.into(),
                 target_union: Some(TargetUnion::Version(0)),
                 ..Compare::default()
             }],
-            success: [vec![founding], operations.clone()].concat(),
+            success: [vec![bootstrap], operations.clone()].concat(),
             failure: operations,
         };
         let mut response = kv.txn(request).await.ok()?.into_inner();
@@ -121,9 +121,9 @@ fn range(key: &'static str, end: &'static str) -> RangeRequest {
 }
 
 fn branch(found: &[KeyValue]) -> Branch {
-    let founding = found.iter().find(|kv| kv.key == FOUNDING_KEY);
+    let bootstrap = found.iter().find(|kv| kv.key == BOOTSTRAP_KEY);
     Branch {
-        founding: founding.and_then(|kv| number_after("", &kv.value)),
+        bootstrap: bootstrap.and_then(|kv| number_after("", &kv.value)),
         marks: found.iter().filter_map(|kv| number_after(MARK_PREFIX, &kv.key)).collect(),
     }
 }

@@ -22,7 +22,7 @@ pub type Writes = BTreeSet<Number>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Branch {
     /// The first write to the empty store. `None` if there was none yet.
-    pub founding: Option<Number>,
+    pub bootstrap: Option<Number>,
     /// One for each time that the lineage went on from a backup, a forced start or an earlier copy.
     pub marks: BTreeSet<Number>,
 }
@@ -36,8 +36,8 @@ pub struct Data {
     /// Whether a member with this data may not connect to the others: it is a copy from another member, or of a
     /// cluster of one.
     pub is_isolated: bool,
-    /// Whether it was restored for other founders than the flags of the first member list, and so has another cluster ID.
-    pub has_other_founders: bool,
+    /// Whether it was restored for other bootstrap members than the flags of the first member list, and so has another cluster ID.
+    pub has_other_bootstrap_members: bool,
 }
 
 /// One run of a member, from its start to its end.
@@ -96,10 +96,10 @@ pub enum Excuse {
     OldQuorum,
     /// No member with the write had been running for [`MEETING_TIME`], except on a copy or as a cluster of one.
     NoWitness,
-    /// The write is of another branch, and the read is not of an accidental lineage that was founded later.
+    /// The write is of another branch, and the read is not of an accidental lineage that was bootstrapped later.
     OtherBranch,
     /// The flags of the members name another cluster than that of the write, or the witness was restored for
-    /// other founders.
+    /// other bootstrap members.
     OtherCluster,
     /// The reader's lineage has several voters, and the witness was not running when the reader started.
     NotStopped,
@@ -118,7 +118,7 @@ pub struct Ledger {
     orders: BTreeMap<Number, Writes>,
     /// Writes that a quorum of old copies may lack.
     outvoted: Writes,
-    /// The flags no longer name the clusters that were founded before this number.
+    /// The flags no longer name the clusters that were bootstrapped before this number.
     disowned_before: Number,
     processes: Vec<Process>,
     /// Reads that lack earlier writes, with these writes.
@@ -177,18 +177,18 @@ impl Ledger {
         self.disowned_before = self.next_number();
     }
 
-    /// The founding of the lineage that this data belongs to.
-    fn founding(&self, data: &Data) -> Option<Number> {
+    /// The bootstrap of the lineage that this data belongs to.
+    fn bootstrap(&self, data: &Data) -> Option<Number> {
         let mut writes = data.writes.iter().filter_map(|number| self.writes.get(number));
-        writes.next()?.branch.founding
+        writes.next()?.branch.bootstrap
     }
 
-    /// The founding of the lineage that this data belongs to, or the last new beginning that was ordered in it.
+    /// The bootstrap of the lineage that this data belongs to, or the last new beginning that was ordered in it.
     pub fn beginning(&self, data: &Data) -> Option<Number> {
         let last = data.writes.iter().rev().find_map(|number| self.writes.get(number));
         let marks = last.iter().flat_map(|write| &write.branch.marks).chain(&data.marks);
         let orders = marks.copied().filter(|mark| self.orders.contains_key(mark));
-        orders.chain(self.founding(data)).max()
+        orders.chain(self.bootstrap(data)).max()
     }
 
     /// Records that the operator orders a new beginning from this data.
@@ -201,10 +201,10 @@ impl Ledger {
     /// Records that a member gets data which may be outdated. `others` is the data of all other members.
     pub fn put_back(&mut self, data: &mut Data, others: &[Data]) {
         data.marks.insert(self.next_number());
-        let (size, founding) = (others.len() + 1, self.founding(data));
+        let (size, bootstrap) = (others.len() + 1, self.bootstrap(data));
         let may_be_outvoted = |(number, write): &(&Number, &Write)| {
             let holders = others.iter().filter(|other| other.writes.contains(*number));
-            write.branch.founding == founding
+            write.branch.bootstrap == bootstrap
                 && !data.writes.contains(*number)
                 && size - holders.count() > size / 2
         };
@@ -252,7 +252,7 @@ impl Ledger {
     /// of that cluster, and then only the keys show the branch.
     fn joined_order(&self, read: &Read, writes: &Writes, missing: &Writes) -> Option<Number> {
         let reader = &self.processes[read.process.0];
-        let is_cut_short = missing.iter().any(|it| self.writes[it].branch.founding == read.branch.founding);
+        let is_cut_short = missing.iter().any(|it| self.writes[it].branch.bootstrap == read.branch.bootstrap);
         if !reader.data.writes.is_empty() || !reader.shown.is_empty() || !is_cut_short {
             return None;
         }
@@ -306,24 +306,24 @@ impl Ledger {
     fn witness(&self, read: &Read, number: Number) -> Result<&Process, Excuse> {
         let write = &self.writes[&number].branch;
         let mut orders = read.branch.marks.difference(&write.marks).filter_map(|it| self.orders.get(it));
-        let is_same_founding = read.branch.founding == write.founding;
+        let is_same_bootstrap = read.branch.bootstrap == write.bootstrap;
         if orders.any(|kept| !kept.contains(&number)) {
             return Err(Excuse::Ordered);
         }
-        if is_same_founding && self.outvoted.contains(&number) {
+        if is_same_bootstrap && self.outvoted.contains(&number) {
             return Err(Excuse::OldQuorum);
         }
         let reader = &self.processes[read.process.0];
         let excuse = |witness: &Process| {
             let is_reader = std::ptr::eq(witness, reader);
             let has_no_quorum = !is_reader && !witness.has_served_beside(reader, read);
-            if is_same_founding {
+            if is_same_bootstrap {
                 // A quorum of old copies can repeat a term. Then raft does not see that the reader has other entries.
                 let mut outvoted = reader.data.writes.intersection(&self.outvoted);
                 let is_cluster_of_one = reader.data.is_isolated && !reader.start.lists_others;
                 return match () {
                     () if !write.marks.is_subset(&read.branch.marks) => Some(Excuse::OtherBranch),
-                    () if witness.data.has_other_founders
+                    () if witness.data.has_other_bootstrap_members
                         && !witness.data.marks.is_subset(&read.branch.marks) =>
                     {
                         Some(Excuse::OtherCluster)
@@ -334,20 +334,22 @@ impl Ledger {
             }
             let marks = write.marks.union(&witness.data.marks);
             let orders = marks.filter(|it| self.orders.contains_key(*it));
-            let began = orders.copied().chain(write.founding).max();
+            let began = orders.copied().chain(write.bootstrap).max();
             let was_asked = reader.data.writes.is_empty()
                 && witness.reachable.is_some_and(|(first, _)| first + MEETING_TIME <= reader.start.time);
             match () {
-                () if read.branch.founding.is_some() && read.branch.founding <= began => {
+                () if read.branch.bootstrap.is_some() && read.branch.bootstrap <= began => {
                     Some(Excuse::OtherBranch)
                 }
                 () if is_reader => None,
-                () if write.founding < Some(self.disowned_before) || witness.data.has_other_founders => {
+                () if write.bootstrap < Some(self.disowned_before)
+                    || witness.data.has_other_bootstrap_members =>
+                {
                     Some(Excuse::OtherCluster)
                 }
                 () if was_asked => None,
                 () if reader.start.lists_others => Some(Excuse::NotStopped),
-                () => (read.branch.founding.is_some() && has_no_quorum).then_some(Excuse::NoQuorum),
+                () => (read.branch.bootstrap.is_some() && has_no_quorum).then_some(Excuse::NoQuorum),
             }
         };
         // Only a member without data listens for others before it serves.
@@ -398,16 +400,16 @@ mod tests {
         Duration::from_secs(secs)
     }
 
-    fn founded(founding: Number) -> Branch {
-        Branch { founding: Some(founding), marks: BTreeSet::new() }
+    fn bootstrapped(bootstrap: Number) -> Branch {
+        Branch { bootstrap: Some(bootstrap), marks: BTreeSet::new() }
     }
 
-    /// Member `a` can be reached from second 10 to 20, and has write 1, which founded its history.
+    /// Member `a` can be reached from second 10 to 20, and has write 1, which bootstrapped its history.
     fn with_witness() -> (Ledger, ProcessId) {
         let mut ledger = Ledger::default();
         let a = ledger.start(Member(0), Data::default(), Start::default());
         let number = ledger.next_number();
-        ledger.record_write(a, number, founded(number), secs(10));
+        ledger.record_write(a, number, bootstrapped(number), secs(10));
         ledger.record_reachable(a, secs(10));
         ledger.record_reachable(a, secs(20));
         (ledger, a)
@@ -434,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_several_founders_have_to_notice_only_a_witness_that_ran_before() {
+    fn mistakes_several_bootstrap_members_have_to_notice_only_a_witness_that_ran_before() {
         for (started, is_disowned, is_right) in [(11, false, true), (12, false, false), (12, true, true)] {
             let (mut ledger, _) = with_witness();
             if is_disowned {
@@ -452,13 +454,13 @@ mod tests {
         let b = ledger.start(Member(1), Data::default(), Start::default());
         ledger.record_reachable(b, secs(10));
         ledger.record_reachable(b, secs(20));
-        ledger.record_write(b, 2, founded(2), secs(11));
-        assert!(read(&mut ledger, a, 15, founded(1), &[1]));
+        ledger.record_write(b, 2, bootstrapped(2), secs(11));
+        assert!(read(&mut ledger, a, 15, bootstrapped(1), &[1]));
         assert!(ledger.must_be_kept(2));
-        assert!(read(&mut ledger, b, 15, founded(2), &[2]));
+        assert!(read(&mut ledger, b, 15, bootstrapped(2), &[2]));
         assert_eq!(ledger.excuses(), [Excuse::OtherBranch, Excuse::NoQuorum]);
         assert_eq!(ledger.checked_reads, 2);
-        ledger.record_write(a, 3, founded(1), secs(16));
+        ledger.record_write(a, 3, bootstrapped(1), secs(16));
         assert!(ledger.check_reads().is_err(), "the older one has a quorum");
     }
 
@@ -467,13 +469,13 @@ mod tests {
         let (mut ledger, a) = with_witness();
         let mut backup = ledger.data(a);
         let later = ledger.next_number();
-        ledger.record_write(a, later, founded(1), secs(11));
+        ledger.record_write(a, later, bootstrapped(1), secs(11));
         ledger.order(&mut backup);
         let b = ledger.start(Member(1), backup, Start::default());
         ledger.record_reachable(b, secs(12));
         ledger.record_reachable(b, secs(20));
-        assert!(read(&mut ledger, b, 15, founded(1), &[1]));
-        assert!(!read(&mut ledger, b, 15, founded(1), &[]));
+        assert!(read(&mut ledger, b, 15, bootstrapped(1), &[1]));
+        assert!(!read(&mut ledger, b, 15, bootstrapped(1), &[]));
     }
 
     #[test]
@@ -484,17 +486,17 @@ mod tests {
             let (mut ledger, a) = with_witness();
             let mut backup = ledger.data(a);
             let later = ledger.next_number();
-            ledger.record_write(a, later, founded(1), secs(11));
+            ledger.record_write(a, later, bootstrapped(1), secs(11));
             ledger.order(&mut backup);
             let marks = backup.marks.clone();
             let b = ledger.start(Member(1), backup, Start::default());
             ledger.record_reachable(b, secs(15));
             if is_marked {
                 let number = ledger.next_number();
-                ledger.record_write(b, number, Branch { marks, ..founded(1) }, secs(12));
+                ledger.record_write(b, number, Branch { marks, ..bootstrapped(1) }, secs(12));
             }
             let c = ledger.start(Member(2), Data::default(), Start::default());
-            assert_eq!(read(&mut ledger, c, 15, founded(1), writes), is_right);
+            assert_eq!(read(&mut ledger, c, 15, bootstrapped(1), writes), is_right);
         }
     }
 
@@ -504,13 +506,13 @@ mod tests {
             let (mut ledger, a) = with_witness();
             let mut old = ledger.data(a);
             let later = ledger.next_number();
-            ledger.record_write(a, later, founded(1), secs(11));
+            ledger.record_write(a, later, bootstrapped(1), secs(11));
             let third = if is_third_current { ledger.data(a) } else { old.clone() };
             ledger.put_back(&mut old, &[ledger.data(a), third]);
             let b = ledger.start(Member(1), old, Start::default());
             ledger.record_reachable(b, secs(12));
             ledger.record_reachable(b, secs(20));
-            assert_eq!(read(&mut ledger, b, 15, founded(1), &[1]), is_right);
+            assert_eq!(read(&mut ledger, b, 15, bootstrapped(1), &[1]), is_right);
         }
     }
 }

@@ -202,7 +202,7 @@ impl Machine {
         }
     }
 
-    /// Whether a process ended between the two steps of its replacement, and the next one founds a cluster of one. Once the
+    /// Whether a process ended between the two steps of its replacement, and the next one bootstraps a cluster of one. Once the
     /// removal is committed, no member calls it, so it can't know of its former cluster.
     pub fn has_left_its_cluster(&self) -> bool {
         let log = self.all_logs();

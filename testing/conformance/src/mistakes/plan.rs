@@ -150,18 +150,21 @@ impl Planner {
         let is_uniform = in_go.is_empty() || in_go == all;
         let is_restored = is_uniform && self.random.random_bool(0.4);
         let first_size = if is_restored { self.random.random_range(1..=size) } else { size };
-        let founders = match self.random.random_range(0..5) {
+        let bootstrap_members = match self.random.random_range(0..5) {
             _ if !in_go.is_empty() && !in_go.contains(&Member(0)) => first_size,
             0 | 1 => 1,
             2 => (first_size - 1).max(1),
             _ => first_size,
         };
-        self.steps.push(Step::Found(all[..founders].to_vec()));
-        if founders == 1 && !is_restored && copied.first() == Some(&Member(0)) && self.random.random_bool(0.5)
+        self.steps.push(Step::Bootstrap(all[..bootstrap_members].to_vec()));
+        if bootstrap_members == 1
+            && !is_restored
+            && copied.first() == Some(&Member(0))
+            && self.random.random_bool(0.5)
         {
             self.steps.push(Step::KeepCopy(copied.remove(0)));
         }
-        self.steps.extend(all[founders..first_size].iter().copied().map(Step::Add));
+        self.steps.extend(all[bootstrap_members..first_size].iter().copied().map(Step::Add));
         if is_restored {
             let how = Restore {
                 is_by_go: !in_go.is_empty() && self.random.random_bool(0.7),
@@ -173,7 +176,7 @@ impl Planner {
             let restore = [Step::SaveBackup, Step::Kill(all.clone()), Step::RestoreAll(how)];
             self.steps.extend(restore);
             self.steps.extend([Step::Start(all.clone()), Step::AwaitServing(all.clone())]);
-        } else if founders == size && size > 1 && self.random.random_bool(0.3) {
+        } else if bootstrap_members == size && size > 1 && self.random.random_bool(0.3) {
             let existing = |member: &Member| Step::SetState(*member, ClusterState::Existing);
             self.steps.extend(all.iter().map(existing));
         }
@@ -200,7 +203,7 @@ impl Planner {
         let (all, differing) = (self.all.clone(), self.pick(&self.all.clone(), 1)[0]);
         let how = Restore { is_by_go: true, has_new_token: false, updates_flags: true };
         self.steps.extend([
-            Step::Found(all.clone()),
+            Step::Bootstrap(all.clone()),
             Step::SaveBackup,
             Step::Pause,
             Step::SaveLaterBackup,
@@ -269,7 +272,7 @@ impl Planner {
                 self.restart(&victims, Step::UseKeelson);
             }
             Mistake::DamagedLog => self.restart(&victims, Step::DamageLog),
-            Mistake::FoundAgain => self.found_again(),
+            Mistake::FoundAgain => self.bootstrap_again(),
             Mistake::RemovedReturn => self.start_alone(victims[0], Step::ForceNewCluster),
             Mistake::FirstBootsEmpty => self.start_alone(Member(0), Step::Wipe),
             Mistake::Rollout => self.steps.extend([Step::RollOutWithoutVolumes, Step::Stop(victims)]),
@@ -335,22 +338,23 @@ impl Planner {
         });
     }
 
-    /// The last member may be forgotten: it is not among the founders, and starts later with its old data.
-    fn found_again(&mut self) {
+    /// The last member may be forgotten: it is not among the bootstrap members, and starts later with its old data.
+    fn bootstrap_again(&mut self) {
         let has_forgotten = self.all.len() > 2 && self.random.random_bool(0.5);
-        let founders = self.all[..self.all.len() - usize::from(has_forgotten)].to_vec();
+        let bootstrap_members = self.all[..self.all.len() - usize::from(has_forgotten)].to_vec();
         let has_new_token = self.random.random_bool(0.5);
-        // With the same token, etcd refuses a founder beside a member of the old cluster.
+        // With the same token, etcd refuses a bootstrap member beside a member of the old cluster.
         let is_rolling = has_new_token && self.random.random_bool(0.7);
-        let stopped = self.all[if is_rolling { founders.len() } else { 0 }..].to_vec();
+        let stopped = self.all[if is_rolling { bootstrap_members.len() } else { 0 }..].to_vec();
         self.stop(&stopped);
         self.steps.push(Step::GiveUp { has_new_token });
-        for member in &founders {
+        for member in &bootstrap_members {
             self.stop(&[*member]);
-            self.steps.extend([Step::Refound(*member, founders.clone()), Step::Start(vec![*member])]);
+            self.steps
+                .extend([Step::Refound(*member, bootstrap_members.clone()), Step::Start(vec![*member])]);
             self.steps.extend(is_rolling.then_some(Step::Pause));
         }
-        self.steps.push(Step::AwaitServing(founders));
+        self.steps.push(Step::AwaitServing(bootstrap_members));
     }
 
     fn perhaps_start_others(&mut self) {

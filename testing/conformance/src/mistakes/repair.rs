@@ -215,7 +215,7 @@ async fn follow(
         (Advice::BeginEmpty, _) => {
             let all = site.members();
             move_away(site, &all).await?;
-            site.found(&all).await
+            site.bootstrap(&all).await
         }
         (Advice::MoveAway, _) => {
             move_away(site, members).await?;
@@ -305,7 +305,7 @@ async fn recover(site: &mut Site) -> Result<(), String> {
     }
     site.ledger.borrow_mut().order(&mut data);
     site[first].set_data(data);
-    site.found(&[first]).await?;
+    site.bootstrap(&[first]).await?;
     for member in all.into_iter().filter(|member| *member != first) {
         site.add(member, first).await?;
     }

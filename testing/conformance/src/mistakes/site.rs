@@ -57,7 +57,7 @@ pub struct Site {
     is_go_only: bool,
     go_etcdutl: PathBuf,
     twin_ports: Ports,
-    /// The token of the last founding or restore.
+    /// The token of the last bootstrap or restore.
     token: String,
     /// What the members begin with after the cluster was given up.
     new_beginning: Data,
@@ -130,7 +130,7 @@ impl Site {
             self.note(step);
         }
         match *step {
-            Step::Found(ref members) => self.found(members).await?,
+            Step::Bootstrap(ref members) => self.bootstrap(members).await?,
             Step::Add(member) => self.add(member, Member(0)).await?,
             Step::SaveBackup => {
                 self.backup = self[Member(0)].data();
@@ -165,7 +165,7 @@ impl Site {
                 let path = self.directory.path().join("in-transit");
                 let mut data = self[from].copy_data(&path).await?;
                 data.is_isolated = true;
-                if self.has_founded_alone(from) {
+                if self.has_bootstrapped_alone(from) {
                     self[from].set_data(data.clone());
                 }
                 self.put(&path, data, to, arrival).await?;
@@ -218,9 +218,9 @@ impl Site {
                 self.ledger.borrow_mut().disown();
                 self.ledger.borrow_mut().order(&mut self.new_beginning);
             }
-            Step::Refound(member, ref founders) => {
+            Step::Refound(member, ref bootstrap_members) => {
                 self.wipe(member)?;
-                self.set_founders(member, founders);
+                self.set_bootstrap_members(member, bootstrap_members);
                 self.machines[member.0].set_data(self.new_beginning.clone());
             }
         }
@@ -251,7 +251,7 @@ impl Site {
     }
 
     /// Whether a member is a cluster of one by accident. Then it calls nobody, and never meets a copy of itself.
-    fn has_founded_alone(&self, member: Member) -> bool {
+    fn has_bootstrapped_alone(&self, member: Member) -> bool {
         let beginning = |machine: &Machine| self.ledger.borrow().beginning(&machine.data());
         let mut others = self.machines.iter().filter(|it| it.member != member);
         !self[member].settings.initial_cluster.contains(',')
@@ -262,16 +262,16 @@ impl Site {
         if self.is_go_only { Ok(()) } else { checks::check_disks(self) }
     }
 
-    fn set_founders(&mut self, member: Member, founders: &[Member]) {
-        self[member].settings.initial_cluster = self.initial_cluster(founders);
+    fn set_bootstrap_members(&mut self, member: Member, bootstrap_members: &[Member]) {
+        self[member].settings.initial_cluster = self.initial_cluster(bootstrap_members);
         self[member].settings.state = ClusterState::New;
         self[member].settings.token = self.token.clone();
     }
 
     /// Starts members with the flags of a new cluster, and waits until they serve.
-    pub async fn found(&mut self, members: &[Member]) -> Result<(), String> {
+    pub async fn bootstrap(&mut self, members: &[Member]) -> Result<(), String> {
         for member in members {
-            self.set_founders(*member, members);
+            self.set_bootstrap_members(*member, members);
         }
         self.start(members)?;
         self.wait_until_serving(members).await
@@ -367,19 +367,19 @@ impl Site {
         members.iter().map(entry).collect::<Vec<_>>().join(",")
     }
 
-    /// Runs a command of `etcdutl` that creates the data directory of a member, for a cluster of `founders`.
+    /// Runs a command of `etcdutl` that creates the data directory of a member, for a cluster of `bootstrap_members`.
     pub async fn create_data(
         &self,
         is_by_go: bool,
         command: &[&str],
         member: Member,
-        founders: &[Member],
+        bootstrap_members: &[Member],
     ) -> Result<String, String> {
         let flags = [
             format!("--data-dir={}", self[member].data_dir().display()),
             format!("--name={member}"),
             format!("--initial-cluster-token={}", self.token),
-            format!("--initial-cluster={}", self.initial_cluster(founders)),
+            format!("--initial-cluster={}", self.initial_cluster(bootstrap_members)),
             format!("--initial-advertise-peer-urls={}", self[member].ports.peer_url()),
         ];
         let flags: Vec<_> = flags.iter().map(String::as_str).collect();
@@ -391,13 +391,15 @@ impl Site {
         self.directory.path().join("backup.db").display().to_string()
     }
 
-    async fn restore(&mut self, member: Member, founders: &[Member]) -> Result<(), String> {
+    async fn restore(&mut self, member: Member, bootstrap_members: &[Member]) -> Result<(), String> {
         self.wipe(member)?;
-        self.create_data(false, &["snapshot", "restore", &self.backup_path()], member, founders).await?;
+        self.create_data(false, &["snapshot", "restore", &self.backup_path()], member, bootstrap_members)
+            .await?;
         let mut data = self.backup.clone();
         self.ledger.borrow_mut().order(&mut data);
-        data.is_isolated = founders.len() == 1;
-        data.has_other_founders = self[Member(0)].settings.initial_cluster != self.initial_cluster(founders);
+        data.is_isolated = bootstrap_members.len() == 1;
+        data.has_other_bootstrap_members =
+            self[Member(0)].settings.initial_cluster != self.initial_cluster(bootstrap_members);
         self[member].set_data(data);
         checks::accept_disk(&mut self[member])
     }
@@ -414,7 +416,7 @@ impl Site {
             let command = ["snapshot", "restore", &self.backup_path()];
             self.create_data(how.is_by_go, &command, member, &all).await?;
             if how.updates_flags || self[member].settings.initial_cluster.is_empty() {
-                self.set_founders(member, &all);
+                self.set_bootstrap_members(member, &all);
             }
             self[member].set_data(data.clone());
         }

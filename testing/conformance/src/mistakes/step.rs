@@ -24,7 +24,7 @@ pub enum Arrival {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Starts these members as a new cluster, and waits until they serve.
-    Found(Vec<Member>),
+    Bootstrap(Vec<Member>),
     /// Adds a member, whose flags list those before it, and waits until it serves.
     Add(Member),
     SaveBackup,
@@ -77,11 +77,11 @@ pub enum Step {
     RestoreLater(Member),
     /// Empties one member after the other, and goes on unless the new process ends, as without readiness probes.
     RollOutWithoutVolumes,
-    /// Decides to found the cluster again, without its data.
+    /// Decides to bootstrap the cluster again, without its data.
     GiveUp {
         has_new_token: bool,
     },
-    /// Empties a member, and gives it the flags of these founders.
+    /// Empties a member, and gives it the flags of these bootstrap members.
     Refound(Member, Vec<Member>),
 }
 
@@ -145,7 +145,7 @@ impl fmt::Display for Arrival {
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Step::Found(members) => write!(f, "found a cluster of {}", names(members)),
+            Step::Bootstrap(members) => write!(f, "bootstrap a cluster of {}", names(members)),
             Step::Add(member) => write!(f, "add {member}"),
             Step::SaveBackup => write!(f, "save a backup"),
             Step::KeepCopy(member) => write!(f, "keep a copy of the directory of {member}"),
@@ -183,8 +183,8 @@ impl fmt::Display for Step {
             Step::RollOutWithoutVolumes => write!(f, "roll out members without volumes"),
             Step::GiveUp { has_new_token: true } => write!(f, "give up the cluster, and choose a new token"),
             Step::GiveUp { has_new_token: false } => write!(f, "give up the cluster"),
-            Step::Refound(member, founders) => {
-                write!(f, "empty {member}, for a new cluster of {}", names(founders))
+            Step::Refound(member, bootstrap_members) => {
+                write!(f, "empty {member}, for a new cluster of {}", names(bootstrap_members))
             }
         }
     }

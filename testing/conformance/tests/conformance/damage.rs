@@ -64,7 +64,7 @@ pub fn trials() -> Vec<Trial> {
     ]
 }
 
-/// The flags of a grown cluster's first member would found an empty cluster.
+/// The flags of a grown cluster's first member would bootstrap an empty cluster.
 async fn damage_the_log(tools: &Tools) -> Result<(), String> {
     let flags = ["--strict-reconfig-check=false".to_owned()];
     let mut members = Members::grow(tools, &tools.ours, &flags).await?;

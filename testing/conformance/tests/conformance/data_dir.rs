@@ -26,7 +26,7 @@ pub fn trials() -> Vec<Trial> {
         };
     }
     vec![
-        trial!(data_that_arrives_while_a_founder_waits_is_kept),
+        trial!(data_that_arrives_while_a_bootstrap_member_waits_is_kept),
         trial!(data_that_arrives_before_a_replacement_prevents_it),
         trial!(wal_dir_that_is_a_mount_point_survives_a_replacement),
         trial!(directory_copied_over_a_used_one_is_not_mixed_with_it),
@@ -39,7 +39,7 @@ pub fn trials() -> Vec<Trial> {
     ]
 }
 
-async fn data_that_arrives_while_a_founder_waits_is_kept(tools: &Tools) -> Result<(), String> {
+async fn data_that_arrives_while_a_bootstrap_member_waits_is_kept(tools: &Tools) -> Result<(), String> {
     for is_stopped in [false, true] {
         let mut members = Members::start(tools.member_binaries(3)).await?;
         put(tools, &members.0[LAST], "real", 1).await?;
@@ -132,7 +132,7 @@ async fn wal_dir_that_is_a_mount_point_survives_a_replacement(tools: &Tools) -> 
     members.0.iter_mut().for_each(Server::kill);
     members.0[LAST].remove_data()?;
     members.0[LAST].set_binary(&with_own_disk);
-    // Without others, it creates the log of a founder.
+    // Without others, it creates the log of a bootstrap member.
     members.0[LAST].spawn()?;
     wait_for_peer_port(&members.0[LAST]).await?;
     members.0[0].spawn()?;

@@ -16,19 +16,19 @@ const REPLACE_AT_ONCE: &str = "--auto-replace-delay=1ms";
 
 pub fn trials() -> Vec<Trial> {
     let mut trials = vec![
-        Trial::new("lineage_founded_again_serves_beside_a_forgotten_member", |tools| {
-            trial::runtime()?.block_on(found_again(tools, true))
+        Trial::new("lineage_bootstrapped_again_serves_beside_a_forgotten_member", |tools| {
+            trial::runtime()?.block_on(bootstrap_again(tools, true))
         }),
-        Trial::new("lineage_founded_again_yields_if_it_is_empty", |tools| {
-            trial::runtime()?.block_on(found_again(tools, false))
+        Trial::new("lineage_bootstrapped_again_yields_if_it_is_empty", |tools| {
+            trial::runtime()?.block_on(bootstrap_again(tools, false))
         }),
         Trial::new("lineage_with_only_an_uncommitted_write_does_not_yield", |tools| {
-            trial::runtime()?.block_on(found_again_after_the_first_write(tools))
+            trial::runtime()?.block_on(bootstrap_again_after_the_first_write(tools))
         }),
-        Trial::new("lineage_founded_after_a_restore_reports_the_backup", |tools| {
-            trial::runtime()?.block_on(found_after_a_restore(tools))
+        Trial::new("lineage_bootstrapped_after_a_restore_reports_the_backup", |tools| {
+            trial::runtime()?.block_on(bootstrap_after_a_restore(tools))
         }),
-        Trial::new("empty_founder_gets_the_backup_that_the_others_restored", |tools| {
+        Trial::new("empty_bootstrap_member_gets_the_backup_that_the_others_restored", |tools| {
             trial::runtime()?.block_on(restore_on_some(tools, 2, false))
         }),
         Trial::new("members_that_join_get_the_backup_that_one_restored", |tools| {
@@ -37,7 +37,7 @@ pub fn trials() -> Vec<Trial> {
         Trial::new("member_of_a_cluster_restored_with_another_token_waits_for_member_replace", |tools| {
             trial::runtime()?.block_on(wipe_after_restore(tools))
         }),
-        Trial::new("wiped_founders_that_confirm_each_other_elect_no_member_with_data", |tools| {
+        Trial::new("wiped_bootstrap_members_that_confirm_each_other_elect_no_member_with_data", |tools| {
             trial::runtime()?.block_on(wipe_half_while_the_others_are_down(tools))
         }),
         Trial::new("first_member_of_a_grown_cluster_joins_its_restored_backup", |tools| {
@@ -61,8 +61,8 @@ pub fn trials() -> Vec<Trial> {
         Trial::new("member_restored_as_a_cluster_of_one_halts_until_it_is_kept", |tools| {
             trial::runtime()?.block_on(restore_one_member_alone(tools))
         }),
-        Trial::new("late_founder_follows_a_leader_that_was_added", |tools| {
-            trial::runtime()?.block_on(start_founder_late(tools))
+        Trial::new("late_bootstrap_member_follows_a_leader_that_was_added", |tools| {
+            trial::runtime()?.block_on(start_bootstrap_member_late(tools))
         }),
         Trial::new("forced_cluster_gives_its_former_members_no_hashes", |tools| {
             trial::runtime()?.block_on(request_hashes_after_force(tools))
@@ -106,8 +106,8 @@ async fn wipe_in_grown_cluster(tools: &Tools, others: &Path, wiped: usize) -> Re
     }
 }
 
-/// The first member is down while the others lose their data and found the cluster again.
-async fn found_again(tools: &Tools, is_written: bool) -> Result<(), String> {
+/// The first member is down while the others lose their data and bootstrap the cluster again.
+async fn bootstrap_again(tools: &Tools, is_written: bool) -> Result<(), String> {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     members.etcdctl(tools, 0, &["put", "old", "1"]).await?;
     members.0[0].stop().await?;
@@ -146,7 +146,7 @@ async fn found_again(tools: &Tools, is_written: bool) -> Result<(), String> {
 }
 
 /// The same, but the first member was killed before it knew that the first write of its cluster was committed.
-async fn found_again_after_the_first_write(tools: &Tools) -> Result<(), String> {
+async fn bootstrap_again_after_the_first_write(tools: &Tools) -> Result<(), String> {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     members.0[0].stop().await?;
     append_uncommitted(&members.0[0], Some("old"))?;
@@ -166,8 +166,8 @@ async fn found_again_after_the_first_write(tools: &Tools) -> Result<(), String> 
     has_keys(tools, &members, 0, "old\n1\n").await
 }
 
-/// The backup is restored on the first member, which starts only after the others have founded an empty cluster.
-async fn found_after_a_restore(tools: &Tools) -> Result<(), String> {
+/// The backup is restored on the first member, which starts only after the others have bootstrapped an empty cluster.
+async fn bootstrap_after_a_restore(tools: &Tools) -> Result<(), String> {
     let (mut members, backup) = back_up_and_wipe(tools).await?;
     members.restore(&tools.with_our_tools(), 0, &backup.path().display().to_string(), &[])?;
     members.0[1].spawn()?;
@@ -282,8 +282,8 @@ async fn join_restored_while_the_others_are_down(tools: &Tools) -> Result<(), St
     wait_for_exit_without_quorum(&mut members.0[3]).await
 }
 
-/// The flags of the third founder do not list the leader.
-async fn start_founder_late(tools: &Tools) -> Result<(), String> {
+/// The flags of the third bootstrap member do not list the leader.
+async fn start_bootstrap_member_late(tools: &Tools) -> Result<(), String> {
     let ports = [(); 4].map(|()| Ports::free());
     let listed: Vec<_> = (1..).zip(ports).map(|(n, ports)| format!("m{n}={}", ports.peer_url())).collect();
     let mut members = Members(Vec::new());
@@ -428,7 +428,7 @@ async fn wipe_after_restore(tools: &Tools) -> Result<(), String> {
     members.0[LAST].remove_data()?;
     members.0[LAST].add_flag(REPLACE_AT_ONCE.to_owned());
     members.0[LAST].spawn()?;
-    // Its flags give another member ID, so it takes itself for a founder.
+    // Its flags give another member ID, so it takes itself for a bootstrap member.
     wait_for_health(&members.0[LAST], &["`etcdctl member replace`"]).await?;
     eventually("the member is replaced", async || {
         members.etcdctl(&tools.with_our_tools(), 0, &["member", "replace", "m3"]).await
@@ -482,7 +482,7 @@ async fn back_up_and_wipe(tools: &Tools) -> Result<(Members, tempfile::NamedTemp
 /// its data, and replays a log with all three identities.
 async fn draw_identity_later(tools: &Tools) -> Result<(), String> {
     let mut members = Members::start(tools.member_binaries(3)).await?;
-    let founded = wait_for_one_identity(&members).await?;
+    let bootstrapped = wait_for_one_identity(&members).await?;
     let mut identities = Vec::new();
     for _ in 0..2 {
         for server in &mut members.0 {
@@ -502,10 +502,11 @@ async fn draw_identity_later(tools: &Tools) -> Result<(), String> {
     members.0[LAST].add_flag(REPLACE_AT_ONCE.to_owned());
     members.0[LAST].launch().await?;
     identities.push(wait_for_one_identity(&members).await?);
-    if founded.contains("nothing") && identities[1].contains("earlier") && identities[1] == identities[2] {
+    if bootstrapped.contains("nothing") && identities[1].contains("earlier") && identities[1] == identities[2]
+    {
         Ok(())
     } else {
-        Err(format!("{founded}, then {identities:?}"))
+        Err(format!("{bootstrapped}, then {identities:?}"))
     }
 }
 

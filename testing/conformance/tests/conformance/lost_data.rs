@@ -39,14 +39,14 @@ pub fn trials() -> Vec<Trial> {
         Trial::new("member_without_data_is_refused_after_another_has_replayed_its_log", |tools| {
             trial::runtime()?.block_on(check_report_during_replay(tools))
         }),
-        Trial::new("founder_without_data_is_refused_after_it_was_killed_in_an_election", |tools| {
-            trial::runtime()?.block_on(check_founder_killed_in_an_election(tools, true, None))
+        Trial::new("bootstrap_member_without_data_is_refused_after_it_was_killed_in_an_election", |tools| {
+            trial::runtime()?.block_on(check_bootstrap_member_killed_in_an_election(tools, true, None))
         }),
-        Trial::new("refused_founder_keeps_a_log_with_an_uncommitted_write", |tools| {
-            trial::runtime()?.block_on(check_founder_killed_in_an_election(tools, true, Some("key")))
+        Trial::new("refused_bootstrap_member_keeps_a_log_with_an_uncommitted_write", |tools| {
+            trial::runtime()?.block_on(check_bootstrap_member_killed_in_an_election(tools, true, Some("key")))
         }),
-        Trial::new("founder_keeps_its_id_after_it_was_killed_in_the_first_election", |tools| {
-            trial::runtime()?.block_on(check_founder_killed_in_an_election(tools, false, None))
+        Trial::new("bootstrap_member_keeps_its_id_after_it_was_killed_in_the_first_election", |tools| {
+            trial::runtime()?.block_on(check_bootstrap_member_killed_in_an_election(tools, false, None))
         }),
     ];
     for (beside, ours) in [("ours", 3), ("etcd", 1)] {
@@ -184,9 +184,9 @@ pub async fn check_refusal_and_replacement(
     }
 }
 
-/// The last member founds the cluster again, and is killed with a vote in its log. If the others have no data either, that
+/// The last member bootstraps the cluster again, and is killed with a vote in its log. If the others have no data either, that
 /// is an ordinary first start. With a write of `key` in its log, it must not give that log up to be replaced.
-async fn check_founder_killed_in_an_election(
+async fn check_bootstrap_member_killed_in_an_election(
     tools: &Tools,
     others_have_data: bool,
     key: Option<&'static str>,
@@ -196,33 +196,35 @@ async fn check_founder_killed_in_an_election(
     for server in &members.0[if others_have_data { LAST } else { 0 }..] {
         server.remove_data()?;
     }
-    let founder = &mut members.0[LAST];
+    let bootstrap_member = &mut members.0[LAST];
     if key.is_none() {
-        founder.add_flag("--auto-replace-delay=0s".to_owned());
+        bootstrap_member.add_flag("--auto-replace-delay=0s".to_owned());
     }
-    founder.spawn()?;
-    let data = founder.data_dir().join("member");
-    eventually("the member is founding", async || {
+    bootstrap_member.spawn()?;
+    let data = bootstrap_member.data_dir().join("member");
+    eventually("the member is bootstrapping", async || {
         fs::metadata(data.join("kv/HISTORY")).map_err(|error| error.to_string())
     })
     .await?;
-    founder.kill();
-    append_uncommitted(founder, key)?;
+    bootstrap_member.kill();
+    append_uncommitted(bootstrap_member, key)?;
     for server in &mut members.0[..LAST] {
         server.spawn()?;
     }
     for server in &mut members.0[..LAST] {
         server.ready().await?;
     }
-    let founder = &mut members.0[LAST];
+    let bootstrap_member = &mut members.0[LAST];
     if !others_have_data {
-        return founder.launch().await;
+        return bootstrap_member.launch().await;
     }
-    founder.spawn()?;
-    if !founder.wait_for_exit().await?.success() && founder.has_logged("has already been bootstrapped") {
+    bootstrap_member.spawn()?;
+    if !bootstrap_member.wait_for_exit().await?.success()
+        && bootstrap_member.has_logged("has already been bootstrapped")
+    {
         Ok(())
     } else {
-        Err(founder.log_end())
+        Err(bootstrap_member.log_end())
     }
 }
 
@@ -309,7 +311,7 @@ pub async fn check_waiting_for_quorum(tools: &Tools, binaries: [&Path; 3]) -> Re
     members.0[1].spawn()?;
     members.0[LAST].add_flag("--auto-replace-delay=1ms".to_owned());
     members.0[LAST].add_flag("--join-timeout=1h".to_owned());
-    // It is refused only if another member responds. Without one, it would found the cluster again.
+    // It is refused only if another member responds. Without one, it would bootstrap the cluster again.
     eventually("the second member responds to others", async || {
         let address = members.0[1].ports.at(members.0[1].ports.peer);
         http::request(address, "GET", "/members", "").await.map_err(|error| error.to_string())
@@ -693,7 +695,7 @@ impl Members {
         Ok(members)
     }
 
-    /// The founders of a cluster, which are not started yet.
+    /// The bootstrap members of a cluster, which are not started yet.
     pub fn new<const N: usize>(binaries: [&Path; N], flags: &[String]) -> Result<Self, String> {
         let ports = binaries.map(|_| Ports::free());
         let named = ports.iter().enumerate();

@@ -8,6 +8,7 @@
 mod access;
 mod archive;
 mod audit;
+mod bootstrap;
 mod callers;
 mod calls;
 mod clients;
@@ -21,7 +22,6 @@ mod data_dir;
 mod discovery;
 mod etcdctl;
 mod etcdutl;
-mod founding;
 mod full_disk;
 mod jwt;
 mod lineages;
@@ -65,7 +65,7 @@ fn main() -> ExitCode {
         ("discovery", discovery::trials()),
         ("etcdctl", etcdctl::trials()),
         ("etcdutl", etcdutl::trials()),
-        ("founding", founding::trials()),
+        ("bootstrap", bootstrap::trials()),
         ("full_disk", full_disk::trials()),
         ("lineages", lineages::trials()),
         ("json_gateway", script::trials::of_directory("gateway")),

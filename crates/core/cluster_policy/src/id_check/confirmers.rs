@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn published_founder_accepts_provisional_confirmers_but_no_others() {
+    fn published_bootstrap_member_accepts_provisional_confirmers_but_no_others() {
         let mut confirmers = Confirmers::default();
         confirmers.add(A, false);
         confirmers.make_all_final();

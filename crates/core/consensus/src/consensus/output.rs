@@ -10,7 +10,7 @@ use super::Consensus;
 use crate::convert;
 use crate::effects::{Append, Effects, ReadState, promises};
 use crate::fingerprint;
-use crate::reads::Origin;
+use crate::reads::ReadOrigin;
 
 /// A message that is kept back until the append with the number `after` is durable; 0 if it waits for none.
 pub(super) struct Held {
@@ -47,7 +47,7 @@ impl Consensus {
         }
         effects.committed = committed.into_iter().map(convert::entry_from_eraftpb).collect();
         for state in read_states {
-            if let Some(Origin::Local(id)) = self.reads.take_origin(&state.request_ctx) {
+            if let Some(ReadOrigin::Local(id)) = self.reads.take_origin(&state.request_ctx) {
                 let index = state.index;
                 effects.read_states.push(ReadState { id, index });
             }

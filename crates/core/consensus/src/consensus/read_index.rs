@@ -7,7 +7,7 @@ use raft::eraftpb;
 
 use super::Consensus;
 use crate::convert;
-use crate::reads::{self, Origin};
+use crate::reads::{self, ReadOrigin};
 
 /// Read-index requests that a new leader keeps until it has committed an entry of its own term. More are
 /// dropped, and the members that sent them retry.
@@ -21,7 +21,7 @@ impl Consensus {
             return false;
         }
         let entry = eraftpb::Entry {
-            data: self.reads.new_id(Origin::Local(id), self.node.raft.term),
+            data: self.reads.new_id(ReadOrigin::Local(id), self.node.raft.term),
             ..Default::default()
         };
         self.step_read_request(eraftpb::Message {
@@ -39,7 +39,7 @@ impl Consensus {
         let is_confirmed = reads::term_of(&id) == Some(raft.term)
             && raft.commit_to_current_term()
             && raft.prs().has_quorum(&[raft.id, request.from].into_iter().collect());
-        request.mut_entries()[0].data = self.reads.new_id(Origin::Follower(id), raft.term);
+        request.mut_entries()[0].data = self.reads.new_id(ReadOrigin::Follower(id), raft.term);
         if !is_confirmed {
             return self.step_read_request(request);
         }
@@ -78,7 +78,7 @@ impl Consensus {
     pub(super) fn restore_read_id(&mut self, mut message: eraftpb::Message) -> Option<Message> {
         if message.get_msg_type() == eraftpb::MessageType::MsgReadIndexResp {
             let entry = message.mut_entries().first_mut()?;
-            let Some(Origin::Follower(id)) = self.reads.take_origin(&entry.data) else {
+            let Some(ReadOrigin::Follower(id)) = self.reads.take_origin(&entry.data) else {
                 return None;
             };
             entry.data = id;

@@ -31,7 +31,7 @@ pub struct Status {
 
 /// A leader's view of the log of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Progress {
+pub struct FollowerProgress {
     /// The last index known to be durable on the member.
     pub matched: Index,
     /// The next index to send.
@@ -82,13 +82,13 @@ impl Consensus {
     }
 
     /// A leader's view of the log of every member, including its own. It is empty on other members.
-    pub fn progress(&self) -> BTreeMap<MemberId, Progress> {
+    pub fn progress(&self) -> BTreeMap<MemberId, FollowerProgress> {
         if !self.is_leader() {
             return BTreeMap::new();
         }
         let members = self.node.raft.prs();
         let progress = |(id, progress): (&u64, &raft::Progress)| {
-            let progress = Progress {
+            let progress = FollowerProgress {
                 matched: progress.matched,
                 next: progress.next_idx,
                 learner: members.conf().learners().contains(id),

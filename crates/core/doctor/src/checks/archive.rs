@@ -1,13 +1,13 @@
 //! Checks of the archive.
 
 use super::each_member;
-use crate::facts::Facts;
+use crate::facts::ClusterFacts;
 use crate::finding::{Finding, Gravity, Problem};
 
 /// An upload of the largest object takes less on any usable link.
 const LAG_MAX_SECS: i64 = 30;
 
-pub(super) fn uploads(facts: &Facts) -> Vec<Finding> {
+pub(super) fn uploads(facts: &ClusterFacts) -> Vec<Finding> {
     each_member(facts, |member| {
         let archive = member.archive.as_ref()?;
         let (error, lag_secs) = (archive.error.clone(), archive.lag_secs);
@@ -21,7 +21,7 @@ pub(super) fn uploads(facts: &Facts) -> Vec<Finding> {
 }
 
 /// All members have the same archive, so only the latest view counts.
-pub(super) fn contents(facts: &Facts) -> Vec<Finding> {
+pub(super) fn contents(facts: &ClusterFacts) -> Vec<Finding> {
     let views = facts.members.iter().filter_map(|member| member.archive.as_ref());
     let problem = views.max_by_key(|it| (it.checked_secs, it.last_revision)).and_then(|archive| {
         let gravity = if archive.is_check_failed { Gravity::Warning } else { Gravity::Note };
@@ -36,13 +36,14 @@ pub(super) fn contents(facts: &Facts) -> Vec<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use crate::{Archive, Facts, Member};
+    use crate::{Archive, ClusterFacts, MemberFacts};
 
     #[test]
     fn doctor_reports_failing_uploads_per_member_and_the_archive_once() {
-        let member = |archive| Member { name: "m".into(), archive: Some(archive), ..Member::default() };
+        let member =
+            |archive| MemberFacts { name: "m".into(), archive: Some(archive), ..MemberFacts::default() };
         let ids = |archives: [Archive; 2]| {
-            let facts = Facts { members: archives.map(member).into(), ..Facts::default() };
+            let facts = ClusterFacts { members: archives.map(member).into(), ..ClusterFacts::default() };
             let found = crate::examine(&facts).into_iter().map(|finding| finding.id);
             found.filter(|id| id.starts_with("archive")).collect::<Vec<_>>()
         };

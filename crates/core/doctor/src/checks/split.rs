@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use crate::facts::{Facts, KeyHash, Member, Status};
+use crate::facts::{ClusterFacts, KeyHash, MemberFacts, StatusFacts};
 use crate::finding::Gravity::{Critical, Note, Warning};
 use crate::finding::{Finding, Problem};
 use crate::notice::{CHOOSE_HISTORY, Notice};
 
-fn servers(facts: &Facts) -> impl Iterator<Item = &Member> {
+fn servers(facts: &ClusterFacts) -> impl Iterator<Item = &MemberFacts> {
     facts.members.iter().chain(&facts.unlisted)
 }
 
-pub fn histories(facts: &Facts) -> Vec<Finding> {
-    let finding = |member: &Member| {
+pub fn histories(facts: &ClusterFacts) -> Vec<Finding> {
+    let finding = |member: &MemberFacts| {
         let notice = Notice::TwoHistories.find(&member.status.as_ref()?.errors)?;
         let sides = notice.split_once(CHOOSE_HISTORY).map_or(notice, |(sides, _)| sides.trim_end());
         let sides = sides.to_owned();
@@ -21,8 +21,8 @@ pub fn histories(facts: &Facts) -> Vec<Finding> {
     servers(facts).filter_map(finding).collect()
 }
 
-pub fn contents(facts: &Facts) -> Vec<Finding> {
-    let finding = |member: &Member| {
+pub fn contents(facts: &ClusterFacts) -> Vec<Finding> {
+    let finding = |member: &MemberFacts| {
         let notice = Notice::ContentsDiffer.find(&member.status.as_ref()?.errors)?;
         let how = notice.split_once(". ").map_or(notice, |(how, _)| how).to_owned();
         Some(super::about(member, Critical, Problem::ContentsDiffer { how }))
@@ -30,7 +30,7 @@ pub fn contents(facts: &Facts) -> Vec<Finding> {
     facts.members.iter().filter_map(finding).collect()
 }
 
-pub fn hashes(facts: &Facts) -> Vec<Finding> {
+pub fn hashes(facts: &ClusterFacts) -> Vec<Finding> {
     let known = || facts.members.iter().filter_map(|member| Some((member, member.hash?)));
     let differs = |one: KeyHash| {
         known().any(|(_, it)| it.compact_revision == one.compact_revision && it.hash != one.hash)
@@ -39,7 +39,7 @@ pub fn hashes(facts: &Facts) -> Vec<Finding> {
         .filter(|(_, it)| differs(*it))
         .map(|(member, it)| (member.label(), it.hash.to_string()))
         .collect();
-    let of_member = |member: &Member| match member.missing_revisions {
+    let of_member = |member: &MemberFacts| match member.missing_revisions {
         0 => member.is_hash_overdue.then(|| super::about(member, Note, Problem::HashOverdue)),
         count => Some(super::about(member, Critical, Problem::RevisionsMissing { count })),
     };
@@ -49,13 +49,14 @@ pub fn hashes(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Finds two leaders that can't belong to one cluster. Leaders of different terms can, during an election.
-pub fn leaders(facts: &Facts) -> Vec<Finding> {
-    let leaders: Vec<(&Member, &Status)> = servers(facts)
+pub fn leaders(facts: &ClusterFacts) -> Vec<Finding> {
+    let leaders: Vec<(&MemberFacts, &StatusFacts)> = servers(facts)
         .filter_map(|member| Some((member, member.status.as_ref()?)))
         .filter(|(member, status)| status.leader == member.id)
         .collect();
-    let lacks =
-        |one: &Member, other: &Member| one.listed.as_ref().is_some_and(|ids| !ids.contains(&other.id));
+    let lacks = |one: &MemberFacts, other: &MemberFacts| {
+        one.listed.as_ref().is_some_and(|ids| !ids.contains(&other.id))
+    };
     for (number, &(one, its)) in leaders.iter().enumerate() {
         for &(other, others) in &leaders[..number] {
             let ids = its.cluster_id.zip(others.cluster_id);
@@ -71,14 +72,14 @@ pub fn leaders(facts: &Facts) -> Vec<Finding> {
     Vec::new()
 }
 
-pub fn member_lists(facts: &Facts) -> Vec<Finding> {
+pub fn member_lists(facts: &ClusterFacts) -> Vec<Finding> {
     let known: Vec<(String, &BTreeSet<u64>)> =
         servers(facts).filter_map(|member| Some((member.label(), member.listed.as_ref()?))).collect();
     if known.windows(2).all(|pair| pair[0].1 == pair[1].1) {
         return Vec::new();
     }
     let label = |id: &u64| {
-        servers(facts).find(|member| member.id == *id).map_or_else(|| format!("{id:x}"), Member::label)
+        servers(facts).find(|member| member.id == *id).map_or_else(|| format!("{id:x}"), MemberFacts::label)
     };
     let lists = known.into_iter().map(|(member, ids)| {
         let labels: Vec<String> = ids.iter().map(label).collect();

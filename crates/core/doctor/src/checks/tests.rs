@@ -1,19 +1,19 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::facts::{Clock, Directory, Measurements, SetAside, Status, UrlFailure};
+use crate::facts::{Clock, Directory, Measurements, SetAside, StatusFacts, UrlFailure};
 use crate::texts::Language;
 
 const NOW: i64 = 1_800_000_000;
 
 /// A healthy cluster of three members on three machines.
-fn healthy() -> Facts {
-    let member = |number: u64| Member {
+fn healthy() -> ClusterFacts {
+    let member = |number: u64| MemberFacts {
         id: number,
         name: format!("etcd{number}"),
         peer_urls: vec![format!("https://10.0.0.{number}:2380")],
         client_urls: vec![format!("https://10.0.0.{number}:2379"), "http://127.0.0.1:2379".into()],
-        status: Some(Status {
+        status: Some(StatusFacts {
             version: "3.7.1".into(),
             leader: 1,
             raft_index: 1000,
@@ -45,7 +45,7 @@ fn healthy() -> Facts {
         flags: Some(BTreeMap::from([("pre-vote".into(), "true".into())])),
         ..Default::default()
     };
-    Facts { now_secs: NOW, members: (1..=3).map(member).collect(), ..Default::default() }
+    ClusterFacts { now_secs: NOW, members: (1..=3).map(member).collect(), ..Default::default() }
 }
 
 /// A certificate that is valid from and to these seconds from now.
@@ -54,7 +54,7 @@ fn certificate(from: i64, to: i64) -> Certificate {
 }
 
 /// The findings after a fault is planted in the second member of a healthy cluster.
-fn found(plant: impl FnOnce(&mut Facts, usize)) -> Vec<(&'static str, Gravity, Vec<String>)> {
+fn found(plant: impl FnOnce(&mut ClusterFacts, usize)) -> Vec<(&'static str, Gravity, Vec<String>)> {
     let mut facts = healthy();
     plant(&mut facts, 1);
     let findings = examine(&facts);
@@ -82,8 +82,8 @@ fn cluster(id: &'static str, gravity: Gravity) -> Vec<(&'static str, Gravity, Ve
 #[test]
 fn healthy_cluster_and_missing_facts_have_no_findings() {
     assert_eq!(found(|_, _| {}), []);
-    assert_eq!(examine(&Facts::default()), []);
-    let unknown = |facts: &mut Facts, _| {
+    assert_eq!(examine(&ClusterFacts::default()), []);
+    let unknown = |facts: &mut ClusterFacts, _| {
         for member in &mut facts.members {
             (member.status, member.flags, member.clock) = (None, None, None);
             member.measurements = Measurements::default();
@@ -198,7 +198,7 @@ fn members_that_do_not_respond_or_never_started_are_reported() {
     assert_eq!(down(1), [("no-response", Warning, vec!["etcd1".to_owned()])]);
     assert_eq!(down(2).iter().filter(|found| found.1 == Critical).count(), 2);
     let never = found(|facts, at| {
-        let member = Member { id: 0xabc, ..Default::default() };
+        let member = MemberFacts { id: 0xabc, ..Default::default() };
         facts.members[at] = member;
     });
     assert_eq!(never, [("never-started", Warning, vec!["abc".to_owned()])]);
@@ -230,7 +230,7 @@ fn member_lists_must_be_equal() {
 
 #[test]
 fn damaged_store_is_critical() {
-    let plant = |facts: &mut Facts, at: usize| {
+    let plant = |facts: &mut ClusterFacts, at: usize| {
         let status = facts.members[at].status.as_mut().unwrap();
         status.errors.push("DAMAGED STORE: this member has found damaged records".into());
     };
@@ -240,16 +240,18 @@ fn damaged_store_is_critical() {
 #[test]
 fn contents_that_differ_are_critical() {
     let notice = "CONTENTS DIFFER: at entry 9, this member had other keys than 1 and 3. Compare the data";
-    let plant =
-        |facts: &mut Facts, at: usize| facts.members[at].status.as_mut().unwrap().errors.push(notice.into());
+    let plant = |facts: &mut ClusterFacts, at: usize| {
+        facts.members[at].status.as_mut().unwrap().errors.push(notice.into())
+    };
     assert_eq!(found(plant), second("contents-differ", Critical));
 }
 
 #[test]
 fn two_histories_are_reported_with_both_sides() {
     let notice = "TWO HISTORIES: this member has A; member 1 has B. Choose one history. Stop the others";
-    let plant =
-        |facts: &mut Facts, at: usize| facts.members[at].status.as_mut().unwrap().errors.push(notice.into());
+    let plant = |facts: &mut ClusterFacts, at: usize| {
+        facts.members[at].status.as_mut().unwrap().errors.push(notice.into())
+    };
     assert_eq!(found(plant), second("two-histories", Critical));
     let mut facts = healthy();
     plant(&mut facts, 1);

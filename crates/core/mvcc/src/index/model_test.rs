@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use types::{KeyRange, Revision};
 
 use super::timeline::Slot;
-use super::{Cursor, IndexBuilder, KeyIndex, KeyMeta, LEAVES_MAX, Restored};
+use super::{Cursor, IndexBuilder, KeyIndex, KeyMeta, LEAVES_MAX, RestoredChange};
 
 impl KeyIndex {
     /// Panics if an invariant does not hold.
@@ -40,30 +40,30 @@ impl KeyIndex {
 
 #[derive(Default)]
 struct Model {
-    keys: BTreeMap<Vec<u8>, Vec<Restored>>,
+    keys: BTreeMap<Vec<u8>, Vec<RestoredChange>>,
 }
 
 impl Model {
     fn put(&mut self, key: &[u8], rev: Revision) -> Option<KeyMeta> {
         let prev = self.get(key, i64::MAX);
         let (create_rev, version) = prev.map_or((rev.main, 1), |prev| (prev.create_rev, prev.version + 1));
-        self.push(key, Restored { rev, create_rev, version, tombstone: false });
+        self.push(key, RestoredChange { rev, create_rev, version, tombstone: false });
         prev
     }
 
     fn tombstone(&mut self, key: &[u8], rev: Revision) -> Option<KeyMeta> {
         let prev = self.get(key, i64::MAX)?;
-        self.push(key, Restored { rev, create_rev: 0, version: 0, tombstone: true });
+        self.push(key, RestoredChange { rev, create_rev: 0, version: 0, tombstone: true });
         Some(prev)
     }
 
-    fn push(&mut self, key: &[u8], change: Restored) {
+    fn push(&mut self, key: &[u8], change: RestoredChange) {
         self.keys.entry(key.to_vec()).or_default().push(change);
     }
 
     fn get(&self, key: &[u8], at: i64) -> Option<KeyMeta> {
         let change = self.keys.get(key)?.iter().rfind(|change| change.rev.main <= at)?;
-        let Restored { rev, create_rev, version, tombstone } = *change;
+        let RestoredChange { rev, create_rev, version, tombstone } = *change;
         (!tombstone).then_some(KeyMeta { mod_rev: rev, create_rev, version })
     }
 
@@ -88,7 +88,7 @@ impl Model {
         for key in self.keys.keys().cloned().collect::<Vec<_>>() {
             let (kept, gone): (Vec<_>, Vec<_>) =
                 self.keys[&key].iter().partition(|change| self.retains(&key, change.rev, compacted));
-            dropped.extend(gone.iter().map(|change: &Restored| change.rev));
+            dropped.extend(gone.iter().map(|change: &RestoredChange| change.rev));
             self.keys.insert(key, kept);
         }
         self.keys.retain(|_, changes| !changes.is_empty());
@@ -96,7 +96,7 @@ impl Model {
     }
 
     /// All changes with their keys, in revision order.
-    fn history(&self) -> Vec<(Vec<u8>, Restored)> {
+    fn history(&self) -> Vec<(Vec<u8>, RestoredChange)> {
         let changes = self.keys.iter().flat_map(|(key, changes)| changes.iter().map(|c| (key.clone(), *c)));
         let mut history: Vec<_> = changes.collect();
         history.sort_by_key(|(_, change)| change.rev);
@@ -367,7 +367,7 @@ fn index_is_empty_after_deleting_and_compacting_all_keys() {
 fn index_stores_numbers_beyond_32_bits_exactly() {
     let mut index = KeyIndex::new();
     let far = 1 << 40;
-    let restored = |main, create_rev, version| Restored {
+    let restored = |main, create_rev, version| RestoredChange {
         rev: Revision::new(main, 0),
         create_rev,
         version,

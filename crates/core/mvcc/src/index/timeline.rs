@@ -17,7 +17,7 @@
 
 use types::Revision;
 
-use super::{KeyMeta, Restored};
+use super::{KeyMeta, RestoredChange};
 
 /// One retained change of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,8 +87,8 @@ impl Entry {
     }
 
     /// `meta`: the key's state after this change.
-    fn change(&self, meta: Option<KeyMeta>) -> Restored {
-        Restored {
+    fn change(&self, meta: Option<KeyMeta>) -> RestoredChange {
+        RestoredChange {
             rev: self.rev(),
             create_rev: meta.map_or(0, |meta| meta.create_rev),
             version: meta.map_or(0, |meta| meta.version),
@@ -162,7 +162,11 @@ impl Slot {
     }
 
     /// A key with these changes. The versions of the later ones are counted from the first.
-    pub fn of_changes(first: &Restored, later: &[Restored], pool: &mut OlderRevisionsPool) -> Self {
+    pub fn of_changes(
+        first: &RestoredChange,
+        later: &[RestoredChange],
+        pool: &mut OlderRevisionsPool,
+    ) -> Self {
         let mut slot = if first.tombstone {
             Slot::first(first.rev, first.rev.main, 0, pool)
         } else {
@@ -231,7 +235,7 @@ impl Slot {
     }
 
     /// Appends the changes up to main revision `upto`, oldest first.
-    pub fn changes(&self, upto: i64, pool: &OlderRevisionsPool, out: &mut Vec<Restored>) {
+    pub fn changes(&self, upto: i64, pool: &OlderRevisionsPool, out: &mut Vec<RestoredChange>) {
         if let Some(older) = self.older(pool) {
             let upto = older.entries.partition_point(|entry| entry.main <= upto);
             let changes = older.entries[..upto].iter().enumerate();

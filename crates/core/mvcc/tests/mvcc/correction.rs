@@ -1,6 +1,6 @@
 //! The index is corrected from the records.
 
-use mvcc::Restored;
+use mvcc::RestoredChange;
 use types::Revision;
 
 use crate::store::Store;
@@ -11,7 +11,7 @@ fn wrong_version_in_the_index_is_corrected_once() {
     let first = store.put("key", "1");
     store.put("key", "2");
     let record =
-        Restored { rev: Revision::new(first, 0), create_rev: first - 1, version: 9, tombstone: false };
+        RestoredChange { rev: Revision::new(first, 0), create_rev: first - 1, version: 9, tombstone: false };
     assert!(store.mvcc.correct(b"key", &record));
     assert!(!store.mvcc.correct(b"key", &record));
     let meta = store.mvcc.view().get(b"key").unwrap().unwrap();

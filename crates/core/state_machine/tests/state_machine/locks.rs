@@ -2,7 +2,7 @@
 //! up, and lose responses and leases, while the history is compacted.
 
 use bytes::Bytes;
-use lock_queue::{Contender, Queue, Step, resign};
+use lock_queue::{Contender, LockStep, Queue, resign};
 use mvcc::{KvRef, RangeOptions, Wait};
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
@@ -72,7 +72,7 @@ impl World {
     /// Performs one step of a call.
     fn run_step(&mut self, at: usize) {
         match self.calls[at].contender.step() {
-            Step::Txn(txn) => match self.replica.txn(*txn) {
+            LockStep::Txn(txn) => match self.replica.txn(*txn) {
                 Ok(response) => {
                     self.calls[at].contender.responded(response);
                     self.grant(at);
@@ -81,21 +81,21 @@ impl World {
                 Err(ErrorKind::LeaseNotFound) => drop(self.calls.remove(at)),
                 Err(error) => panic!("{error:?}"),
             },
-            Step::Wait { .. } if self.rng.random_bool(0.1) => self.calls[at].contender.compacted(),
-            Step::Wait { keys, from } => {
+            LockStep::Wait { .. } if self.rng.random_bool(0.1) => self.calls[at].contender.compacted(),
+            LockStep::Wait { keys, from } => {
                 let was_deleted = |key| self.created(key).is_none_or(|created| created >= from);
                 if keys.into_iter().any(was_deleted) {
                     self.calls[at].contender.woken();
                 }
             }
-            Step::Granted(_) => unreachable!("`grant` handles it at once"),
-            Step::Lost | Step::GaveUp => drop(self.calls.remove(at)),
+            LockStep::Granted(_) => unreachable!("`grant` handles it at once"),
+            LockStep::Lost | LockStep::GaveUp => drop(self.calls.remove(at)),
         }
     }
 
     /// Grants a caller the lock, unless it has just gone away.
     fn grant(&mut self, at: usize) {
-        let Step::Granted(grant) = self.calls[at].contender.step() else {
+        let LockStep::Granted(grant) = self.calls[at].contender.step() else {
             return;
         };
         if self.rng.random_bool(0.2) {
@@ -111,7 +111,7 @@ impl World {
 
     /// A request arrives, but its response is lost, so that its caller can only give up.
     fn lose_response(&mut self, at: usize) {
-        if let Step::Txn(txn) = self.calls[at].contender.step() {
+        if let LockStep::Txn(txn) = self.calls[at].contender.step() {
             // Whether it succeeds is not known.
             let _ = self.replica.txn(*txn);
             self.calls[at].contender.give_up();

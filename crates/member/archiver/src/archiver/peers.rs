@@ -47,17 +47,17 @@ impl Archiver {
     ///
     /// The peers' retentions are saved in this member's record. So is a peer's history if the record has
     /// none, because the peers may be removed before this member first reaches the storage.
-    pub(super) fn ask_peers(&self) -> Vec<Recorded> {
+    pub(super) fn query_peers(&self) -> Vec<Recorded> {
         let (client, mut peers) = (MemberClient::of(&self.replica), self.replica.members());
         peers.retain(|it| it.id != self.replica.id && !self.state.lock().is_stopping);
-        let ask = async |urls: &[String]| match client.get(urls, RUNS_PATH, Bytes::new()).await.ok()? {
+        let query = async |urls: &[String]| match client.get(urls, RUNS_PATH, Bytes::new()).await.ok()? {
             (StatusCode::OK, body) => serde_json::from_slice(&body).ok(),
             (StatusCode::NO_CONTENT | StatusCode::NOT_FOUND, _) => {
                 Some(Response { retention_secs: Some(0), ..Response::default() })
             }
             _ => None,
         };
-        let responses = self.runtime.block_on(tasks::join_all(peers.iter().map(|it| ask(&it.peer_urls))));
+        let responses = self.runtime.block_on(tasks::join_all(peers.iter().map(|it| query(&it.peer_urls))));
         let (url, mut histories) = (&self.config.url, Vec::new());
         self.record.change(|record| {
             for (peer, response) in peers.iter().zip(responses) {

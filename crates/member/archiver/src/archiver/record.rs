@@ -16,7 +16,7 @@ use settings::ArchiveConfig;
 
 const FILE_NAME: &str = "ARCHIVE";
 
-pub struct Record {
+pub struct RecordFile {
     path: PathBuf,
     /// The inode of the store's directory, by which a copy of that directory is recognized.
     inode: u64,
@@ -64,20 +64,20 @@ impl Entry {
     }
 }
 
-impl Record {
+impl RecordFile {
     /// Reads the record in the directory of a store. One that can't be read counts as empty.
-    pub fn read(dir: &Path) -> Record {
+    pub fn read(dir: &Path) -> RecordFile {
         let path = dir.join(FILE_NAME);
         let read = || serde_json::from_slice(&disk::read_file(&*RealDisk.open(&path).ok()?).ok()?).ok();
         let content = Mutex::new(read().unwrap_or_default());
         let inode = dir.metadata().map_or(0, |it| it.ino());
-        Record { path, inode, content }
+        RecordFile { path, inode, content }
     }
 
     /// Reads the record, and notes the member's settings in it. A lower retention for the same URL has to
     /// wait for [`lower_retention`](Self::lower_retention).
-    pub fn at_start(dir: &Path, config: &ArchiveConfig) -> Record {
-        let (record, secs) = (Record::read(dir), config.retention.as_secs());
+    pub fn at_start(dir: &Path, config: &ArchiveConfig) -> RecordFile {
+        let (record, secs) = (RecordFile::read(dir), config.retention.as_secs());
         record.change(|it| {
             if let Some(Recorded { history, is_here: true }) = it.entry.seen_from(&config.url) {
                 // A record of release 0.4.0 has no URL. It gets this one, so that a later change of the URL
@@ -136,7 +136,7 @@ mod tests {
                 interval: Duration::from_secs(1),
                 retention: Duration::from_secs(secs),
             };
-            let record = Record::at_start(dir, &config);
+            let record = RecordFile::at_start(dir, &config);
             let history = HistoryName::parse("001-0000000000000001-0000000000000007").unwrap();
             record.change(|it| it.entry = Entry::new(history, url));
             let at_start = record.get().retention_secs;
@@ -158,7 +158,7 @@ mod tests {
     fn archive_record_knows_its_url_and_takes_a_directory_for_that_of_an_earlier_release() {
         let dir = tempfile::tempdir().unwrap();
         let history = HistoryName::parse("001-0000000000000001-0000000000000007").unwrap();
-        let seen_from = |url| Record::read(dir.path()).get().entry.seen_from(url);
+        let seen_from = |url| RecordFile::read(dir.path()).get().entry.seen_from(url);
         let recorded = |is_here| Some(Recorded { history, is_here });
         assert_eq!(seen_from("s3://b/p"), None);
 
@@ -167,7 +167,7 @@ mod tests {
         std::fs::write(dir.path().join(FILE_NAME), of_0_4).unwrap();
         assert_eq!(["s3://b/p", "file:///p"].map(seen_from), [false, true].map(recorded));
 
-        Record::read(dir.path()).change(|it| it.entry = Entry::new(history, "s3://b/p"));
+        RecordFile::read(dir.path()).change(|it| it.entry = Entry::new(history, "s3://b/p"));
         let saved = std::fs::read_to_string(dir.path().join(FILE_NAME)).unwrap();
         assert!(saved.contains(r#""runs":[[1,null]]"#), "{saved}");
         assert_eq!(["s3://b/p/", "s3://b/q"].map(seen_from), [true, false].map(recorded));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{Error, Status};
+use archive::{ArchiveStatus, Error};
 use metrics::Text;
 use proto::keelson::v1::{ArchiveSpan, ArchiveStatusResponse, Mark};
 
@@ -113,13 +113,13 @@ impl Archiver {
 
     /// Computes the status within `limit`. If the storage can't be listed, the lag is measured against the
     /// last known end of the archive.
-    async fn status_in_time(self: &Arc<Self>, limit: Duration) -> Status {
+    async fn status_in_time(self: &Arc<Self>, limit: Duration) -> ArchiveStatus {
         let archiver = self.clone();
         let compute = async {
             let turn = self.listing.clone().lock_owned().await;
             contained(move || {
                 let _turn = turn;
-                let mut status = Status::default();
+                let mut status = ArchiveStatus::default();
                 // Retries end after half the limit, which leaves the last attempt time to finish.
                 let _ = archiver.state.retry(limit / 2, || {
                     status = archiver.compute_status();
@@ -135,7 +135,7 @@ impl Archiver {
             return status;
         }
         let facts = self.facts();
-        Status {
+        ArchiveStatus {
             lag_revisions: (self.replica.mvcc.current() - self.revision().max(facts.last_revision)).max(0),
             lag_secs: facts.lag_secs,
             ..status

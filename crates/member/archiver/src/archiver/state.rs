@@ -4,7 +4,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use archive::{Archived, Error, Repair, Status};
+use archive::{ArchiveStatus, Archived, Error, Repair};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// An upload begins this long after the start of a second, so that the mark for that second exists.
@@ -18,13 +18,13 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub struct SharedState {
-    state: Mutex<State>,
+    state: Mutex<ArchiverState>,
     /// Notified when the member stops, and when the last upload has ended.
     changed: Condvar,
 }
 
 #[derive(Default)]
-pub struct State {
+pub struct ArchiverState {
     pub archived: Option<Archived>,
     /// The public half of the key with which this member encrypts objects.
     pub public_key: String,
@@ -36,7 +36,7 @@ pub struct State {
     logged_at: Option<Instant>,
     has_panicked: bool,
     /// The last status, the time at which it was computed, and the pause until the next one is due.
-    pub status: Status,
+    pub status: ArchiveStatus,
     pub computed_at: Option<Instant>,
     pub status_pause: Duration,
     /// The repair that the last status calls for. The upkeep thread takes it from here.
@@ -47,7 +47,7 @@ pub struct State {
 }
 
 impl SharedState {
-    pub fn lock(&self) -> MutexGuard<'_, State> {
+    pub fn lock(&self) -> MutexGuard<'_, ArchiverState> {
         self.state.lock()
     }
 
@@ -104,7 +104,7 @@ impl SharedState {
     }
 }
 
-impl State {
+impl ArchiverState {
     /// Returns the end of this member's history, or the reason why it is not known.
     pub fn archived(&self) -> Result<Archived, Error> {
         self.archived.clone().ok_or(self.error().unwrap_or(Error::NotCompared))
@@ -122,8 +122,8 @@ impl State {
     }
 
     /// Returns the last status, with `problem` as the reason why no newer one could be computed.
-    pub fn status_with(&self, problem: Error) -> Status {
-        Status { problem: Some(problem), ..self.status.clone() }
+    pub fn status_with(&self, problem: Error) -> ArchiveStatus {
+        ArchiveStatus { problem: Some(problem), ..self.status.clone() }
     }
 
     /// Returns the error, and logs it if it is the first or `LOG_INTERVAL` has passed. Work that came too

@@ -11,7 +11,7 @@ use archive::{Archive, Bucket, Error};
 use bucket::Location;
 use settings::{ArchiveConfig, Config};
 
-use super::record::Record;
+use super::record::RecordFile;
 
 /// A starting member, or an upload, waits this long for the storage to be opened.
 pub(super) const OPEN_WAIT: Duration = Duration::from_secs(5);
@@ -83,7 +83,7 @@ fn directory(url: &str, store: PathBuf) -> Option<PathBuf> {
     let Ok(Location::Directory(path)) = Location::parse(url) else {
         return None;
     };
-    let recorded = Record::read(&store).get().entry.seen_from(url);
+    let recorded = RecordFile::read(&store).get().entry.seen_from(url);
     if !recorded.is_some_and(|it| it.is_here)
         && !path.exists()
         && disk::create_dir(&disk::RealDisk, &path).is_ok()
@@ -121,7 +121,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let url = |name| format!("file://{}/{name}", dir.path().display());
         let history = HistoryName::parse("001-0000000000000001-0000000000000007").unwrap();
-        Record::read(dir.path()).change(|it| it.entry = Entry::new(history, &url("unmounted")));
+        RecordFile::read(dir.path()).change(|it| it.entry = Entry::new(history, &url("unmounted")));
         let exists = |name| directory(&url(name), dir.path().into()).unwrap().exists();
         assert_eq!(["unmounted", "new"].map(exists), [false, true]);
     }

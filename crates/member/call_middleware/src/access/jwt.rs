@@ -28,7 +28,7 @@ use rustls_pki_types::PrivateKeyDer;
 use serde::{Deserialize, Serialize};
 use settings::JwtOptions;
 use thiserror::Error;
-use tls::pem::{self, Kind, Parts};
+use tls::pem::{self, PartKind, PemParts};
 use types::ErrorKind;
 
 /// Why tokens can't be created or verified with these options.
@@ -129,7 +129,7 @@ impl Method {
     }
 
     /// Reads the private key and derives its public key.
-    fn signer(self, parts: &Parts) -> Option<(Signer, Vec<u8>)> {
+    fn signer(self, parts: &PemParts) -> Option<(Signer, Vec<u8>)> {
         let key = parts.private_keys().into_iter().next()?;
         let der = key.secret_der();
         Some(match self {
@@ -182,7 +182,7 @@ impl Key {
                 Err(error) => Err(JwtError::Unreadable { file: file.clone(), error }),
             },
         };
-        let unusable = |wanted: Kind, file: PathBuf, parts: &Parts| JwtError::Unusable {
+        let unusable = |wanted: PartKind, file: PathBuf, parts: &PemParts| JwtError::Unusable {
             method: options.method.clone(),
             cause: match parts.of(wanted).next() {
                 Some(_) => "its key is for other methods, or an RSA key of less than 2048 bits".into(),
@@ -201,13 +201,13 @@ impl Key {
         }
         let signer = private.map(|(file, content)| {
             let parts = pem::read(&content);
-            method.signer(&parts).ok_or_else(|| unusable(Kind::PrivateKey, file, &parts))
+            method.signer(&parts).ok_or_else(|| unusable(PartKind::PrivateKey, file, &parts))
         });
         let signer = signer.transpose()?;
         let parse = |key: Vec<u8>| ParsedPublicKey::new(method.verification(), key).ok();
         let public = public.map(|(file, content)| {
             let parts = pem::read(&content);
-            public_key(&parts).and_then(parse).ok_or_else(|| unusable(Kind::PublicKey, file, &parts))
+            public_key(&parts).and_then(parse).ok_or_else(|| unusable(PartKind::PublicKey, file, &parts))
         });
         let public = public.transpose()?;
         let (signer, derived) = signer.unzip();
@@ -239,10 +239,10 @@ impl Key {
 }
 
 /// The public key in a file, which may also be part of a certificate.
-fn public_key(parts: &Parts) -> Option<Vec<u8>> {
-    let bare = parts.of(Kind::PublicKey).chain(parts.of(Kind::RsaPublicKey)).next();
+fn public_key(parts: &PemParts) -> Option<Vec<u8>> {
+    let bare = parts.of(PartKind::PublicKey).chain(parts.of(PartKind::RsaPublicKey)).next();
     bare.map(<[u8]>::to_vec)
-        .or_else(|| Some(tls::Certificate::read(parts.of(Kind::Certificate).next()?).ok()?.key.info))
+        .or_else(|| Some(tls::Certificate::read(parts.of(PartKind::Certificate).next()?).ok()?.key.info))
 }
 
 impl Jwt {

@@ -17,7 +17,7 @@ use tonic::Status;
 use types::ErrorKind;
 
 use crate::access::login_limit::{Fingerprint, LoginAttempt, LoginLimit, OverLimit};
-use crate::admission::fair_pool::{Caller, FairPool, Kind, Permit, Requester};
+use crate::admission::fair_pool::{CallerId, FairPool, Permit, Requester, TurnKind};
 use crate::status;
 
 /// This many requests may wait for a core, each for this long, because all clients of a large cluster log in
@@ -101,7 +101,7 @@ impl Passwords {
         getrandom::fill(&mut salt).map_err(|_| ErrorKind::Stopped)?;
         let cost = self.cost;
         // Only administrators set passwords, so all these requests queue as `root`.
-        let core = self.acquire(Caller::User(auth::ROOT.into())).await?;
+        let core = self.acquire(CallerId::User(auth::ROOT.into())).await?;
         let hashed = run(core, move || password::hash(password.as_bytes(), cost, Salt(salt)));
         hashed.await?.0
     }
@@ -123,7 +123,7 @@ impl Passwords {
         let hash = hash.unwrap_or_else(|| format!("$2a${:02}${DUMMY_HASH}", self.cost).into());
         // The fingerprint includes the hash, because a wrong password may become the right one.
         let fingerprint = Fingerprint(self.fingerprints.hash_one((attempt, &password, &hash)));
-        let core = self.acquire(Caller::Address(attempt.network())).await?;
+        let core = self.acquire(CallerId::Address(attempt.network())).await?;
         // The limit is checked after the wait, because attempts that were ahead in the queue may have failed.
         self.check_limit(attempt, now_ms())?;
         if self.login_limit.lock().is_repeated(fingerprint) {
@@ -169,8 +169,8 @@ impl Passwords {
         }
     }
 
-    async fn acquire(&self, caller: Caller) -> Result<Permit, ErrorKind> {
-        let kind = Kind::Password;
+    async fn acquire(&self, caller: CallerId) -> Result<Permit, ErrorKind> {
+        let kind = TurnKind::Password;
         self.cores.acquire(&Requester { caller, kind }, 1, 1).await
     }
 }
@@ -230,7 +230,7 @@ mod tests {
         let operator = LoginAttempt::new("app", Some([192, 0, 2, 2].into()));
         let order = Mutex::new(Vec::new());
         let attempts = std::iter::repeat_n(fleet, 300).chain([operator]);
-        let all_cores = passwords.acquire(Caller::Address(None)).await.unwrap();
+        let all_cores = passwords.acquire(CallerId::Address(None)).await.unwrap();
         let logins = join_all(attempts.map(async |attempt| {
             let outcome = passwords.verify(attempt, "secret".into(), hash.clone(), || 0);
             assert_eq!(outcome.await, Ok(true));
@@ -249,7 +249,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn passwords_reject_callers_beyond_the_queue() {
         let passwords = Passwords::new(4, 2);
-        let _all_cores = passwords.acquire(Caller::Address(None)).await.unwrap();
+        let _all_cores = passwords.acquire(CallerId::Address(None)).await.unwrap();
         let since = tokio::time::Instant::now();
         let waits = join_all((0..=WAITING_MAX).map(async |_| {
             assert_eq!(passwords.hash("secret".into()).await, Err(ErrorKind::TooManyRequests));

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use types::ErrorKind;
 
 use super::fair_queue::{FairQueue, WaitId};
-use crate::access::{self, Head};
+use crate::access::{self, CallHead};
 
 /// The advice in the log when requests for keys exhaust a pool.
 pub(super) const BUSY_CLIENTS: &str =
@@ -24,7 +24,7 @@ pub(super) const BUSY_CLIENTS: &str =
 
 /// The client that makes a request, by the best identification that the server has.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Caller {
+pub enum CallerId {
     User(Bytes),
     /// The common name of a client certificate.
     Certificate(Arc<str>),
@@ -32,25 +32,25 @@ pub enum Caller {
     Address(Option<IpAddr>),
 }
 
-impl Caller {
-    fn new(identity: &Principal, head: &Head, client: Option<&ClientLoad>) -> Self {
+impl CallerId {
+    fn new(identity: &Principal, head: &CallHead, client: Option<&ClientLoad>) -> Self {
         if !identity.user.is_empty() {
-            return Caller::User(identity.user.clone());
+            return CallerId::User(identity.user.clone());
         }
         let extensions = head.extensions();
         let certificate = extensions.get::<TlsClient>();
         if let Some(name) = certificate.and_then(|client| client.common_name.clone()) {
-            return Caller::Certificate(name);
+            return CallerId::Certificate(name);
         }
         let client = client.or_else(|| extensions.get::<Arc<ClientLoad>>().map(|client| &**client));
         let address = client.and_then(|client| client.address);
-        Caller::Address(address.or_else(|| access::address(head)).map(network))
+        CallerId::Address(address.or_else(|| access::address(head)).map(network))
     }
 }
 
 /// The kinds of requests that take turns within those of their caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum TurnKind {
     Range,
     RangeStream,
     /// A transaction that only reads.
@@ -64,22 +64,22 @@ pub enum Kind {
     Password,
 }
 
-impl Kind {
+impl TurnKind {
     pub fn is_write(self) -> bool {
-        !matches!(self, Kind::Range | Kind::RangeStream | Kind::ReadTxn | Kind::Password)
+        !matches!(self, TurnKind::Range | TurnKind::RangeStream | TurnKind::ReadTxn | TurnKind::Password)
     }
 }
 
 #[derive(Clone, Debug)]
 pub struct Requester {
-    pub caller: Caller,
-    pub kind: Kind,
+    pub caller: CallerId,
+    pub kind: TurnKind,
 }
 
 impl Requester {
     /// `client` is only needed for a direct call for keys. Other calls have it as an extension in `head`.
-    pub fn new(kind: Kind, identity: &Principal, head: &Head, client: Option<&ClientLoad>) -> Self {
-        let caller = Caller::new(identity, head, client);
+    pub fn new(kind: TurnKind, identity: &Principal, head: &CallHead, client: Option<&ClientLoad>) -> Self {
+        let caller = CallerId::new(identity, head, client);
         Requester { caller, kind }
     }
 }
@@ -87,7 +87,7 @@ impl Requester {
 /// A request is notified through this when it has its units. The sender is dropped if the request is refused.
 type Notification = oneshot::Sender<()>;
 
-type Queue = Mutex<FairQueue<Caller, Kind, Notification>>;
+type Queue = Mutex<FairQueue<CallerId, TurnKind, Notification>>;
 
 /// A number of units, and the requests that wait for some.
 pub struct FairPool {
@@ -246,8 +246,8 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(7);
 
-    fn user(name: &'static str, kind: Kind) -> Requester {
-        let caller = Caller::User(Bytes::from_static(name.as_bytes()));
+    fn user(name: &'static str, kind: TurnKind) -> Requester {
+        let caller = CallerId::User(Bytes::from_static(name.as_bytes()));
         Requester { caller, kind }
     }
 
@@ -255,7 +255,7 @@ mod tests {
     async fn fair_pool_serves_other_callers_and_kinds_before_a_thousand_lists() {
         static ONLY_WAITS: Limit = Limit::new("a pool that refuses nothing", "");
         let pool = FairPool::new(&ONLY_WAITS, 1, 4096, TIMEOUT);
-        let held = pool.acquire(&user("a", Kind::Range), 1, 1).await.unwrap();
+        let held = pool.acquire(&user("a", TurnKind::Range), 1, 1).await.unwrap();
         let order = Mutex::new(Vec::new());
         let request = |name, kind| {
             let (pool, order) = (&pool, &order);
@@ -265,8 +265,8 @@ mod tests {
                 order.lock().push((name, kind));
             }
         };
-        let lists = join_all((0..1000).map(|_| request("a", Kind::Range)));
-        let others = [("a", Kind::DeleteRange), ("b", Kind::Range), ("c", Kind::Put)];
+        let lists = join_all((0..1000).map(|_| request("a", TurnKind::Range)));
+        let others = [("a", TurnKind::DeleteRange), ("b", TurnKind::Range), ("c", TurnKind::Put)];
         let others = join_all(others.map(|(name, kind)| request(name, kind)));
         join(join(lists, others), async { drop(held) }).await;
         let order = order.into_inner();
@@ -274,7 +274,12 @@ mod tests {
         assert!(Limit::was_logged("a pool that refuses nothing"));
         assert_eq!(
             order[..4],
-            [("b", Kind::Range), ("c", Kind::Put), ("a", Kind::DeleteRange), ("a", Kind::Range)]
+            [
+                ("b", TurnKind::Range),
+                ("c", TurnKind::Put),
+                ("a", TurnKind::DeleteRange),
+                ("a", TurnKind::Range)
+            ]
         );
     }
 
@@ -282,7 +287,7 @@ mod tests {
     async fn fair_pool_gets_back_the_units_of_requests_that_stop_waiting() {
         static LIMIT: Limit = Limit::new("a pool", "");
         let pool = FairPool::new(&LIMIT, 2, 10, TIMEOUT);
-        let (a, b) = (user("a", Kind::Range), user("b", Kind::Range));
+        let (a, b) = (user("a", TurnKind::Range), user("b", TurnKind::Range));
         let held = pool.acquire(&a, 2, 2).await.unwrap();
         assert_eq!(pool.acquire(&b, 1, 1).await.err(), Some(ErrorKind::TooManyRequests));
         assert!(pool.acquire(&b, 1, 1).now_or_never().is_none());

@@ -14,11 +14,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use connections::INLINE_BYTES_MAX;
-use http2::Parts;
+use http2::BodyParts;
 use tonic::Response;
 use types::ErrorKind;
 
-use crate::access::Head;
+use crate::access::CallHead;
 use crate::admission::fair_pool::{BUSY_CLIENTS, FairPool, Permit, Requester};
 
 /// Responses up to this size don't reserve memory. They take at most 64 MiB per connection, if a client fills
@@ -67,7 +67,7 @@ pub struct AsJson;
 
 /// The size of a response for [`ResponseMemory::reserve`]. `bytes` is its size as a protobuf message.
 #[inline]
-pub fn counted_bytes(head: &Head, bytes: u64) -> u64 {
+pub fn counted_bytes(head: &CallHead, bytes: u64) -> u64 {
     match head.extensions().get::<AsJson>() {
         Some(AsJson) => bytes.saturating_mul(JSON_FACTOR),
         None => bytes,
@@ -196,10 +196,10 @@ pub fn release_when_sent(bytes: Bytes, reservation: Option<Reservation>) -> Byte
 
 /// Attaches a reservation to the last of some parts, which have `length` bytes together.
 pub fn release_when_parts_are_sent(
-    parts: Parts,
+    parts: BodyParts,
     mut length: usize,
     mut reservation: Option<Reservation>,
-) -> Parts {
+) -> BodyParts {
     Box::new(parts.map(move |part| {
         length -= part.len();
         match length {
@@ -214,7 +214,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::admission::fair_pool::{Caller, Kind};
+    use crate::admission::fair_pool::{CallerId, TurnKind};
 
     const MIB: u64 = 1 << 20;
     const MEDIUM_UNITS: u64 = 8 * MIB / UNIT_BYTES;
@@ -223,14 +223,14 @@ mod tests {
         ResponseMemory::with_bytes(8 * MIB, 16 * MIB, 4 * MIB)
     }
 
-    fn user(name: &'static str, kind: Kind) -> Requester {
-        let caller = Caller::User(Bytes::from_static(name.as_bytes()));
+    fn user(name: &'static str, kind: TurnKind) -> Requester {
+        let caller = CallerId::User(Bytes::from_static(name.as_bytes()));
         Requester { caller, kind }
     }
 
     #[test]
     fn response_memory_counts_json_several_times() {
-        let mut head = Head::new(());
+        let mut head = CallHead::new(());
         assert_eq!(counted_bytes(&head, MIB), MIB);
         head.extensions_mut().insert(AsJson);
         assert_eq!(counted_bytes(&head, MIB), 4 * MIB);
@@ -238,7 +238,7 @@ mod tests {
 
     #[tokio::test]
     async fn response_memory_releases_what_a_smaller_response_does_not_need() {
-        let (memory, user) = (small(), user("a", Kind::Range));
+        let (memory, user) = (small(), user("a", TurnKind::Range));
         let all = memory.reserve(&user, MEDIUM_BYTES_MAX).await.unwrap().unwrap();
         let taken = || MEDIUM_UNITS - memory.medium.free();
         assert_eq!(taken(), units(MEDIUM_BYTES_MAX));
@@ -251,11 +251,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn response_memory_is_released_after_the_last_byte() {
         let memory = Arc::new(small());
-        let all = memory.reserve(&user("a", Kind::Range), 8 * MIB).await.unwrap();
+        let all = memory.reserve(&user("a", TurnKind::Range), 8 * MIB).await.unwrap();
         let mut sent = release_when_sent(Bytes::from_static(b"some bytes"), all);
         let second = tokio::spawn({
             let memory = Arc::clone(&memory);
-            async move { memory.reserve(&user("b", Kind::Range), 3 * MIB).await.is_ok() }
+            async move { memory.reserve(&user("b", TurnKind::Range), 3 * MIB).await.is_ok() }
         });
         tokio::task::yield_now().await;
         let rest = sent.split_off(4);
@@ -268,7 +268,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn response_memory_is_separate_for_large_responses_and_for_writes() {
-        let (memory, lists) = (small(), user("a", Kind::Range));
+        let (memory, lists) = (small(), user("a", TurnKind::Range));
         let _large = memory.reserve(&lists, 100 * MIB).await.unwrap();
         let medium = [MIB, MIB, MIB].map(|bytes| memory.reserve(&lists, bytes));
         let medium = futures_util::future::join_all(medium).await;
@@ -277,19 +277,19 @@ mod tests {
         for bytes in [MIB, 3 * MIB] {
             assert!(memory.reserve(&lists, bytes).now_or_never().is_none());
         }
-        assert!(memory.reserve(&user("a", Kind::DeleteRange), 100 * MIB).await.is_ok());
-        assert!(memory.reserve(&user("b", Kind::Range), MIB).await.is_ok());
+        assert!(memory.reserve(&user("a", TurnKind::DeleteRange), 100 * MIB).await.is_ok());
+        assert!(memory.reserve(&user("b", TurnKind::Range), MIB).await.is_ok());
     }
 
     #[tokio::test(start_paused = true)]
     async fn honest_client_waits_for_memory_behind_its_own_slow_responses() {
-        let (memory, slow) = (small(), user("a", Kind::Range));
+        let (memory, slow) = (small(), user("a", TurnKind::Range));
         let read = || async {
             let _reservation = memory.reserve(&slow, 8 * MIB).await?;
             tokio::time::sleep(10 * TIMEOUT).await;
             Ok::<_, ErrorKind>(())
         };
-        let other = async { memory.reserve(&user("b", Kind::Range), 8 * MIB).await.map(drop) };
+        let other = async { memory.reserve(&user("b", TurnKind::Range), 8 * MIB).await.map(drop) };
         let results = tokio::join!(read(), read(), other);
         assert_eq!(results, (Ok(()), Ok(()), Err(ErrorKind::TooManyRequests)));
     }
@@ -297,16 +297,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn response_memory_rejects_requests_beyond_the_share_of_the_queue() {
         let memory = Arc::new(small());
-        let all = memory.reserve(&user("a", Kind::Range), 100 * MIB).await.unwrap();
+        let all = memory.reserve(&user("a", TurnKind::Range), 100 * MIB).await.unwrap();
         let waiting: Vec<_> = (0..WAITING_MAX)
             .map(|_| {
                 let memory = Arc::clone(&memory);
-                tokio::spawn(async move { memory.reserve(&user("a", Kind::Range), 3 * MIB).await.err() })
+                tokio::spawn(async move { memory.reserve(&user("a", TurnKind::Range), 3 * MIB).await.err() })
             })
             .collect();
         let other = tokio::spawn({
             let memory = Arc::clone(&memory);
-            async move { memory.reserve(&user("b", Kind::Range), 3 * MIB).await.err() }
+            async move { memory.reserve(&user("b", TurnKind::Range), 3 * MIB).await.err() }
         });
         while waiting.iter().filter(|waiting| waiting.is_finished()).count() < WAITING_MAX / 4 {
             tokio::task::yield_now().await;

@@ -104,15 +104,20 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::admission::fair_pool::{Caller, Kind};
+    use crate::admission::fair_pool::{CallerId, TurnKind};
 
-    fn user(name: &'static str, kind: Kind) -> Requester {
-        let caller = Caller::User(Bytes::from_static(name.as_bytes()));
+    fn user(name: &'static str, kind: TurnKind) -> Requester {
+        let caller = CallerId::User(Bytes::from_static(name.as_bytes()));
         Requester { caller, kind }
     }
 
     /// Begins writes until the next one would have to wait.
-    fn fill<'a>(limit: &'a WriteLimit, is_urgent: bool, name: &'static str, kind: Kind) -> Vec<Write<'a>> {
+    fn fill<'a>(
+        limit: &'a WriteLimit,
+        is_urgent: bool,
+        name: &'static str,
+        kind: TurnKind,
+    ) -> Vec<Write<'a>> {
         let begin = || limit.begin(is_urgent, || user(name, kind)).now_or_never();
         std::iter::from_fn(begin).map(Result::unwrap).collect()
     }
@@ -120,16 +125,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn write_limit_keeps_room_for_deletions_and_other_callers() {
         let limit = WriteLimit::new(Duration::from_secs(7));
-        let writes = fill(&limit, false, "a", Kind::Put);
+        let writes = fill(&limit, false, "a", TurnKind::Put);
         // The uncounted half, and three quarters of the other one.
         assert_eq!(writes.len(), 2500 + 1875);
-        assert_eq!(fill(&limit, true, "a", Kind::DeleteRange).len(), 500 + 375);
-        assert_eq!(fill(&limit, true, "a", Kind::LeaseRevoke).len(), 500 + 375);
-        assert!(!fill(&limit, false, "b", Kind::Put).is_empty());
-        let refusal = limit.begin(false, || user("a", Kind::Put)).await.err();
+        assert_eq!(fill(&limit, true, "a", TurnKind::DeleteRange).len(), 500 + 375);
+        assert_eq!(fill(&limit, true, "a", TurnKind::LeaseRevoke).len(), 500 + 375);
+        assert!(!fill(&limit, false, "b", TurnKind::Put).is_empty());
+        let refusal = limit.begin(false, || user("a", TurnKind::Put)).await.err();
         assert_eq!(refusal, Some(ErrorKind::TooManyRequests), "after the timeout");
         drop(writes);
-        assert_eq!(fill(&limit, false, "a", Kind::Put).len(), 2500 + 1875);
+        assert_eq!(fill(&limit, false, "a", TurnKind::Put).len(), 2500 + 1875);
         assert!(logging::Limit::was_logged("writes in progress on a member"));
     }
 }

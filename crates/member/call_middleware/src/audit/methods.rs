@@ -5,7 +5,7 @@ pub const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 pub const MEMBER_PROMOTE: &str = "/etcdserverpb.Cluster/MemberPromote";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum MethodKind {
     /// If the call has a proposal, that decides its result.
     Single,
     /// The handler makes further calls, and the result of one of them is not that of the whole.
@@ -13,18 +13,22 @@ pub enum Kind {
 }
 
 /// Writes and administrative calls. Each service is followed by its methods.
-const AUDITED: &[(&str, Kind, &[&str])] = &[
-    ("etcdserverpb.KV", Kind::Single, &["Put", "DeleteRange", "Txn", "Compact"]),
-    ("etcdserverpb.Lease", Kind::Single, &["LeaseGrant", "LeaseRevoke"]),
-    ("etcdserverpb.Cluster", Kind::Single, &["MemberAdd", "MemberRemove", "MemberUpdate", "MemberPromote"]),
+const AUDITED: &[(&str, MethodKind, &[&str])] = &[
+    ("etcdserverpb.KV", MethodKind::Single, &["Put", "DeleteRange", "Txn", "Compact"]),
+    ("etcdserverpb.Lease", MethodKind::Single, &["LeaseGrant", "LeaseRevoke"]),
+    (
+        "etcdserverpb.Cluster",
+        MethodKind::Single,
+        &["MemberAdd", "MemberRemove", "MemberUpdate", "MemberPromote"],
+    ),
     (
         "etcdserverpb.Maintenance",
-        Kind::Single,
+        MethodKind::Single,
         &["Alarm", "Defragment", "Hash", "HashKV", "Snapshot", "MoveLeader", "Downgrade"],
     ),
     (
         "etcdserverpb.Auth",
-        Kind::Single,
+        MethodKind::Single,
         &[
             "AuthEnable",
             "AuthDisable",
@@ -40,14 +44,14 @@ const AUDITED: &[(&str, Kind, &[&str])] = &[
             "RoleRevokePermission",
         ],
     ),
-    ("v3lockpb.Lock", Kind::Steps, &["Lock", "Unlock"]),
-    ("v3electionpb.Election", Kind::Steps, &["Campaign", "Proclaim", "Resign"]),
-    ("keelson.v1.Archive", Kind::Single, &["Check"]),
-    ("keelson.v1.Repair", Kind::Single, &["Refetch", "Keep"]),
+    ("v3lockpb.Lock", MethodKind::Steps, &["Lock", "Unlock"]),
+    ("v3electionpb.Election", MethodKind::Steps, &["Campaign", "Proclaim", "Resign"]),
+    ("keelson.v1.Archive", MethodKind::Single, &["Check"]),
+    ("keelson.v1.Repair", MethodKind::Single, &["Refetch", "Keep"]),
 ];
 
 /// The name in the log and the kind of the method at a gRPC path. `None` if its calls are not logged.
-pub fn audited(path: &str) -> Option<(&'static str, Kind)> {
+pub fn audited(path: &str) -> Option<(&'static str, MethodKind)> {
     let (service, method) = path.trim_start_matches('/').rsplit_once('/')?;
     let (_, kind, methods) = AUDITED.iter().find(|(name, ..)| *name == service)?;
     let name = match *methods.iter().find(|name| **name == method)? {

@@ -19,7 +19,7 @@ use types::MemberId;
 use types::print::without_user;
 
 use super::line::{Key, Line};
-use super::methods::Kind;
+use super::methods::MethodKind;
 
 /// At most this many keys of a lease are copied, because a line has no room for more.
 const LEASED_KEYS_MAX: usize = 1024;
@@ -94,7 +94,7 @@ impl Details {
     }
 
     /// Adds the effect of a proposal.
-    pub(super) fn applied(&mut self, done: &Done, kind: Kind) {
+    pub(super) fn applied(&mut self, done: &Done, kind: MethodKind) {
         let has_changed_keys = match &done.outcome {
             Outcome::Put(_) => true,
             Outcome::DeleteRange(response) => self.count_deleted(response),
@@ -124,7 +124,7 @@ impl Details {
     }
 
     /// Returns whether keys were changed.
-    fn applied_txn(&mut self, mut response: &raw::TxnResponse, kind: Kind) -> bool {
+    fn applied_txn(&mut self, mut response: &raw::TxnResponse, kind: MethodKind) -> bool {
         if std::mem::take(&mut self.is_wrapped)
             && let Some(Response::ResponseTxn(inner)) =
                 response.responses.first().and_then(|op| op.response.as_ref())
@@ -134,8 +134,8 @@ impl Details {
         let request = self.txn.take().unwrap_or_default();
         let has_changed_keys = self.add_branches(&request, response);
         match kind {
-            Kind::Single => self.succeeded = Some(response.succeeded),
-            Kind::Steps => self.skipped_keys.clear(),
+            MethodKind::Single => self.succeeded = Some(response.succeeded),
+            MethodKind::Steps => self.skipped_keys.clear(),
         }
         has_changed_keys
     }

@@ -12,7 +12,7 @@ use proto::otlp::any_value::Value;
 use tonic::Status;
 use types::{CODE_NAMES, Code};
 
-use crate::audit::Record;
+use crate::audit::AuditRecord;
 use crate::traces::{ActiveSpan, Tracer};
 
 /// A call in progress. If it is dropped before it has ended, it counts as canceled.
@@ -20,7 +20,7 @@ pub struct Call {
     pub method: &'static Method,
     started: Option<Instant>,
     span: Option<Box<ActiveSpan>>,
-    record: Option<Record>,
+    record: Option<AuditRecord>,
     ended: bool,
 }
 
@@ -84,7 +84,7 @@ impl Call {
     }
 
     /// Passes a record of the audit log to the handler, and keeps it for the status.
-    pub fn audit(&mut self, record: Option<Record>, request: &mut Extensions) {
+    pub fn audit(&mut self, record: Option<AuditRecord>, request: &mut Extensions) {
         if let Some(record) = &record {
             request.insert(record.clone());
         }

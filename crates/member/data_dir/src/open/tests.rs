@@ -16,8 +16,8 @@ use crate::{Installer, StateOptions};
 const INDEX: u64 = 500;
 const REVISION: i64 = 41;
 
-/// A member that founds a cluster of one.
-fn founder() -> Bootstrap {
+/// A member that bootstraps a cluster of one.
+fn new_cluster() -> Bootstrap {
     let cluster = parse_initial_cluster("m1=http://localhost:2380").unwrap();
     Bootstrap::of_new_cluster("m1", &cluster, "etcd-cluster")
 }
@@ -30,7 +30,7 @@ fn dir() -> DataDir {
 
 /// Opens the directory as a start does.
 fn open(disk: Arc<dyn Disk>) -> Result<Storage, StorageError> {
-    let bootstrap = (!Storage::is_initialized(&*disk, &dir())?).then(founder);
+    let bootstrap = (!Storage::is_initialized(&*disk, &dir())?).then(new_cluster);
     Storage::open(disk, &dir(), Options::default(), bootstrap.as_ref(), UNIX_EPOCH)
 }
 
@@ -196,7 +196,7 @@ fn go_data_dir() -> SimDisk {
     let storage = open(arc).unwrap();
     let mut head = Head::new(storage.recovered.mvcc.clone());
     head.begin().put(b"key", b"value", LeaseId(0));
-    let own = &founder().members[0];
+    let own = &new_cluster().members[0];
     let row = serde_json::to_vec(own).unwrap();
     head.table_put(Table::Members, own.id.to_string().as_bytes(), &row);
     let last = storage.restored.entries.last().unwrap().index;
@@ -234,7 +234,7 @@ fn go_data_conversion_survives_power_loss_at_every_step() {
             assert_eq!(storage.recovered.mvcc.current(), 2);
             // Like databases up to 3.4, the file does not contain the membership. It is read from the
             // log.
-            let own = founder().id;
+            let own = new_cluster().id;
             let group = storage.recovered.commit.conf_state.unwrap_or_default();
             assert_eq!(group.voters, [own.0]);
             assert!(exists("snap/db.imported") && !exists("snap/db"));
@@ -242,7 +242,7 @@ fn go_data_conversion_survives_power_loss_at_every_step() {
     );
 }
 
-/// A directory of Keelson with a log of `logged` entries after the founder's, of which the store has applied `applied`.
+/// A directory of Keelson with a log of `logged` entries after the bootstrap member's, of which the store has applied `applied`.
 /// Each puts `value`. Also returns the database that Go etcd would have after each number of entries.
 fn used(value: &str, logged: u64, applied: u64) -> (SimDisk, Vec<Vec<u8>>) {
     let disk = member();
@@ -580,7 +580,7 @@ fn source_reads_a_copy_of_a_member_and_when_it_was_written() {
         let file = disk::RealDisk.create(&path).unwrap();
         file.write_at(&[IoSlice::new(&bytes)], 0).unwrap();
     }
-    let source = crate::source::Source::at(&root.path().join("data"));
+    let source = crate::source::RestoreSource::at(&root.path().join("data"));
     let backup = source.read(&root.path().join("scratch"), UNIX_EPOCH).unwrap();
     assert_eq!((backup.copy.keys, backup.log_error), (4, None));
     assert!(backup.written.is_some());
@@ -613,7 +613,7 @@ fn discarding_a_new_member_leaves_data_that_has_appeared() {
         assert!(matches!(discarded, Err(StorageError::DataAppeared(_))), "{discarded:?}");
         assert!(disk.files() == before, "{part}");
     }
-    let created = Storage::open(Arc::new(real), &dir(), Options::default(), Some(&founder()), UNIX_EPOCH);
+    let created = Storage::open(Arc::new(real), &dir(), Options::default(), Some(&new_cluster()), UNIX_EPOCH);
     assert!(matches!(created, Err(StorageError::DataAppeared(_))));
 }
 
@@ -636,7 +636,7 @@ fn giving_up_an_empty_lineage_survives_power_loss_at_every_step() {
         |done, disk| {
             assert!(contents(&disk, "/data") == files, "nothing is removed");
             let storage = open(Arc::new(disk)).unwrap();
-            let is_new = founder_count(&storage.restored).is_some();
+            let is_new = bootstrap_member_count(&storage.restored).is_some();
             assert!(is_new || !done);
             let lineage = LineageFiles::new(storage.disk, &dir()).of_store();
             assert_eq!(lineage, own.filter(|_| !is_new), "the identity stays with the log");
@@ -646,7 +646,7 @@ fn giving_up_an_empty_lineage_survives_power_loss_at_every_step() {
 
 /// Gives the directory the identity of a lineage.
 fn identify(disk: &SimDisk, id: u64) -> Option<Lineage> {
-    let lineage = Lineage { id, founded_secs: 0, origin: Origin::Nothing };
+    let lineage = Lineage { id, bootstrap_secs: 0, origin: Origin::Nothing };
     LineageFiles::new(Arc::new(disk.clone()), &dir()).save(&lineage).unwrap();
     Some(lineage)
 }

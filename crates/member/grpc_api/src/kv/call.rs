@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use auth::Principal;
-use call_middleware::access::{Access, Head};
+use call_middleware::access::{Access, CallHead};
 use call_middleware::admission::Admission;
-use call_middleware::admission::fair_pool::{Kind, Requester};
+use call_middleware::admission::fair_pool::{Requester, TurnKind};
 use call_middleware::admission::response_memory::{Reservation, UNCOUNTED_BYTES_MAX, counted_bytes};
 use call_middleware::slow_requests::SlowRequests;
 use call_middleware::status;
@@ -30,13 +30,13 @@ pub struct Kv {
 #[derive(Clone, Copy)]
 pub struct KvCall<'a> {
     pub(super) kv: &'a Kv,
-    pub(super) head: &'a Head,
+    pub(super) head: &'a CallHead,
     /// The client of a direct call. Other calls have their client as an extension in the head.
     client: Option<&'a ClientLoad>,
 }
 
 impl Kv {
-    pub fn call<'a>(&'a self, head: &'a Head, client: Option<&'a ClientLoad>) -> KvCall<'a> {
+    pub fn call<'a>(&'a self, head: &'a CallHead, client: Option<&'a ClientLoad>) -> KvCall<'a> {
         KvCall { kv: self, head, client }
     }
 }
@@ -50,7 +50,7 @@ impl KvCall<'_> {
         Ok(identity)
     }
 
-    pub(super) fn requester(&self, identity: &Principal, kind: Kind) -> Requester {
+    pub(super) fn requester(&self, identity: &Principal, kind: TurnKind) -> Requester {
         Requester::new(kind, identity, self.head, self.client)
     }
 

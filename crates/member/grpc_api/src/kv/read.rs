@@ -5,8 +5,8 @@
 
 use std::time::Instant;
 
-use call_middleware::access::{Access, Head};
-use call_middleware::admission::fair_pool::Kind;
+use call_middleware::access::{Access, CallHead};
+use call_middleware::admission::fair_pool::TurnKind;
 use call_middleware::admission::response_memory::{
     LIST_BYTES_INITIAL, Reservation, Reserved, UNCOUNTED_BYTES_MAX, counted_bytes,
 };
@@ -41,14 +41,14 @@ pub enum Encoder {
 }
 
 /// The response to a range.
-pub enum Found {
+pub enum RangeReply {
     Whole(Reserved<raw::RangeResponse>),
     /// Only for [`Encoder::Direct`], and under a memory limit.
     Long(Box<dyn MessageStream>),
 }
 
 impl KvCall<'_> {
-    pub async fn range(self, request: RangeRequest, encoder: Encoder) -> Result<Found, Status> {
+    pub async fn range(self, request: RangeRequest, encoder: Encoder) -> Result<RangeReply, Status> {
         let Kv { replica, access, .. } = self.kv;
         admit_read(access, self.head, request.serializable)?;
         check::range(&request).map_err(status)?;
@@ -68,7 +68,7 @@ impl KvCall<'_> {
         request: RangeRequest,
         encoder: Encoder,
         received: Instant,
-    ) -> Result<Found, Status> {
+    ) -> Result<RangeReply, Status> {
         let Kv { replica, access, admission, .. } = self.kv;
         if !request.serializable {
             replica.read_barrier().await.map_err(status)?;
@@ -83,7 +83,7 @@ impl KvCall<'_> {
         };
         let (found, reservation) = loop {
             // If the range does not fit, reserve its actual size and read it again.
-            let requester = || self.requester(&identity, Kind::Range);
+            let requester = || self.requester(&identity, TurnKind::Range);
             let mut reservation = self.reserve(requester, options.max_bytes).await?;
             let reserve_more = |bytes| self.reserve(requester, bytes).now_or_never()?.ok();
             let bytes =
@@ -100,7 +100,7 @@ impl KvCall<'_> {
                 access.check_auth_revision(&identity).map_err(status)?;
                 let range = Box::new(range?);
                 replica.metrics.mvcc_range_total.inc();
-                return Ok(Found::Long(range));
+                return Ok(RangeReply::Long(range));
             }
             let bytes_max = match encoder {
                 Encoder::Direct => limit.response_bytes_max(),
@@ -124,7 +124,7 @@ impl KvCall<'_> {
             more: found.more,
             count: found.count,
         };
-        Ok(Found::Whole(Reserved { response, reservation }))
+        Ok(RangeReply::Whole(Reserved { response, reservation }))
     }
 
     /// Runs a transaction that only reads, without the log.
@@ -156,7 +156,7 @@ impl KvCall<'_> {
             let auth = replica.status.auth();
             access.caller(&auth, &identity).may_run(&request).map_err(status)?;
         }
-        let requester = || self.requester(&identity, Kind::ReadTxn);
+        let requester = || self.requester(&identity, TurnKind::ReadTxn);
         let bytes = request.response_bytes(access, &identity);
         self.check_fit(&request, bytes).await?;
         let reservation = self.reserve(requester, bytes).await?;
@@ -251,6 +251,6 @@ async fn read_elsewhere<T: Send + 'static>(
 }
 
 /// Learners serve only serializable reads.
-fn admit_read(access: &Access, head: &Head, serializable: bool) -> Result<(), Status> {
+fn admit_read(access: &Access, head: &CallHead, serializable: bool) -> Result<(), Status> {
     if serializable { access.admit_on_learner(head) } else { access.admit(head) }
 }

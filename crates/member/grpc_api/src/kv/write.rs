@@ -1,8 +1,8 @@
 //! The one path of puts, deletions and transactions. [`Write`] has the steps in which they differ.
 
 use auth::Principal;
-use call_middleware::access::{Access, Head};
-use call_middleware::admission::fair_pool::Kind;
+use call_middleware::access::{Access, CallHead};
+use call_middleware::admission::fair_pool::TurnKind;
 use call_middleware::admission::response_memory::Reserved;
 use call_middleware::audit::{self, Subject};
 use call_middleware::status;
@@ -88,14 +88,14 @@ pub trait Write: Subject + Send + Sync + Sized + 'static {
     type Response: UnaryResponse + 'static;
 
     const METHOD: &str;
-    const KIND: Kind;
+    const KIND: TurnKind;
 
     /// The bytes that the request counts against the quota. 0 if it adds no data.
     fn cost(&self) -> u64;
 
     fn check(&self, config: &Config) -> Result<(), ErrorKind>;
 
-    fn begin_span(&self, head: &Head) -> HandlerSpan;
+    fn begin_span(&self, head: &CallHead) -> HandlerSpan;
 
     /// Whether members would disagree on the permission for the request: see [`auth::Auth::is_disputed`].
     fn is_disputed(&self, _access: &Access, _identity: &Principal) -> bool {
@@ -135,7 +135,7 @@ impl Write for PutRequest {
     type Response = raw::PutResponse;
 
     const METHOD: &str = "Put";
-    const KIND: Kind = Kind::Put;
+    const KIND: TurnKind = TurnKind::Put;
 
     fn cost(&self) -> u64 {
         check::put_cost(self)
@@ -145,7 +145,7 @@ impl Write for PutRequest {
         check::put(self)
     }
 
-    fn begin_span(&self, head: &Head) -> HandlerSpan {
+    fn begin_span(&self, head: &CallHead) -> HandlerSpan {
         traces::begin_span(head, "put", || [("key", traces::text(&self.key))])
     }
 
@@ -189,7 +189,7 @@ impl Write for DeleteRangeRequest {
     type Response = raw::DeleteRangeResponse;
 
     const METHOD: &str = "DeleteRange";
-    const KIND: Kind = Kind::DeleteRange;
+    const KIND: TurnKind = TurnKind::DeleteRange;
 
     fn cost(&self) -> u64 {
         0
@@ -199,7 +199,7 @@ impl Write for DeleteRangeRequest {
         check::delete_range(self)
     }
 
-    fn begin_span(&self, head: &Head) -> HandlerSpan {
+    fn begin_span(&self, head: &CallHead) -> HandlerSpan {
         traces::begin_span(head, "delete_range", || {
             [("range_begin", traces::text(&self.key)), ("range_end", traces::text(&self.range_end))]
         })
@@ -254,7 +254,7 @@ impl Write for TxnRequest {
     type Response = raw::TxnResponse;
 
     const METHOD: &str = "Txn";
-    const KIND: Kind = Kind::Txn;
+    const KIND: TurnKind = TurnKind::Txn;
 
     fn cost(&self) -> u64 {
         check::txn_cost(self)
@@ -264,7 +264,7 @@ impl Write for TxnRequest {
         check::txn(self, config.max_txn_ops)
     }
 
-    fn begin_span(&self, head: &Head) -> HandlerSpan {
+    fn begin_span(&self, head: &CallHead) -> HandlerSpan {
         traces::begin_span(head, "txn", || txn_attributes(self))
     }
 

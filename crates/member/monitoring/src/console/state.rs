@@ -12,7 +12,7 @@ use serde::Serialize;
 use types::MemberId;
 use types::print::without_user;
 
-use crate::insight::{self, Event, Insight, Point, Report};
+use crate::insight::{self, Event, Insight, InsightReport, Point};
 use crate::policy::Denial;
 use crate::response::json;
 
@@ -25,7 +25,7 @@ struct State {
     time: u64,
     cluster_id: String,
     cluster_version: Option<String>,
-    members: Vec<Member>,
+    members: Vec<ConsoleMember>,
     findings: Vec<FindingReport>,
     /// Whether clients of this member can read and write.
     is_serving: bool,
@@ -33,7 +33,7 @@ struct State {
     can_write: bool,
     details: Details,
     #[serde(flatten)]
-    report: Report,
+    report: InsightReport,
     history: Vec<Point>,
     /// The oldest first.
     events: Vec<Event>,
@@ -49,7 +49,7 @@ enum Details {
 }
 
 #[derive(Serialize)]
-struct Member {
+struct ConsoleMember {
     id: String,
     /// Empty if the member has not started yet.
     name: String,
@@ -76,7 +76,7 @@ pub async fn respond(insight: &Insight, request: &Parts, hidden: Option<Denial>)
     let urls = |urls: &[String]| urls.iter().filter(|_| shows_details).map(|url| without_user(url)).collect();
     let member = |member: &proto::etcdserverpb::Member| {
         let status = members.iter().find(|(id, _)| *id == member.id).map(|(_, status)| status);
-        Member {
+        ConsoleMember {
             id: MemberId(member.id).to_string(),
             name: member.name.clone(),
             is_learner: member.is_learner,
@@ -100,7 +100,7 @@ pub async fn respond(insight: &Insight, request: &Parts, hidden: Option<Denial>)
         is_auth_enabled: insight.replica.status.auth_enabled(),
         can_write: insight.replica.config.console_writes,
         details: hidden.map_or(Details::Shown, Details::Hidden),
-        report: Report::of(insight, shows_details),
+        report: InsightReport::of(insight, shows_details),
         history: insight.points_since(since.try_into().unwrap_or(0)),
         events: events.list(),
     })

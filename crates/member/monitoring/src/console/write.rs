@@ -2,7 +2,7 @@
 //!
 //! The request becomes a transaction of the user, so roles, quota and alarms count as for any other client.
 
-use call_middleware::audit::{Record, TXN, Via};
+use call_middleware::audit::{AuditRecord, TXN, Via};
 use connections::response::{HttpResponse, text};
 use console_page::{Query, Written, guarded_write};
 use http::request::Parts;
@@ -28,7 +28,7 @@ pub async fn respond(console: &Console, request: &Parts) -> HttpResponse {
         return refused_with(ErrorKind::EmptyKey);
     };
     let written = console.calls.txn(as_call(request, write)).await;
-    if let Some(record) = request.extensions.get::<Record>() {
+    if let Some(record) = request.extensions.get::<AuditRecord>() {
         record.end_with(&written);
     }
     match written {
@@ -38,8 +38,8 @@ pub async fn respond(console: &Console, request: &Parts) -> HttpResponse {
 }
 
 /// Begins the record of a change for the audit log.
-pub fn audit(console: &Console, request: &Parts) -> Option<Record> {
-    let record = Record::begin_http(&console.audit, TXN, Via::Console, request)?;
+pub fn audit(console: &Console, request: &Parts) -> Option<AuditRecord> {
+    let record = AuditRecord::begin_http(&console.audit, TXN, Via::Console, request)?;
     if let Some(write) = requested_write(request) {
         record.describe(&write);
     }

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use doctor::{Certificate, Member, Port, UrlFailure};
+use doctor::{Certificate, MemberFacts, Port, UrlFailure};
 use initial_cluster::{Scheme, Url};
 use parking_lot::Mutex;
 use proto::etcdserverpb;
@@ -106,7 +106,7 @@ async fn connect(config: &Config, (port, url): &Address) -> Response {
 /// Adds the responses of a member's URLs to the facts about it. `is_own` is for the member that has connected: it may
 /// not reach its own URL where addresses are translated, while all others do.
 pub fn add_to(
-    facts: &mut Member,
+    facts: &mut MemberFacts,
     member: &etcdserverpb::Member,
     responses: &HashMap<Address, Response>,
     is_own: bool,

@@ -2,7 +2,7 @@
 
 use cluster_policy::replacement::Stamp;
 use doctor::insight::MemberReport;
-use doctor::{Alarm, Clock, Facts, FindingReport, Measurements, Member, Port, Status};
+use doctor::{Alarm, Clock, ClusterFacts, FindingReport, Measurements, MemberFacts, Port, StatusFacts};
 use proto::etcdserverpb::{self, AlarmType};
 use types::MemberId;
 
@@ -60,8 +60,8 @@ pub fn find(insight: &Insight, statuses: &[(u64, MemberStatus)], shows_details: 
         facts
     };
     let mut members: Vec<_> = replicated.members.iter().map(member).collect();
-    members.sort_by_key(Member::label);
-    let facts = Facts {
+    members.sort_by_key(MemberFacts::label);
+    let facts = ClusterFacts {
         now_secs: tasks::unix_time().as_secs() as i64,
         members,
         unlisted: Vec::new(),
@@ -83,11 +83,11 @@ fn alarm(alarm: &etcdserverpb::AlarmMember) -> Option<Alarm> {
     }
 }
 
-fn facts(status: &MemberStatus) -> Member {
+fn facts(status: &MemberStatus) -> MemberFacts {
     let report = status.report.as_ref();
-    let mut member = Member {
+    let mut member = MemberFacts {
         failure: status.failure.clone(),
-        status: report.map(|report| Status {
+        status: report.map(|report| StatusFacts {
             version: report.version.clone(),
             leader: u64::from_str_radix(&report.leader, 16).unwrap_or(0),
             raft_index: report.raft_index,
@@ -109,7 +109,7 @@ fn facts(status: &MemberStatus) -> Member {
         clock: status.exchange.zip(report).map(|((sent_secs, received_secs), report)| {
             Clock::from_response(report.time, sent_secs, received_secs)
         }),
-        ..Member::default()
+        ..MemberFacts::default()
     };
     if let Some(report) = report {
         member.add_report(report);

@@ -13,7 +13,7 @@ use super::{Insight, disks};
 
 /// The state of this member.
 #[derive(Serialize)]
-pub struct Report {
+pub struct InsightReport {
     pub member: MemberReport,
     pub requests: Vec<RequestRate>,
     #[serde(flatten)]
@@ -45,9 +45,9 @@ pub struct PrefixReport {
     pub growth_bytes_per_hour: Option<i64>,
 }
 
-impl Report {
+impl InsightReport {
     pub fn of(insight: &Insight, shows_details: bool) -> Self {
-        Report {
+        InsightReport {
             member: with_details(member_report(insight), shows_details),
             requests: insight.samples.lock().requests(),
             details: shows_details.then(|| Details::of(insight)),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use consensus::Progress;
+use consensus::FollowerProgress;
 use tokio::sync::oneshot;
 use types::{ErrorKind, MemberId};
 
@@ -12,12 +12,14 @@ use crate::loops::raft::Command;
 
 impl Replica {
     /// The replication progress of every member. Empty unless this member leads.
-    pub async fn progress(&self) -> Result<BTreeMap<MemberId, Progress>, ErrorKind> {
+    pub async fn progress(&self) -> Result<BTreeMap<MemberId, FollowerProgress>, ErrorKind> {
         Ok(self.raft_status().await?.1)
     }
 
     /// The state of raft, and the replication progress of every member if this one leads.
-    pub async fn raft_status(&self) -> Result<(consensus::Status, BTreeMap<MemberId, Progress>), ErrorKind> {
+    pub async fn raft_status(
+        &self,
+    ) -> Result<(consensus::Status, BTreeMap<MemberId, FollowerProgress>), ErrorKind> {
         let (reply, status) = oneshot::channel();
         self.submit(Command::Status { reply })?;
         status.await.map_err(|_| ErrorKind::Stopped)

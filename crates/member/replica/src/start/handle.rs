@@ -13,7 +13,7 @@ use super::data::{LoopData, SharedData};
 use super::error::StartError;
 use super::options::StartOptions;
 use super::threads::Channels;
-use crate::changes_sender::Sources;
+use crate::changes_sender::ChangeSources;
 use crate::compactions::Compactions;
 use crate::gauges::register_gauges;
 use crate::job_progress::JobProgress;
@@ -61,7 +61,7 @@ pub fn create(
 
     let compactions = Arc::new(Compactions::new(data.commit.compact_revision));
     let transfers = OutgoingTransfers::default();
-    let snapshots = SnapshotSender::new(Sources {
+    let snapshots = SnapshotSender::new(ChangeSources {
         store: data.store.clone(),
         compactions: compactions.clone(),
         transfers: transfers.clone(),

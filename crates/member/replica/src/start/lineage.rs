@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use cluster_policy::id_check::{LocalData, Progress, UnconfirmedMember};
-use cluster_policy::lineage::{self, Founding, Lineage, LineageIdentity, Origin};
+use cluster_policy::id_check::{LocalData, Participation, UnconfirmedMember};
+use cluster_policy::lineage::{self, BootstrapRecord, Lineage, LineageIdentity, Origin};
 use consensus::Restored;
-use data_dir::{LineageFiles, StorageError, founder_count, members_after};
+use data_dir::{LineageFiles, StorageError, bootstrap_member_count, members_after};
 use initial_cluster::has_peer_urls;
 use settings::Config;
 use state_machine::Membership;
@@ -30,32 +30,32 @@ pub fn determine(
     if let Some(lineage) = joined.and_then(LineageIdentity::lineage) {
         files.save(&lineage).map_err(StorageError::Lineage)?;
     }
-    let facts = Facts {
+    let facts = LineageFacts {
         id: data.id,
         restored,
         membership,
         revision: commit.revision,
         keys: data.keys ^ data.restored_digest,
         stored: files.of_store(),
-        recorded: files.founding(),
+        recorded: files.bootstrap_record(),
         joined,
     };
-    let (lineage, founding) = (facts.identity(), facts.founding());
+    let (lineage, record) = (facts.identity(), facts.bootstrap_record());
     if facts.stored.is_none() {
-        files.save_founding(founding).map_err(StorageError::Lineage)?;
+        files.save_bootstrap_record(record).map_err(StorageError::Lineage)?;
     }
     let unconfirmed = facts.unconfirmed_data(config).map(|local| UnconfirmedMember {
         progress: facts.progress(),
         ..unconfirmed_member(config, data.id, data.cluster_id, local)
     });
-    let sources = lineages::Sources {
+    let sources = lineages::LineageSources {
         files,
         status: status.clone(),
         mvcc: mvcc.clone(),
         lessor: lessor.clone(),
         metrics: options.metrics.clone(),
-        founds_alone: founding.is_some_and(|it| it.founders == 1),
-        began_empty: lineage.is_founding() || restored.entries.is_empty() && commit.applied_index == 0,
+        bootstraps_alone: record.is_some_and(|it| it.member_count == 1),
+        began_empty: lineage.is_bootstrapping() || restored.entries.is_empty() && commit.applied_index == 0,
     };
     Ok((Arc::new(Lineages::new(lineage, sources)), unconfirmed))
 }
@@ -74,11 +74,11 @@ pub fn unconfirmed_member(
         name: config.name.clone(),
         peer_urls: config.peer_urls(),
         data,
-        progress: Progress::None,
+        progress: Participation::None,
     }
 }
 
-pub struct Facts<'a> {
+pub struct LineageFacts<'a> {
     pub id: MemberId,
     pub restored: &'a Restored,
     pub membership: &'a Membership,
@@ -87,31 +87,31 @@ pub struct Facts<'a> {
     /// The identity in the store's file.
     pub stored: Option<Lineage>,
     /// The record that an earlier process has left while it was bootstrapping.
-    pub recorded: Option<Founding>,
+    pub recorded: Option<BootstrapRecord>,
     /// The identity of the members that this one has joined, if it had no data.
     pub joined: Option<LineageIdentity>,
 }
 
-impl Facts<'_> {
+impl LineageFacts<'_> {
     pub fn identity(&self) -> LineageIdentity {
-        match (self.stored, self.founding()) {
+        match (self.stored, self.bootstrap_record()) {
             (Some(lineage), _) => LineageIdentity::Known(lineage),
-            (None, Some(founding)) => LineageIdentity::Founding(founding.origin),
+            (None, Some(record)) => LineageIdentity::Bootstrapping(record.origin),
             (None, None) => LineageIdentity::Unknown,
         }
     }
 
     /// Returns the bootstrap that this member is taking part in. It is `None` if the lineage has an identity,
     /// or may have one that this member has missed.
-    pub fn founding(&self) -> Option<Founding> {
-        let (origin, founders) = match (self.stored, founder_count(self.restored), self.joined) {
+    pub fn bootstrap_record(&self) -> Option<BootstrapRecord> {
+        let (origin, member_count) = match (self.stored, bootstrap_member_count(self.restored), self.joined) {
             (Some(_), ..) => return None,
-            (None, Some(founders), _) => (self.origin(), founders),
-            (None, None, Some(LineageIdentity::Founding(origin))) => (origin, 0),
+            (None, Some(member_count), _) => (self.origin(), member_count),
+            (None, None, Some(LineageIdentity::Bootstrapping(origin))) => (origin, 0),
             (None, None, Some(_)) => return None,
             (None, None, None) => return self.recorded.filter(|it| self.is_unfinished(it)),
         };
-        Some(Founding { origin, founders })
+        Some(BootstrapRecord { origin, member_count })
     }
 
     /// Returns the origin of a log that has only the bootstrap members. A snapshot after them shows that
@@ -127,9 +127,9 @@ impl Facts<'_> {
     /// Whether the recorded bootstrap is still in progress. It is not after a later snapshot, which may stand
     /// for the entry with the identity. Nor is it after writes or the member's own publication, which show
     /// that etcd members or an older release have served this lineage.
-    fn is_unfinished(&self, founding: &Founding) -> bool {
-        let (snapshot_index, revision) = match founding.origin {
-            Origin::Backup { revision, .. } => (founding.founders, revision),
+    fn is_unfinished(&self, record: &BootstrapRecord) -> bool {
+        let (snapshot_index, revision) = match record.origin {
+            Origin::Backup { revision, .. } => (record.member_count, revision),
             Origin::Nothing | Origin::Earlier => (0, Revision::FIRST),
         };
         let own = self.membership.get(self.id);
@@ -143,10 +143,10 @@ impl Facts<'_> {
         if config.force_new_cluster {
             return None;
         }
-        let first_log =
-            founder_count(self.restored).map(|founders| Founding { origin: self.origin(), founders });
-        if let Some(Founding { origin, founders }) = first_log.or(self.founding()) {
-            return match (founders, origin) {
+        let first_log = bootstrap_member_count(self.restored)
+            .map(|member_count| BootstrapRecord { origin: self.origin(), member_count });
+        if let Some(BootstrapRecord { origin, member_count }) = first_log.or(self.bootstrap_record()) {
+            return match (member_count, origin) {
                 (0, _) => Some(LocalData::Empty),
                 (1, _) => None,
                 (_, Origin::Backup { .. }) => Some(LocalData::Restored),
@@ -163,12 +163,15 @@ impl Facts<'_> {
         (has_moved && members.len() > 1).then_some(LocalData::UrlsChanged)
     }
 
-    pub fn progress(&self) -> Progress {
-        if self.joined.is_some() || founder_count(self.restored).is_some() || self.founding().is_none() {
-            return Progress::None;
+    pub fn progress(&self) -> Participation {
+        if self.joined.is_some()
+            || bootstrap_member_count(self.restored).is_some()
+            || self.bootstrap_record().is_none()
+        {
+            return Participation::None;
         }
         let proposed = self.restored.entries.iter().find_map(|entry| lineage::of_entry(entry.data.clone()?));
-        proposed.map_or(Progress::MayHaveVoted, |lineage| Progress::Proposed(lineage.id))
+        proposed.map_or(Participation::MayHaveVoted, |lineage| Participation::Proposed(lineage.id))
     }
 }
 
@@ -187,7 +190,7 @@ mod tests {
         let mut restored =
             Restored { entries: bootstrap_entries(&[1, 2, 3].map(member)), ..Restored::default() };
         restored.hard_state.term = 2;
-        let facts = Facts {
+        let facts = LineageFacts {
             id: MemberId(1),
             restored: &restored,
             membership: &Membership::default(),

@@ -18,7 +18,7 @@ use std::time::Duration;
 use archiver::{Archiver, RUNS_PATH};
 use bytes::Bytes;
 use call_middleware::access::Access;
-use call_middleware::audit::{Audit, MEMBER_PROMOTE, Record, Via};
+use call_middleware::audit::{Audit, AuditRecord, MEMBER_PROMOTE, Via};
 use call_middleware::status;
 use cluster::comparison::{self, CONTENTS_PATH};
 use cluster::corruption::{self, HASH_KV_PATH, STATE_HASH_PATH};
@@ -119,7 +119,7 @@ impl PeerEndpoints {
         let Ok(parsed) = id.parse() else {
             return text(StatusCode::NOT_FOUND, format!("member {id} not found in cluster\n"));
         };
-        let record = Record::begin_http(&self.audit, MEMBER_PROMOTE, Via::Peer, request);
+        let record = AuditRecord::begin_http(&self.audit, MEMBER_PROMOTE, Via::Peer, request);
         if let Some(record) = &record {
             record.describe(&MemberPromoteRequest { id: parsed });
         }

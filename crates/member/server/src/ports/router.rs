@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use call_middleware::audit::Record;
+use call_middleware::audit::AuditRecord;
 use call_middleware::metered::Metered;
 use call_middleware::services::CallBody;
 use connections::direct::{DirectCalls, DirectMethod};
@@ -204,7 +204,7 @@ impl Service for Router {
 }
 
 /// Passes a refusal to the audit log, which has no status yet if no handler has run.
-fn audited(record: Option<Record>, response: Response<ResponseBody>) -> Response<ResponseBody> {
+fn audited(record: Option<AuditRecord>, response: Response<ResponseBody>) -> Response<ResponseBody> {
     if let Some(record) = record {
         record.end_if_refused(response.status());
     }

@@ -12,7 +12,7 @@ use call_middleware::admission::write_coalescing;
 use call_middleware::metered::{Metered, Telemetry};
 use call_middleware::traces::Tracer;
 use call_middleware::{audit, first_user};
-use cluster::id_check::{IdCheck, wait_for_stalled_founding};
+use cluster::id_check::{IdCheck, wait_for_stalled_bootstrap};
 use cluster::refetch::{self, FetchStore};
 use cluster::reports::{NO_DATA, STARTING_TIMEOUT};
 use cluster::waiting::{CATCHING_UP, OPENING, Waiting};
@@ -20,7 +20,7 @@ use cluster::{
     Context, bootstrap, corruption, empty_data_dir, lineage, meetings, preflight, rejoin, scale_down,
     versions,
 };
-use cluster_policy::id_check::{LocalData, PeerReport, Refusal};
+use cluster_policy::id_check::{IdRefusal, LocalData, PeerReport};
 use connections::{ClientLoads, ConnectionRuntimes, Port};
 use initial_cluster::Bootstrap;
 use metrics::Metrics;
@@ -33,7 +33,7 @@ use tasks::spawn;
 use tokio::sync::SetOnce;
 
 use super::{FLUSH_TIMEOUT, Next, Process, RunError, has_data};
-use crate::parts::Parts;
+use crate::parts::MemberParts;
 use crate::ports::{self, Listeners, PeerRoutes, Ports, Router};
 
 /// Time after which a member that can't open its data yet says so on its ports. Until then, callers wait as in any start.
@@ -48,13 +48,13 @@ enum End {
     /// The member must not serve, for this reason.
     Unfit(String),
     /// The member must not take part in raft under its ID. The URLs are those of the other members.
-    Refused(Refusal, Vec<String>),
+    Refused(IdRefusal, Vec<String>),
     /// The member gives up an empty cluster for the one of this report.
     Yielded(PeerReport),
     /// An operator has ordered the member to fetch the state of another member.
     Ordered(FetchStore),
-    /// See [`wait_for_stalled_founding`].
-    FoundingStalled,
+    /// See [`wait_for_stalled_bootstrap`].
+    BootstrapStalled,
 }
 
 /// The parts of a member that exist before its data is opened.
@@ -127,7 +127,7 @@ async fn run_phases(
     let waiting_ports = shell.ports(&shell.peer_runtimes);
     let bootstrap = tokio::select! {
         prepared = prepare(&shell.context, had_data, fetch.as_ref()) => prepared?,
-        never = answer_while_waiting(shell, &waiting_ports, &process.listeners, had_data) => match never {},
+        never = respond_while_waiting(shell, &waiting_ports, &process.listeners, had_data) => match never {},
         () = &mut process.stop => return Ok(Next::Exit),
     };
     waiting_ports.stop().await;
@@ -174,7 +174,7 @@ async fn prepare(
 }
 
 /// After a while, refuses clients so that balancers avoid this member, and tells other members why it waits.
-async fn answer_while_waiting(
+async fn respond_while_waiting(
     shell: &Shell,
     ports: &Ports,
     listeners: &Listeners,
@@ -192,7 +192,7 @@ fn open(
     process: &Process<'_>,
     shell: &Shell,
     bootstrap: Option<Bootstrap>,
-) -> Result<(Running, Parts), RunError> {
+) -> Result<(Running, MemberParts), RunError> {
     let (runtimes, waiting) = (&shell.runtimes, &shell.context.waiting);
     waiting.set(OPENING);
     let tokens = process.tokens.without_sessions(&process.config);
@@ -208,7 +208,7 @@ fn open(
     };
     let running = start(process.config.clone(), options)?;
     running.replica.set_memory_limit(process.config.memory_limit);
-    let parts = Parts::new(
+    let parts = MemberParts::new(
         running.replica.clone(),
         runtimes.handle(0),
         tokens,
@@ -231,7 +231,7 @@ async fn serve(
     process: &mut Process<'_>,
     shell: &Shell,
     running: &Running,
-    parts: &Parts,
+    parts: &MemberParts,
     had_data: bool,
 ) -> End {
     if had_data && let Err(reason) = first_user::check(&parts.first_user) {
@@ -323,7 +323,7 @@ async fn serve(
 
 /// Asks the other members whether the data of an earlier start may be served.
 async fn check_data(replica: &Arc<Replica>, id_check: Option<&mut IdCheck<'_>>) -> Result<(), End> {
-    if let Some(check) = id_check.filter(|check| check.is_of_founder())
+    if let Some(check) = id_check.filter(|check| check.is_of_bootstrap_member())
         && let Err(refusal) = check.run_once(STARTING_TIMEOUT).await
     {
         return Err(End::Refused(refusal, check.urls()));
@@ -340,7 +340,7 @@ async fn check_data(replica: &Arc<Replica>, id_check: Option<&mut IdCheck<'_>>) 
 /// Catches up, and then reports that clients may be served.
 async fn get_ready(
     shell: &Shell,
-    parts: &Parts,
+    parts: &MemberParts,
     is_ready: &SetOnce<()>,
     ready: &mut Option<Box<dyn FnOnce() + '_>>,
 ) -> Infallible {
@@ -369,7 +369,7 @@ async fn get_ready(
     pending().await
 }
 
-async fn wait_for_end(running: &Running, parts: &Parts, id_check: Option<IdCheck<'_>>) -> End {
+async fn wait_for_end(running: &Running, parts: &MemberParts, id_check: Option<IdCheck<'_>>) -> End {
     let refused = async {
         let Some(mut check) = id_check else {
             return pending().await;
@@ -382,7 +382,7 @@ async fn wait_for_end(running: &Running, parts: &Parts, id_check: Option<IdCheck
         end = refused => end,
         report = meetings::wait_to_yield(&parts.replica) => End::Yielded(report),
         order = parts.refetch_order.wait() => End::Ordered(order.clone()),
-        () = wait_for_stalled_founding(&parts.replica) => End::FoundingStalled,
+        () = wait_for_stalled_bootstrap(&parts.replica) => End::BootstrapStalled,
     }
 }
 
@@ -397,7 +397,7 @@ fn conclude(replica: &Replica, end: End) -> Result<Next, RunError> {
         }
         End::Failed(FailureReason { text, .. }) | End::Unfit(text) => return Err(RunError::Failed(text)),
         End::Ordered(why) => return Ok(Next::Fetch(why)),
-        End::FoundingStalled => return Ok(Next::Restart),
+        End::BootstrapStalled => return Ok(Next::Restart),
         // A write came before the member had halted.
         End::Yielded(_) if is_written => return Ok(Next::Restart),
         End::Yielded(report) => bootstrap::affiliate_reported(&report),
@@ -411,7 +411,7 @@ fn conclude(replica: &Replica, end: End) -> Result<Next, RunError> {
 }
 
 /// The tasks share one runtime, so that its thread wakes once for timers that expire together.
-fn spawn_periodic_tasks(shell: &Shell, parts: &Parts) {
+fn spawn_periodic_tasks(shell: &Shell, parts: &MemberParts) {
     let runtime = shell.runtimes.handle(0);
     let _runtime = runtime.enter();
     cluster::periodic::spawn_tasks(&parts.replica, &shell.context);

@@ -28,7 +28,7 @@ use types::Arena;
 use super::request::{DirectHead, GRPC, find_message, framed_size, grpc_type, to_direct_head, to_request};
 use super::wakers::{CallWaker, WokenCalls};
 use crate::client::Client;
-use crate::direct::{CallProgress, DirectCall, DirectMethod, Head, Message, MessageStream, PREFIX_BYTES};
+use crate::direct::{CallHead, CallProgress, DirectCall, DirectMethod, Message, MessageStream, PREFIX_BYTES};
 use crate::drain_on_drop::DRAIN_BYTES_MAX;
 use crate::limits;
 use crate::network_body::{BodySender, NetworkBody};
@@ -105,7 +105,7 @@ struct Slot {
 enum State {
     Free,
     /// The message of a direct call is not complete.
-    Receiving(DirectMethod, Head, Vec<u8>),
+    Receiving(DirectMethod, CallHead, Vec<u8>),
     /// The handler of a direct call runs.
     Direct(DirectCall),
     /// The responses of a direct call are sent.
@@ -218,7 +218,7 @@ impl Calls {
 
     fn begin_direct(&mut self, stream: StreamId, direct: DirectHead, request: &RequestHead) {
         let DirectHead { method, metadata, timeout, content_type } = direct;
-        let mut head = Head::from_parts(metadata, Default::default(), ());
+        let mut head = CallHead::from_parts(metadata, Default::default(), ());
         if let Some(tls) = &self.client.tls {
             head.extensions_mut().insert(tls.clone());
         }

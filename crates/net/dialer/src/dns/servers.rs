@@ -108,15 +108,15 @@ impl Dns {
         name: &Name,
         record_type: RecordType,
     ) -> Result<Vec<Record>, Problem> {
-        let says = |says: String| Problem::Server { server, says };
+        let problem = |problem: String| Problem::Server { server, problem };
         let id = getrandom::u32().map_err(|error| Problem::System(error.to_string()))?;
         let query = Query::new(id as u16, name, record_type);
         // Before the query, because most lookups are canceled before it times out.
         silent_since().entry(server).or_insert_with(Instant::now);
         let result = match exchange(server, &query, self.timeout, self.uses_tcp).await {
-            Ok(response) => response.records.map_err(|error| says(error.to_string())),
+            Ok(response) => response.records.map_err(|error| problem(error.to_string())),
             Err(error) if error.kind() == io::ErrorKind::TimedOut => return Err(Problem::NoResponse),
-            Err(_) => Err(says("it cannot be reached".into())),
+            Err(_) => Err(problem("it cannot be reached".into())),
         };
         silent_since().remove(&server);
         result

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::Connection;
 use crate::StreamId;
-use crate::frame::{ErrorCode, HEAD_BYTES, Head, flag, kind};
+use crate::frame::{ErrorCode, FrameHead, HEAD_BYTES, flag, kind};
 use crate::hpack::{Field, HeaderBlock};
 use crate::output::Output;
 use crate::stall::Stall;
@@ -28,7 +28,7 @@ pub enum Trailers {
 }
 
 /// The parts of a large response. A frame may have several, and a part may span frames.
-pub type Parts = Box<dyn Iterator<Item = Bytes> + Send>;
+pub type BodyParts = Box<dyn Iterator<Item = Bytes> + Send>;
 
 /// A part of a response that waits for a flow-control window or for the output.
 pub(super) enum Pending {
@@ -37,7 +37,7 @@ pub(super) enum Pending {
     Parts {
         /// The rest of the last part that was taken.
         begun: Bytes,
-        parts: Parts,
+        parts: BodyParts,
         /// Number of bytes in both.
         length: usize,
     },
@@ -168,7 +168,7 @@ impl Connection {
 
     /// Sends parts of a response that have `length` bytes together. Each is taken only when it can be sent. So it is still
     /// in the processor's cache when it is copied to the socket, and a client that does not read has only one in memory.
-    pub fn send_parts(&mut self, id: StreamId, parts: Parts, length: usize) {
+    pub fn send_parts(&mut self, id: StreamId, parts: BodyParts, length: usize) {
         if let Some(stream) = self.streams.get_mut(&id).filter(|stream| stream.is_sending && length > 0) {
             self.pending_bytes += length;
             let begun = Bytes::new();
@@ -208,7 +208,7 @@ impl Connection {
         self.budget.responded(total);
         self.output.append(|out| {
             out.reserve(HEAD_BYTES + length);
-            out.extend_from_slice(&Head::bytes(total, kind::DATA, 0, id));
+            out.extend_from_slice(&FrameHead::bytes(total, kind::DATA, 0, id));
             let begin = out.len();
             write(out);
             debug_assert_eq!(out.len() - begin, length);
@@ -255,7 +255,7 @@ impl Connection {
             }
             let window = self.send_window.min(stream.send_window) as usize;
             let length = next.data_len().min(window).min(self.client_payload_max);
-            self.output.append(|out| out.extend_from_slice(&Head::bytes(length, kind::DATA, 0, id)));
+            self.output.append(|out| out.extend_from_slice(&FrameHead::bytes(length, kind::DATA, 0, id)));
             next.move_data(length, &mut self.output);
             if next.data_len() == 0 {
                 stream.pending.pop_front();
@@ -287,7 +287,7 @@ impl Connection {
 
     fn write_end(&mut self, id: StreamId, trailers: Option<Trailers>) {
         let Some(trailers) = trailers else {
-            let head = Head::bytes(0, kind::DATA, flag::END_STREAM, id);
+            let head = FrameHead::bytes(0, kind::DATA, flag::END_STREAM, id);
             self.output.append(|out| out.extend_from_slice(&head));
             return self.ended(id);
         };
@@ -315,7 +315,7 @@ impl Connection {
             fields(&mut encoder.block(out));
             let length = out.len() - begin - HEAD_BYTES;
             if length <= *client_payload_max {
-                let head = Head::bytes(length, kind::HEADERS, end | flag::END_HEADERS, id);
+                let head = FrameHead::bytes(length, kind::HEADERS, end | flag::END_HEADERS, id);
                 out[begin..begin + HEAD_BYTES].copy_from_slice(&head);
                 return;
             }
@@ -325,8 +325,8 @@ impl Connection {
             for (number, part) in block.chunks(*client_payload_max).enumerate() {
                 let last = if number + 1 == parts { flag::END_HEADERS } else { 0 };
                 let head = match number {
-                    0 => Head::bytes(part.len(), kind::HEADERS, end, id),
-                    _ => Head::bytes(part.len(), kind::CONTINUATION, last, id),
+                    0 => FrameHead::bytes(part.len(), kind::HEADERS, end, id),
+                    _ => FrameHead::bytes(part.len(), kind::CONTINUATION, last, id),
                 };
                 out.extend_from_slice(&head);
                 out.extend_from_slice(part);

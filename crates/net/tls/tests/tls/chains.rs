@@ -20,7 +20,7 @@ use std::path::Path;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use rustls::crypto::aws_lc_rs::default_provider;
-use tls::{Authorities, Certificate, Malformed, Purpose, Refusal};
+use tls::{Authorities, Certificate, CertificateRefusal, Malformed, Purpose};
 
 use crate::scenario::{HOST, NOW, Scenario, damaged_certificate};
 
@@ -110,11 +110,11 @@ fn verdict(scenario: &Scenario) -> (char, String) {
     let checked = Authorities::new(trusted).check(&presented[0], &presented[1..], purpose, NOW, &algorithms);
     let letter = match &checked {
         Ok(()) => '.',
-        Err(Refusal::UnhandledExtension) => 'd',
-        Err(Refusal::NotValidNow { .. }) => 't',
-        Err(Refusal::Host { .. }) => 'h',
-        Err(Refusal::UnknownAuthority(_)) => 'u',
-        Err(Refusal::Purpose | Refusal::Name(_) | Refusal::Policy) => 'x',
+        Err(CertificateRefusal::UnhandledExtension) => 'd',
+        Err(CertificateRefusal::NotValidNow { .. }) => 't',
+        Err(CertificateRefusal::Host { .. }) => 'h',
+        Err(CertificateRefusal::UnknownAuthority(_)) => 'u',
+        Err(CertificateRefusal::Purpose | CertificateRefusal::Name(_) | CertificateRefusal::Policy) => 'x',
     };
     (letter, checked.map_or_else(|refusal| refusal.to_string(), |()| "good".into()))
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use testkit::certificates::{Authority, Template};
-use tls::pem::{self, Kind, Parts};
+use tls::pem::{self, PartKind, PemParts};
 use tls::{HTTP, Identity, Server, Settings};
 
 fn saved(name: &str) -> Vec<u8> {
@@ -20,14 +20,14 @@ fn text(name: &str) -> String {
 }
 
 /// The parts of a file that are of these kinds.
-fn parts(content: impl AsRef<[u8]>) -> Vec<(Kind, Vec<u8>)> {
+fn parts(content: impl AsRef<[u8]>) -> Vec<(PartKind, Vec<u8>)> {
     let kinds = [
-        Kind::Certificate,
-        Kind::PrivateKey,
-        Kind::PublicKey,
-        Kind::RevocationList,
-        Kind::Damaged,
-        Kind::CutOff,
+        PartKind::Certificate,
+        PartKind::PrivateKey,
+        PartKind::PublicKey,
+        PartKind::RevocationList,
+        PartKind::Damaged,
+        PartKind::CutOff,
     ];
     let parts = pem::read(content.as_ref());
     let of = |kind| parts.of(kind).map(move |der| (kind, der.to_vec())).collect::<Vec<_>>();
@@ -98,7 +98,7 @@ fn pem_ignores_commented_blocks_and_reports_damaged_ones() {
     let certificate = text("plain.pem");
     let one = parts(&certificate);
     let half = &certificate[..certificate.len() / 2];
-    let cut_off = [one.clone(), vec![(Kind::CutOff, vec![])]].concat();
+    let cut_off = [one.clone(), vec![(PartKind::CutOff, vec![])]].concat();
     assert_eq!(parts(format!("{certificate}{half}")), cut_off);
     assert_eq!(parts(format!("{half}\n{certificate}")), cut_off);
     // A certificate that was commented out is ignored.
@@ -106,7 +106,7 @@ fn pem_ignores_commented_blocks_and_reports_damaged_ones() {
     assert_eq!(parts(format!("{certificate}{commented}")), one);
     assert_eq!(parts(certificate.replace("-----BEGIN", "//-----BEGIN")), []);
     // A character is missing, or has changed.
-    let damaged = [(Kind::Damaged, vec![])];
+    let damaged = [(PartKind::Damaged, vec![])];
     assert_eq!(parts(certificate.replacen("MII", "MI", 1)), damaged);
     assert_eq!(parts(certificate.replacen("MII", "MI*", 1)), damaged);
 }
@@ -213,8 +213,8 @@ fn certificate_file_may_have_any_order() {
 #[test]
 fn pem_reports_empty_files() {
     for nothing in ["", "\n", "\u{feff}", " \r\n\t"] {
-        let parts: Parts = pem::read(nothing.as_bytes());
-        let outcome = parts.explain(Kind::PrivateKey, Path::new("k"));
+        let parts: PemParts = pem::read(nothing.as_bytes());
+        let outcome = parts.explain(PartKind::PrivateKey, Path::new("k"));
         assert_eq!(outcome, "the file is empty");
     }
 }

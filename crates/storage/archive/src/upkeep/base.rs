@@ -3,9 +3,9 @@
 use parking_lot::Mutex;
 
 use crate::catalog::{BaseName, Catalog};
-use crate::format::{Event, Kind, Position, Section, all_rows};
+use crate::format::{Event, ObjectKind, Section, SectionEnd, all_rows};
 use crate::uploader::Aligned;
-use crate::{Error, HistoryDirectory, Member, Settings, Uploader};
+use crate::{ArchivingMember, Error, HistoryDirectory, Settings, Uploader};
 
 /// Changes alone make a new base due only once they exceed the size of this many full sections. Replaying
 /// that much takes just a few seconds, so a small base need not be rewritten often.
@@ -15,10 +15,10 @@ const AGE_MAX_SECS: u64 = 24 * 3600;
 /// Whether a new base is needed. That is the case if the newest base can't restore `head`, needs an old key,
 /// is followed by so many changes that a restore is slow, or is so old that it delays retention.
 pub(super) fn is_due(
-    member: &Member<'_>,
+    member: &ArchivingMember<'_>,
     history: &HistoryDirectory,
     catalog: &Catalog,
-    head: &Position,
+    head: &SectionEnd,
     settings: &Settings,
 ) -> Result<bool, Error> {
     let Some(base) = catalog.newest_base() else {
@@ -46,7 +46,7 @@ pub(super) fn is_due(
 }
 
 pub(super) fn write(
-    member: &Member<'_>,
+    member: &ArchivingMember<'_>,
     uploader: &Mutex<Uploader>,
     catalog: &Catalog,
     settings: &Settings,
@@ -74,7 +74,7 @@ pub(super) fn write(
     for change in snapshot.changes() {
         let change = change?;
         bytes += size_of::<Event>() + change.kv.len();
-        events.push(Kind::from(change).into());
+        events.push(ObjectKind::from(change).into());
         if bytes >= settings.section_bytes {
             upload(std::mem::take(&mut events), false)?;
             bytes = 0;

@@ -4,7 +4,7 @@ use prost::Message;
 
 use crate::catalog::{Catalog, Changes, LEVEL_MAX};
 use crate::history_directory::if_readable;
-use crate::{Error, HistoryDirectory, Member, Settings};
+use crate::{ArchivingMember, Error, HistoryDirectory, Settings};
 
 /// A group that can't grow any more is merged if it has this many objects. Fewer are not worth another
 /// upload.
@@ -13,7 +13,7 @@ const CLOSED_GROUP_MIN: usize = 4;
 /// Merges each group of neighboring objects that is long enough, or can't grow any more. After a merge,
 /// `catalog` is listed again.
 pub(super) fn merge(
-    member: &Member<'_>,
+    member: &ArchivingMember<'_>,
     history: &HistoryDirectory,
     catalog: &mut Catalog,
     settings: &Settings,

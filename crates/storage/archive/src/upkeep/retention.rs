@@ -4,7 +4,7 @@ use crate::catalog::{Base, BaseName, Catalog, Changes, CheckName};
 use crate::descent::Descent;
 use crate::history_directory::if_readable;
 use crate::section::CLOCK_SKEW_MAX_SECS;
-use crate::{Error, HistoryDirectory, Listed, Member};
+use crate::{ArchivingMember, Error, HistoryDirectory, Listed};
 
 /// An unfinished base of another member counts as abandoned once nothing was added to it for this long.
 const ABANDONED_SECS: i64 = 24 * 3600;
@@ -14,7 +14,7 @@ const CHECKS_MAX: usize = 8;
 /// Removes expired and abandoned objects. The order is such that all moments from `cutoff` on can still be
 /// restored if this is interrupted at any point. `damaged` remembers the bases that could not be read.
 pub(super) fn remove_outdated(
-    member: &Member<'_>,
+    member: &ArchivingMember<'_>,
     history: &HistoryDirectory,
     catalog: &Catalog,
     cutoff: i64,
@@ -87,7 +87,7 @@ fn remove_listed(
 /// Returns the oldest base that retention must keep: the newest readable one that was written before
 /// `cutoff`. Returns `None` if there is none, or if nothing precedes it that could be removed.
 fn oldest_needed(
-    member: &Member<'_>,
+    member: &ArchivingMember<'_>,
     history: &HistoryDirectory,
     catalog: &Catalog,
     cutoff: i64,

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use archive::{
-    Archive, Error, HistoryDirectory, HistoryName, Member, Now, Recorded, Restore, Restored, Settings,
-    Status, Target, Upkeep, Uploader,
+    Archive, ArchiveStatus, ArchivingMember, Error, HistoryDirectory, HistoryName, Now, Recorded, Restore,
+    RestoredArchive, Settings, Target, Upkeep, Uploader,
 };
 use bytes::Bytes;
 use human_time::timeline::{Mark, Timeline};
@@ -184,7 +184,7 @@ impl Node {
     }
 
     /// Like a member, this sets off the repair, which the next tick does.
-    pub fn status(&self) -> Result<Status, Error> {
+    pub fn status(&self) -> Result<ArchiveStatus, Error> {
         let archived = self.uploader.lock().archived().ok_or(Error::NoResponse)?;
         let status = self.as_member(|member| archived.status(member, &SETTINGS))?;
         self.upkeep.lock().request(status.repair());
@@ -277,8 +277,8 @@ impl Node {
         check().or_else(|error| if error == Error::NoBase { check() } else { Err(error) })
     }
 
-    fn as_member<T>(&self, work: impl FnOnce(&Member<'_>) -> T) -> T {
-        let member = Member {
+    fn as_member<T>(&self, work: impl FnOnce(&ArchivingMember<'_>) -> T) -> T {
+        let member = ArchivingMember {
             id: self.id,
             cluster_id: 1,
             history_id: self.history_id,
@@ -331,7 +331,7 @@ impl State {
     }
 }
 
-pub fn load(history: &HistoryDirectory, target: Target) -> Result<Restored, Error> {
+pub fn load(history: &HistoryDirectory, target: Target) -> Result<RestoredArchive, Error> {
     load_until(history, target, None)
 }
 
@@ -339,7 +339,7 @@ pub fn load_until(
     history: &HistoryDirectory,
     target: Target,
     last_section: Option<u64>,
-) -> Result<Restored, Error> {
+) -> Result<RestoredArchive, Error> {
     let restore = Restore {
         target,
         last_section,

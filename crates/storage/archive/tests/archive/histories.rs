@@ -39,7 +39,7 @@ fn standby_continues_where_the_uploader_has_stopped() {
 }
 
 #[test]
-fn cluster_that_was_founded_again_is_refused_even_after_it_has_caught_up() {
+fn cluster_that_was_bootstrapped_again_is_refused_even_after_it_has_caught_up() {
     for history_id in [Some(8), None] {
         let (bucket, archive) = new_archive();
         let mut old = Node::start(&archive);

@@ -258,7 +258,7 @@ fn status_of_many_objects_lists_few_and_shows_all() {
     let status = node.status().unwrap();
     let (listed, whole) = (counting.listed.load(Ordering::Relaxed), node.history().summary().unwrap());
     assert!(status.passes() && listed < 100 && whole.objects > 560, "{listed} of {whole:?}");
-    let shown = |it: archive::Summary| (it.spans, it.bytes, it.objects);
+    let shown = |it: archive::HistorySummary| (it.spans, it.bytes, it.objects);
     assert_eq!(shown(status.summary), shown(whole));
 }
 

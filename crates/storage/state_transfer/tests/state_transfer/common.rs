@@ -8,7 +8,7 @@ use disk::Disk;
 use mvcc::{Cursor, Head, Mvcc, Table};
 use proto::raftpb::{ConfState, Message, MessageType, Snapshot, SnapshotMetadata};
 use sim_disk::{Keep, SimDisk};
-use state_transfer::{Handled, LoadError, Received, Refusal, Source};
+use state_transfer::{Handled, LoadError, Received, TransferRefusal, TransferSource};
 use store::{OpenError, Options, Rewriting, Store, Tables};
 use types::{Index, KeyRange, LeaseId, Revision};
 
@@ -119,8 +119,8 @@ impl Member {
     }
 
     /// Reads the state in small parts.
-    pub fn source(&self) -> Source {
-        Source::new(self.store.snapshot().unwrap(), true).with_part_bytes(500)
+    pub fn source(&self) -> TransferSource {
+        TransferSource::new(self.store.snapshot().unwrap(), true).with_part_bytes(500)
     }
 
     pub fn snapshot_message(&self) -> Message {
@@ -133,7 +133,7 @@ impl Member {
         }
     }
 
-    pub fn handle(&self, request: Bytes) -> Result<Handled, Refusal> {
+    pub fn handle(&self, request: Bytes) -> Result<Handled, TransferRefusal> {
         self.received.handle(&self.store, request)
     }
 

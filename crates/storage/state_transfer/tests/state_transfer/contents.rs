@@ -1,6 +1,6 @@
 //! Digests of the contents of members.
 
-use mvcc::{Restored, Table};
+use mvcc::{RestoredChange, Table};
 use sim_disk::{Keep, SimDisk};
 use state_transfer::{Contents, ContentsError};
 use types::Revision;
@@ -59,7 +59,7 @@ fn contents_show_an_old_difference_in_a_value_the_index_or_a_table() {
         assert_eq!(differences(member(b"right", Some((table, value)))), [false, false, counts, false]);
     }
     let miscounted = member(b"right", None);
-    let put = Restored { rev: Revision::new(2, 0), create_rev: 2, version: 5, tombstone: false };
+    let put = RestoredChange { rev: Revision::new(2, 0), create_rev: 2, version: 5, tombstone: false };
     assert!(miscounted.mvcc.correct(b"old", &put));
     assert_eq!(differences(miscounted), [false, true, false, true]);
 }

@@ -13,7 +13,7 @@ use disk::Disk;
 use mvcc::Wait;
 use proto::raftpb::Message;
 use sim_disk::{Keep, SimDisk, crash_everywhere};
-use state_transfer::{Handled, LoadError, Refusal, Source};
+use state_transfer::{Handled, LoadError, TransferRefusal, TransferSource};
 use testkit::pods::pod;
 use types::Revision;
 
@@ -30,7 +30,7 @@ fn send_parts(leader: &Member, follower: &Member, parts_max: usize) -> Vec<Revis
     positions
 }
 
-fn send_end(leader: &Member, follower: &Member) -> Result<Handled, Refusal> {
+fn send_end(leader: &Member, follower: &Member) -> Result<Handled, TransferRefusal> {
     follower.handle(leader.source().end(leader.snapshot_message()))
 }
 
@@ -68,7 +68,8 @@ fn new_member_needs_less_disk_than_the_values_take_without_compression() {
     let disk_bytes = |member: &Member| member.disk.files().values().map(Vec::len).sum::<usize>();
     for compresses in [true, false] {
         let mut follower = Member::open_with_segments(SimDisk::new(), 64 << 10, 256 << 10).unwrap();
-        let mut source = Source::new(leader.store.snapshot().unwrap(), compresses).with_part_bytes(200_000);
+        let mut source =
+            TransferSource::new(leader.store.snapshot().unwrap(), compresses).with_part_bytes(200_000);
         let mut position = follower.handle(Bytes::new()).unwrap().position;
         let mut totals = vec![];
         while let Some(part) = source.part(position).unwrap() {
@@ -155,7 +156,9 @@ fn member_with_known_damage_requests_a_database() {
     follower.mvcc.view().value(b"old", Wait::Yes).unwrap_err();
     send_parts(&leader, &follower, usize::MAX);
     let refused = send_end(&leader, &follower);
-    assert!(matches!(refused, Err(Refusal::NeedsDatabase(reason)) if reason.contains(".seg is damaged")));
+    assert!(
+        matches!(refused, Err(TransferRefusal::NeedsDatabase(reason)) if reason.contains(".seg is damaged"))
+    );
 }
 
 #[test]
@@ -228,7 +231,7 @@ fn damaged_files_are_named_and_never_used() {
         let file = disk.open_writable(&path).unwrap();
         file.write_at(&[IoSlice::new(&[content[at] ^ 4])], at as u64).unwrap();
         match send_end(&leader, &follower) {
-            Err(Refusal::NeedsDatabase(reason)) => {
+            Err(TransferRefusal::NeedsDatabase(reason)) => {
                 assert!(reason.contains(&*path.to_string_lossy()), "{reason}");
                 assert_eq!(received_files(&disk), [""; 0]);
                 tried += 1;
@@ -251,7 +254,7 @@ fn member_whose_changes_differ_keeps_them_without_a_comparison_of_contents() {
     leader.apply_until(150);
     send_parts(&leader, &follower, usize::MAX);
     let refused = send_end(&leader, &follower);
-    assert!(matches!(refused, Err(Refusal::OtherLineage(_))));
+    assert!(matches!(refused, Err(TransferRefusal::OtherLineage(_))));
 }
 
 #[test]
@@ -264,7 +267,7 @@ fn member_with_another_history_keeps_its_data() {
         send_parts(&leader, &follower, usize::MAX);
         let end = leader.source().end_with_contents(leader.snapshot_message());
         match (number, follower.handle(end.unwrap())) {
-            (0, Ok(_)) | (1.., Err(Refusal::OtherLineage(_))) => {}
+            (0, Ok(_)) | (1.., Err(TransferRefusal::OtherLineage(_))) => {}
             other => panic!("{other:?}"),
         }
     }
@@ -278,7 +281,7 @@ fn state_accepted_by_raft_stays_when_a_later_one_is_refused() {
     let (index, content) = (leader.index, leader.content());
     leader.apply_until(150);
     let refused = send_end(&leader, &follower);
-    assert!(matches!(refused, Err(Refusal::NeedsDatabase(reason)) if reason.contains("missing")));
+    assert!(matches!(refused, Err(TransferRefusal::NeedsDatabase(reason)) if reason.contains("missing")));
     follower.install(index);
     assert!(follower.content() == content);
 }
@@ -291,14 +294,14 @@ fn invalid_requests_change_nothing() {
     for at in 0..part.len() {
         let mut damaged = part.to_vec();
         damaged[at] ^= 1;
-        assert!(matches!(follower.handle(damaged.into()), Err(Refusal::Failed(_))));
+        assert!(matches!(follower.handle(damaged.into()), Err(TransferRefusal::Failed(_))));
     }
     let message = Message { snapshot: None, ..leader.snapshot_message() };
     let end = leader.source().end(message);
-    assert!(matches!(follower.handle(end), Err(Refusal::Failed(_))));
+    assert!(matches!(follower.handle(end), Err(TransferRefusal::Failed(_))));
     // Intact, but of a newer version.
     let unknown = [&crc32c::crc32c(&[0x1a, 0]).to_le_bytes()[..], &[0x1a, 0]].concat();
-    assert!(matches!(follower.handle(unknown.into()), Err(Refusal::NeedsDatabase(_))));
+    assert!(matches!(follower.handle(unknown.into()), Err(TransferRefusal::NeedsDatabase(_))));
     assert_eq!(received_files(&follower.disk), [""; 0]);
     let missing = follower.received.load(leader.index, &follower.store, &follower.mvcc).map(drop);
     assert!(matches!(missing, Err(LoadError::File { .. })));

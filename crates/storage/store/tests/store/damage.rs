@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use disk::{Disk, RealDisk};
-use mvcc::{Cursor, ReadError, Restored, Values, Wait};
+use mvcc::{Cursor, ReadError, RestoredChange, Values, Wait};
 use sim_disk::{Keep, SimDisk};
 use store::{OpenError, Options, Recovered, RewriteError, Rewriting, Store, SyncError};
 use types::Revision;
@@ -168,8 +168,8 @@ fn wrong_versions_in_an_index_checkpoint_are_corrected() {
         parts.write_to(&mut key);
         oldest.push((key, changes[0]));
     });
-    let falsify = |(key, put): &&(Vec<u8>, Restored)| {
-        let wrong = Restored { version: put.version + 7, create_rev: 1, ..*put };
+    let falsify = |(key, put): &&(Vec<u8>, RestoredChange)| {
+        let wrong = RestoredChange { version: put.version + 7, create_rev: 1, ..*put };
         faulty.mvcc.correct(key, &wrong)
     };
     let wrong_keys = oldest.iter().filter(falsify).count() as u64;

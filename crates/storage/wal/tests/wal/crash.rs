@@ -273,14 +273,14 @@ fn wal_creation_is_atomic() {
 #[test]
 fn wal_creation_with_entries_is_atomic() {
     let entries = [entry(1, 1, 700), entry(1, 2, 700)];
-    let founded = |disk: &SimDisk| {
+    let bootstrapped = |disk: &SimDisk| {
         let shared: std::sync::Arc<dyn disk::Disk> = std::sync::Arc::new(disk.clone());
         Wal::create_with(shared, dir(), METADATA, &entries, Some(&state(1, 0, 2)), OPTIONS).is_ok()
     };
     let (before, after) = (std::cell::Cell::new(0), std::cell::Cell::new(0));
-    crash_everywhere(SUBSETS, disk, founded, |founded, disk| {
+    crash_everywhere(SUBSETS, disk, bootstrapped, |bootstrapped, disk| {
         if !Wal::exists(&disk, dir()).unwrap() {
-            assert!(!founded, "what was confirmed is gone");
+            assert!(!bootstrapped, "what was confirmed is gone");
             before.set(before.get() + 1);
             return;
         }

@@ -4,7 +4,7 @@ use settings::{Config, DEFAULT_NAME, Gate, NameSet};
 use tracing::{info, warn};
 use types::go;
 
-use crate::flags::{FLAGS, Flag, Flags, Kind, Settings, Support, without_url_extras};
+use crate::flags::{FLAGS, Flag, Flags, Settings, Support, ValueKind, without_url_extras};
 
 /// Largest quota that etcd's documentation recommends. The store here has no such limit.
 const QUOTA_RECOMMENDED_MAX: u64 = 8 << 30;
@@ -104,7 +104,7 @@ pub fn warn_adjusted(flag: &str, reason: &str) {
 
 /// Describes a likely mistake in the value of a flag, if its text shows one.
 fn oddity(flag: &Flag, text: &str) -> Option<&'static str> {
-    let is_time = flag.kind == Kind::Duration || flag.field == "auto_compaction_retention";
+    let is_time = flag.kind == ValueKind::Duration || flag.field == "auto_compaction_retention";
     let has_urls = flag.field.ends_with("_urls") || flag.field == "initial_cluster";
     if is_time && text.starts_with('-') {
         Some("the time is negative")

@@ -8,7 +8,7 @@ use settings::{SuiteError, Url, UrlError};
 use thiserror::Error;
 
 use super::ELECTION_MAX_MS;
-use crate::flags::{Settings, Source};
+use crate::flags::{SettingSource, Settings};
 
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Invalid {
@@ -158,9 +158,9 @@ fn with_location(settings: &Settings, problem: &str, is_affected: impl Fn(&str, 
     for (field, given) in &settings.given {
         match &given.source {
             _ if !is_affected(field, &given.text) => {}
-            Source::Line(line) => lines.extend([*line]),
-            Source::Variable(name) => variables.push(name.as_str()),
-            Source::Flag => {}
+            SettingSource::Line(line) => lines.extend([*line]),
+            SettingSource::Variable(name) => variables.push(name.as_str()),
+            SettingSource::Flag => {}
         }
     }
     let problem = match variables.join(", ") {

@@ -365,7 +365,7 @@ fn initial_cluster_set_to_empty_stays_empty() {
 }
 
 #[test]
-fn member_with_an_empty_name_founds_no_cluster() {
+fn member_with_an_empty_name_bootstraps_no_cluster() {
     assert!(config(&["--name="]).check_initial_cluster().is_err());
 }
 

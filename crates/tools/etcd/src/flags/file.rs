@@ -18,7 +18,7 @@ use types::go;
 
 use super::hints;
 use super::table::{FLAGS, Flag};
-use super::value::Kind;
+use super::value::ValueKind;
 
 /// Largest file that is read. Real ones have a few kilobytes.
 pub const BYTES_MAX: u64 = 1 << 20;
@@ -162,21 +162,21 @@ impl Entry {
     }
 
     /// The value for a flag of this kind. `None` if the default applies.
-    pub fn setting(&self, kind: Kind) -> Result<Option<Setting>, Problem> {
+    pub fn setting(&self, kind: ValueKind) -> Result<Option<Setting>, Problem> {
         let text = match (&self.value, kind) {
-            (Value::Text(text) | Value::Unquoted(text), Kind::TextOrDefault) if text.is_empty() => {
+            (Value::Text(text) | Value::Unquoted(text), ValueKind::TextOrDefault) if text.is_empty() => {
                 return Ok(None);
             }
             (Value::Text(text), _) => text.clone(),
             (Value::Unquoted(word), kind) => plain(word, kind),
-            (Value::List(items), Kind::List | Kind::Text | Kind::TextOrDefault) => {
+            (Value::List(items), ValueKind::List | ValueKind::Text | ValueKind::TextOrDefault) => {
                 let items = items.iter().map(|item| match item {
                     Value::Text(text) | Value::Unquoted(text) => Ok(text.clone()),
                     _ => Err(self.problem("all items of the list must be text")),
                 });
                 return Ok(Some(Setting::Items(items.collect::<Result<_, _>>()?)));
             }
-            (Value::Group(_), Kind::Text | Kind::TextOrDefault) => {
+            (Value::Group(_), ValueKind::Text | ValueKind::TextOrDefault) => {
                 return Err(self.problem("a single value is expected; put it in single quotes, '{...}'"));
             }
             _ => return Err(self.problem(&format!("a single value is expected; {}", hint(kind)))),
@@ -224,13 +224,13 @@ impl Entry {
     }
 }
 
-fn hint(kind: Kind) -> &'static str {
+fn hint(kind: ValueKind) -> &'static str {
     match kind {
-        Kind::Bool => "write true or false",
-        Kind::Number => "write a whole number",
-        Kind::Duration => "write a whole number of nanoseconds, or a time such as 5s",
-        Kind::Text | Kind::TextOrDefault => "write a value that the flag accepts",
-        Kind::List => "write a list, [a, b]",
+        ValueKind::Bool => "write true or false",
+        ValueKind::Number => "write a whole number",
+        ValueKind::Duration => "write a whole number of nanoseconds, or a time such as 5s",
+        ValueKind::Text | ValueKind::TextOrDefault => "write a value that the flag accepts",
+        ValueKind::List => "write a list, [a, b]",
     }
 }
 
@@ -239,11 +239,11 @@ fn is_null(word: &str) -> bool {
 }
 
 /// Converts text without quotes to the spelling that a flag of this kind accepts.
-fn plain(word: &str, kind: Kind) -> String {
+fn plain(word: &str, kind: ValueKind) -> String {
     match (kind, integer(word)) {
-        (Kind::Bool, _) => boolean(word).map_or(word.to_owned(), |on| on.to_string()),
-        (Kind::Number, Some(number)) => number.to_string(),
-        (Kind::Duration, Some(nanos)) => match u64::try_from(nanos) {
+        (ValueKind::Bool, _) => boolean(word).map_or(word.to_owned(), |on| on.to_string()),
+        (ValueKind::Number, Some(number)) => number.to_string(),
+        (ValueKind::Duration, Some(nanos)) => match u64::try_from(nanos) {
             Ok(nanos) => go::duration(std::time::Duration::from_nanos(nanos)).to_string(),
             Err(_) => format!("{nanos}ns"),
         },
@@ -418,9 +418,9 @@ mod tests {
 
     use settings::{ClusterState, Gate};
 
-    use super::super::{Invocation, Note, Refusal, Settings, Source, parse};
+    use super::super::{FlagError, Invocation, Note, SettingSource, Settings, parse};
 
-    fn parsed(text: &str, args: &[&str], env: &[(&str, &str)]) -> Result<Settings, Refusal> {
+    fn parsed(text: &str, args: &[&str], env: &[(&str, &str)]) -> Result<Settings, FlagError> {
         let mut all = vec!["--config-file=c.yml".to_owned()];
         all.extend(args.iter().map(|arg| arg.to_string()));
         let env: Vec<_> = env.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
@@ -438,7 +438,7 @@ mod tests {
     #[track_caller]
     fn refusal(text: &str) -> String {
         match parsed(text, &[], &[]) {
-            Err(Refusal::Invalid { problem, .. }) => problem,
+            Err(FlagError::Invalid { problem, .. }) => problem,
             other => panic!("it is taken: {other:?}"),
         }
     }
@@ -487,8 +487,8 @@ mod tests {
         assert!(!flags.discovery_insecure_transport && flags.discovery_user == "u");
         assert_eq!(unknown(&settings), []);
         let line = |field| settings.given(field).map(|given| given.source.clone());
-        assert_eq!(line("heartbeat_interval"), Some(Source::Line(4)));
-        assert_eq!(line("client_cert_allowed_cn"), Some(Source::Line(15)));
+        assert_eq!(line("heartbeat_interval"), Some(SettingSource::Line(4)));
+        assert_eq!(line("client_cert_allowed_cn"), Some(SettingSource::Line(15)));
         assert_eq!((line("wal_dir"), line("initial_cluster_state")), (None, None));
     }
 
@@ -549,7 +549,7 @@ mod tests {
         );
         let flags = &settings.flags;
         assert_eq!((flags.name.as_str(), flags.max_txn_ops, flags.auto_tls), ("m1", 7, true));
-        assert_eq!(settings.given("max_txn_ops").unwrap().source, Source::Line(3));
+        assert_eq!(settings.given("max_txn_ops").unwrap().source, SettingSource::Line(3));
     }
 
     #[test]
@@ -665,7 +665,7 @@ mod tests {
         assert_eq!(count(|note| matches!(note, Note::Renamed { .. })), 2);
         assert_eq!(count(|note| matches!(note, Note::Dropped { .. })), 3);
         let strict = parsed(&format!("{text}strict-flags: true\n"), &[], &[]);
-        assert!(matches!(strict, Err(Refusal::Usage(_))));
+        assert!(matches!(strict, Err(FlagError::Usage(_))));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use types::go;
 
 use super::table::{FLAGS, Flag};
-use super::value::Kind;
+use super::value::ValueKind;
 
 const CARRIAGE_RETURN: &str =
     "it ends with a carriage return; save the script or file with Unix line endings";
@@ -14,9 +14,9 @@ const CARRIAGE_RETURN: &str =
 /// The problem of a flag's value, with a hint if there is one.
 pub fn explain_value(flag: &Flag, value: &str, problem: &str) -> String {
     let hint = || match flag.kind {
-        Kind::Bool => Some("write true or false"),
-        Kind::Number if !problem.ends_with("out of range") => Some("write a whole number"),
-        Kind::Duration => Some("write a time with its unit, such as 500ms, 5s or 1h"),
+        ValueKind::Bool => Some("write true or false"),
+        ValueKind::Number if !problem.ends_with("out of range") => Some("write a whole number"),
+        ValueKind::Duration => Some("write a time with its unit, such as 500ms, 5s or 1h"),
         _ if flag.field == "initial_cluster_state" => Some("write new or existing"),
         _ => None,
     };

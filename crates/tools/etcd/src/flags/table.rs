@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use settings::{ClusterState, Gates, Url};
 
-use super::value::{DiscoveryFallback, Hosts, Kind, Origins, V2Deprecation, Value};
+use super::value::{DiscoveryFallback, Hosts, Origins, V2Deprecation, Value, ValueKind};
 
 /// Whether a flag has an effect here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub struct Flag {
     /// Help text, in one line.
     pub help: &'static str,
     /// The type of its value in a configuration file.
-    pub kind: Kind,
+    pub kind: ValueKind,
     /// Parses a value and stores it.
     pub set: fn(&mut Flags, &str) -> Result<(), String>,
     /// Parses the items of a list and stores them.
@@ -71,7 +71,7 @@ impl Flag {
 
     /// Whether it takes a value only after `=`.
     pub fn is_bool(&self) -> bool {
-        self.kind == Kind::Bool
+        self.kind == ValueKind::Bool
     }
 
     /// Keys that a configuration file may have for this flag, although etcd's can't set it. Such a flag also

@@ -9,7 +9,7 @@ fn strings(items: &[&str]) -> Vec<String> {
     items.iter().map(|item| item.to_string()).collect()
 }
 
-fn read(args: &[&str], env: &[(&str, &str)]) -> Result<Invocation, Refusal> {
+fn read(args: &[&str], env: &[(&str, &str)]) -> Result<Invocation, FlagError> {
     let env: Vec<_> = env.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
     parse(&strings(args), &env, |path| Err(io::Error::other(path)))
 }
@@ -25,7 +25,7 @@ fn settings(args: &[&str], env: &[(&str, &str)]) -> Settings {
 #[track_caller]
 fn usage(args: &[&str]) -> String {
     match read(args, &[]) {
-        Err(Refusal::Usage(problem)) => problem,
+        Err(FlagError::Usage(problem)) => problem,
         other => panic!("no usage error: {other:?}"),
     }
 }
@@ -33,7 +33,7 @@ fn usage(args: &[&str]) -> String {
 #[track_caller]
 fn invalid(args: &[&str], env: &[(&str, &str)]) -> String {
     match read(args, env) {
-        Err(Refusal::Invalid { problem, .. }) => problem,
+        Err(FlagError::Invalid { problem, .. }) => problem,
         other => panic!("not invalid: {other:?}"),
     }
 }
@@ -251,7 +251,9 @@ fn environment_sets_flags_missing_on_the_command_line() {
 fn flag_and_variable_conflict_even_if_the_variable_is_empty() {
     for value in ["a", ""] {
         let refusal = read(&["--name=b"], &[("ETCD_NAME", value)]).unwrap_err();
-        assert!(matches!(&refusal, Refusal::Conflict { flag, env } if flag == "name" && env == "ETCD_NAME"));
+        assert!(
+            matches!(&refusal, FlagError::Conflict { flag, env } if flag == "name" && env == "ETCD_NAME")
+        );
         assert_eq!(
             refusal.to_string(),
             "conflicting environment variable is shadowed by corresponding command-line flag \

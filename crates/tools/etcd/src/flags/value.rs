@@ -7,7 +7,7 @@ use types::go::{self, NumberError};
 
 /// Type of a value, which decides how a configuration file spells it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum ValueKind {
     /// On the command line, the flag without a value means `true`.
     Bool,
     Number,
@@ -22,7 +22,7 @@ pub enum Kind {
 
 /// A type that a flag's value can have.
 pub trait Value: Sized + PartialEq {
-    const KIND: Kind;
+    const KIND: ValueKind;
 
     /// Parses the text of a user. The error becomes the end of `invalid value "x" for flag -y: …`.
     fn parse(text: &str) -> Result<Self, String>;
@@ -39,7 +39,7 @@ pub trait Value: Sized + PartialEq {
 }
 
 impl Value for bool {
-    const KIND: Kind = Kind::Bool;
+    const KIND: ValueKind = ValueKind::Bool;
 
     fn parse(text: &str) -> Result<Self, String> {
         go::parse_bool(text).ok_or_else(|| "parse error".into())
@@ -47,7 +47,7 @@ impl Value for bool {
 }
 
 impl Value for String {
-    const KIND: Kind = Kind::Text;
+    const KIND: ValueKind = ValueKind::Text;
 
     fn parse(text: &str) -> Result<Self, String> {
         Ok(text.to_owned())
@@ -62,7 +62,7 @@ fn number_error(error: NumberError) -> String {
 }
 
 impl Value for u64 {
-    const KIND: Kind = Kind::Number;
+    const KIND: ValueKind = ValueKind::Number;
 
     fn parse(text: &str) -> Result<Self, String> {
         go::parse_uint(text).map_err(number_error)
@@ -70,7 +70,7 @@ impl Value for u64 {
 }
 
 impl Value for i64 {
-    const KIND: Kind = Kind::Number;
+    const KIND: ValueKind = ValueKind::Number;
 
     fn parse(text: &str) -> Result<Self, String> {
         go::parse_int(text).map_err(number_error)
@@ -79,7 +79,7 @@ impl Value for i64 {
 
 /// etcd parses the only flag of this type with its own code, so the error messages differ.
 impl Value for u32 {
-    const KIND: Kind = Kind::Number;
+    const KIND: ValueKind = ValueKind::Number;
 
     fn parse(text: &str) -> Result<Self, String> {
         let number = go::parse_uint(text).and_then(|n| u32::try_from(n).map_err(|_| NumberError::Range));
@@ -94,7 +94,7 @@ impl Value for u32 {
 }
 
 impl Value for Duration {
-    const KIND: Kind = Kind::Duration;
+    const KIND: ValueKind = ValueKind::Duration;
 
     fn parse(text: &str) -> Result<Self, String> {
         parse_time(text).map_err(|_| "parse error".into())
@@ -110,7 +110,7 @@ pub fn parse_time(text: &str) -> Result<Duration, String> {
 }
 
 impl Value for Vec<String> {
-    const KIND: Kind = Kind::List;
+    const KIND: ValueKind = ValueKind::List;
 
     fn parse(text: &str) -> Result<Self, String> {
         Ok(text.split(',').filter(|item| !item.is_empty()).map(str::to_owned).collect())
@@ -123,7 +123,7 @@ impl Value for Vec<String> {
 }
 
 impl Value for Vec<Url> {
-    const KIND: Kind = Kind::TextOrDefault;
+    const KIND: ValueKind = ValueKind::TextOrDefault;
 
     fn parse(text: &str) -> Result<Self, String> {
         Url::parse_list(&without_url_extras(text)).map_err(|error| error.to_string())
@@ -149,7 +149,7 @@ pub fn without_url_extras(list: &str) -> String {
 pub struct Origins(pub NameSet);
 
 impl Value for Origins {
-    const KIND: Kind = Kind::TextOrDefault;
+    const KIND: ValueKind = ValueKind::TextOrDefault;
 
     fn parse(text: &str) -> Result<Self, String> {
         match NameSet::origins(text) {
@@ -165,7 +165,7 @@ impl Value for Origins {
 pub struct Hosts(pub NameSet);
 
 impl Value for Hosts {
-    const KIND: Kind = Kind::TextOrDefault;
+    const KIND: ValueKind = ValueKind::TextOrDefault;
 
     fn parse(text: &str) -> Result<Self, String> {
         Ok(Hosts(NameSet::hosts(text)))
@@ -173,7 +173,7 @@ impl Value for Hosts {
 }
 
 impl Value for Gates {
-    const KIND: Kind = Kind::Text;
+    const KIND: ValueKind = ValueKind::Text;
 
     fn parse(text: &str) -> Result<Self, String> {
         Gates::parse(text)
@@ -186,7 +186,7 @@ impl Value for Gates {
 }
 
 impl Value for ClusterState {
-    const KIND: Kind = Kind::TextOrDefault;
+    const KIND: ValueKind = ValueKind::TextOrDefault;
 
     fn parse(text: &str) -> Result<Self, String> {
         match text {
@@ -204,7 +204,7 @@ pub enum DiscoveryFallback {
 }
 
 impl Value for DiscoveryFallback {
-    const KIND: Kind = Kind::TextOrDefault;
+    const KIND: ValueKind = ValueKind::TextOrDefault;
 
     fn parse(text: &str) -> Result<Self, String> {
         match text {
@@ -220,7 +220,7 @@ impl Value for DiscoveryFallback {
 pub struct V2Deprecation(String);
 
 impl Value for V2Deprecation {
-    const KIND: Kind = Kind::TextOrDefault;
+    const KIND: ValueKind = ValueKind::TextOrDefault;
 
     fn parse(text: &str) -> Result<Self, String> {
         match text {

@@ -1,4 +1,4 @@
-//! `ETCD_ROOT_PASSWORD` creates `root` when a cluster is founded, and at no other time.
+//! `ETCD_ROOT_PASSWORD` creates `root` when a cluster is bootstrapped, and at no other time.
 
 // This test reads the audit log.
 #![allow(clippy::disallowed_methods)]
@@ -38,7 +38,7 @@ async fn assert_is_closed(server: &Server) {
 }
 
 #[tokio::test]
-async fn founders_create_root_before_they_serve_clients() {
+async fn bootstrap_members_create_root_before_they_serve_clients() {
     let prepare = |servers: &mut [Server; 2]| {
         for server in servers {
             server.set_variable(VARIABLE, "s3cret");
@@ -54,25 +54,25 @@ async fn founders_create_root_before_they_serve_clients() {
 }
 
 #[tokio::test]
-async fn founder_that_is_killed_does_not_leave_the_cluster_open() {
+async fn bootstrap_member_that_is_killed_does_not_leave_the_cluster_open() {
     let mut server = server();
     server.set_variable(VARIABLE, "s3cret");
     // Hashing takes longer than this test needs to see a line.
     server.add_flag("--bcrypt-cost=12".to_owned());
     server.spawn().unwrap();
-    let is_founded = async || {
+    let is_bootstrapped = async || {
         let has_published = server.has_logged("published local member");
         has_published.then_some(()).ok_or_else(|| server.log_end())
     };
-    eventually("the cluster is founded", is_founded).await.unwrap();
+    eventually("the cluster is bootstrapped", is_bootstrapped).await.unwrap();
     server.kill();
     server.launch().await.unwrap();
     assert_is_closed(&server).await;
 }
 
 #[tokio::test]
-async fn interrupted_founder_does_not_start_without_the_password() {
-    // The second founder never starts, so the founding cannot end.
+async fn interrupted_bootstrap_member_does_not_start_without_the_password() {
+    // The second bootstrap member never starts, so the bootstrap cannot end.
     let (ports, absent) = (Ports::free(), Ports::free());
     let member = MemberConfig {
         initial_cluster: format!("a={},b={}", ports.peer_url(), absent.peer_url()),
@@ -85,7 +85,7 @@ async fn interrupted_founder_does_not_start_without_the_password() {
     server.set_variable("ETCD_ROOT_PASSWORD_FILE", file.to_str().unwrap());
     server.spawn().unwrap();
     let is_pending = async || marker.exists().then_some(()).ok_or_else(|| server.log_end());
-    eventually("the founding has begun", is_pending).await.unwrap();
+    eventually("the bootstrap has begun", is_pending).await.unwrap();
     server.kill();
 
     let assert_refused = async |server: &mut Server| {
@@ -98,7 +98,7 @@ async fn interrupted_founder_does_not_start_without_the_password() {
     assert_refused(&mut server).await;
     server.set_variable("ETCD_ROOT_PASSWORD_FILE", "");
     assert_refused(&mut server).await;
-    // This is the state of a founder that was killed before it wrote the marker.
+    // This is the state of a bootstrap member that was killed before it wrote the marker.
     std::fs::remove_file(&marker).unwrap();
     server.set_variable("ETCD_ROOT_PASSWORD_FILE", file.to_str().unwrap());
     assert_refused(&mut server).await;
@@ -137,7 +137,7 @@ async fn root_password_changes_nothing_on_a_member_with_data() {
     let report = http::request(server.address(), "GET", "/keelson/insight", "").await.unwrap();
     assert!(String::from_utf8_lossy(&report.body).contains(r#""is_root_password_unused":true"#));
 
-    // Not even a password that a founder would refuse keeps it from starting.
+    // Not even a password that a bootstrap member would refuse keeps it from starting.
     server.stop().await.unwrap();
     server.set_variable("ETCD_ROOT_PASSWORD_FILE", "/no/such/file");
     server.launch().await.unwrap();
@@ -159,7 +159,7 @@ async fn authentication_stays_disabled_after_a_restart() {
 }
 
 #[tokio::test]
-async fn invalid_root_password_is_fatal_for_a_founder() {
+async fn invalid_root_password_is_fatal_for_a_bootstrap_member() {
     let mut server = server();
     server.set_variable("ETCD_ROOT_PASSWORD_FILE", "/no/such/file");
     server.spawn().unwrap();
@@ -178,8 +178,8 @@ async fn root_is_left_to_the_start_script_of_bitnami() {
     assert_eq!(client.user_list(AuthUserListRequest {}).await.unwrap().users, [""; 0]);
 }
 
-/// Two founders serve without the variable, and are used. Then the third starts for the first time, with it.
-async fn assert_late_founder_changes_nothing(use_cluster: impl AsyncFn(&Server)) {
+/// Two bootstrap members serve without the variable, and are used. Then the third starts for the first time, with it.
+async fn assert_late_bootstrap_member_changes_nothing(use_cluster: impl AsyncFn(&Server)) {
     let members = ["a", "b", "c"].map(|name| (name, Ports::free()));
     let urls = members.map(|(name, ports)| format!("{name}=http://{}", ports.at(ports.peer)));
     let [mut a, mut b, mut late] = members.map(|(name, ports)| {
@@ -197,14 +197,16 @@ async fn assert_late_founder_changes_nothing(use_cluster: impl AsyncFn(&Server))
 }
 
 #[tokio::test]
-async fn late_founder_leaves_a_cluster_with_keys_open() {
-    assert_late_founder_changes_nothing(async |server| put(server.ports.client, "k", "v").await.unwrap())
-        .await;
+async fn late_bootstrap_member_leaves_a_cluster_with_keys_open() {
+    assert_late_bootstrap_member_changes_nothing(async |server| {
+        put(server.ports.client, "k", "v").await.unwrap()
+    })
+    .await;
 }
 
 #[tokio::test]
-async fn late_founder_does_not_enable_a_root_with_another_password() {
-    assert_late_founder_changes_nothing(async |server| {
+async fn late_bootstrap_member_does_not_enable_a_root_with_another_password() {
+    assert_late_bootstrap_member_changes_nothing(async |server| {
         let client = Client::connect(Config::new([server.endpoint()])).await.unwrap();
         let user = AuthUserAddRequest {
             name: "root".into(),

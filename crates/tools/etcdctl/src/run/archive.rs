@@ -14,7 +14,7 @@ use tonic::Code;
 use super::context::{self, Context};
 use super::members;
 use crate::arguments::Archive;
-use crate::failure::{Failure, Status};
+use crate::failure::{ExitReason, Failure};
 use crate::output::{Format, size};
 
 /// A check is a long job, so it waits longer than other commands for members that are starting or busy.
@@ -22,7 +22,7 @@ const STATUS_TIMEOUT_OF_CHECK: Duration = Duration::from_secs(30);
 
 pub async fn run(context: &Context, command: Archive) -> Result<(), Failure> {
     if !matches!(context.style.format, Format::Simple | Format::Json) {
-        return Err(Failure::new(Status::Feature, context.style.format.unsupported()));
+        return Err(Failure::new(ExitReason::Feature, context.style.format.unsupported()));
     }
     let client = context.connect_without_leader().await?;
     let timeout = match command {
@@ -51,7 +51,7 @@ pub async fn run(context: &Context, command: Archive) -> Result<(), Failure> {
         }
     };
     context::print(if context.is_simple() { text } else { format!("{json}\n") })?;
-    is_fine.then_some(()).ok_or(Failure::silent(Status::Error as u8))
+    is_fine.then_some(()).ok_or(Failure::silent(ExitReason::Error as u8))
 }
 
 /// Returns the endpoint and the report of the member that uploads, or else of any with an archive. The report
@@ -76,11 +76,11 @@ async fn find_archiver(
         // A learner lists no members.
         Err(_) => endpoints.extend(client.endpoints().into_iter().map(|it| (0, it.clone(), it))),
     }
-    let ask = async |endpoint: &str| {
+    let query = async |endpoint: &str| {
         let member = client.at(endpoint)?.with_timeout(timeout);
         member.archive_status(ArchiveStatusRequest {}).await
     };
-    let responses = join_all(endpoints.iter().map(|(_, _, endpoint)| ask(endpoint))).await;
+    let responses = join_all(endpoints.iter().map(|(_, _, endpoint)| query(endpoint))).await;
     let (mut reports, mut failures) = (Vec::new(), Vec::new());
     for ((id, name, endpoint), response) in endpoints.into_iter().zip(responses) {
         match response {

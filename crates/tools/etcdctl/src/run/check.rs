@@ -14,7 +14,7 @@ use super::context::{self, Context, unknown_value};
 use super::interrupt::Signals;
 use super::memory;
 use crate::arguments::{Check, CheckOptions};
-use crate::failure::{Failure, Status};
+use crate::failure::{ExitReason, Failure};
 use crate::output::quoted;
 use crate::ranges;
 
@@ -59,7 +59,7 @@ async fn check_no_keys(client: &Client, prefix: &str) -> Result<(), Failure> {
         Ok(())
     } else {
         Err(Failure::new(
-            Status::Input,
+            ExitReason::Input,
             format!("prefix {prefix:?} has keys. Delete with 'etcdctl del --prefix {prefix}' first"),
         ))
     }
@@ -103,7 +103,7 @@ async fn perf(context: &Context, options: &CheckOptions, prefix: &str) -> Result
     let took = began.elapsed();
     clean(&client, prefix, options).await?;
     if interrupted {
-        Err(Failure::new(Status::Interrupted, "interrupted"))
+        Err(Failure::new(ExitReason::Interrupted, "interrupted"))
     } else {
         print_results(&times, took, load.rate)
     }

@@ -13,7 +13,7 @@ use super::connection::is_not_ready;
 use super::context::{self, Context, no_arguments, one_argument, text};
 use super::keys::is_serializable;
 use super::{ids, moved, progress, replace_member, set_members};
-use crate::arguments::{Alarm, Arguments, Defrag, Downgrade, Endpoint, Endpoints, Member};
+use crate::arguments::{Alarm, Arguments, Defrag, Downgrade, Endpoint, Endpoints, MemberCommand};
 use crate::failure::Failure;
 use crate::output::{Health, Output, took};
 use crate::parse::HELP;
@@ -45,9 +45,9 @@ async fn promote_when_ready(client: &Client, id: u64) -> Result<(), Failure> {
     }
 }
 
-pub async fn member(context: &Context, member: Member) -> Result<(), Failure> {
+pub async fn member(context: &Context, member: MemberCommand) -> Result<(), Failure> {
     match member {
-        Member::Add { words, peer_urls, learner, promote } => {
+        MemberCommand::Add { words, peer_urls, learner, promote } => {
             let name = new_name(&words)?;
             let urls = urls(&peer_urls)?;
             urls.iter().try_for_each(|url| check_url(url))?;
@@ -74,14 +74,14 @@ pub async fn member(context: &Context, member: Member) -> Result<(), Failure> {
                 false => Ok(()),
             }
         }
-        Member::Remove(arguments) => {
+        MemberCommand::Remove(arguments) => {
             let word = one_argument(&arguments.words, "member ID is not provided")?;
             let client = context.connect().await?;
             let id = ids::member_argument(&client, word).await?;
             let response = client.member_remove(MemberRemoveRequest { id }).await?;
             context.show(&Output::MemberRemove(id, response))
         }
-        Member::Update { words, peer_urls } => {
+        MemberCommand::Update { words, peer_urls } => {
             let word = one_argument(&words, "member ID is not provided")?;
             let peer_ur_ls = urls(&peer_urls)?;
             let client = context.connect().await?;
@@ -89,7 +89,7 @@ pub async fn member(context: &Context, member: Member) -> Result<(), Failure> {
             let response = client.member_update(MemberUpdateRequest { id, peer_ur_ls }).await?;
             context.show(&Output::MemberUpdate(id, response))
         }
-        Member::List { consistency } => {
+        MemberCommand::List { consistency } => {
             let linearizable = !is_serializable(&consistency)?;
             let client = if linearizable {
                 context.connect().await?
@@ -99,15 +99,17 @@ pub async fn member(context: &Context, member: Member) -> Result<(), Failure> {
             let response = client.member_list(MemberListRequest { linearizable }).await?;
             context.show(&Output::MemberList(response))
         }
-        Member::Promote(arguments) => {
+        MemberCommand::Promote(arguments) => {
             let word = one_argument(&arguments.words, "member ID is not provided")?;
             let client = context.connect().await?;
             let id = ids::member_argument(&client, word).await?;
             let response = client.member_promote(MemberPromoteRequest { id }).await?;
             context.show(&Output::MemberPromote(id, response))
         }
-        Member::Replace(arguments) => replace_member::replace(context, &arguments.words).await,
-        Member::Set { words, dry_run, timeout } => set_members::run(context, &words, dry_run, timeout).await,
+        MemberCommand::Replace(arguments) => replace_member::replace(context, &arguments.words).await,
+        MemberCommand::Set { words, dry_run, timeout } => {
+            set_members::run(context, &words, dry_run, timeout).await
+        }
     }
 }
 

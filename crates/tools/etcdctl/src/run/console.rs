@@ -36,7 +36,7 @@ use tokio::sync::{Mutex, OnceCell};
 use super::context::{self, Context, no_arguments};
 use super::interrupt::Signals;
 use crate::arguments;
-use crate::failure::{Failure, Status};
+use crate::failure::{ExitReason, Failure};
 use entrance::Entrance;
 use overview::Overview;
 use undo::Undo;
@@ -159,7 +159,7 @@ impl Console<'_> {
                 let value = Limited::new(body, BODY_BYTES_MAX)
                     .collect()
                     .await
-                    .map_err(|error| Failure::new(Status::Input, error))?
+                    .map_err(|error| Failure::new(ExitReason::Input, error))?
                     .to_bytes();
                 json(&keys::write(self.client().await?, query, Some(value)).await?)
             }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use client::{Client, Config, User};
 
 use crate::arguments::Global;
-use crate::failure::{Failure, Status};
+use crate::failure::{ExitReason, Failure};
 use crate::output::{Format, Output, Style};
 use crate::parse::{GivenFlags, HELP, variable_of};
 use crate::run::connection::{self, Wait};
@@ -64,7 +64,7 @@ impl Context {
         }
         let style = Style {
             format: Format::parse(&global.write_out).ok_or_else(|| {
-                Failure::new(Status::Feature, "unsupported output format").advice(Format::ADVICE)
+                Failure::new(ExitReason::Feature, "unsupported output format").advice(Format::ADVICE)
             })?,
             hex: global.hex,
             values_only: false,
@@ -208,7 +208,7 @@ impl Context {
             return Ok(found);
         }
         if self.global.endpoints.is_empty() {
-            Err(Failure::new(Status::Connection, "etcdclient: no available endpoints"))
+            Err(Failure::new(ExitReason::Connection, "etcdclient: no available endpoints"))
         } else {
             Ok(self.global.endpoints.clone())
         }
@@ -392,7 +392,7 @@ pub fn wrong_argument_count(words: &[OsString], max: usize, message: &str) -> Fa
 /// The error for a value that a flag does not accept.
 pub fn unknown_value(flag: &str, text: impl std::fmt::Display) -> Failure {
     let known = shell::values(flag).join(", ");
-    Failure::new(Status::Feature, text).advice(format!("--{flag} accepts {known}."))
+    Failure::new(ExitReason::Feature, text).advice(format!("--{flag} accepts {known}."))
 }
 
 /// Checks that there are no arguments.

@@ -5,7 +5,7 @@ mod bundle;
 pub mod collect;
 mod machine;
 
-use doctor::{Gravity, Language, Member};
+use doctor::{Gravity, Language, MemberFacts};
 
 use super::context::{Context, no_arguments};
 use crate::arguments::Doctor;
@@ -27,7 +27,7 @@ pub async fn run(context: &Context, arguments: &Doctor) -> Result<(), Failure> {
     let gravest = findings.iter().map(|finding| finding.gravity).max();
     let cures = Vec::from_iter(findings.iter().map(|finding| finding.text(Language::English).cure));
     context.show(&Output::Diagnosis(Diagnosis {
-        members: collected.facts.members.iter().map(Member::label).collect(),
+        members: collected.facts.members.iter().map(MemberFacts::label).collect(),
         findings,
     }))?;
     print_variable_notes(&cures.join(" "));

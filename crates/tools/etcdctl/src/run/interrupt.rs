@@ -3,7 +3,7 @@
 use cli::signals::{self, Handled};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::failure::{Failure, Status};
+use crate::failure::{ExitReason, Failure};
 
 /// Receives SIGINT and SIGTERM. After it is dropped, these signals end the process again.
 pub struct Signals {
@@ -46,7 +46,7 @@ pub async fn interruptible<T>(
     let mut signals = Signals::new()?;
     tokio::select! {
         biased;
-        () = signals.next() => Err(Failure::new(Status::Interrupted, "interrupted")),
+        () = signals.next() => Err(Failure::new(ExitReason::Interrupted, "interrupted")),
         done = work => done.map_err(Into::into),
     }
 }

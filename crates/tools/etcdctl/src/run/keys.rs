@@ -11,7 +11,7 @@ use types::ErrorKind;
 use super::context::{self, Context, bytes, text, unknown_value, wrong_argument_count};
 use super::{ids, moments, progress, prompt, split_time};
 use crate::arguments::{Compaction, Delete, Get, Put};
-use crate::failure::{Failure, Status};
+use crate::failure::{ExitReason, Failure};
 use crate::output::{Format, Output, Style, count, quoted};
 use crate::ranges;
 
@@ -99,7 +99,7 @@ pub fn get_request(get: &Get) -> Result<RangeRequest, Failure> {
     {
         if max > 0 && min > max {
             let text = format!("getMin{name}Rev(={min}) > getMax{name}Rev(={max})");
-            return Err(Failure::new(Status::Feature, text));
+            return Err(Failure::new(ExitReason::Feature, text));
         }
     }
     let range = ranges::from_arguments(&get.words, get.prefix, get.from_key)?;
@@ -174,7 +174,7 @@ pub async fn delete(context: &Context, delete: &Delete) -> Result<(), Failure> {
     }
     let client = context.connect().await?;
     if confirms && !confirm_deletion(&client, &request).await? {
-        return Err(Failure::new(Status::Interrupted, "nothing was deleted"));
+        return Err(Failure::new(ExitReason::Interrupted, "nothing was deleted"));
     }
     let response = client.delete_range(request).await?;
     context.show(&Output::Delete(response))

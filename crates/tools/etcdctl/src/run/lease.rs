@@ -9,7 +9,7 @@ use proto::etcdserverpb::{
 use super::context::{self, Context, one_argument, text};
 use super::ids;
 use crate::arguments::Lease;
-use crate::failure::{Failure, Status};
+use crate::failure::{ExitReason, Failure};
 use crate::output::Output;
 
 pub async fn run(context: &Context, lease: Lease) -> Result<(), Failure> {
@@ -49,7 +49,7 @@ pub async fn run(context: &Context, lease: Lease) -> Result<(), Failure> {
 
 /// For any error of these commands, etcd's etcdctl exits with the status for connections.
 fn connection_failure(error: client::Error) -> Failure {
-    Failure { status: Status::Connection as u8, ..error.into() }
+    Failure { status: ExitReason::Connection as u8, ..error.into() }
 }
 
 async fn keep_alive(context: &Context, words: &[OsString], once: bool) -> Result<(), Failure> {

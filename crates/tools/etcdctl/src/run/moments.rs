@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use types::print::without_user;
 use undo::kubernetes::{Deletions, Namespace};
-use undo::{ArchiveLocation, Error, Form, Moment, Origin, Selection, Source, State};
+use undo::{ArchiveLocation, Error, Form, KeyState, Moment, Selection, Source, StateOrigin};
 
 use super::context::{Context, bytes, wrong_argument_count};
 use super::interrupt::interruptible;
@@ -118,7 +118,7 @@ pub async fn state(
     selection: &Selection,
     past: &Past,
     revision: i64,
-) -> Result<State, Failure> {
+) -> Result<KeyState, Failure> {
     check_archive_flags(past, None)?;
     let moment = moment("", past.at.as_deref(), revision)?.unwrap_or_default();
     let source = source(context, past.from.as_deref(), past).await?;
@@ -145,7 +145,7 @@ pub async fn earlier_state(
     selection: &Selection,
     past: &Past,
     revision: i64,
-) -> Result<(State, Source, String), Failure> {
+) -> Result<(KeyState, Source, String), Failure> {
     let moment = earlier_moment(selection, past, revision)?;
     let source = source(context, past.from.as_deref(), past).await?;
     let moment = match (moment, selection.namespace()) {
@@ -157,8 +157,8 @@ pub async fn earlier_state(
     Ok((state, source, description))
 }
 
-pub async fn open(source: &Source, selection: &Selection, moment: Moment) -> Result<State, Failure> {
-    let state = interruptible(State::open(source, selection, moment)).await?;
+pub async fn open(source: &Source, selection: &Selection, moment: Moment) -> Result<KeyState, Failure> {
+    let state = interruptible(KeyState::open(source, selection, moment)).await?;
     warn(state.warning.as_deref());
     Ok(state)
 }
@@ -170,13 +170,13 @@ pub fn warn(warning: Option<&str>) {
 }
 
 /// For example `revision 12 (2026-12-26 14:05:00 +01:00) of the archive`.
-pub fn describe(state: &State, source: &Source, moment: Moment) -> String {
+pub fn describe(state: &KeyState, source: &Source, moment: Moment) -> String {
     let time = match moment {
         Moment::Time(secs) => format!(" ({})", human_time::format(secs)),
         _ => String::new(),
     };
     let place = match source {
-        Source::Cluster(_) if state.origin == Origin::Archive => " of the archive".to_owned(),
+        Source::Cluster(_) if state.origin == StateOrigin::Archive => " of the archive".to_owned(),
         Source::Cluster(_) => String::new(),
         Source::Path(path) => format!(" of {}", path.display()),
         Source::Archive(location) => format!(" of {}", without_user(&location.url)),

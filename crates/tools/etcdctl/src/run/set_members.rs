@@ -20,9 +20,9 @@ use types::ErrorKind;
 use super::connection::is_not_ready;
 use super::context::{Context, print, text};
 use super::members::{self, Responding};
-use crate::failure::{Failure, Status};
+use crate::failure::{ExitReason, Failure};
 use crate::output::Output;
-use plan::{Member, Slip, Step};
+use plan::{ListedMember, MemberStep, Slip};
 
 /// Pause before a step that was not possible is decided again.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -59,7 +59,7 @@ pub async fn run(
     let Ok(list) = reached else {
         let text =
             format!("the cluster does not have the listed members after --timeout{}", progress.reason());
-        return Err(Failure::new(Status::Interrupted, text)
+        return Err(Failure::new(ExitReason::Interrupted, text)
             .advice("The steps so far remain. Repeat the command to continue."));
     };
     context.show(&Output::MemberList(list?))
@@ -119,12 +119,12 @@ async fn take(
     client: &Client,
     observed: &Observed,
     wanted: &InitialCluster,
-    step: &Step,
+    step: &MemberStep,
 ) -> Result<(), client::Error> {
     // Only the leader accepts a handover. Any voter forwards the other requests.
     let client = observed.client_of_leader_or_voter(client)?;
     match step {
-        Step::Add(name) => {
+        MemberStep::Add(name) => {
             let request = MemberAddRequest {
                 peer_ur_ls: plan::urls_of(wanted, name),
                 is_learner: true,
@@ -132,16 +132,16 @@ async fn take(
             };
             client.member_add(request).await?;
         }
-        Step::Promote(member) => {
+        MemberStep::Promote(member) => {
             client.member_promote(MemberPromoteRequest { id: member.id }).await?;
         }
-        Step::HandOver(member) => {
+        MemberStep::HandOver(member) => {
             client.move_leader(MoveLeaderRequest { target_id: member.id }).await?;
         }
-        Step::Remove(member) => {
+        MemberStep::Remove(member) => {
             client.member_remove(MemberRemoveRequest { id: member.id }).await?;
         }
-        Step::Wait(_) => sleep(RETRY_PAUSE).await,
+        MemberStep::Wait(_) => sleep(RETRY_PAUSE).await,
     }
     Ok(())
 }
@@ -208,7 +208,7 @@ impl Observed {
         }
     }
 
-    fn members(&self) -> Result<Vec<Member>, Failure> {
+    fn members(&self) -> Result<Vec<ListedMember>, Failure> {
         let cluster_id = self.list.header.unwrap_or_default().cluster_id;
         if let Some(other) = self.others.iter().find(|server| server.cluster_id() != cluster_id) {
             let endpoint = types::print::without_user(&other.endpoint);
@@ -216,7 +216,7 @@ impl Observed {
                 .advice("Set --endpoints to members of one cluster."));
         }
         let leader = self.leader();
-        let members = self.list.members.iter().map(|member| Member {
+        let members = self.list.members.iter().map(|member| ListedMember {
             id: member.id,
             name: member.name.clone(),
             peer_urls: member.peer_ur_ls.clone(),
@@ -237,13 +237,13 @@ struct Progress {
 }
 
 impl Progress {
-    fn begin(&mut self, step: &Step, wanted: &InitialCluster, members: &[Member]) {
+    fn begin(&mut self, step: &MemberStep, wanted: &InitialCluster, members: &[ListedMember]) {
         let line = step.to_string();
         if self.step.as_ref() == Some(&line) {
             return;
         }
         eprintln!("{line}");
-        if matches!(step, Step::Promote(learner) if learner.name.is_empty()) {
+        if matches!(step, MemberStep::Promote(learner) if learner.name.is_empty()) {
             let list = plan::initial_cluster(wanted, members);
             eprintln!(
                 "  Start it without data, with --initial-cluster-state=existing --initial-cluster={list}"
@@ -284,7 +284,7 @@ mod tests {
     #[test]
     fn member_set_refuses_invalid_lists() {
         for list in ["", ",", "a", "=http://a:1", "a=http://a", "a=http://a:1,b=http://a:1"] {
-            assert_eq!(parse(list).unwrap_err().status, Status::Arguments as u8, "{list}");
+            assert_eq!(parse(list).unwrap_err().status, ExitReason::Arguments as u8, "{list}");
         }
         assert_eq!(parse("a=http://a:1,a=http://a:2,b=http://b:1").unwrap().len(), 2);
     }

@@ -17,7 +17,7 @@ use tokio::task::spawn_blocking;
 use super::context::{self, Context, one_argument};
 use super::moved;
 use crate::arguments::Snapshot;
-use crate::failure::{Failure, Status};
+use crate::failure::{ExitReason, Failure};
 
 /// Length of the SHA-256 at the end of a backup.
 const CHECKSUM_BYTES: usize = 32;
@@ -48,7 +48,7 @@ async fn save(context: &Context, path: &Path) -> Result<(), Failure> {
             "snapshot must be requested to one selected node, not multiple [{}]",
             endpoints.join(" ")
         );
-        return Err(Failure::new(Status::Interrupted, text).advice("Choose one with --endpoints."));
+        return Err(Failure::new(ExitReason::Interrupted, text).advice("Choose one with --endpoints."));
     }
     let limit = context.long_job_timeout().unwrap_or(Duration::MAX);
     let received = tokio::time::timeout(limit, receive(&client, &target))
@@ -141,7 +141,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send
 }
 
 fn interrupted(text: impl std::fmt::Display) -> Failure {
-    Failure::new(Status::Interrupted, text)
+    Failure::new(ExitReason::Interrupted, text)
 }
 
 fn write_failure(path: &Path, error: &io::Error, bytes: Option<u64>) -> Failure {
@@ -165,7 +165,7 @@ fn publish(part: &Path, path: &Path) -> io::Result<()> {
 
 /// Writes the backup to `target` and checks its SHA-256. Returns the version of the server.
 async fn receive(client: &Client, target: &Target) -> Result<String, Failure> {
-    let broken = |error: client::Error| Failure { status: Status::Interrupted as u8, ..error.into() };
+    let broken = |error: client::Error| Failure { status: ExitReason::Interrupted as u8, ..error.into() };
     let write = |bytes| move |error: io::Error| target.failure(&error, bytes);
     let to_open = target.clone();
     let file = Arc::new(blocking(move || to_open.open()).await.map_err(write(None))?);

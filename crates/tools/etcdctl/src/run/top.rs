@@ -21,9 +21,9 @@ use tokio::sync::mpsc::{Receiver, channel};
 use super::context::{self, Context, no_arguments, unknown_value};
 use super::interrupt::Signals;
 use crate::arguments::Top;
-use crate::failure::{Failure, Status};
+use crate::failure::{ExitReason, Failure};
 use crate::output::Format;
-use report::{Report, Sort};
+use report::{Sort, TopReport};
 use sampler::Sampler;
 use view::{Panel, View};
 
@@ -36,7 +36,7 @@ const PIPE_WIDTH: usize = 110;
 pub async fn run(context: &Context, arguments: &Top) -> Result<(), Failure> {
     no_arguments(&arguments.words, "top takes no arguments")?;
     if !matches!(context.style.format, Format::Simple | Format::Json) {
-        return Err(Failure::new(Status::Feature, "top has only the output formats simple and json"));
+        return Err(Failure::new(ExitReason::Feature, "top has only the output formats simple and json"));
     }
     let sort = Sort::parse(&arguments.sort)
         .ok_or_else(|| unknown_value("sort", format!("unknown sort key {}", arguments.sort)))?;
@@ -68,7 +68,7 @@ async fn print(
     }
 }
 
-fn printed(context: &Context, report: &Report) -> Result<String, Failure> {
+fn printed(context: &Context, report: &TopReport) -> Result<String, Failure> {
     if !context.is_simple() {
         let json = serde_json::to_string(report).map_err(Failure::error)?;
         return Ok(json + "\n");
@@ -85,7 +85,7 @@ async fn draw(sampler: Sampler<'_>, sort: Sort, filter: &str) -> Result<(), Fail
     let mut ends = pin!(end_signal()?);
     let mut resized = signal(SignalKind::window_change())?;
     let mut view = View { sort, filter: filter.to_owned(), ..Default::default() };
-    let (mut report, mut failure) = (Report::default(), Some("waiting for the first report".to_owned()));
+    let (mut report, mut failure) = (TopReport::default(), Some("waiting for the first report".to_owned()));
     let mut screen = FullScreen::open()?;
     let mut keys = read_input();
     let mut next = pin!(sample(sampler));
@@ -123,7 +123,7 @@ async fn draw(sampler: Sampler<'_>, sort: Sort, filter: &str) -> Result<(), Fail
 }
 
 /// Waits for the next report. Returns the sampler as well, so that it can go on.
-async fn sample(mut sampler: Sampler<'_>) -> (Sampler<'_>, Result<Report, Failure>) {
+async fn sample(mut sampler: Sampler<'_>) -> (Sampler<'_>, Result<TopReport, Failure>) {
     let report = sampler.next().await;
     (sampler, report)
 }

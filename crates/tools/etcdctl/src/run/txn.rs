@@ -8,7 +8,7 @@ use proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
 use super::context::{self, Context};
 use super::{keys, line_parser};
 use crate::arguments::{Operation, Txn};
-use crate::failure::{Failure, Status};
+use crate::failure::{ExitReason, Failure};
 use crate::output::Output;
 use crate::parse;
 
@@ -63,7 +63,7 @@ fn paragraph<T>(
 }
 
 fn invalid(text: String) -> Failure {
-    Failure::new(Status::Input, text)
+    Failure::new(ExitReason::Input, text)
 }
 
 fn compare(line: &[u8]) -> Result<Compare, Failure> {

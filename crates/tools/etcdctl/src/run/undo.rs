@@ -6,7 +6,7 @@ mod stray_word;
 
 use cli::progress::{Progress, Unit};
 use client::Client;
-use undo::{Allow, Error, Execution, Form, Options, Plan, PlanFile, Reason, Scope, Selection, Source};
+use undo::{Allow, Error, Execution, Form, Options, PlanFile, Reason, Scope, Selection, Source, UndoPlan};
 
 use super::context::Context;
 use super::interrupt::interruptible;
@@ -14,14 +14,14 @@ use super::moments;
 use super::prompt;
 use super::split_time::SplitTime;
 use crate::arguments::{Keys, Undo};
-use crate::failure::{Failure, Status};
+use crate::failure::{ExitReason, Failure};
 use crate::output::count;
 use command_line::Commands;
-use report::Report;
+use report::UndoReport;
 
 pub async fn run(context: &Context, undo: &Undo) -> Result<(), Failure> {
     let commands = Commands { context, undo };
-    let mut report = Report::new(&commands)?;
+    let mut report = UndoReport::new(&commands)?;
     let (client, plan, selection) = match prepare(context, undo, &commands, &mut report).await {
         Err(failure) if !undo.dry_run => return Err(unfinished(failure)),
         prepared => prepared?,
@@ -29,7 +29,7 @@ pub async fn run(context: &Context, undo: &Undo) -> Result<(), Failure> {
     let (writes, selection) = (plan.summary.writes(), selection.as_ref());
     if undo.dry_run || writes == 0 || plan.is_refused {
         let file = undo.plan_file.as_deref().map(|path| plan.save(Some(path))).transpose()?;
-        report.finish(&plan, selection, undo::Progress::default(), file.as_ref())?;
+        report.finish(&plan, selection, undo::UndoProgress::default(), file.as_ref())?;
         return match plan.summary.conflicts() {
             _ if undo.dry_run => Ok(()),
             0 => Ok(()),
@@ -73,20 +73,20 @@ pub async fn run(context: &Context, undo: &Undo) -> Result<(), Failure> {
 }
 
 pub fn refused_take_back() -> Failure {
-    Failure::new(Status::Interrupted, "nothing was written, because keys have or may have changed since the undo").advice(
+    Failure::new(ExitReason::Interrupted, "nothing was written, because keys have or may have changed since the undo").advice(
         "--allow=changed overwrites them. To write only the others, add --plan-file=FILE, and then run undo --continue=FILE.",
     )
 }
 
 fn not_written(keys: u64) -> Failure {
     let text = format!("{} of the plan could not be written", count(keys, "key"));
-    Failure::new(Status::Interrupted, text)
+    Failure::new(ExitReason::Interrupted, text)
 }
 
 /// Other commands end successfully when the reader closes their output, but an undo has work left.
 fn unfinished(failure: Failure) -> Failure {
     match failure.status {
-        0 => Failure::new(Status::Interrupted, "the undo has stopped because standard output is closed"),
+        0 => Failure::new(ExitReason::Interrupted, "the undo has stopped because standard output is closed"),
         _ => failure,
     }
 }
@@ -96,8 +96,8 @@ async fn prepare(
     context: &Context,
     undo: &Undo,
     commands: &Commands<'_>,
-    report: &mut Report<'_>,
-) -> Result<(Client, Plan, Option<Selection>), Failure> {
+    report: &mut UndoReport<'_>,
+) -> Result<(Client, UndoPlan, Option<Selection>), Failure> {
     let has_file = undo.continued.is_some() || undo.take_back.is_some();
     let selection = if has_file { None } else { Some(checked_selection(undo, commands)?) };
     if !(context.is_simple() || undo.dry_run || undo.yes) {
@@ -112,7 +112,7 @@ async fn prepare(
     let writes_nothing = undo.dry_run || plan.summary.writes() == 0 || plan.is_refused;
     if !(undo.yes || writes_nothing || is_confirmed().await?) {
         return Err(
-            Failure::new(Status::Interrupted, "nothing was changed").advice("--yes skips the question.")
+            Failure::new(ExitReason::Interrupted, "nothing was changed").advice("--yes skips the question.")
         );
     }
     Ok((client, plan, selection))
@@ -161,7 +161,7 @@ async fn propose(
     undo: &Undo,
     selection: &Selection,
     commands: &Commands<'_>,
-) -> Result<(Client, Plan), Failure> {
+) -> Result<(Client, UndoPlan), Failure> {
     let moment = moments::earlier_moment(selection, &undo.past, undo.rev)?;
     let source = moments::source(context, undo.past.from.as_deref(), &undo.past).await?;
     let client = match &source {
@@ -187,7 +187,7 @@ async fn propose(
     Ok((client, plan))
 }
 
-async fn from_file(context: &Context, undo: &Undo) -> Result<(Client, Plan), Failure> {
+async fn from_file(context: &Context, undo: &Undo) -> Result<(Client, UndoPlan), Failure> {
     let keys = &undo.keys;
     let selects = !keys.words.is_empty()
         || !keys.need_words()
@@ -221,7 +221,7 @@ async fn is_confirmed() -> std::io::Result<bool> {
 async fn execute(
     execution: &mut Execution,
     writes: u64,
-    report: &mut Report<'_>,
+    report: &mut UndoReport<'_>,
     reasons: &mut Vec<Reason>,
 ) -> Result<(), Failure> {
     let mut shown = Progress::new("undoing", Unit::Keys, writes);

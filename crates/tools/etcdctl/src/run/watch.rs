@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use super::context::{self, Context, bytes, wrong_argument_count};
 use super::line_parser;
 use crate::arguments::{Watch, WatchLine};
-use crate::failure::{Failure, Status};
+use crate::failure::{ExitReason, Failure};
 use crate::output::{Output, quoted};
 use crate::{parse, ranges};
 
@@ -84,7 +84,7 @@ async fn follow(context: &Context, watcher: &mut Watcher, exec: &[OsString]) -> 
             return failure;
         }
     }
-    Failure::new(Status::Interrupted, "watch is canceled by the server")
+    Failure::new(ExitReason::Interrupted, "watch is canceled by the server")
 }
 
 /// Why a watch has ended, and the response to print for that.
@@ -122,7 +122,7 @@ fn report_end(context: &Context, End { error, response }: End) -> Failure {
             if let Err(failure) = context.show(&Output::Watch(response)) {
                 return failure;
             }
-            let failure = Failure::new(Status::Interrupted, "watch is canceled by the server");
+            let failure = Failure::new(ExitReason::Interrupted, "watch is canceled by the server");
             match error {
                 client::Error::Compacted { revision } => failure.advice(format!(
                     "Revisions before {revision} are compacted: --rev={revision} is the first that can be \
@@ -201,10 +201,10 @@ async fn interactive(context: Context, default_words: Vec<OsString>) -> Result<(
                     },
                     Err(why) => eprintln!("Invalid command {line} ({why})"),
                 },
-                Ok(None) => return Err(Failure::new(Status::Input, "error reading watch request line: EOF")),
+                Ok(None) => return Err(Failure::new(ExitReason::Input, "error reading watch request line: EOF")),
                 Err(error) => {
                     let text = format!("error reading watch request line: {error}");
-                    return Err(Failure::new(Status::Input, text));
+                    return Err(Failure::new(ExitReason::Input, text));
                 }
             },
             Some((exec, next)) = shown.recv() => match next {

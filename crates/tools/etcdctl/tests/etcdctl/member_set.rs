@@ -70,7 +70,7 @@ fn list(ports: &[Ports], members: &[usize]) -> String {
     pairs.collect::<Vec<_>>().join(",")
 }
 
-/// The first three members are the founders.
+/// The first three members are the bootstrap members.
 fn spawn(binary: &Path, ports: &[Ports], at: usize, initial_cluster: &str) -> Server {
     let member = MemberConfig {
         initial_cluster: initial_cluster.to_owned(),
@@ -95,23 +95,23 @@ fn grow_and_shrink(binary: &Path) {
     for server in &mut servers {
         runtime.block_on(server.ready()).unwrap();
     }
-    let (founders, five) = (endpoints(&[0, 1, 2]), list(&[0, 1, 2, 3, 4]));
+    let (bootstrap_members, five) = (endpoints(&[0, 1, 2]), list(&[0, 1, 2, 3, 4]));
     let is_done = Arc::new(AtomicBool::new(false));
     let writer = std::thread::spawn({
-        let (endpoints, is_done) = (founders.clone(), is_done.clone());
+        let (endpoints, is_done) = (bootstrap_members.clone(), is_done.clone());
         move || write_keys(&endpoints, &is_done)
     });
 
-    let (plan, _) = run(&founders, &["member", "set", &five, "--dry-run"]);
+    let (plan, _) = run(&bootstrap_members, &["member", "set", &five, "--dry-run"]);
     assert!(plan.starts_with("Add m3 as a learner\nPromote m3"), "{plan}");
-    assert_eq!(run(&founders, &["member", "list"]).0.lines().count(), 3);
+    assert_eq!(run(&bootstrap_members, &["member", "list"]).0.lines().count(), 3);
     // No new member runs yet, so the command cannot finish.
-    let unfinished = output(&founders, &["member", "set", &five, "--timeout=1s"]);
+    let unfinished = output(&bootstrap_members, &["member", "set", &five, "--timeout=1s"]);
     assert_eq!(unfinished.status.code(), Some(5));
 
     // Each new member is started as the command says, and the command is killed each time.
     for at in [3, 4] {
-        let mut command = etcdctl(&founders, &["member", "set", &five, "--timeout=2m"]);
+        let mut command = etcdctl(&bootstrap_members, &["member", "set", &five, "--timeout=2m"]);
         let mut command = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(command.stderr.take().unwrap()).lines();
         let initial_cluster = lines.map_while(Result::ok).find_map(|line| {
@@ -122,11 +122,11 @@ fn grow_and_shrink(binary: &Path) {
         command.wait().unwrap();
         servers.push(spawn(at, &initial_cluster.expect("a learner is added")));
     }
-    let (members, _) = run(&founders, &["member", "set", &five, "--timeout=2m"]);
+    let (members, _) = run(&bootstrap_members, &["member", "set", &five, "--timeout=2m"]);
     assert_eq!(members.matches(", false\n").count(), 5, "{members}");
 
     // The leader is removed, and it is the only endpoint.
-    run(&founders, &["move-leader", "m0"]);
+    run(&bootstrap_members, &["move-leader", "m0"]);
     let three = list(&[2, 3, 4]);
     let (members, steps) = run(&endpoints(&[0]), &["member", "set", &three, "--timeout=2m"]);
     assert_eq!(members.lines().count(), 3, "{members}");

@@ -16,7 +16,7 @@ use proto::etcdserverpb::{
     TxnRequest,
 };
 use proto::mvccpb::KeyValue;
-use undo::{Error, Moment, Options, Plan, PlanFile, Selection, Source};
+use undo::{Error, Moment, Options, PlanFile, Selection, Source, UndoPlan};
 
 use crate::moments::{Cluster, stdout};
 use crate::servers::{etcdctl, with_input};
@@ -32,7 +32,7 @@ impl Cluster {
         self.contents().into_iter().map(|(key, kv)| (key, kv.value)).collect()
     }
 
-    fn plan(&self, selection: &Selection, revision: i64) -> Plan {
+    fn plan(&self, selection: &Selection, revision: i64) -> UndoPlan {
         let (source, moment) = (Source::Cluster(self.client.clone()), Some(Moment::Revision(revision)));
         let plan = self.runtime.block_on(undo::propose(
             &self.client,

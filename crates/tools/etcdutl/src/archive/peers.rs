@@ -27,7 +27,7 @@ fn responds(url: &Url) -> bool {
     let Some(Ok(addresses)) = url.port().map(|port| dialer::blocking::addresses(url.host(), port)) else {
         return false;
     };
-    let ask = |address| {
+    let query = |address| {
         let mut stream = TcpStream::connect_timeout(address, TIMEOUT)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         write!(stream, "GET /members HTTP/1.0\r\nHost: {}\r\n\r\n", url.address())?;
@@ -37,7 +37,7 @@ fn responds(url: &Url) -> bool {
         std::io::Result::Ok(start)
     };
     let is_member = |start: Vec<u8>| is_of_member(&start, url.scheme().is_tls());
-    addresses.iter().any(|address| ask(address).is_ok_and(is_member))
+    addresses.iter().any(|address| query(address).is_ok_and(is_member))
 }
 
 /// This tool has no certificate, so a port with TLS can only show itself by refusing the request. Go does so with 400.

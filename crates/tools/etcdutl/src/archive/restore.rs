@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::SystemTime;
 
-use archive::{Error, Fork, Restored, Selection, Target};
+use archive::{Error, Fork, RestoredArchive, Selection, Target};
 use bytes::Bytes;
 use cli::output::Format;
 use cli::progress::Steps;
@@ -215,7 +215,7 @@ fn load(
     scratch: &NewDir,
     compacts: bool,
     progress: &mut Interruptible,
-) -> Result<Restored, Failure> {
+) -> Result<RestoredArchive, Failure> {
     let dir = scratch.path().join("store");
     disk::create_dir(&RealDisk, &dir).map_err(disk::error_at(&dir))?;
     let restore =
@@ -244,7 +244,7 @@ struct Done {
 }
 
 impl Done {
-    fn new(restored: &Restored, target: Target, created: &Path) -> Self {
+    fn new(restored: &RestoredArchive, target: Target, created: &Path) -> Self {
         let (history, revision) = (restored.history, restored.reached.revision);
         let time = human_time::format(restored.reached.secs);
         let mut text = match target {
@@ -273,7 +273,7 @@ impl Done {
 fn command(
     source: &ArchiveSource,
     target: Target,
-    restored: &Restored,
+    restored: &RestoredArchive,
     request: &Restore,
     name: &str,
 ) -> String {

@@ -1,6 +1,6 @@
 //! HTTP/2 clients of `etcd grpc-proxy` whose `:authority` is no host name.
 
-use http2::frame::{HEAD_BYTES, Head, PAYLOAD_MAX, flag, kind};
+use http2::frame::{FrameHead, HEAD_BYTES, PAYLOAD_MAX, flag, kind};
 use http2::{Decoder, Encoder, PREFACE};
 use prost::Message;
 use proto::etcdserverpb::StatusRequest;
@@ -21,7 +21,7 @@ struct RawClient {
 impl RawClient {
     async fn connect(address: &str) -> Self {
         let mut socket = TcpStream::connect(address).await.unwrap();
-        let settings = Head::bytes(0, kind::SETTINGS, 0, 0);
+        let settings = FrameHead::bytes(0, kind::SETTINGS, 0, 0);
         socket.write_all(&[&PREFACE[..], &settings].concat()).await.unwrap();
         RawClient { socket, encoder: Encoder::default(), decoder: Decoder::default(), stream: 1 }
     }
@@ -46,7 +46,7 @@ impl RawClient {
         block.fixed("content-type", "application/grpc");
         block.field(b"x-extra", &vec![b'x'; extra_bytes]);
         let frame = |kind, flags, payload: &[u8]| {
-            [&Head::bytes(payload.len(), kind, flags, stream), payload].concat()
+            [&FrameHead::bytes(payload.len(), kind, flags, stream), payload].concat()
         };
         let (mut frames, count) = (Vec::new(), bytes.len().div_ceil(PAYLOAD_MAX));
         for (number, payload) in (1..).zip(bytes.chunks(PAYLOAD_MAX)) {
@@ -63,7 +63,7 @@ impl RawClient {
         loop {
             let mut head = [0; HEAD_BYTES];
             self.socket.read_exact(&mut head).await.ok()?;
-            let head = Head::parse(&head);
+            let head = FrameHead::parse(&head);
             let mut payload = vec![0; head.length];
             self.socket.read_exact(&mut payload).await.ok()?;
             let mut status = None;

@@ -28,11 +28,11 @@ impl ClaimOwners {
 /// Reads the direct and indirect owners of the claims in a namespace. For the empty name it reads all
 /// namespaces, because an object without a namespace can own objects in any of them.
 async fn read(client: &Client, prefix: &str, name: &str) -> Result<HashSet<String>, Error> {
-    let (folder, objects) = match Namespace::new(prefix, name) {
+    let (directory, objects) = match Namespace::new(prefix, name) {
         Some(namespace) => (format!("{name}/"), Selection::kubernetes(namespace)),
         None => (String::new(), Selection::prefix(prefix.as_bytes())),
     };
-    let claims = format!("{prefix}persistentvolumeclaims/{folder}");
+    let claims = format!("{prefix}persistentvolumeclaims/{directory}");
     let mut next: Vec<_> =
         owners(client, Selection::prefix(claims.as_bytes())).await?.into_values().flatten().collect();
     let mut found = HashSet::new();

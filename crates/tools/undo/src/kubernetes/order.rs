@@ -31,7 +31,7 @@ enum Rank {
 
 /// The position of a step in the plan. Steps are sorted by these fields, in this order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct SortKey {
     pub round: u32,
     /// The rank and the offset of the topmost owner that the plan creates, or else of the object itself.
     family: (Rank, u64),
@@ -45,7 +45,7 @@ pub struct Place {
     comes_back: bool,
 }
 
-impl Place {
+impl SortKey {
     /// Whether the object comes back with owners, and the plan creates none of them.
     pub fn lacks_owner(&self) -> bool {
         self.comes_back && self.depth > 0 && self.family.1 == self.offset
@@ -54,7 +54,7 @@ impl Place {
 
 #[derive(Default)]
 pub struct Order {
-    places: Vec<Place>,
+    places: Vec<SortKey>,
     /// The indexes of the places of objects that come back, by UID.
     created: HashMap<String, usize>,
     /// The index of each dependent, and the UIDs of its owners.
@@ -83,7 +83,7 @@ impl Order {
                 depth = 1;
             }
         }
-        self.places.push(Place {
+        self.places.push(SortKey {
             family: (rank, offset),
             depth,
             rank,
@@ -94,7 +94,7 @@ impl Order {
         });
     }
 
-    pub fn into_sorted(mut self) -> Vec<Place> {
+    pub fn into_sorted(mut self) -> Vec<SortKey> {
         for _ in 0..OWNER_DEPTH_MAX {
             for (index, owners) in &self.dependents {
                 let owners = owners.iter().filter_map(|uid| Some(self.places[*self.created.get(uid)?]));

@@ -12,7 +12,7 @@ use super::deletions::revision_before_deletion;
 use super::{
     CLAIM, DEFINITION, DEFINITIONS, NAMESPACE, Namespace, Path, VOLUME, Versions, fields_of, object_name,
 };
-use crate::{Alternative, Error, Moment, Note, Reason, Selection, Source, State, Step, cluster};
+use crate::{Alternative, Error, KeyState, Moment, Note, Reason, Selection, Source, Step, cluster};
 
 /// The start of the deletion is looked up for at most this many objects, because each lookup may have to read
 /// an archive.
@@ -109,7 +109,7 @@ impl Review {
     }
 
     /// The notes on objects that are not selected, or need another moment.
-    pub async fn about_selection(&self, source: &Source, target: &State) -> Vec<Note> {
+    pub async fn about_selection(&self, source: &Source, target: &KeyState) -> Vec<Note> {
         let (selection, mut notes) = (target.selection(), Vec::new());
         for ((_, key), name) in self.being_deleted.iter().take(DELETIONS_MAX) {
             let revision =

@@ -74,7 +74,7 @@ fn malformed_messages_are_refused() {
         cluster.raft(leader).step(contradiction),
         Err(StepError::Contradiction {
             index: before.committed,
-            ours: before.leadership.term,
+            own: before.leadership.term,
             theirs: before.leadership.term + 1,
         })
     );
@@ -132,10 +132,10 @@ fn append_that_contradicts_a_committed_entry_is_refused() {
         entries: next.map(|term| Entry { index: index + 1, term, ..Entry::default() }).into_iter().collect(),
         ..Message::default()
     };
-    let (index, ours, theirs) = (3, 1, 2);
+    let (index, own, theirs) = (3, 1, 2);
     for message in [append(3, 2, None), append(2, 1, Some(2))] {
         let refused = raft.step(message);
-        assert_eq!(refused, Err(StepError::Contradiction { index, ours, theirs }));
+        assert_eq!(refused, Err(StepError::Contradiction { index, own, theirs }));
     }
     assert!(!raft.has_effects());
     // Entry 4 was never committed, so another one may replace it.
@@ -158,9 +158,9 @@ fn member_takes_no_append_and_does_not_campaign_after_a_term_has_had_two_leaders
         ..Message::default()
     };
     raft.step(append(3, 4, 1)).expect("the first leader of term 3");
-    let (index, ours, theirs) = (3, 1, 3);
+    let (index, own, theirs) = (3, 1, 3);
     for message in [append(3, 2, 1), append(4, 5, 3)] {
-        assert_eq!(raft.step(message), Err(StepError::Contradiction { index, ours, theirs }));
+        assert_eq!(raft.step(message), Err(StepError::Contradiction { index, own, theirs }));
     }
     assert_eq!(raft.status().last, 5);
     if let Some(append) = raft.take_effects().append {
@@ -196,10 +196,10 @@ fn read_index_of_a_leader_that_contradicts_a_committed_entry_is_refused() {
 /// acknowledge their entries only because it has committed more of its own.
 #[test]
 fn append_that_contradicts_a_compacted_entry_is_refused() {
-    let (index, ours) = (10, 2);
+    let (index, own) = (10, 2);
     let restored = Restored {
         hard_state: HardState { term: 2, vote: 0, commit: index },
-        snapshot: SnapshotMetadata { index, term: ours, ..SnapshotMetadata::default() },
+        snapshot: SnapshotMetadata { index, term: own, ..SnapshotMetadata::default() },
         applied: index,
         conf_state: ConfState { voters: vec![1, 2, 3], ..ConfState::default() },
         ..Restored::default()
@@ -217,7 +217,7 @@ fn append_that_contradicts_a_compacted_entry_is_refused() {
     };
     let theirs = 9;
     let refused = raft.step(append(theirs));
-    assert_eq!(refused, Err(StepError::Contradiction { index, ours, theirs }));
+    assert_eq!(refused, Err(StepError::Contradiction { index, own, theirs }));
     assert!(!raft.has_effects());
     raft.step(append(1)).expect("an old message");
 }

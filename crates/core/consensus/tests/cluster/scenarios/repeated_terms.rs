@@ -118,7 +118,7 @@ fn candidate_is_not_elected_by_a_member_whose_committed_entries_it_lacks() {
 }
 
 #[test]
-fn bootstrap_entries_of_founders_may_differ() {
+fn bootstrap_entries_of_bootstrap_members_may_differ() {
     let result = replicate(&[(1, "a"), (2, "")], &[(1, "x")], |_| {});
     assert_eq!(result, (Ok(()), 3));
 }

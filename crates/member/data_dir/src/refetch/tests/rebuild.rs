@@ -43,7 +43,7 @@ fn member(end: impl FnOnce(&mut Storage)) -> SimDisk {
     let disk = SimDisk::new();
     let cluster = parse_initial_cluster("a=http://a:1").unwrap();
     drop(open(&disk, Some(&Bootstrap::of_new_cluster("a", &cluster, ""))));
-    let lineage = Lineage { id: 7, founded_secs: 0, origin: Origin::Nothing };
+    let lineage = Lineage { id: 7, bootstrap_secs: 0, origin: Origin::Nothing };
     LineageFiles::new(Arc::new(disk.clone()), &dir()).save(&lineage).unwrap();
     for indexes in [2..=30, 31..=LAST] {
         let mut storage = open(&disk, None).unwrap();

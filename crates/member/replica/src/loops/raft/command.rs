@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use consensus::Progress;
+use consensus::FollowerProgress;
 use proto::raftpb::MessageType;
 use raft_node::{Input, Proposal};
 use tokio::sync::oneshot;
@@ -18,7 +18,7 @@ pub enum Command {
     /// Transfer the leadership to another member.
     Transfer { to: MemberId, reply: oneshot::Sender<Result<(), ErrorKind>> },
     /// Return the state of raft and the replication progress of every member if this one leads.
-    Status { reply: oneshot::Sender<(consensus::Status, BTreeMap<MemberId, Progress>)> },
+    Status { reply: oneshot::Sender<(consensus::Status, BTreeMap<MemberId, FollowerProgress>)> },
     /// Return the read index for a linearizable read.
     ReadIndex {
         /// If false, the index is returned as soon as a quorum has confirmed the leader.

@@ -58,7 +58,7 @@ mod tests {
     #[test]
     fn contradiction_between_entries_lasts_for_the_term() {
         let mut contradictions = Contradictions::default();
-        let different = StepError::Contradiction { index: 4, ours: 1, theirs: 2 };
+        let different = StepError::Contradiction { index: 4, own: 1, theirs: 2 };
         assert!(contradictions.record(LEADER, 2, &different));
         assert!(contradictions.includes(LEADER, 2, 100));
         assert!(!contradictions.includes(LEADER, 3, 100));

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use call_middleware::access::Head;
+use call_middleware::access::CallHead;
 use connections::RequestMemory;
 use connections::direct::{DirectCall, DirectMethod, Message, MessageStream};
 use http_body::Body;
@@ -220,7 +220,13 @@ impl DirectService for DirectServices {
         100
     }
 
-    fn call(&self, method: DirectMethod, _: Head, message: Bytes, _: Option<&Arc<ClientLoad>>) -> DirectCall {
+    fn call(
+        &self,
+        method: DirectMethod,
+        _: CallHead,
+        message: Bytes,
+        _: Option<&Arc<ClientLoad>>,
+    ) -> DirectCall {
         let message = match method {
             DirectMethod::Put => message.to_vec(),
             DirectMethod::DeleteRange => vec![0; 64 << 20],
@@ -230,7 +236,7 @@ impl DirectService for DirectServices {
         DirectCall::Unary(Box::pin(ready(Ok(Message::Whole(framed(&message))))))
     }
 
-    fn call_stream(&self, method: DirectMethod, _: Head, body: GrpcRequestBody) -> DirectCall {
+    fn call_stream(&self, method: DirectMethod, _: CallHead, body: GrpcRequestBody) -> DirectCall {
         let messages: Box<dyn MessageStream> = match method {
             DirectMethod::Watch => Box::new(Replies(body)),
             _ => Box::new(Endless),
@@ -390,14 +396,14 @@ impl DirectService for BoundedServices {
     fn call(
         &self,
         method: DirectMethod,
-        head: Head,
+        head: CallHead,
         message: Bytes,
         _: Option<&Arc<ClientLoad>>,
     ) -> DirectCall {
         DirectServices.call(method, head, message, None)
     }
 
-    fn call_stream(&self, method: DirectMethod, head: Head, body: GrpcRequestBody) -> DirectCall {
+    fn call_stream(&self, method: DirectMethod, head: CallHead, body: GrpcRequestBody) -> DirectCall {
         DirectServices.call_stream(method, head, body)
     }
 }

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::future::ready;
 
 use bytes::Bytes;
-use call_middleware::access::Head;
+use call_middleware::access::CallHead;
 use connections::direct::{DirectCall, DirectMethod, Message, MessageStream};
 use connections::{Client, ConnectionGuard, StopSignal, serve_connection};
 use h2::client::{ResponseFuture, SendRequest};
@@ -169,11 +169,11 @@ impl DirectService for Services {
         2 * MIB
     }
 
-    fn call(&self, method: DirectMethod, _: Head, _: Bytes, _: Option<&Arc<ClientLoad>>) -> DirectCall {
+    fn call(&self, method: DirectMethod, _: CallHead, _: Bytes, _: Option<&Arc<ClientLoad>>) -> DirectCall {
         DirectCall::Unary(Box::pin(ready(Ok(Message::Whole(messages(method.path()).concat())))))
     }
 
-    fn call_stream(&self, method: DirectMethod, _: Head, body: GrpcRequestBody) -> DirectCall {
+    fn call_stream(&self, method: DirectMethod, _: CallHead, body: GrpcRequestBody) -> DirectCall {
         let messages: Box<dyn MessageStream> = match method {
             DirectMethod::Watch => Box::new(Replies(body)),
             _ => Box::new(Endless),

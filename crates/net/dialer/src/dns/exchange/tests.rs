@@ -73,9 +73,9 @@ async fn find(dns: &Dns) -> Result<Vec<IpAddr>, Problem> {
     found.map(|found| found.iter().map(SocketAddr::ip).collect()).map_err(|error| error.problem)
 }
 
-fn says(server: SocketAddr, says: &str) -> Result<Vec<IpAddr>, Problem> {
-    let says = says.to_owned();
-    Err(Problem::Server { server, says })
+fn problem(server: SocketAddr, problem: &str) -> Result<Vec<IpAddr>, Problem> {
+    let problem = problem.to_owned();
+    Err(Problem::Server { server, problem })
 }
 
 fn ip(last: u8) -> IpAddr {
@@ -111,7 +111,7 @@ async fn truncated_response_without_tcp_is_an_error() {
         Client::Tcp => vec![],
     });
     let server = server.await;
-    assert_eq!(find(&Dns::at(server)).await, says(server, "it cannot be reached"));
+    assert_eq!(find(&Dns::at(server)).await, problem(server, "it cannot be reached"));
 }
 
 #[tokio::test]
@@ -171,7 +171,7 @@ async fn response_code_decides_whether_the_next_server_is_queried() {
         let server = server_with(RESPONSE | code, vec![]).await;
         let both = Dns { servers: vec![server, next], ..Dns::at(server) };
         let (alone, with_next) = match text {
-            Some(text) => (says(server, text), Ok(vec![HERE])),
+            Some(text) => (problem(server, text), Ok(vec![HERE])),
             // The name is known to have no address.
             None => (Err(Problem::NoSuchHost), Err(Problem::NoSuchHost)),
         };
@@ -183,7 +183,7 @@ async fn response_code_decides_whether_the_next_server_is_queried() {
 #[tokio::test]
 async fn server_that_does_not_recurse_is_skipped() {
     let referring = server_with(0x8100, vec![]).await;
-    assert_eq!(find(&Dns::at(referring)).await, says(referring, "lame referral"));
+    assert_eq!(find(&Dns::at(referring)).await, problem(referring, "lame referral"));
     let both = Dns {
         servers: vec![referring, server_with(RESPONSE, vec![host("m.example.", HERE)]).await],
         ..Dns::at(referring)
@@ -241,7 +241,7 @@ async fn malformed_response_is_an_error_of_the_server() {
     };
     for malformed in [looping as fn(&[u8]) -> Vec<u8>, cut] {
         let server = name_server(move |_, query| vec![malformed(query)]).await;
-        assert_eq!(find(&Dns::at(server)).await, says(server, "the response is malformed"));
+        assert_eq!(find(&Dns::at(server)).await, problem(server, "the response is malformed"));
     }
     // By TCP, nothing else can follow.
     let server = name_server(|client, query| {
@@ -251,7 +251,7 @@ async fn malformed_response_is_an_error_of_the_server() {
         }]
     });
     let server = server.await;
-    assert_eq!(find(&Dns::at(server)).await, says(server, "the response is malformed"));
+    assert_eq!(find(&Dns::at(server)).await, problem(server, "the response is malformed"));
 }
 
 /// A lookup that waits for one response before it sends the other query would find one address.

@@ -16,7 +16,7 @@ use human_time::Zone;
 use serde_json::{Value, json};
 use types::ErrorKind;
 use undo::kubernetes::{self, Namespace, object_name};
-use undo::{Change, Diff, Form, Moment, Period, Secrets, Selection, Source, State, unified_diff};
+use undo::{Change, Diff, Form, KeyState, Moment, Period, Secrets, Selection, Source, unified_diff};
 
 use super::keys::on_wire;
 use super::permissions::readable;
@@ -89,7 +89,7 @@ pub async fn moment_in(
         Ok(..=0) => return Err(Failure::arguments("the first revision is 1")),
         Ok(number) => {
             let newest =
-                State::open(&Source::Cluster(client.clone()), selection, Moment::Latest).await?.revision;
+                KeyState::open(&Source::Cluster(client.clone()), selection, Moment::Latest).await?.revision;
             match time {
                 _ if number <= newest => Moment::Revision(number),
                 Ok(secs) => Moment::Time(secs),
@@ -176,8 +176,8 @@ pub async fn differences(client: &Client, selection: &Selection, query: &Query) 
         .await?
         .ok_or_else(|| Failure::arguments("a comparison needs a time or a revision to start from"))?;
     let until = moment_in(client, selection, query, "until").await?;
-    let before = State::open(&source, selection, since).await?;
-    let after = State::open(&source, selection, until.unwrap_or_default()).await?;
+    let before = KeyState::open(&source, selection, since).await?;
+    let after = KeyState::open(&source, selection, until.unwrap_or_default()).await?;
     let mut diff = Diff::new(&before, &after);
     let (mut differences, mut count) = (Vec::new(), 0_u64);
     while let Some(found) = diff.next().await? {

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use console_page::Query;
-use doctor::{Facts, FindingReport, Member};
+use doctor::{ClusterFacts, FindingReport, MemberFacts};
 use hyper::StatusCode;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -106,7 +106,7 @@ impl<'a> Overview<'a> {
 }
 
 /// `reason` says why the rest is missing.
-fn state_from(facts: &Facts, reason: &str) -> Value {
+fn state_from(facts: &ClusterFacts, reason: &str) -> Value {
     let statuses = || facts.members.iter().filter_map(|member| member.status.as_ref());
     let leader = statuses().filter(|status| status.leader != 0).max_by_key(|status| status.term);
     let cluster_id = statuses().find_map(|status| status.cluster_id);
@@ -122,7 +122,7 @@ fn state_from(facts: &Facts, reason: &str) -> Value {
     })
 }
 
-fn member(member: &Member, now_secs: i64) -> Value {
+fn member(member: &MemberFacts, now_secs: i64) -> Value {
     let measured = &member.measurements;
     let report = member.status.as_ref().map(|status| {
         json!({

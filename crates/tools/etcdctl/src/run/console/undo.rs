@@ -18,11 +18,12 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 use undo::{
-    Action, Allow, Alternative, Error, Execution, Form, Note, Options, Plan, PlanFile, Scope, Source, Step,
+    Action, Allow, Alternative, Error, Execution, Form, Note, Options, PlanFile, Scope, Source, Step,
+    UndoPlan,
 };
 
 use super::history;
-use crate::failure::{Failure, Status};
+use crate::failure::{ExitReason, Failure};
 use crate::run::context::Context;
 use crate::run::undo::command_line;
 
@@ -32,15 +33,15 @@ const STEPS_MAX: usize = 200;
 #[derive(Default)]
 pub struct Undo {
     /// The number of plans so far, and the last one unless it was started.
-    plans: RefCell<(i64, Option<Plan>)>,
+    plans: RefCell<(i64, Option<UndoPlan>)>,
     /// Confirmed, and not yet taken by [`execute`](Self::execute).
     confirmed: RefCell<Option<Execution>>,
     has_confirmed: Notify,
-    report: RefCell<Report>,
+    report: RefCell<UndoState>,
 }
 
 #[derive(Clone, Default, Serialize)]
-pub struct Report {
+pub struct UndoState {
     plan: i64,
     is_running: bool,
     planned: u64,
@@ -63,7 +64,7 @@ impl Undo {
         kubernetes_prefix: &str,
     ) -> Result<Value, Failure> {
         let allowed = Vec::from_iter(query.text("allow").split(',').filter_map(Allow::parse));
-        let Report { file, is_running, .. } = self.report();
+        let UndoState { file, is_running, .. } = self.report();
         let planned = match query.text("again").as_str() {
             "" => {
                 let selection = history::selection(query, kubernetes_prefix)?;
@@ -108,7 +109,7 @@ impl Undo {
         Ok(history::difference(&step.key, values, query))
     }
 
-    pub fn start(&self, context: &Context, client: &Client, query: &Query) -> Result<Report, Failure> {
+    pub fn start(&self, context: &Context, client: &Client, query: &Query) -> Result<UndoState, Failure> {
         if self.report.borrow().is_running {
             return Err(Failure::arguments("another undo is still running"));
         }
@@ -118,12 +119,12 @@ impl Undo {
             return Err(crate::run::undo::refused_take_back());
         }
         let file = plan.save(None)?;
-        self.report.replace(Report {
+        self.report.replace(UndoState {
             plan: *id,
             is_running: true,
             planned: plan.summary.writes(),
             file: file.path().to_owned(),
-            ..Report::default()
+            ..UndoState::default()
         });
         // The terminal keeps this if the page or this process is closed.
         eprintln!(
@@ -137,7 +138,7 @@ impl Undo {
         Ok(self.report())
     }
 
-    pub fn report(&self) -> Report {
+    pub fn report(&self) -> UndoState {
         self.report.borrow().clone()
     }
 
@@ -173,7 +174,7 @@ impl Undo {
         let report = self.report.borrow();
         let text = format!("an undo was interrupted after {} of {} keys", report.written, report.planned);
         if report.is_running {
-            return Err(Failure::new(Status::Interrupted, text).advice("The command above continues it."));
+            return Err(Failure::new(ExitReason::Interrupted, text).advice("The command above continues it."));
         }
         Ok(())
     }
@@ -183,7 +184,7 @@ fn outdated() -> Failure {
     Failure::arguments("this plan was started already, or a newer one was made; plan again")
 }
 
-fn describe(plan: &Plan, query: &Query) -> Result<Value, Failure> {
+fn describe(plan: &UndoPlan, query: &Query) -> Result<Value, Failure> {
     let (mut writes, mut left_out) = (Vec::new(), Vec::new());
     for found in plan.steps() {
         let found = found?;

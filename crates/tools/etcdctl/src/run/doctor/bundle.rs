@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use doctor::metrics::Metrics;
-use doctor::{Facts, Finding};
+use doctor::{ClusterFacts, Finding};
 use serde::Serialize;
 
 use super::collect::Collected;
@@ -46,7 +46,7 @@ const LABELS: [&str; 26] = [
 struct Bundle<'a> {
     etcdctl: &'a str,
     findings: &'a [Finding],
-    facts: &'a Facts,
+    facts: &'a ClusterFacts,
     /// The samples of each member that are not zero.
     metrics: BTreeMap<&'a str, Vec<&'a str>>,
 }

@@ -8,7 +8,10 @@ use client::srv::Target;
 use client::{Cause, Error, Unreachable};
 use doctor::insight::MemberReport;
 use doctor::metrics::Metrics;
-use doctor::{Alarm, Certificate, Clock, Directory, Facts, Measurements, Member, Port, Status, UrlFailure};
+use doctor::{
+    Alarm, Certificate, Clock, ClusterFacts, Directory, Measurements, MemberFacts, Port, StatusFacts,
+    UrlFailure,
+};
 use futures_util::future::join_all;
 use proto::etcdserverpb::StatusResponse;
 use tasks::unix_time;
@@ -26,7 +29,7 @@ use crate::run::survey::Survey;
 const STALE_CONNECTION_WAIT: Duration = Duration::from_secs(7);
 
 pub struct Collected {
-    pub facts: Facts,
+    pub facts: ClusterFacts,
     /// The response of each member to `/metrics`, by the name of the member.
     pub metrics: Vec<(String, String)>,
 }
@@ -73,7 +76,7 @@ pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<
         }
     }
     let mut collected = Collected {
-        facts: Facts {
+        facts: ClusterFacts {
             is_partial: found.is_partial,
             alarms: alarms(&found.found),
             unlisted: join_all(found.unlisted.into_iter().map(|server| unlisted(survey, server))).await,
@@ -116,7 +119,7 @@ pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<
     }
     collected.facts.now_secs = unix_time().as_secs() as i64;
     collected.facts.directories.dedup();
-    collected.facts.members.sort_by_key(Member::label);
+    collected.facts.members.sort_by_key(MemberFacts::label);
     Ok(collected)
 }
 
@@ -148,9 +151,9 @@ async fn member(
     survey: &Survey<'_>,
     FoundMember { member, found }: FoundMember,
     authorization: Option<&str>,
-) -> (Member, HttpFacts) {
+) -> (MemberFacts, HttpFacts) {
     let hidden = |urls: &[String]| urls.iter().map(|url| without_user(url)).collect();
-    let mut facts = Member {
+    let mut facts = MemberFacts {
         id: member.id,
         name: member.name,
         peer_urls: hidden(&member.peer_ur_ls),
@@ -179,7 +182,7 @@ async fn member(
     let metrics = Metrics::parse(&http.metrics);
     facts.measurements = Measurements::from_metrics(&metrics);
     facts.archive = doctor::Archive::from_metrics(&metrics);
-    facts.connected = Member::connections(&metrics);
+    facts.connected = MemberFacts::connections(&metrics);
     facts.clock = http.clock;
     match found {
         Ok(responding) => facts.status = Some(status(responding.status, responding.notices)),
@@ -198,9 +201,9 @@ async fn member(
 }
 
 /// A server that the member list lacks. Its endpoint stands for its name, which a member may have too.
-async fn unlisted(survey: &Survey<'_>, server: Responding) -> Member {
+async fn unlisted(survey: &Survey<'_>, server: Responding) -> MemberFacts {
     let listed = survey.ids_listed_by(&server).await;
-    Member {
+    MemberFacts {
         id: server.id(),
         name: without_user(&server.endpoint),
         listed,
@@ -209,9 +212,9 @@ async fn unlisted(survey: &Survey<'_>, server: Responding) -> Member {
     }
 }
 
-fn status(status: StatusResponse, notices: Vec<String>) -> Status {
+fn status(status: StatusResponse, notices: Vec<String>) -> StatusFacts {
     let unsigned = |value: i64| u64::try_from(value).unwrap_or_default();
-    Status {
+    StatusFacts {
         version: status.version,
         leader: status.leader,
         raft_index: status.raft_index,

@@ -14,7 +14,7 @@ use std::fmt;
 use initial_cluster::{InitialCluster, Url, show_cluster};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
+pub struct ListedMember {
     pub id: u64,
     /// Empty until the member has started.
     pub name: String,
@@ -25,14 +25,14 @@ pub struct Member {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum MemberStep {
     /// Adds the listed member with this name as a learner.
     Add(String),
     /// The leader refuses this until the learner has caught up.
-    Promote(Member),
+    Promote(ListedMember),
     /// Makes this member the leader.
-    HandOver(Member),
-    Remove(Member),
+    HandOver(ListedMember),
+    Remove(ListedMember),
     Wait(Condition),
 }
 
@@ -55,11 +55,11 @@ pub enum Slip {
 /// cluster keeps refusing the current step because a voter is down.
 pub fn next_step(
     wanted: &InitialCluster,
-    members: &[Member],
+    members: &[ListedMember],
     is_unhealthy: bool,
-) -> Result<Option<Step>, Slip> {
+) -> Result<Option<MemberStep>, Slip> {
     check(wanted, members)?;
-    let (listed, unlisted): (Vec<&Member>, Vec<&Member>) =
+    let (listed, unlisted): (Vec<&ListedMember>, Vec<&ListedMember>) =
         members.iter().partition(|member| member.listed_name(wanted).is_some());
     let learner = listed.iter().copied().find(|member| member.is_learner);
     let missing = wanted.iter().find(|(_, urls)| !members.iter().any(|member| member.has_urls(urls)));
@@ -67,43 +67,43 @@ pub fn next_step(
         return Ok(None);
     }
     let Some(leader) = members.iter().find(|member| member.is_leader) else {
-        return Ok(Some(Step::Wait(Condition::Leader)));
+        return Ok(Some(MemberStep::Wait(Condition::Leader)));
     };
     let followers = || unlisted.iter().copied().filter(|member| !member.is_leader);
     let may_remove = is_unhealthy || learner.is_none() && missing.is_none();
     let step = if let Some(member) = followers().find(|member| member.is_learner) {
-        Step::Remove(member.clone())
+        MemberStep::Remove(member.clone())
     } else if let Some(down) = followers().find(|member| may_remove && !member.responds) {
         if has_quorum(members.iter().filter(|member| member.id != down.id)) {
-            Step::Remove(down.clone())
+            MemberStep::Remove(down.clone())
         } else {
-            Step::Wait(Condition::Quorum)
+            MemberStep::Wait(Condition::Quorum)
         }
     } else if let Some(learner) = learner {
-        Step::Promote(learner.clone())
+        MemberStep::Promote(learner.clone())
     } else if let Some((name, _)) = missing {
-        Step::Add(name.clone())
+        MemberStep::Add(name.clone())
     } else if !has_quorum(listed.iter().copied()) {
-        Step::Wait(Condition::Quorum)
+        MemberStep::Wait(Condition::Quorum)
     } else if !leader.responds && leader.listed_name(wanted).is_none() {
-        Step::Wait(Condition::Leader)
+        MemberStep::Wait(Condition::Leader)
     } else if let Some(member) = followers().next() {
-        Step::Remove(member.clone())
+        MemberStep::Remove(member.clone())
     } else {
         listed
             .iter()
             .copied()
             .find(|member| member.responds)
             .cloned()
-            .map_or(Step::Wait(Condition::Quorum), Step::HandOver)
+            .map_or(MemberStep::Wait(Condition::Quorum), MemberStep::HandOver)
     };
     Ok(Some(step))
 }
 
 /// All steps up to the first wait, if each succeeds and new members start.
-pub fn all_steps(wanted: &InitialCluster, mut members: Vec<Member>) -> Result<Vec<Step>, Slip> {
+pub fn all_steps(wanted: &InitialCluster, mut members: Vec<ListedMember>) -> Result<Vec<MemberStep>, Slip> {
     let mut steps = Vec::new();
-    while !matches!(steps.last(), Some(Step::Wait(_)))
+    while !matches!(steps.last(), Some(MemberStep::Wait(_)))
         && let Some(step) = next_step(wanted, &members, false)?
     {
         predict(wanted, &mut members, &step);
@@ -118,7 +118,7 @@ pub fn urls_of(wanted: &InitialCluster, name: &str) -> Vec<String> {
 }
 
 /// The `--initial-cluster` with which a new member joins these members.
-pub fn initial_cluster(wanted: &InitialCluster, members: &[Member]) -> String {
+pub fn initial_cluster(wanted: &InitialCluster, members: &[ListedMember]) -> String {
     let entries = members.iter().map(|member| {
         let name = member.listed_name(wanted).map_or_else(|| member.name.clone(), str::to_owned);
         (name, member.urls())
@@ -126,7 +126,7 @@ pub fn initial_cluster(wanted: &InitialCluster, members: &[Member]) -> String {
     show_cluster(&entries.collect())
 }
 
-fn check(wanted: &InitialCluster, members: &[Member]) -> Result<(), Slip> {
+fn check(wanted: &InitialCluster, members: &[ListedMember]) -> Result<(), Slip> {
     for member in members {
         for (name, urls) in wanted {
             let has_name = member.name == *name;
@@ -146,18 +146,18 @@ fn check(wanted: &InitialCluster, members: &[Member]) -> Result<(), Slip> {
 }
 
 /// Whether a majority of the voters among these members responds.
-fn has_quorum<'a>(members: impl Iterator<Item = &'a Member>) -> bool {
+fn has_quorum<'a>(members: impl Iterator<Item = &'a ListedMember>) -> bool {
     let voters: Vec<_> = members.filter(|member| !member.is_learner).collect();
     voters.iter().filter(|voter| voter.responds).count() > voters.len() / 2
 }
 
 /// Changes the members as a successful step does.
-fn predict(wanted: &InitialCluster, members: &mut Vec<Member>, step: &Step) {
+fn predict(wanted: &InitialCluster, members: &mut Vec<ListedMember>, step: &MemberStep) {
     match step {
-        Step::Add(name) => {
+        MemberStep::Add(name) => {
             let id =
                 (1..u64::MAX).find(|id| members.iter().all(|member| member.id != *id)).unwrap_or_default();
-            members.push(Member {
+            members.push(ListedMember {
                 id,
                 name: name.clone(),
                 peer_urls: urls_of(wanted, name),
@@ -166,22 +166,22 @@ fn predict(wanted: &InitialCluster, members: &mut Vec<Member>, step: &Step) {
                 responds: true,
             });
         }
-        Step::Promote(learner) => {
+        MemberStep::Promote(learner) => {
             for member in members.iter_mut().filter(|member| member.id == learner.id) {
                 (member.is_learner, member.responds) = (false, true);
             }
         }
-        Step::HandOver(successor) => {
+        MemberStep::HandOver(successor) => {
             for member in members {
                 member.is_leader = member.id == successor.id;
             }
         }
-        Step::Remove(removed) => members.retain(|member| member.id != removed.id),
-        Step::Wait(_) => {}
+        MemberStep::Remove(removed) => members.retain(|member| member.id != removed.id),
+        MemberStep::Wait(_) => {}
     }
 }
 
-impl Member {
+impl ListedMember {
     /// The valid peer URLs, sorted as those in a list are.
     fn urls(&self) -> Vec<Url> {
         let mut urls: Vec<_> = self.peer_urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
@@ -199,7 +199,7 @@ impl Member {
     }
 }
 
-impl fmt::Display for Member {
+impl fmt::Display for ListedMember {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.name.is_empty() {
             write!(f, "the member at {}", self.peer_urls.join(",").escape_debug())
@@ -209,15 +209,15 @@ impl fmt::Display for Member {
     }
 }
 
-impl fmt::Display for Step {
+impl fmt::Display for MemberStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Step::Add(name) => write!(f, "Add {name} as a learner"),
-            Step::Promote(member) => write!(f, "Promote {member} when it has caught up"),
-            Step::HandOver(member) => write!(f, "Move the leadership to {member}"),
-            Step::Remove(member) => write!(f, "Remove {member}"),
-            Step::Wait(Condition::Leader) => f.write_str("Wait until a leader responds"),
-            Step::Wait(Condition::Quorum) => {
+            MemberStep::Add(name) => write!(f, "Add {name} as a learner"),
+            MemberStep::Promote(member) => write!(f, "Promote {member} when it has caught up"),
+            MemberStep::HandOver(member) => write!(f, "Move the leadership to {member}"),
+            MemberStep::Remove(member) => write!(f, "Remove {member}"),
+            MemberStep::Wait(Condition::Leader) => f.write_str("Wait until a leader responds"),
+            MemberStep::Wait(Condition::Quorum) => {
                 f.write_str("Wait until a majority of the remaining voters responds at their client URLs")
             }
         }
@@ -236,8 +236,8 @@ mod tests {
     }
 
     /// A running voter. Number 1 is the leader.
-    fn voter(id: u64) -> Member {
-        Member {
+    fn voter(id: u64) -> ListedMember {
+        ListedMember {
             id,
             name: format!("m{id}"),
             peer_urls: vec![format!("http://m{id}:2380")],
@@ -247,8 +247,8 @@ mod tests {
         }
     }
 
-    fn shown(wanted: &InitialCluster, members: Vec<Member>) -> Vec<String> {
-        all_steps(wanted, members).unwrap().iter().map(Step::to_string).collect()
+    fn shown(wanted: &InitialCluster, members: Vec<ListedMember>) -> Vec<String> {
+        all_steps(wanted, members).unwrap().iter().map(MemberStep::to_string).collect()
     }
 
     #[test]
@@ -270,18 +270,18 @@ mod tests {
 
     #[test]
     fn member_set_removes_a_silent_voter_first_only_if_the_cluster_is_unhealthy() {
-        let silent = Member { responds: false, ..voter(3) };
+        let silent = ListedMember { responds: false, ..voter(3) };
         let members = [voter(1), voter(2), silent.clone()];
         let step = |is_unhealthy| next_step(&list([1, 2, 4]), &members, is_unhealthy);
-        assert_eq!(step(false), Ok(Some(Step::Add("m4".into()))));
-        assert_eq!(step(true), Ok(Some(Step::Remove(silent))));
+        assert_eq!(step(false), Ok(Some(MemberStep::Add("m4".into()))));
+        assert_eq!(step(true), Ok(Some(MemberStep::Remove(silent))));
     }
 
     #[test]
     fn member_set_recognizes_a_learner_that_has_not_started() {
-        let new = Member { name: String::new(), is_learner: true, responds: false, ..voter(2) };
+        let new = ListedMember { name: String::new(), is_learner: true, responds: false, ..voter(2) };
         let (wanted, members) = (list(1..=3), [voter(1), new.clone()]);
-        assert_eq!(next_step(&wanted, &members, false), Ok(Some(Step::Promote(new))));
+        assert_eq!(next_step(&wanted, &members, false), Ok(Some(MemberStep::Promote(new))));
         assert_eq!(initial_cluster(&wanted, &members), "m1=http://m1:2380,m2=http://m2:2380");
     }
 
@@ -301,10 +301,10 @@ mod tests {
     }
 
     /// Each of five members is absent, or a voter or learner that responds or not. The first is the leader if it votes.
-    fn all_clusters() -> impl Iterator<Item = Vec<Member>> {
+    fn all_clusters() -> impl Iterator<Item = Vec<ListedMember>> {
         (0..5_u32.pow(5)).map(|number| {
             let states = (1..=5_u32).map(|id| (id, number / 5_u32.pow(id - 1) % 5));
-            let members = states.filter(|(_, state)| *state > 0).map(|(id, state)| Member {
+            let members = states.filter(|(_, state)| *state > 0).map(|(id, state)| ListedMember {
                 is_learner: state > 2,
                 is_leader: id == 1 && state <= 2,
                 responds: state % 2 == 1,
@@ -327,15 +327,15 @@ mod tests {
         }
     }
 
-    fn check_step(wanted: &InitialCluster, members: &[Member], is_unhealthy: bool) {
-        let is_listed = |member: &Member| wanted.contains_key(&member.name);
-        let has_majority = |members: &[Member]| {
+    fn check_step(wanted: &InitialCluster, members: &[ListedMember], is_unhealthy: bool) {
+        let is_listed = |member: &ListedMember| wanted.contains_key(&member.name);
+        let has_majority = |members: &[ListedMember]| {
             let votes = members.iter().filter(|member| !member.is_learner);
             votes.map(|voter| if voter.responds { 1 } else { -1 }).sum::<i32>() > 0
         };
         // Each step but a wait lowers this, so the command ends.
-        let distance = |members: &[Member]| {
-            let of = |member: &Member| match (is_listed(member), member.is_learner) {
+        let distance = |members: &[ListedMember]| {
+            let of = |member: &ListedMember| match (is_listed(member), member.is_learner) {
                 (true, true) => -1,
                 (true, false) => -2,
                 (false, _) => 1 + i32::from(member.is_leader),
@@ -350,21 +350,21 @@ mod tests {
         let mut after = members.to_vec();
         predict(wanted, &mut after, &step);
         let is_right = match &step {
-            Step::Add(_) => members.iter().all(|member| !member.is_learner),
-            Step::Promote(member) => is_listed(member) && member.is_learner,
-            Step::HandOver(member) => {
+            MemberStep::Add(_) => members.iter().all(|member| !member.is_learner),
+            MemberStep::Promote(member) => is_listed(member) && member.is_learner,
+            MemberStep::HandOver(member) => {
                 let is_last = members.iter().all(|member| is_listed(member) != member.is_leader);
                 is_last && is_listed(member) && member.responds && !member.is_learner
             }
-            Step::Remove(member) => {
+            MemberStep::Remove(member) => {
                 !is_listed(member) && !member.is_leader && (member.is_learner || has_majority(&after))
             }
-            Step::Wait(_) => {
+            MemberStep::Wait(_) => {
                 members.iter().any(|member| !member.responds)
                     || members.iter().all(|member| !member.is_leader)
             }
         };
         assert!(is_right, "{step} for {members:?}");
-        assert!(matches!(step, Step::Wait(_)) || distance(&after) < distance(members), "{step}");
+        assert!(matches!(step, MemberStep::Wait(_)) || distance(&after) < distance(members), "{step}");
     }
 }

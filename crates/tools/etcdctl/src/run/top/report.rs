@@ -12,7 +12,7 @@ const SLOW_MAX: usize = 50;
 
 /// What `top` shows, and prints as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct Report {
+pub struct TopReport {
     pub members: Vec<MemberReport>,
     pub requests: Vec<Requests>,
     pub prefixes: Vec<Prefix>,
@@ -68,7 +68,7 @@ impl Sort {
     }
 }
 
-impl Report {
+impl TopReport {
     /// Puts together what the members report, or why they do not respond.
     pub fn new(members: Vec<(MemberInsight, Result<Insight, String>)>) -> Self {
         let longest = members
@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     fn top_adds_up_members_and_counts_replicated_writes_once() {
-        let report = Report::new(vec![
+        let report = TopReport::new(vec![
             (listed("2"), Ok(insight(9, 4))),
             (listed("1"), Ok(insight(10, 10))),
             (listed("3"), Err("connection refused".into())),
@@ -260,7 +260,7 @@ mod tests {
             writes_per_sec,
             ..Default::default()
         };
-        let mut report = Report {
+        let mut report = TopReport {
             prefixes: vec![prefix("b", 1, 5.0), prefix("a", 2, 1.0), prefix("c", 3, 1.0)],
             ..Default::default()
         };

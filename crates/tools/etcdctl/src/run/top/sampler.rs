@@ -9,7 +9,7 @@ use hyper::StatusCode;
 use tokio::time::{Instant, sleep_until};
 
 use super::insight::{Insight, MemberInsight, Server};
-use super::report::Report;
+use super::report::TopReport;
 use crate::failure::Failure;
 use crate::run::context::Context;
 use crate::run::http;
@@ -61,7 +61,7 @@ impl<'a> Sampler<'a> {
 
     /// The next report, after the interval. The first one has no rates for members of etcd, so it is complete
     /// only after a second reading.
-    pub async fn next(&mut self) -> Result<Report, Failure> {
+    pub async fn next(&mut self) -> Result<TopReport, Failure> {
         let is_first = self.due.is_none();
         if let Some(due) = self.due {
             sleep_until(due).await;
@@ -71,7 +71,7 @@ impl<'a> Sampler<'a> {
         if is_first && !self.readings.is_empty() { Box::pin(self.next()).await } else { Ok(report) }
     }
 
-    async fn sample(&mut self) -> Result<Report, Failure> {
+    async fn sample(&mut self) -> Result<TopReport, Failure> {
         let members = match self.first.take() {
             Some(members) => members,
             None => self.survey.members().await?,
@@ -113,7 +113,7 @@ impl<'a> Sampler<'a> {
             });
             members.push((listed, insight));
         }
-        Ok(Report { has_accounts, hint: hint.map(str::to_owned), ..Report::new(members) })
+        Ok(TopReport { has_accounts, hint: hint.map(str::to_owned), ..TopReport::new(members) })
     }
 
     async fn member(

@@ -5,7 +5,7 @@ use doctor::insight::SlowRequest;
 use types::print::size;
 
 use super::insight::Server;
-use super::report::{MemberReport, Report, Sort};
+use super::report::{MemberReport, Sort, TopReport};
 
 /// A table of the report, which can fill the screen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub struct View {
     /// The number of rows of this table above the visible ones.
     pub offset: usize,
     pub is_paused: bool,
-    /// See [`Report::filtered`].
+    /// See [`TopReport::filtered`].
     pub filter: String,
     /// Whether keys go to the filter.
     pub is_typing: bool,
@@ -55,7 +55,7 @@ impl Panel {
         }
     }
 
-    fn table(self, report: &Report) -> Table {
+    fn table(self, report: &TopReport) -> Table {
         match self {
             Panel::Requests => requests(report),
             Panel::Prefixes => prefixes(report),
@@ -66,7 +66,7 @@ impl Panel {
 }
 
 /// The whole report as plain lines.
-pub fn text(report: &Report, width: usize) -> Vec<Line> {
+pub fn text(report: &TopReport, width: usize) -> Vec<Line> {
     let mut lines = vec![summary(report)];
     lines.extend(members(report, width));
     for panel in Panel::ALL {
@@ -81,7 +81,7 @@ pub fn text(report: &Report, width: usize) -> Vec<Line> {
 }
 
 /// The screen for a terminal of this size. The last line shows the keys.
-pub fn screen(report: &Report, view: &View, width: usize, height: usize) -> Vec<Line> {
+pub fn screen(report: &TopReport, view: &View, width: usize, height: usize) -> Vec<Line> {
     let mut lines = vec![summary(report)];
     lines.extend(members(report, width));
     // A large cluster must leave room for the rest.
@@ -118,7 +118,7 @@ fn share(lengths: &[usize], room: usize) -> Vec<usize> {
     rows
 }
 
-fn summary(report: &Report) -> Line {
+fn summary(report: &TopReport) -> Line {
     let revision = report.members.iter().map(|member| member.member.revision).max();
     let line = Line::styled("etcdctl top", Style::Bold).with(
         &format!("  {} requests/s, revision {}, ", rate(report.per_sec()), revision.unwrap_or_default()),
@@ -144,7 +144,7 @@ fn summary(report: &Report) -> Line {
 }
 
 /// The table of members. One that does not respond has the reason instead of figures.
-fn members(report: &Report, width: usize) -> Vec<Line> {
+fn members(report: &TopReport, width: usize) -> Vec<Line> {
     // Narrow terminals show fewer columns, so that names remain readable.
     let mut columns = vec![
         ("MEMBER", 0),
@@ -216,7 +216,7 @@ fn state(report: &MemberReport) -> (&'static str, Style) {
     }
 }
 
-fn requests(report: &Report) -> Table {
+fn requests(report: &TopReport) -> Table {
     let row = |requests: &super::insight::Requests| {
         vec![
             requests.method.clone(),
@@ -233,7 +233,7 @@ fn requests(report: &Report) -> Table {
     }
 }
 
-fn prefixes(report: &Report) -> Table {
+fn prefixes(report: &TopReport) -> Table {
     let row = |prefix: &super::insight::Prefix| {
         vec![
             match prefix.prefix.as_str() {
@@ -264,7 +264,7 @@ fn prefixes(report: &Report) -> Table {
     }
 }
 
-fn callers(report: &Report) -> Table {
+fn callers(report: &TopReport) -> Table {
     Table {
         columns: vec![("USERS AND ADDRESSES", 0), ("PER S", 8), ("BYTES/S", 8)],
         rows: report
@@ -282,7 +282,7 @@ fn callers(report: &Report) -> Table {
     }
 }
 
-fn slow(report: &Report) -> Table {
+fn slow(report: &TopReport) -> Table {
     let row = |slow: &SlowRequest| {
         // The time of day, without date and zone.
         let time = slow.time.get(11..19).unwrap_or(&slow.time);
@@ -354,7 +354,7 @@ fn pad_short(text: &str, width: usize) -> String {
     if terminal::display_width(text) > width { pad(text, width) } else { text.to_owned() }
 }
 
-fn footer(report: &Report, view: &View) -> Line {
+fn footer(report: &TopReport, view: &View) -> Line {
     if view.is_typing {
         return Line::plain(&format!("/{}_", view.filter)).with("  enter keep  esc clear", Style::Dim);
     }

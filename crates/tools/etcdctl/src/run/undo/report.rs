@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use human_time::Zone;
-use undo::{Action, Note, Plan, PlanFile, Reason, Selection, Step, Summary};
+use undo::{Action, Note, PlanFile, PlanSummary, Reason, Selection, Step, UndoPlan};
 
 use super::command_line::{self, Commands};
 use crate::failure::Failure;
@@ -14,16 +14,16 @@ use crate::run::moments::label;
 /// Writes that are listed before the question. `--dry-run` lists all.
 const LISTED_WRITES_MAX: u64 = 200;
 
-pub struct Report<'a> {
+pub struct UndoReport<'a> {
     /// `None` for the format `simple`.
     document: Option<Document>,
     out: Buffered,
     commands: &'a Commands<'a>,
 }
 
-impl<'a> Report<'a> {
+impl<'a> UndoReport<'a> {
     pub fn new(commands: &'a Commands<'a>) -> Result<Self, Failure> {
-        Ok(Report {
+        Ok(UndoReport {
             document: Document::new(commands.context.style, "steps")?,
             out: Buffered::default(),
             commands,
@@ -31,7 +31,7 @@ impl<'a> Report<'a> {
     }
 
     /// The statement follows the steps, so that it is on the screen with the question.
-    pub fn plan(&mut self, plan: &Plan, lists_all: bool) -> Result<(), Failure> {
+    pub fn plan(&mut self, plan: &UndoPlan, lists_all: bool) -> Result<(), Failure> {
         let lists_all = lists_all || self.document.is_some();
         let mut writes = 0;
         for step in plan.steps() {
@@ -88,9 +88,9 @@ impl<'a> Report<'a> {
 
     pub fn finish(
         mut self,
-        plan: &Plan,
+        plan: &UndoPlan,
         selection: Option<&Selection>,
-        done: undo::Progress,
+        done: undo::UndoProgress,
         file: Option<&PlanFile>,
     ) -> Result<(), Failure> {
         let written = file.filter(|_| done.written > 0 || done.is_in_doubt);
@@ -134,12 +134,12 @@ impl<'a> Report<'a> {
     }
 }
 
-fn statement(plan: &Plan) -> [(&'static str, String); 3] {
+fn statement(plan: &UndoPlan) -> [(&'static str, String); 3] {
     plan.statement().lines(&Zone::local(), human_time::secs(SystemTime::now()))
 }
 
-fn summary(plan: &Plan) -> String {
-    let Summary { create, update, delete, reasons, recreated } = &plan.summary;
+fn summary(plan: &UndoPlan) -> String {
+    let PlanSummary { create, update, delete, reasons, recreated } = &plan.summary;
     let revision = plan.statement().revision;
     let mut text = match plan.summary.writes() {
         0 => format!("Nothing to write to go back to revision {revision}"),

@@ -4,7 +4,7 @@ use super::*;
 use crate::run::top::insight::{MemberInsight, Prefix, Requests};
 
 /// A report of three members, one of which is down.
-fn report() -> Report {
+fn report() -> TopReport {
     let member = |number: u64, failure: Option<&str>| MemberReport {
         member: MemberInsight {
             id: number.to_string(),
@@ -22,7 +22,7 @@ fn report() -> Report {
         lag: 0,
         failure: failure.map(str::to_owned),
     };
-    Report {
+    TopReport {
         members: vec![member(1, None), member(2, None), member(3, Some("connection refused"))],
         requests: vec![Requests {
             method: "Range".into(),

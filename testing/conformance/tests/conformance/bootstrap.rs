@@ -1,4 +1,4 @@
-//! When a member without data founds a cluster, and when it waits for the one that exists.
+//! When a member without data bootstraps a cluster, and when it waits for the one that exists.
 
 use std::fs;
 
@@ -23,13 +23,13 @@ const WAIT_TO_JOIN: &str = "--join-timeout=1h";
 
 pub fn trials() -> Vec<Trial> {
     vec![
-        Trial::new("member_that_knows_its_cluster_founds_none_after_a_restart", |tools| {
+        Trial::new("member_that_knows_its_cluster_bootstraps_none_after_a_restart", |tools| {
             trial::runtime()?.block_on(restart_all_during_the_wait(tools))
         }),
-        Trial::new("new_token_founds_a_cluster_beside_the_old_one", |tools| {
-            trial::runtime()?.block_on(found_with_a_new_token(tools))
+        Trial::new("new_token_bootstraps_a_cluster_beside_the_old_one", |tools| {
+            trial::runtime()?.block_on(bootstrap_with_a_new_token(tools))
         }),
-        Trial::new("founder_with_another_name_replaces_no_member", |tools| {
+        Trial::new("bootstrap_member_with_another_name_replaces_no_member", |tools| {
             trial::runtime()?.block_on(start_stranger_at_a_members_url(tools))
         }),
         Trial::new("first_member_waits_for_a_cluster_that_was_restored_without_it", |tools| {
@@ -347,7 +347,7 @@ async fn move_a_cluster_of_one(tools: &Tools) -> Result<(), String> {
 }
 
 /// Each machine in turn is emptied, and started with the new token.
-async fn found_with_a_new_token(tools: &Tools) -> Result<(), String> {
+async fn bootstrap_with_a_new_token(tools: &Tools) -> Result<(), String> {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     members.etcdctl(tools, 0, &["put", "old", "1"]).await?;
     for number in 0..=LAST {
