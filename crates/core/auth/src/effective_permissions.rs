@@ -19,11 +19,12 @@ pub struct EffectivePermissions {
     write: Union,
     /// Whether some permission ends before it begins.
     has_inverted_range: bool,
-    /// The trees by which Go members decide. They are built when a result does not follow from the unions.
+    /// Replicas of the interval trees that Go members use, for reading and for writing. They are built
+    /// lazily, only for inverted or empty ranges, whose result does not follow from the unions.
     trees: OnceLock<[IntervalTree; 2]>,
 }
 
-/// The other fields are derived from these two.
+/// Compares only `roles` and `order`, because the other fields are derived from them.
 impl PartialEq for EffectivePermissions {
     fn eq(&self, other: &Self) -> bool {
         self.roles == other.roles && self.order == other.order
@@ -31,7 +32,8 @@ impl PartialEq for EffectivePermissions {
 }
 
 impl EffectivePermissions {
-    /// The combined permissions of these roles. `order` is that of the trees of the cluster's Go members.
+    /// Combines the permissions of `roles`. `order` is the order in which the cluster's Go members keep
+    /// intervals in their trees.
     pub fn new(roles: Vec<Arc<Role>>, order: TreeOrder) -> Self {
         let has_inverted_range = permissions(&roles).map(interval).any(|granted| granted.is_empty());
         EffectivePermissions {
@@ -74,9 +76,9 @@ impl EffectivePermissions {
         }
     }
 
-    /// Whether members of different versions may disagree on this range. That is so if it ends before it
-    /// begins and a permission lies between its two ends: then the shape of their trees decides whether the
-    /// search continues.
+    /// Whether members of different etcd versions may disagree on whether this range is permitted. That
+    /// happens if the range ends before it begins and a permission lies between its two ends: the result then
+    /// depends on the shape of each member's interval tree.
     pub fn is_disputed(&self, range: &KeyRange) -> bool {
         let Interval { start, end } = requested_interval(range);
         let is_between = |granted: Interval| end <= granted.start && granted.end <= start;
@@ -88,7 +90,7 @@ fn permissions(roles: &[Arc<Role>]) -> impl Iterator<Item = &Permission> {
     roles.iter().flat_map(|role| &role.key_permission)
 }
 
-/// The intervals that may be accessed this way.
+/// Returns the intervals on which `roles` grant `access`.
 fn granted(roles: &[Arc<Role>], access: Access) -> impl Iterator<Item = Interval> {
     let fits = move |permission: &&Permission| match Type::try_from(permission.perm_type) {
         Ok(Type::Readwrite) => true,

@@ -1,7 +1,7 @@
-//! Carries out requests.
+//! Executes auth requests from the raft log.
 //!
-//! All members, including Go members, have to apply the same rules here, down to the order of refusals and
-//! the changes that increase the revision.
+//! All members, including Go members, must apply exactly the same rules here. That includes the order in
+//! which errors are checked, and which changes increase the auth revision.
 
 use std::sync::Arc;
 
@@ -29,7 +29,8 @@ type ExecutionResult = Result<(Response, Vec<Row>, TokenEffect), ErrorKind>;
 type ChangedRows = Result<Vec<Row>, ErrorKind>;
 
 impl Auth {
-    /// Carries out a request from the log. Clones of the `Arc` keep the previous state.
+    /// Executes a request from the log. Changes are copy-on-write, so other clones of the `Arc` keep the
+    /// previous state.
     pub fn execute(
         self: &mut Arc<Self>,
         identity: &Principal,
@@ -101,7 +102,7 @@ impl Auth {
 
     /// Assigns a token to a user whose password was checked before the request was proposed. The token
     /// contains the index of the *previous* entry, because Go members number their tokens that way, and all
-    /// members must have the same one.
+    /// members must compute the same token.
     fn authenticate(&self, request: &InternalAuthenticateRequest, index: Index) -> ExecutionResult {
         self.credentials(&request.name).map_err(|error| match error {
             ErrorKind::NoPasswordUser => ErrorKind::AuthFailed,
@@ -121,7 +122,7 @@ impl Auth {
 }
 
 impl Auth {
-    /// The roles of a user. A user may request its own.
+    /// Returns the roles of a user. Only root may query another user's roles.
     fn user_get(&self, identity: &Principal, name: &Bytes) -> Result<Vec<Bytes>, ErrorKind> {
         if identity.user != *name {
             self.require_root(identity)?;
@@ -200,7 +201,7 @@ impl Auth {
 }
 
 impl Auth {
-    /// The permissions of a role. Users who hold the role may request them.
+    /// Returns the permissions of a role. Only root and users who hold the role may query them.
     fn role_get(&self, identity: &Principal, name: &Bytes) -> Result<Vec<Permission>, ErrorKind> {
         let holds = |identity: &Principal| {
             let account = self.account(&identity.user);
@@ -240,8 +241,9 @@ impl Auth {
     }
 
     /// Adds a permission, or changes the type of the permission on the same range. Permissions are sorted by
-    /// key, and those with the same key are in the order that Go's sort leaves them in. Only the first of
-    /// these is compared, so a range can end up with two permissions.
+    /// key, and those with the same key are in the order that Go's sort leaves them in. As on Go members,
+    /// only the first permission with the grant's key is compared with the grant, so a range can end up with
+    /// two permissions.
     fn role_grant_permission(&mut self, request: &RoleGrantPermission) -> ChangedRows {
         let grant = request.perm.as_ref().ok_or(ErrorKind::PermissionNotGiven)?;
         if !is_valid_range(grant) {
@@ -262,11 +264,12 @@ impl Auth {
         Ok(vec![self.set_role(role), self.next_revision()])
     }
 
-    /// Whether such a grant would leave another permission on the same range in force, with a different type.
+    /// Whether granting `grant` to `role` would leave an existing permission in force that has the same range
+    /// but a different type.
     pub fn grant_leaves_other(&self, role: &str, grant: &Permission) -> bool {
         let role = self.roles.get(role.as_bytes());
         let granted = role.into_iter().flat_map(|role| &role.key_permission);
-        // The first one would be replaced.
+        // Skip the first permission with this key: if it has the same range, the grant replaces it.
         let mut unchanged = granted.filter(|granted| granted.key == grant.key).skip(1);
         is_valid_range(grant)
             && unchanged.any(|other| other.range_end == grant.range_end && other.perm_type != grant.perm_type)
@@ -326,9 +329,9 @@ fn is_valid_range(permission: &Permission) -> bool {
     !key.is_empty() && (end.is_empty() || key < end || end[..] == [0])
 }
 
-/// The password as it is stored. Requests carry its hash in Base64. Before 3.5 they carried the password
-/// itself, and each member chose its own salt. Here the salt is derived from the entry, so that at least our
-/// members have the same hash.
+/// Returns the password hash to store. Requests carry the hash in Base64. Before etcd 3.5 they carried the
+/// password itself, and each member chose its own salt. For such requests the salt is derived from the log
+/// entry, so that at least all Keelson members store the same hash.
 fn stored_password(user: &[u8], plain: &[u8], hashed: &[u8], index: Index) -> Result<Bytes, ErrorKind> {
     if !plain.is_empty() && hashed.is_empty() {
         let salt = password::Salt::derived(&[user, &index.to_be_bytes()]);
@@ -340,12 +343,12 @@ fn stored_password(user: &[u8], plain: &[u8], hashed: &[u8], index: Index) -> Re
     Ok(decoded.into())
 }
 
-/// Encodes a hash as requests carry it.
+/// Encodes a password hash in Base64, as requests carry it.
 pub fn hash_in_request(hash: &str) -> String {
     BASE64.encode(hash)
 }
 
-/// Names for a response, where they have to be UTF-8.
+/// Converts names to strings for a response. Invalid UTF-8 is replaced.
 fn names<'a>(names: impl IntoIterator<Item = &'a Bytes>) -> Vec<String> {
     names.into_iter().map(|name| String::from_utf8_lossy(name).into_owned()).collect()
 }

@@ -17,10 +17,10 @@ const INSERTION_MAX: usize = 12;
 const NINTHER_MIN: usize = 50;
 /// Maximum number of misplaced pairs that are repaired in a slice that looks sorted.
 const REPAIRS_MAX: usize = 5;
-/// Slices below this length are not repaired.
+/// In shorter slices, `repair` moves no elements and only checks whether the slice is sorted.
 const REPAIR_MIN: usize = 50;
 
-/// Sorts by a strict order.
+/// Sorts `items` by the strict order `is_less`, with the same result as Go's `sort.Sort`.
 pub fn sort<T>(items: &mut [T], is_less: impl Fn(&T, &T) -> bool) {
     let bad_pivots_max = usize::BITS - items.len().leading_zeros();
     quicksort(items, &is_less, None, bad_pivots_max);
@@ -51,7 +51,8 @@ fn quicksort<'a, T>(
         if looks_sorted && repair(items, is_less) {
             return;
         }
-        // No element is less than this pivot, so all that are equal to it are in place.
+        // The pivot equals the element before the slice, so it is the minimum. Move its equals to the front,
+        // and sort only the rest.
         if before.is_some_and(|before| !is_less(before, &items[pivot])) {
             let greater = partition_equal(items, pivot, is_less);
             items = &mut items[greater..];
@@ -161,7 +162,8 @@ fn partition_equal<T>(items: &mut [T], pivot: usize, is_less: &impl Fn(&T, &T) -
     }
 }
 
-/// Sorts a slice in which very few elements are misplaced. Returns false if there are more.
+/// Tries to finish sorting a nearly sorted slice by moving a few misplaced elements. Returns whether the
+/// slice is now sorted.
 fn repair<T>(items: &mut [T], is_less: &impl Fn(&T, &T) -> bool) -> bool {
     let mut at = 1;
     for _ in 0..REPAIRS_MAX {

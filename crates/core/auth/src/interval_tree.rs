@@ -1,9 +1,9 @@
 //! The interval tree in which Go members keep the permissions of a user.
 //!
-//! It is needed for ranges that end before they begin. Such a range has no keys, and whether Go permits it
-//! depends on the intervals that the search visits, and so on the shape of the tree. All other results follow
-//! from the union of the intervals ([`EffectivePermissions`](crate::EffectivePermissions)), unless a
-//! permission itself ends before it begins, which etcd before 3.5.9 allows.
+//! The tree is needed only for ranges that end before they begin. Such a range has no keys, and whether Go
+//! permits it depends on the intervals that the search visits, and so on the shape of the tree. All other
+//! results follow from the union of the intervals ([`EffectivePermissions`](crate::EffectivePermissions)),
+//! unless a permission itself ends before it begins, which etcd before 3.5.9 allows.
 //!
 //! The tree is the red-black tree in Cormen et al., "Introduction to Algorithms", chapters 13 and 14.3.
 
@@ -27,7 +27,7 @@ impl PartialOrd for Bound {
     }
 }
 
-/// Adjacent keys, from the start up to and excluding the end.
+/// A half-open range of keys: `start` is included, `end` is not.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Interval {
     pub start: Bound,
@@ -93,7 +93,7 @@ const LEFT: usize = 0;
 const RIGHT: usize = 1;
 
 impl IntervalTree {
-    /// Inserts the intervals in this order.
+    /// Builds the tree by inserting `intervals` one by one. Their sequence determines the shape of the tree.
     pub fn new(intervals: impl IntoIterator<Item = Interval>, order: TreeOrder) -> Self {
         let mut tree = IntervalTree::default();
         for interval in intervals {
@@ -158,7 +158,7 @@ impl IntervalTree {
         }
     }
 
-    /// Rotates a node below its child on this side, and returns the child.
+    /// Rotates the subtree so that `node`'s child on `side` becomes its parent, and returns that child.
     fn rotate(&mut self, node: usize, side: usize) -> Option<usize> {
         let child = self.nodes[node].children[side]?;
         self.nodes[node].children[side] = self.nodes[child].children[1 - side].replace(node);

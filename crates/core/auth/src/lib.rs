@@ -14,8 +14,8 @@
 //!               revision, on/off
 //! ```
 //!
-//! All of this is determined by the log, except for the lifetime of [`Tokens`]: the log says that a token
-//! exists, but each member uses its own clock to decide when it expires.
+//! All of this is determined by the raft log, except for the lifetime of [`Tokens`]: a log entry creates a
+//! token, but each member uses its own clock to decide when it expires.
 //!
 //! # The revision
 //!
@@ -33,7 +33,7 @@
 //!
 //! etcd's pages "Role-based access control" and "etcd v3 authentication design". The messages in the tables
 //! are etcd's own, field by field, so that Go members, snapshots and data directories are compatible with
-//! ours.
+//! Keelson's.
 
 mod effective_permissions;
 mod execute;
@@ -68,7 +68,7 @@ const FIRST_REVISION: u64 = 1;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Principal {
     pub user: Bytes,
-    /// 0 for a request without a user.
+    /// The auth revision at which the user was identified, or 0 for a request without a user.
     pub revision: u64,
 }
 
@@ -98,7 +98,7 @@ pub struct Auth {
     roles: BTreeMap<Bytes, Arc<Role>>,
 }
 
-/// A user, and what its roles permit.
+/// A user, with the combined permissions of its roles.
 #[derive(Debug, PartialEq)]
 struct Account {
     user: User,
@@ -131,7 +131,7 @@ impl Auth {
     /// The key in the table `auth` that holds the auth revision: eight bytes, big-endian.
     pub const REVISION: &[u8] = b"authRevision";
 
-    /// Loads a row of the table `auth`. Keys that etcd does not know either are ignored.
+    /// Loads a row of the table `auth`. Other keys than the two that etcd defines are ignored.
     pub fn load_setting(&mut self, key: &[u8], value: &[u8]) -> Result<(), BadRow> {
         match key {
             Self::ENABLED => self.enabled = value == [1],
@@ -158,8 +158,8 @@ impl Auth {
         Ok(())
     }
 
-    /// Computes the permissions of all users, after all users and roles were loaded. `tree_order` is that of
-    /// the cluster's Go members.
+    /// Computes the permissions of all users. Call it after all users and roles are loaded. `tree_order` is
+    /// the order in which the cluster's Go members keep permissions.
     pub fn complete(&mut self, tree_order: TreeOrder) {
         self.tree_order = tree_order;
         let users = std::mem::take(&mut self.users);
@@ -169,7 +169,7 @@ impl Auth {
     }
 }
 
-/// Queries.
+/// Read-only queries and permission checks.
 impl Auth {
     pub fn is_enabled(&self) -> bool {
         self.enabled
@@ -192,8 +192,8 @@ impl Auth {
     /// Checks whether a user may access the keys of `range`.
     ///
     /// # Errors
-    /// `UserEmpty` without a user, `AuthOldRevision` if it was identified at an earlier revision,
-    /// `PermissionDenied`.
+    /// `UserEmpty` if the request has no user, `AuthOldRevision` if the user was identified at an earlier
+    /// auth revision, and `PermissionDenied` if the user is unknown or lacks the permission.
     pub fn permit(&self, identity: &Principal, access: Access, range: &KeyRange) -> Result<(), ErrorKind> {
         if !self.enabled {
             return Ok(());
@@ -210,8 +210,8 @@ impl Auth {
         }
     }
 
-    /// The ranges that a user may read, for showing them. Whether a request is permitted is decided by
-    /// [`permit`](Self::permit).
+    /// Returns the ranges that a user may read, for display only. Use [`permit`](Self::permit) to authorize a
+    /// request.
     pub fn readable(&self, identity: &Principal) -> Vec<KeyRange> {
         match self.account(&identity.user) {
             Some(account) if account.is_root => vec![KeyRange::All],
@@ -235,7 +235,8 @@ impl Auth {
     /// Checks whether a user holds the role `root`.
     ///
     /// # Errors
-    /// `UserEmpty` without a user, `UserNotFound` if it was deleted, `PermissionDenied`.
+    /// `UserEmpty` if the request has no user, `UserNotFound` if the user was deleted, and `PermissionDenied`
+    /// if the user lacks the role.
     pub fn require_root(&self, identity: &Principal) -> Result<(), ErrorKind> {
         if !self.enabled {
             return Ok(());
@@ -253,7 +254,8 @@ impl Auth {
     /// The stored hash against which the password of a user has to be checked.
     ///
     /// # Errors
-    /// `AuthNotEnabled`; `AuthFailed` for an unknown user; `NoPasswordUser`.
+    /// `AuthNotEnabled` if authentication is off, `AuthFailed` for an unknown user, and `NoPasswordUser` for
+    /// a user without a password.
     pub fn credentials(&self, user: impl AsRef<[u8]>) -> Result<Credentials, ErrorKind> {
         if !self.enabled {
             return Err(ErrorKind::AuthNotEnabled);

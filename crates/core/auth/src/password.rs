@@ -1,9 +1,9 @@
 //! Passwords are stored as bcrypt hashes: `$2a$`, the cost in two digits, `$`, then salt and hash as 22 and
 //! 31 characters.
 //!
-//! The time that [`hash`] and [`verify`] take depends on the cost, and is some 50 ms by default. The server
-//! calls them where they do not delay other requests. (The crate `bcrypt` can format hashes itself, but only
-//! with a source of randomness compiled in, which does not belong here.)
+//! The time that [`hash`] and [`verify`] take depends on the cost, and is about 50 ms by default. The server
+//! calls them where they do not delay other requests. Hashes are formatted here because the crate `bcrypt`
+//! does that only with a source of randomness compiled in, which this crate must not have.
 
 use base64::Engine;
 use bcrypt::BASE_64;
@@ -16,13 +16,13 @@ pub const DEFAULT_COST: u32 = 10;
 /// The valid costs.
 pub const COSTS: std::ops::RangeInclusive<u32> = 4..=31;
 
-/// Maximum length of a password. bcrypt uses no more bytes, including the zero byte after a password.
+/// The maximum length of a password. bcrypt reads only this many bytes, counting the terminating zero byte.
 pub const BYTES_MAX: usize = 72;
 
 const SALT_LETTERS: usize = 22;
 const HASH_LETTERS: usize = 31;
 
-/// Makes the hashes of equal passwords different.
+/// A bcrypt salt, which gives equal passwords different hashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Salt(pub [u8; 16]);
 
@@ -42,7 +42,7 @@ impl Salt {
 /// Hashes a password with one of the [`COSTS`].
 ///
 /// # Errors
-/// `PasswordTooLong`.
+/// `PasswordTooLong` if the password has more than `BYTES_MAX` bytes.
 pub fn hash(password: &[u8], cost: u32, salt: Salt) -> Result<String, ErrorKind> {
     if password.len() > BYTES_MAX {
         return Err(ErrorKind::PasswordTooLong);
@@ -62,7 +62,7 @@ pub fn verify(password: &[u8], hash: &[u8]) -> bool {
     let Some((cost, salt, hash)) = std::str::from_utf8(hash).ok().and_then(parse) else {
         return false;
     };
-    // The comparison takes the same time wherever the hashes differ.
+    // Compare in constant time, so that the timing does not reveal where the hashes differ.
     let differ = raw(password, cost, salt).iter().zip(hash).fold(0, |differ, (a, b)| differ | (a ^ b));
     differ == 0
 }
@@ -93,7 +93,7 @@ fn parse(hash: &str) -> Option<(u32, [u8; 16], [u8; 23])> {
     Some((cost, salt, hash))
 }
 
-/// Computes the hash. bcrypt stores all its bytes but the last one.
+/// Computes the raw bcrypt hash. The stored format keeps only the first 23 of its 24 bytes.
 fn raw(password: &[u8], cost: u32, salt: [u8; 16]) -> [u8; 23] {
     let mut ended = Vec::with_capacity(password.len() + 1);
     ended.extend_from_slice(password);

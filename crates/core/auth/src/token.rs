@@ -11,12 +11,12 @@ use bytes::Bytes;
 
 use crate::TokenEffect;
 
-/// Maximum number of tokens. Each costs a bcrypt computation, so only a very busy cluster comes near this
-/// limit. Then the token that expires first is dropped, and its user has to authenticate again.
+/// The maximum number of tokens. Each costs a bcrypt computation, so only a very busy cluster comes near this
+/// limit. Beyond it, the token that expires first is dropped, and its user has to authenticate again.
 const TOKENS_MAX: usize = 1 << 20;
 
-/// A use extends the lifetime of a token only if it gains at least this much, so that the token of a busy
-/// client is not moved in the index with every call.
+/// A token's expiry is updated on use only if that extends it by at least this much. Otherwise every call of
+/// a busy client would reorder `expiries`.
 const MIN_EXTENSION_MS: u64 = 1000;
 
 /// The tokens that a member knows. Times are milliseconds of a monotonic clock, which the caller passes in.
@@ -35,12 +35,12 @@ struct Token {
 }
 
 impl Tokens {
-    /// A set without tokens. They will expire `ttl_ms` after their last use.
+    /// Creates an empty set. Tokens expire `ttl_ms` after their last use.
     pub fn new(ttl_ms: u64) -> Self {
         Tokens { ttl_ms, tokens: BTreeMap::new(), expiries: BTreeSet::new() }
     }
 
-    /// Applies what an entry of the log does to tokens.
+    /// Assigns or revokes tokens, as an applied log entry requires.
     pub fn apply(&mut self, effect: TokenEffect, now_ms: u64) {
         match effect {
             TokenEffect::None => {}
@@ -50,12 +50,13 @@ impl Tokens {
         }
     }
 
-    /// Whether a new token replaces the one that was unused for longest.
+    /// Whether the limit is reached, so that a new token would evict the least recently used one.
     pub fn is_full(&self) -> bool {
         self.tokens.len() >= TOKENS_MAX
     }
 
-    /// The user of a token, whose lifetime is extended.
+    /// Returns the user of a token, and extends the token's lifetime. Returns `None` if the token is unknown
+    /// or has expired.
     pub fn resolve(&mut self, token: &str, now_ms: u64) -> Option<&Bytes> {
         self.expire(now_ms);
         let expires_ms = now_ms.saturating_add(self.ttl_ms);

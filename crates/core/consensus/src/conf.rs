@@ -64,9 +64,9 @@ impl ConfChange {
     }
 }
 
-/// What raft-rs reads in place of a configuration change. Empty bytes leave a joint configuration if the
-/// entry's type is `ConfChangeV2`, and are a change of member 0 if it is `ConfChange`. The other value is a
-/// `ConfChangeV2` with one change (field 2) of member 0.
+/// Returns the bytes that raft-rs decodes in place of a configuration change. It only checks whether the
+/// change leaves a joint configuration. Empty bytes do so in a `ConfChangeV2` entry, and are a change of
+/// member 0 in a `ConfChange` entry. `\x12\x00` is a `ConfChangeV2` with one change (field 2) of member 0.
 pub(crate) fn placeholder(kind: eraftpb::EntryType, data: &Bytes) -> Bytes {
     let leaves = || ConfChangeV2::decode(data.clone()).is_ok_and(|change| change.changes.is_empty());
     if kind == eraftpb::EntryType::EntryConfChange || leaves() {
@@ -111,7 +111,7 @@ fn check_kinds(change: &ConfChangeV2) -> Result<(), ConfChangeError> {
     }
 }
 
-/// The way in which a change takes effect.
+/// Whether a change is simple, or enters or leaves a joint configuration.
 enum Transition {
     /// One change, effective at once.
     Simple,
@@ -132,7 +132,8 @@ fn transition_of(change: &ConfChangeV2) -> Transition {
 
 /// Returns the configuration after `change`, with sorted IDs.
 ///
-/// A change of member 0 is skipped: a change that the membership rules refuse is applied in this form.
+/// A change of member 0 is skipped. A change that the membership rules reject is applied with that ID, as a
+/// no-op.
 pub fn apply(conf: &ConfState, change: &ConfChangeV2) -> Result<ConfState, ConfChangeError> {
     check_kinds(change)?;
     let mut sets = Sets::from(conf);

@@ -12,18 +12,20 @@ pub struct Config {
     pub election_tick: usize,
     /// Time between two heartbeats of a leader. Not zero.
     pub heartbeat_tick: usize,
-    /// Whether a member asks in a pre-vote if it would win, before it disturbs the others with an election
-    /// (raft thesis §9.6).
+    /// Whether a member checks in a pre-vote that it would win before it starts an election, which disrupts
+    /// the other members (raft thesis §9.6).
     pub pre_vote: bool,
     /// Whether a leader steps down when it has received nothing from a majority for `election_tick`.
     pub check_quorum: bool,
-    /// Bytes of entries in one message to a follower, at most. A single larger entry is still sent.
+    /// Maximum bytes of entries in one message to a follower. A single larger entry is still sent.
     pub max_size_per_msg: u64,
-    /// Messages with entries to one follower that are not yet acknowledged, at most. Not zero.
+    /// Maximum number of unacknowledged append messages per follower. Must not be zero.
     pub max_inflight: usize,
-    /// Lowers the limits for the bytes of applied entries in memory, and of entries in flight to one follower.
+    /// Caps the bytes of applied entries kept in memory, and the bytes of entries in flight to one follower.
+    /// Can only lower the built-in limits.
     pub cache_bytes_max: u64,
-    /// Lowers the limit for the memory of entries that are kept for a follower that was sent a snapshot.
+    /// Caps the memory of the entries kept for a follower that is catching up after a snapshot. Can only
+    /// lower the built-in limit.
     pub served_bytes_max: u64,
     /// Seed of all random decisions. It should differ between members, and between the processes of one
     /// member.
@@ -31,7 +33,8 @@ pub struct Config {
 }
 
 impl Config {
-    /// etcd's settings, except for the election timeout, which is a flag there (10 ticks by default).
+    /// Returns etcd's settings. The election timeout is a parameter, because it is a flag in etcd (10 ticks
+    /// by default).
     pub fn new(id: MemberId, election_tick: usize, seed: u64) -> Self {
         Config {
             id,

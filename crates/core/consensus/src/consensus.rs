@@ -31,10 +31,11 @@ use crate::validate::{StepError, validate};
 pub use self::proposals::{Batching, ProposeError};
 pub use self::status::{FollowerProgress, Status};
 
-/// Applied entries after which old ones are dropped from memory. The value is etcd's.
+/// Old entries are dropped from memory each time this many entries have been applied. The value is etcd's.
 const TRIM_INTERVAL_ENTRIES: u64 = 100;
 
-/// Large entries are dropped sooner: this many times while as many bytes are applied as the cache may have.
+/// The log is also trimmed once more than `cache_bytes_max / TRIMS_PER_CACHE` bytes were applied since the
+/// last trim, so that large entries are dropped sooner.
 const TRIMS_PER_CACHE: u64 = 4;
 
 /// A raft node without I/O. See the crate's documentation for how to drive it.
@@ -44,7 +45,7 @@ pub struct Consensus {
     rng: Rng,
     /// The current election timeout in ticks. It replaces the one that raft-rs draws.
     election_timeout: usize,
-    /// As of the last input.
+    /// The term, leader and role after the last input, to detect changes.
     leadership: Leadership,
     last_committed: Index,
     reads: ReadRequests,
@@ -52,7 +53,7 @@ pub struct Consensus {
     early_reads: Vec<eraftpb::Message>,
     /// Proposed configuration changes that wait until the previous one is applied.
     waiting_changes: VecDeque<eraftpb::Message>,
-    /// This member's turns to campaign after the leader's process has ended.
+    /// This member's schedule for campaigning after the leader's process has exited.
     succession: Option<Succession>,
     /// The leader's request to campaign at once (`MsgTimeoutNow`), kept until the disk has caught up.
     timeout_now: Option<eraftpb::Message>,
@@ -60,7 +61,7 @@ pub struct Consensus {
     /// Requests that followers have forwarded to this leader, not yet in the log, and their bytes.
     forwarded: Vec<eraftpb::Entry>,
     forwarded_bytes: u64,
-    /// The commit index that this leader has last sent to all followers.
+    /// The commit index that this leader last sent to all followers.
     announced: Index,
     /// Followers that have reached the limit of unacknowledged bytes.
     throttled: BTreeSet<u64>,
@@ -69,27 +70,29 @@ pub struct Consensus {
     appending: VecDeque<u64>,
     /// The number of the last `Ready` taken from raft-rs.
     number: u64,
-    /// Term and vote that were last handed out to be written.
+    /// The term and vote that were last given to the driver to write.
     vote_written: (Term, u64),
-    /// The append that makes `vote_written` durable, until it is persisted.
+    /// The number of the append that writes `vote_written`; `None` once that append is durable.
     vote_append: Option<u64>,
-    /// A hard state in which only the commit index is new. It waits for the next append or tick.
+    /// A hard state in which only the commit index is new. Its write is deferred to the next append or tick.
     unwritten_commit: Option<raftpb::HardState>,
     is_commit_due: bool,
     /// Term and index of the last acknowledgement that was handed out to be sent.
     last_acknowledgement: (Term, Index),
-    /// Index of the last configuration change that was handed out to be applied; 0 once it is applied.
+    /// Index of the last configuration change that was given to the driver to apply; 0 once it is applied.
     conf_pending: Index,
     held: Vec<Held>,
-    /// The leader has acknowledgements of this member up to this index. If the log ends before it, the disk
-    /// has lost entries. Until the log reaches this index again, this member does not campaign, and votes
-    /// only for candidates whose log reaches it.
+    /// A leader's heartbeat showed that this member once acknowledged entries up to this index. If the log
+    /// ends before it, the disk has lost entries. Until the log reaches this index again, this member does
+    /// not campaign, and votes only for candidates whose log reaches it.
     acknowledged: Index,
-    /// The term of the last leader with acknowledgements of lost entries.
+    /// The term of the last leader that held this member's acknowledgements for entries that it has since
+    /// lost.
     acknowledged_in: Term,
-    /// A term that has had two leaders, and the contradiction that has shown it. See [`Self::refuse_after_split`].
+    /// A term that has had two leaders, and the error that revealed this. See [`Self::refuse_after_split`].
     split: Option<(u64, StepError)>,
-    /// Followers that have acknowledged entries that this leader lacks, with the term. See [`Self::refuse_diverged`].
+    /// Followers that acknowledged entries that this leader lacks, each with the term and the error. See
+    /// [`Self::refuse_diverged`].
     diverged: BTreeMap<u64, (Term, StepError)>,
     /// The leader's snapshot, to be installed once the append with this number is durable.
     restoring: Option<(u64, raftpb::Snapshot)>,
@@ -111,7 +114,7 @@ impl Consensus {
             max_inflight_msgs: config.max_inflight,
             pre_vote: config.pre_vote,
             check_quorum: config.check_quorum,
-            // This type sends it, together with new entries if there are any.
+            // `Consensus` broadcasts the commit index itself, together with new entries if there are any.
             skip_bcast_commit: true,
             ..raft::Config::default()
         };
@@ -216,9 +219,9 @@ impl Consensus {
         self.campaign_if_next();
     }
 
-    /// Puts a configuration change into effect and returns the new configuration. To be called when the entry
-    /// at `index` that holds the change is applied, before [`applied`](Self::applied) reports that index. Not
-    /// to be called for a change that the membership rules refuse.
+    /// Puts a configuration change into effect and returns the new configuration. Call it when the entry at
+    /// `index`, which holds the change, is applied, and before [`applied`](Self::applied) reports that index.
+    /// Do not call it for a change that the membership rules reject.
     pub fn apply_conf_change(
         &mut self,
         index: Index,
@@ -228,8 +231,8 @@ impl Consensus {
             // Meanwhile a snapshot from the leader, with a later configuration, has replaced the log.
             return Ok(self.conf_state());
         }
-        // Otherwise this member could have campaigned with the previous configuration already, and lead a
-        // term that has another leader.
+        // If the index were already reported as applied, this member could have campaigned with the previous
+        // configuration, and become the second leader of a term.
         let applied = self.node.raft.raft_log.applied;
         assert!(
             index > applied,
@@ -241,8 +244,8 @@ impl Consensus {
             .expect("raft-rs accepts every change that conf::apply accepts");
         assert_eq!(self.conf_state(), next, "conf::apply and raft-rs agree");
         if self.is_leader() && !self.is_voter() {
-            // raft-rs would continue to lead although it has no progress entry for itself, which it relies
-            // on.
+            // Step down: this leader is no longer a voter. raft-rs would keep leading without the progress
+            // entry for itself that it relies on.
             let term = self.node.raft.term;
             self.node.raft.become_follower(term, raft::INVALID_ID);
         }
@@ -266,10 +269,10 @@ impl Consensus {
         self.finish_input();
     }
 
-    /// Reports a snapshot of the state machine, at or before the applied index. Drops older entries
-    /// from memory, except for the last `catch_up` before the snapshot, or fewer if these are large. Followers
-    /// that need dropped entries get the snapshot. Unless `catch_up` is 0, a leader also keeps what a follower needs
-    /// that was sent a snapshot and has not caught up.
+    /// Reports a snapshot of the state machine, at or before the applied index. Drops older entries from
+    /// memory, except for the last `catch_up` entries before the snapshot, or fewer if they are large.
+    /// Followers that need dropped entries get the snapshot. Unless `catch_up` is 0, a leader also keeps the
+    /// entries needed by followers that are still catching up after a snapshot.
     pub fn compact(&mut self, snapshot: SnapshotMetadata, catch_up: u64) {
         let raft = &mut self.node.raft;
         if snapshot.index > raft.raft_log.applied {
@@ -280,8 +283,9 @@ impl Consensus {
         raft.mut_store().compact(convert::metadata_to_eraftpb(snapshot), upto, served);
     }
 
-    /// Like [`compact`](Self::compact) at the applied index, if enough was applied since the last time. No snapshot has to
-    /// be saved for that: a follower is sent the state as it is then.
+    /// Calls [`compact`](Self::compact) at the applied index, if enough entries or bytes were applied since
+    /// the last compaction. This needs no saved snapshot, because a follower is sent the state machine's
+    /// current state.
     pub fn trim_log(&mut self, catch_up: u64) {
         let log = &self.node.raft.raft_log;
         let trimmed = log.store().snapshot_index();
@@ -323,8 +327,8 @@ impl Consensus {
         self.appending.front().map_or(self.number, |first| first - 1)
     }
 
-    /// Ends every input: notices changes of the term, the leader and the role, puts this type's settings over
-    /// those of raft-rs, and passes on what had to wait.
+    /// Runs after every input: detects changes of the term, leader and role, overrides raft-rs's election
+    /// timeout, and passes deferred messages to raft-rs.
     fn finish_input(&mut self) {
         if self.timeout_now.is_some() && self.may_campaign() {
             let _ = self.timeout_now.take().map(|message| self.node.step(message));

@@ -168,7 +168,7 @@ pub(crate) fn conf_state_to_eraftpb(state: raftpb::ConfState) -> eraftpb::ConfSt
     }
 }
 
-/// The IDs are sorted, as Go members write them. raft-rs keeps them in hash order.
+/// Sorts the IDs, as Go members do. raft-rs keeps them in hash order.
 pub(crate) fn conf_state_from_eraftpb(mut state: eraftpb::ConfState) -> raftpb::ConfState {
     let sorted = |mut ids: Vec<u64>| {
         ids.sort_unstable();
@@ -183,7 +183,7 @@ pub(crate) fn conf_state_from_eraftpb(mut state: eraftpb::ConfState) -> raftpb::
     }
 }
 
-/// Turns empty bytes into absent ones. Both mean the same, and Go members write absent ones.
+/// Turns empty bytes into `None`. Both mean the same, and Go members omit the field.
 fn non_empty(bytes: Bytes) -> Option<Bytes> {
     (!bytes.is_empty()).then_some(bytes)
 }

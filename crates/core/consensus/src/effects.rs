@@ -14,7 +14,7 @@ use types::{Index, MemberId, Term};
 pub struct Effects {
     /// To be written to the log on disk.
     pub append: Option<Append>,
-    /// To be sent now. A lost message costs only time.
+    /// Messages to send now. Losing one is safe and only causes a delay.
     pub send: Vec<Message>,
     /// To be sent now, after the driver has added the state machine's data to the snapshot. If the data is
     /// newer than the snapshot's index, the driver raises the index. It reports the result of each message by
@@ -71,9 +71,10 @@ impl Append {
     }
 }
 
-/// Whether a message promises something that must survive a crash: entries, a vote, or a candidacy (a vote
-/// for oneself). Everything else may be sent at once. That includes a follower's heartbeat response: the
-/// leader that it confirms was elected by a majority that has its term on disk.
+/// Whether a message may be sent only after the disk write, because it promises something that must survive a
+/// crash: entries, a vote, or a candidacy (a vote for oneself). All other messages may be sent at once. That
+/// includes a follower's heartbeat response: the leader that it confirms was elected by a majority that has
+/// its term on disk.
 pub(crate) fn promises(message: &Message) -> bool {
     use MessageType::*;
     matches!(message.r#type(), MsgAppResp | MsgVote | MsgVoteResp | MsgPreVote | MsgPreVoteResp)
@@ -88,7 +89,7 @@ pub struct ReadState {
     pub index: Index,
 }
 
-/// A member's vote, leader and role in its current term.
+/// A member's current term, with the leader and the member's role in that term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     pub term: Term,
@@ -102,7 +103,8 @@ pub struct Leadership {
 pub enum Role {
     #[default]
     Follower,
-    /// Asks in a pre-vote whether it would win an election, without disturbing the others (raft thesis §9.6).
+    /// Checks in a pre-vote whether it would win an election, without disrupting the others (raft thesis
+    /// §9.6).
     PreCandidate,
     Candidate,
     Leader,

@@ -1,10 +1,12 @@
 //! Detects logs that have different entries with the same index and term.
 //!
-//! Raft relies on one leader for each term. A quorum of members with old copies of their data can elect a second one, and
-//! then two logs seem to match although they do not. Their requests differ, because each has a unique ID. So a leader puts
-//! the fingerprint of the preceding request into the `context` of each append, which etcd and raft-rs ignore there.
+//! Raft relies on one leader for each term. A quorum of members with old copies of their data can elect a
+//! second one, and then two logs seem to match although they do not. Their requests differ, because each has
+//! a unique ID. So a leader puts the fingerprint of the preceding request into the `context` of each append,
+//! which etcd and raft-rs ignore there.
 //!
-//! A stream drops the context of an append that continues the one before it, so a follower has to remember a difference.
+//! The peer stream omits the context of an append that continues the previous append, so a follower has to
+//! remember a mismatch once it has seen one.
 
 use bytes::Bytes;
 use proto::raftpb::{self, Message};
@@ -22,7 +24,8 @@ const FINGERPRINT_BYTES: usize = 12;
 /// Each bootstrap member writes the entries of this term itself, so their bytes may differ.
 const BOOTSTRAP_TERM: Term = 1;
 
-/// The fingerprint of the last request up to the entry with this index and term. `None` if either is not in memory.
+/// Returns the fingerprint of the last request at or before the entry with this index and term. Returns
+/// `None` if that entry or the request is not in memory.
 pub(crate) fn of_log(log: &Log, index: Index, term: Term) -> Option<Bytes> {
     log.term(index).ok().filter(|own| *own == term)?;
     let mut entries = (log.first()..=index).rev().map_while(|index| log.entry(index));
@@ -31,14 +34,14 @@ pub(crate) fn of_log(log: &Log, index: Index, term: Term) -> Option<Bytes> {
     Some([&request.index.to_be_bytes()[..], &crc.to_be_bytes()].concat().into())
 }
 
-/// Checks that the entries which raft takes to be the same in `log` and in the leader's have the same data.
+/// Checks that entries with the same index and term in `log` and in the sender's log also have the same data.
 pub(crate) fn check(append: &Message, log: &Log) -> Result<(), StepError> {
     if let Some(leaders) = append.context.as_ref().filter(|it| it.len() == FINGERPRINT_BYTES)
         && of_log(log, append.index, append.log_term).is_some_and(|own| own != leaders)
     {
         return Err(StepError::RepeatedTerm { index: append.index });
     }
-    // This also works with a leader in Go, which sends no fingerprint.
+    // Also compare the sent entries themselves. This works with a Go leader too, which sends no fingerprint.
     let differs = |sent: &&raftpb::Entry| {
         let own = log.entry(sent.index);
         sent.term > BOOTSTRAP_TERM && own.is_some_and(|own| own.term == sent.term && data(own) != sent.data())
@@ -49,7 +52,8 @@ pub(crate) fn check(append: &Message, log: &Log) -> Result<(), StepError> {
     }
 }
 
-/// The data as it is sent and stored. See module `convert`.
+/// Returns the entry's data as it is sent and stored. A configuration change keeps it in `context`: see
+/// module `convert`.
 fn data(entry: &Entry) -> &[u8] {
     if convert::is_conf_change(entry) { &entry.context } else { &entry.data }
 }

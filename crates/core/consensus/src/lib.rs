@@ -92,10 +92,10 @@
 //! * `fingerprint`: detects a term that has had two leaders, which raft assumes to be impossible.
 //! * `log`: keeps the log in memory, and limits the bytes that are read for sending.
 //! * `served`: keeps the entries that a follower needs after its snapshot.
-//! * `consensus`: draws election timeouts from our seed; decides which messages wait for which write; lets
-//!   read-index requests wait for a new leader's first commit, where raft-rs drops them; starts no election
-//!   while the disk is busy or a snapshot is not installed; lets a lone voter send messages only when its
-//!   term is on disk; makes a removed leader step down.
+//! * `consensus`: draws election timeouts from the configured seed; decides which messages wait for which
+//!   write; lets read-index requests wait for a new leader's first commit, where raft-rs drops them; starts
+//!   no election while the disk is busy or a snapshot is not installed; lets a lone voter send messages only
+//!   when its term is on disk; makes a removed leader step down.
 //!
 //! # Missing on purpose
 //!

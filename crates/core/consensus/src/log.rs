@@ -1,5 +1,5 @@
-//! The log in memory: every entry since the last snapshot, and some before it for lagging followers. That snapshot
-//! need not be saved: it is only a position, at which the state machine has applied everything.
+//! The log in memory: every entry since the last snapshot, and some before it for lagging followers. That
+//! snapshot need not be saved: it is only a position, at which the state machine has applied everything.
 //!
 //! ```text
 //!        base                                   last
@@ -23,15 +23,16 @@ use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 use types::{Index, Term};
 
-/// Bytes of entries that one call of raft-rs may read for sending, over all followers. A follower that lags
-/// far behind gets the entries in portions of this size, each after an acknowledgement of the previous one.
+/// Maximum bytes of entries that raft-rs may read for sending in one call, summed over all followers. A
+/// follower that lags far behind gets the entries in portions of this size, each after it has acknowledged
+/// the previous one.
 pub(crate) const SEND_BURST_BYTES_MAX: u64 = 64 << 20;
 
-/// Bytes of the entries that are kept before a snapshot for lagging followers.
+/// Maximum bytes of entries before the snapshot that are kept for lagging followers.
 const CATCH_UP_BYTES_MAX: u64 = 128 << 20;
 
-/// Memory for the entries that are kept before a snapshot for a follower that was sent one and has not caught up: a
-/// minute of 20,000 small writes a second. If the follower needs more, it gets another snapshot.
+/// Maximum memory of the entries that are kept for a follower that is catching up after a snapshot. It holds
+/// one minute of 20,000 small writes per second. A follower that needs more gets another snapshot.
 const SERVED_MEMORY_MAX: u64 = 512 << 20;
 
 /// Estimated size of an entry in addition to its data, in a message and in memory.
@@ -120,9 +121,9 @@ impl Log {
         self.snapshot = snapshot;
     }
 
-    /// Records a snapshot of this member and drops the entries up to `upto`, which it covers. Drops more of them if
-    /// the rest before the snapshot has more than [`CATCH_UP_BYTES_MAX`]. Keeps those after `served`, as far as they fit
-    /// into [`SERVED_MEMORY_MAX`].
+    /// Records a snapshot of this member and drops the entries up to `upto`, which the snapshot covers. Drops
+    /// more if the remaining entries before the snapshot exceed [`CATCH_UP_BYTES_MAX`]. But keeps the entries
+    /// after `served`, which a follower needs, as far as they fit into [`SERVED_MEMORY_MAX`].
     pub(crate) fn compact(&mut self, snapshot: SnapshotMetadata, upto: Index, served: Option<Index>) {
         if snapshot.index > self.snapshot.index {
             self.snapshot = snapshot;
@@ -154,7 +155,7 @@ impl Log {
         self.end(upto).saturating_sub(self.end(after))
     }
 
-    /// Like [`bytes_between`](Self::bytes_between), with the structures that hold the entries.
+    /// Like [`bytes_between`](Self::bytes_between), plus the size of the `Entry` structs.
     fn memory_between(&self, after: Index, upto: Index) -> u64 {
         self.bytes_between(after, upto) + (upto - after) * size_of::<Entry>() as u64
     }

@@ -7,20 +7,21 @@
 //! a retry. This applies to the requests of this member and, while it leads, to those that followers forward.
 //! The response to a follower gets the follower's own ID back.
 //!
-//! An ID ends with the term in which it was made, so a follower's request says as much as its echo would: after the
-//! read arrived, this follower had voted in no later term. If the two are a majority, the leader responds at once. The
-//! term field of the message can't be used for that, because members in Go panic when they forward it.
+//! An ID ends with the term in which it was made. So a follower's request proves the same as its heartbeat
+//! echo would: after the read arrived, the follower had not voted in a later term. If the leader and this
+//! follower form a majority, the leader responds at once. The message's term field can't carry this, because
+//! Go members panic when they forward a request that has a term.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use types::Term;
 
-/// Pending requests, at most. Only requests without a response accumulate, one every 500 ms for each member,
-/// until the leader changes. At the limit the oldest one is dropped, and its sender retries.
+/// Maximum number of pending requests. Only requests without a response accumulate, one every 500 ms for each
+/// member, until the leader changes. At the limit the oldest one is dropped, and its sender retries.
 const REQUESTS_MAX: usize = 4096;
 
-/// The origin of a request.
+/// The member that made a read-index request.
 pub(crate) enum ReadOrigin {
     /// This member, with the ID that the caller chose.
     Local(u64),
@@ -37,13 +38,14 @@ pub(crate) struct ReadRequests {
 impl ReadRequests {
     pub(crate) fn new(start: u64) -> Self {
         ReadRequests {
-            // At least half of the range is left, which is more than a process can use up.
+            // Start in the lower half of the range, so that the counter cannot overflow during the life of a
+            // process.
             next_id: start >> 1,
             requests: BTreeMap::new(),
         }
     }
 
-    /// Returns a new ID for a request of this member in `term`.
+    /// Records a request from `origin` and returns a new ID for it, which ends with `term`.
     pub(crate) fn new_id(&mut self, origin: ReadOrigin, term: Term) -> Bytes {
         let id = self.next_id;
         self.next_id += 1;
@@ -65,7 +67,8 @@ impl ReadRequests {
     }
 }
 
-/// The term in which an ID was made. Those of members in Go and of older releases have none.
+/// Returns the term in which an ID was made. IDs from Go members and from older Keelson releases contain
+/// none.
 pub(crate) fn term_of(id: &[u8]) -> Option<Term> {
     Some(parse(id)?.1)
 }

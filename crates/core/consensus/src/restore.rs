@@ -11,7 +11,8 @@ use crate::{conf, convert};
 ///
 /// The first members of a new cluster all start from the same bootstrap entries: one `ConfChangeAddNode` for
 /// each member at indexes 1 to n of term 1, with hard state term 1 and commit n, and an empty configuration.
-/// These entries come out as the first [`committed`](crate::Effects::committed) ones and are applied like any other.
+/// These entries come out as the first [`committed`](crate::Effects::committed) ones and are applied like any
+/// other.
 #[derive(Clone, Debug, Default)]
 pub struct Restored {
     /// The last hard state on disk.
@@ -20,7 +21,8 @@ pub struct Restored {
     pub snapshot: SnapshotMetadata,
     /// All entries on disk after the snapshot.
     pub entries: Vec<raftpb::Entry>,
-    /// Entries up to this index may lack their data, and must be applied. A follower that needs them gets a snapshot.
+    /// Entries up to this index may lack their data, so they must already be applied. A follower that needs
+    /// them gets a snapshot.
     pub dropped: Index,
     /// The last index that the state machine has applied, not before the snapshot.
     pub applied: Index,
@@ -69,9 +71,10 @@ pub(crate) fn restore_log(restored: Restored) -> Result<(Log, raftpb::HardState)
         let snapshot = snapshot.index.max(dropped);
         return Err(RestoreError::StateTooOld { applied, snapshot });
     }
-    // The commit index reaches the disk late, but what was applied was committed.
+    // The commit index on disk may lag, but every applied entry was committed.
     hard_state.commit = hard_state.commit.max(applied);
-    // A crash can leave entries on disk without their hard state. Then no vote was sent in their term.
+    // A crash can leave entries on disk without their hard state. This member then has sent no vote in their
+    // term, so it can adopt the term without a vote.
     if hard_state.term < last_term {
         hard_state.term = last_term;
         hard_state.vote = raft::INVALID_ID;

@@ -11,7 +11,7 @@ impl Rng {
         types::random::next(&mut self.0)
     }
 
-    /// A number in `[low, high)`. The bias of the remainder does not matter for a range of ticks.
+    /// Returns a number in `[low, high)`. The modulo bias is negligible for a range of ticks.
     pub(crate) fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.next() % (high - low)
     }

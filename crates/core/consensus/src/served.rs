@@ -1,7 +1,8 @@
-//! The followers that a leader has sent a snapshot, until they have caught up.
+//! Tracks the followers to which the leader has sent a snapshot, until they have caught up.
 //!
-//! Such a follower needs every entry after that snapshot. If the log were compacted as usual while the snapshot is sent
-//! and installed, the follower would need the next one, and under steady writes it would never catch up.
+//! Such a follower needs every entry after that snapshot. If the log were compacted as usual while the
+//! snapshot is sent and installed, the follower would need the next one, and under steady writes it would
+//! never catch up.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +11,11 @@ use types::Index;
 
 use crate::log::Log;
 
-/// Election timeouts without a message after which the log is no longer kept for a follower. One that installs a snapshot
-/// still responds to heartbeats.
+/// After this many election timeouts without a message from a follower, entries are no longer kept for it. A
+/// follower that is installing a snapshot still responds to heartbeats.
 const SILENT_TIMEOUTS_MAX: usize = 5;
 
-/// The followers, each with the ticks since its last message.
+/// Maps the ID of each follower that is catching up after a snapshot to the ticks since its last message.
 #[derive(Default)]
 pub(crate) struct ServedFollowers(BTreeMap<u64, usize>);
 
@@ -38,14 +39,16 @@ impl ServedFollowers {
         self.0.values_mut().for_each(|silent_ticks| *silent_ticks += 1);
     }
 
-    /// The index after which they need all entries. Those that are silent, or need another snapshot anyway, do not count.
+    /// Returns the index after which the tracked followers need every entry. Ignores followers that are
+    /// silent or need another snapshot anyway.
     pub(crate) fn needed_after(&self, leader: &Raft<Log>) -> Option<Index> {
         let base = leader.store().first() - 1;
         let silent_ticks_max = SILENT_TIMEOUTS_MAX * leader.election_timeout();
         let responding = self.0.iter().filter(|(_, ticks)| **ticks < silent_ticks_max);
         let followers = responding.filter_map(|(id, _)| leader.prs().get(*id));
         let needed = followers.map(|progress| match progress.state {
-            // The driver sends the state as of the end of the transfer, which may be much later than this index.
+            // The driver sends the state as of the end of the transfer, which may be much later than this
+            // index.
             ProgressState::Snapshot => progress.pending_snapshot.max(base),
             ProgressState::Probe => progress.next_idx.saturating_sub(1),
             ProgressState::Replicate => progress.matched,

@@ -13,13 +13,13 @@ use crate::convert;
 use crate::fingerprint;
 use crate::log::Log;
 
-/// Why a message was refused. The state is unchanged.
+/// Why a message was refused. raft-rs's state is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StepError {
     /// The type is unknown to this version, or members send it only to themselves.
     #[error("members do not send each other messages of type {0}")]
     UnexpectedType(i32),
-    /// The message is for another member, whose address this one has taken over.
+    /// The message is addressed to another member, whose network address this member now uses.
     #[error("the message is for member {0:x}, not for this one")]
     WrongMember(u64),
     #[error("response from {0:x}, which is not a member")]
@@ -40,10 +40,10 @@ pub enum StepError {
         /// Term of the entry in the leader's log.
         theirs: u64,
     },
-    /// Raft would take the two logs for the same, because a term has had two leaders.
+    /// A term has had two leaders, so the two logs match by index and term although their data differs.
     #[error("the leader's log has the same terms as this one, but other data up to entry {index}")]
     RepeatedTerm { index: u64 },
-    /// The entries up to this index are committed here, but none of them has the leader's term.
+    /// This member has committed up to the read index, but none of those entries has the leader's term.
     #[error("read index {0} is not known to have the same entry here as in the leader's log")]
     UnprovenReadIndex(u64),
     /// The candidate lacks entries that this member has acknowledged and lost.
@@ -107,8 +107,8 @@ pub(crate) fn validate(message: &Message, raft: &Raft<Log>) -> Result<(), StepEr
 /// Checks that the entries follow each other and the index before them, and agree with what is committed
 /// here.
 fn validate_append(message: &Message, raft: &Raft<Log>) -> Result<(), StepError> {
-    // For raft-rs, term 0 means that there is no such entry, so it would match an index beyond the end of the
-    // log.
+    // Reject a nonzero index with term 0: raft-rs uses term 0 for a missing entry, so it would match an index
+    // beyond the end of the log.
     require(
         (message.index == 0) == (message.log_term == 0),
         "index and term of the previous entry do not match",
@@ -122,7 +122,8 @@ fn validate_append(message: &Message, raft: &Raft<Log>) -> Result<(), StepError>
         before = (entry.index, entry.term);
     }
     if message.term < raft.term {
-        // This leader was replaced. Its log may have entries that were never committed.
+        // The sender is a deposed leader. Its log may have entries that were never committed, so a mismatch
+        // proves nothing.
         return Ok(());
     }
     let sent = message.entries.iter().map(|entry| (entry.index, entry.term));
@@ -137,7 +138,8 @@ fn matches_committed(entries: impl Iterator<Item = (u64, u64)>, raft: &Raft<Log>
     let log = &raft.raft_log;
     let oldest = log.first_index() - 1;
     for (index, theirs) in entries.take_while(|(index, _)| *index <= log.committed) {
-        // Terms never decrease in a log. So entries that were removed here have at most the oldest known term.
+        // Terms never decrease in a log, so the term of a compacted entry is at most the oldest term still
+        // known.
         let known = index.max(oldest);
         let own = log.term(known).unwrap_or_default();
         let fits = theirs == own || theirs < own && index < known;
@@ -148,9 +150,9 @@ fn matches_committed(entries: impl Iterator<Item = (u64, u64)>, raft: &Raft<Log>
     Ok(())
 }
 
-/// A read index is that of an entry of the leader's term. If this member has committed that far with older entries, its
-/// log contradicts the leader's, and a read would return its own state at once. The next append reports the
-/// contradiction.
+/// Refuses a read index that this member has already committed with entries of older terms only. A read index
+/// always points to an entry of the leader's term, so this log contradicts the leader's, and the read would
+/// return this member's diverged state at once. The next append reports the contradiction.
 fn validate_read_index(message: &Message, raft: &Raft<Log>) -> Result<(), StepError> {
     let (committed, term) = raft.raft_log.commit_info();
     if message.index <= committed && term < message.term {

@@ -13,44 +13,49 @@ use crate::notice::Notice;
 
 use Gravity::{Critical, Note, Warning};
 
-/// A certificate that is valid for a shorter time than this needs attention, unless it is short-lived.
+/// A certificate that expires within this time gets a warning. Short-lived certificates have a lower
+/// threshold: see `validity`.
 const CERTIFICATE_WARNING_SECS: i64 = 30 * DAY_SECS;
 const CERTIFICATE_CRITICAL_SECS: i64 = 7 * DAY_SECS;
 const DAY_SECS: i64 = 24 * 3600;
 
-/// etcd logs a warning from this difference on.
+/// Maximum tolerated clock difference between members. etcd logs a warning at the same threshold.
 const CLOCKS_APART_MAX_SECS: f64 = 1.0;
 
-/// etcd's documentation recommends a 99th percentile below this. Every write waits for a sync.
+/// etcd's documentation recommends a 99th percentile of sync latency below this, because every write waits
+/// for a sync.
 const SYNC_P99_MAX_SECS: f64 = 0.010;
-/// The default interval of heartbeats. A leader whose disk is slower may lose its leadership.
+/// Equals the default heartbeat interval. A leader whose syncs take longer may lose its leadership.
 const SYNC_P99_CRITICAL_SECS: f64 = 0.100;
 
-/// Each client has a connection, which is an open file. Shells often set 1024.
+/// A limit on open files below this gets a warning, because each client connection is an open file. Shells
+/// often set 1024.
 const OPEN_FILES_MIN: u64 = 4096;
-/// The share of open files, of memory and of the quota that counts as nearly used up.
+/// The fraction of the open file limit, the memory limit or the quota that counts as nearly used up.
 const NEARLY_FULL: f64 = 0.8;
 const ALMOST_FULL: f64 = 0.95;
 
-/// Revisions without a compaction from which on it is reported.
+/// Missing compaction is reported only if the history has more revisions than this.
 const HISTORY_MAX: i64 = 10_000;
-/// Kubernetes compacts every five minutes, and `--auto-compaction-retention` usually is some hours.
+/// Compaction counts as missing after this long without one. Kubernetes compacts every five minutes, and
+/// `--auto-compaction-retention` is usually a few hours.
 const COMPACTION_PAUSE_MAX_SECS: i64 = DAY_SECS;
 
-/// Log entries that a follower may lag. The leader keeps some thousand, after which it has to send the
-/// whole database.
+/// Maximum number of log entries that a follower may lag before it is reported. The leader keeps a few
+/// thousand entries, beyond which it has to send the whole database.
 const LAG_MAX: u64 = 5000;
-/// A learner with a smaller lag than this can be promoted.
+/// A learner that lags by at most this many log entries is ready to be promoted.
 const READY_LAG_MAX: u64 = 100;
 
-/// For this time after a replacement, the next member that loses its data waits for an operator.
+/// A member's replacement is a warning for this long, because during that time another member that loses its
+/// data waits for an operator instead of being replaced.
 const REPLACED_WARNING_SECS: i64 = 3600;
 const REPLACED_NOTE_SECS: i64 = 7 * DAY_SECS;
 
 const DISK_FREE_MIN: u64 = 1 << 30;
 const DISK_FREE_CRITICAL: u64 = 100 << 20;
 
-/// Finds what is wrong, the most urgent first.
+/// Runs all checks, and returns their findings with the most urgent first.
 pub fn examine(facts: &ClusterFacts) -> Vec<Finding> {
     let checks = [
         damaged_stores,
@@ -115,7 +120,7 @@ fn about(member: &MemberFacts, gravity: Gravity, problem: Problem) -> Finding {
     Finding::new(gravity, vec![member.label()], problem)
 }
 
-/// The problems that `find` returns for each member.
+/// Calls `find` for each member, and turns each problem that it returns into a finding about that member.
 fn each_member(
     facts: &ClusterFacts,
     find: impl Fn(&MemberFacts) -> Option<(Gravity, Problem)>,
@@ -131,18 +136,19 @@ fn voters(facts: &ClusterFacts) -> impl Iterator<Item = &MemberFacts> {
     facts.members.iter().filter(|member| !member.is_learner)
 }
 
-/// A member that responds to the observer, and is connected to this one.
+/// Returns a member that responds to the observer and reports a connection to `member`.
 fn witness<'a>(facts: &'a ClusterFacts, member: &MemberFacts) -> Option<&'a MemberFacts> {
     facts.members.iter().find(|other| other.connected.as_ref().is_some_and(|ids| ids.contains(&member.id)))
 }
 
-/// Whether only the connection of another member shows that `member` runs. That is no evidence for a silent member,
-/// because connections outlast a process that hangs.
+/// Whether `member` is unreachable for the observer, but counts as running because another member is
+/// connected to it. This does not apply if it accepts connections without responding, because connections
+/// stay open when a process hangs.
 fn is_only_witnessed(facts: &ClusterFacts, member: &MemberFacts) -> bool {
     member.failure.is_some() && !member.is_silent && witness(facts, member).is_some()
 }
 
-/// Whether a member counts as running only because another one reports a connection to it.
+/// Whether any member counts as running only because another member reports a connection to it.
 pub fn relies_on_connections(facts: &ClusterFacts) -> bool {
     facts.members.iter().any(|member| is_only_witnessed(facts, member))
 }
@@ -165,7 +171,8 @@ fn are_enough_up(facts: &ClusterFacts) -> bool {
     !facts.is_partial && responding_voters(facts) > voters(facts).count() / 2
 }
 
-/// Whether the members can be changed. A leader proves a quorum, also of members that the observer can't reach.
+/// Whether the cluster has a quorum, so that its membership can be changed. A known leader proves this, even
+/// if the observer can't reach enough members.
 fn has_quorum(facts: &ClusterFacts) -> bool {
     let mut statuses = facts.members.iter().filter_map(|member| member.status.as_ref());
     are_enough_up(facts) || statuses.any(|status| status.leader != 0)
@@ -194,7 +201,8 @@ fn responses(facts: &ClusterFacts) -> Vec<Finding> {
         }
         Some(why) if is_out_of_reach(facts, member) => {
             let witness = witness(facts, member).map(MemberFacts::label);
-            // Names that only the members can resolve are usual with containers.
+            // Only a note: with containers, it is common that only the members can resolve each other's
+            // names.
             let gravity = if member.is_name_unknown && witness.is_some() { Note } else { Warning };
             Some((gravity, Problem::OutOfReach { why: why.clone(), witness }))
         }
@@ -261,7 +269,8 @@ fn quota(facts: &ClusterFacts) -> Vec<Finding> {
     })
 }
 
-/// etcd does not compress, and its pages can be half empty.
+/// Notes if the data might exceed the quota on etcd. etcd does not compress and its pages can be half empty,
+/// so it may need twice the uncompressed size.
 fn quota_for_etcd(facts: &ClusterFacts) -> Vec<Finding> {
     let needed = facts.members.iter().filter_map(|member| {
         let (status, bytes) = (member.status.as_ref()?, member.plain_bytes.saturating_mul(2));
@@ -289,8 +298,8 @@ fn validity(certificate: &Certificate, now: i64) -> Option<(Gravity, Problem)> {
         let in_secs = certificate.not_before - now;
         return Some((Critical, Problem::CertificateNotYetValid { port, subject, in_secs }));
     }
-    // Certificates that are renewed automatically may be valid for hours only. They are renewed when a third
-    // of this time is left.
+    // Automatically renewed certificates may be valid for only hours, and are renewed when a third of their
+    // lifetime is left. So the thresholds are capped at smaller fractions of the lifetime.
     let lifetime = certificate.not_after - certificate.not_before;
     let left_secs = certificate.not_after - now;
     let gravity = match left_secs {
@@ -341,7 +350,7 @@ fn clocks(facts: &ClusterFacts) -> Vec<Finding> {
         let clock = member.clock?;
         Some((Some(member), clock.ahead_min_secs, clock.ahead_max_secs))
     });
-    // If a member is the observer, its clock is among those of the members.
+    // Add the observer's clock, unless the observer is a member and so is already in the list.
     let own = facts.observer.is_none().then_some((None, 0.0, 0.0));
     let clocks: Vec<_> = known.chain(own).collect();
     let pairs = clocks.iter().flat_map(|ahead| {
@@ -382,7 +391,7 @@ fn learners(facts: &ClusterFacts) -> Vec<Finding> {
         let is_ready = entries_behind(facts, member).is_some_and(|entries| entries <= READY_LAG_MAX);
         let gravity = if is_ready { Warning } else { Note };
         let problem = Problem::LearnerLeft { id: member.id, is_ready };
-        // A promotion needs a quorum.
+        // Suggest a promotion only if there is a quorum, which a promotion needs.
         (member.is_learner && member.status.is_some() && has_quorum(facts)).then_some((gravity, problem))
     })
 }
@@ -421,7 +430,7 @@ fn addresses(facts: &ClusterFacts) -> Vec<Finding> {
     };
     for port in [Port::Peer, Port::Client] {
         let all = facts.members.iter().flat_map(|member| urls(port, member));
-        // All members may run on one machine, for a test.
+        // Local addresses are fine if all members use them, as in a test cluster on one machine.
         let is_distributed = all.into_iter().any(|url| !is_local(&url));
         for member in &facts.members {
             let urls = urls(port, member);
@@ -433,10 +442,12 @@ fn addresses(facts: &ClusterFacts) -> Vec<Finding> {
             }
         }
     }
-    // A member that is down is reported as such. Clients need no access to the peer port.
+    // Skip members that are down, which have their own finding. An unreachable peer URL is only a note unless
+    // the observer runs on a member's machine, because clients don't need the peer port.
     for member in facts.members.iter().filter(|member| member.failure.is_none()) {
         for failure in &member.unreachable_urls {
-            // Only a member has to resolve the names of the others.
+            // An unresolved name is only a note if the observer is not a member, because only members have to
+            // resolve each other's names.
             if failure.is_name_unknown && facts.observer.is_none() {
                 let (url, port) = (failure.url.clone(), failure.port);
                 findings.push(about(member, Note, Problem::UnknownName { url, port }));
@@ -468,7 +479,7 @@ fn host(url: &str) -> &str {
     }
 }
 
-/// Whether a URL leads to no other machine.
+/// Whether a URL can only refer to the local machine.
 fn is_local(url: &str) -> bool {
     let is_loopback = |host: &str| {
         let address = host.parse::<std::net::IpAddr>();
@@ -508,7 +519,8 @@ fn compaction(facts: &ClusterFacts) -> Vec<Finding> {
         let measured = &member.measurements;
         let compacted = measured.compact_revision?;
         let revisions = measured.revision? - compacted.max(0);
-        // A process that has just started does not know when it last compacted.
+        // A process does not know about compactions before its start, so count from its start time if that is
+        // later.
         let since = measured.compacted_secs?.max(measured.started_secs?);
         let is_old = compacted <= 0 || facts.now_secs - since > COMPACTION_PAUSE_MAX_SECS;
         (is_old && revisions > HISTORY_MAX).then_some(revisions)

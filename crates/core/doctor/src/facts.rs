@@ -1,4 +1,5 @@
-//! The facts that findings are derived from.
+//! The facts that findings are derived from. The *observer* is the process that collects them:
+//! `etcdctl doctor`, or the member that serves the console.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,17 +13,20 @@ pub struct ClusterFacts {
     /// The clock of the observer, in seconds since 1970.
     pub now_secs: i64,
     pub members: Vec<MemberFacts>,
-    /// Whether `members` has only what is found at the observer's endpoints, because it could not log in.
+    /// Whether `members` has only the servers at the observer's endpoints, because the observer could not log
+    /// in to get the member list.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_partial: bool,
-    /// Servers at the observer's endpoints that the member list lacks. They are only compared with the members.
+    /// Servers at the observer's endpoints that are not in the member list. They are used only to check
+    /// whether all servers form one cluster.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unlisted: Vec<MemberFacts>,
     pub alarms: Vec<Alarm>,
-    /// Whether a member runs on the observer's machine, so that what can't be reached from here can't be
-    /// reached by this member either.
+    /// Whether a member runs on the observer's machine. If so, an address that the observer can't reach is
+    /// unreachable for that member too.
     pub is_on_member: bool,
-    /// The member that has collected the facts, if one has. Otherwise findings say "here".
+    /// The name of the member that collected the facts. `None` if the observer is not a member, in which case
+    /// findings call its location "here".
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observer: Option<String>,
     /// The data directories that could be examined.
@@ -40,44 +44,45 @@ pub struct MemberFacts {
     pub is_learner: bool,
     /// Why the member did not respond, if it did not.
     pub failure: Option<String>,
-    /// Whether the failure is that its client port accepts connections, and does not respond on them.
+    /// Whether the member failed by accepting connections on its client port without responding on them.
     pub is_silent: bool,
-    /// Whether the failure is that the observer cannot resolve its host name.
+    /// Whether the member failed because the observer cannot resolve its host name.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_name_unknown: bool,
-    /// The IDs of the members to which it is connected. `None` if it does not report them.
+    /// The IDs of the members to which this member is connected. `None` if it does not report them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub connected: Option<BTreeSet<u64>>,
-    /// Whether it has `ETCD_ROOT_PASSWORD`, while authentication is disabled.
+    /// Whether the member has `ETCD_ROOT_PASSWORD` set although authentication is disabled.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_root_password_unused: bool,
-    /// The latest start of one of its watchers, if that is beyond its next revision.
+    /// The highest start revision among the member's watchers, if that is beyond the member's next revision.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub future_watch: Option<i64>,
-    /// The size of its store without compression. 0 if it does not report it.
+    /// The size of the member's store without compression. 0 if the member does not report it.
     pub plain_bytes: u64,
-    /// Its hash of all keys, at a revision that all members were asked for.
+    /// The member's hash of all keys, at a revision that was requested from all members.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hash: Option<KeyHash>,
-    /// Whether the request for that hash has timed out.
+    /// Whether the request for `hash` timed out.
     #[serde(skip)]
     pub is_hash_overdue: bool,
-    /// The revisions by which its linearizable read was behind an earlier one of another member.
+    /// The number of revisions by which a linearizable read from this member was behind an earlier read from
+    /// another member. Anything above 0 means that its data differs.
     #[serde(skip)]
     pub missing_revisions: i64,
-    /// The reason in its `/health`, if it accepts no gRPC connection.
+    /// The reason that the member's `/health` gives, if the member accepts no gRPC connection.
     #[serde(skip)]
     pub out_of_service: Option<String>,
-    /// The IDs in its own member list.
+    /// The IDs in the member list as this member reports it.
     pub listed: Option<BTreeSet<u64>>,
     pub status: Option<StatusFacts>,
     pub measurements: Measurements,
-    /// Certificates that it presents in TLS handshakes, or has configured.
+    /// Certificates that the member presents in TLS handshakes, or has configured.
     pub certificates: Vec<Certificate>,
     pub clock: Option<Clock>,
     /// The flags that should be the same for all members, as far as their values are known.
     pub flags: Option<BTreeMap<String, String>>,
-    /// Its URLs to which the observer could not connect.
+    /// The member's URLs to which the observer could not connect.
     pub unreachable_urls: Vec<UrlFailure>,
     pub set_aside: Vec<SetAside>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -101,25 +106,25 @@ pub struct Archive {
     pub last_secs: i64,
     pub last_revision: i64,
     pub gaps: usize,
-    /// The time for which uploads have failed or not ended.
+    /// How long uploads have been failing or unfinished.
     pub lag_secs: i64,
     pub bytes: u64,
     pub checked_secs: i64,
     pub is_check_failed: bool,
-    /// Why the member cannot write it.
+    /// Why the member cannot write to the archive.
     pub error: Option<String>,
-    /// Why a restore without flags is not known to give the data of the cluster.
+    /// Why the member cannot confirm that a restore with default flags would yield this cluster's data.
     pub problem: Option<String>,
-    /// Why the last check has failed, or an object that is missing.
+    /// Why the last check of the archive failed, or which object is missing.
     pub damage: Option<String>,
-    /// Why old objects stay.
+    /// Why old objects could not be removed from the archive.
     pub removal_error: Option<String>,
-    /// Whether moments within the retention are gone.
+    /// Whether some points in time within the retention period can no longer be restored.
     pub is_shortened: bool,
 }
 
 impl Archive {
-    /// What the metrics show to a user who may not read the member's report.
+    /// Builds a partial view from the member's metrics, for a user who may not read the member's report.
     pub fn from_metrics(metrics: &Metrics) -> Option<Self> {
         let value = |name| metrics.value(name);
         let is_check_failed = value("keelson_archive_check_failed")? > 0.0;
@@ -134,7 +139,7 @@ impl Archive {
         Some(archive.without_details())
     }
 
-    /// Leaves out URLs and paths.
+    /// Replaces the error texts with a generic hint, because they may contain URLs and paths.
     pub fn without_details(self) -> Self {
         let hide = |text: Option<String>| text.map(|_| "see etcdctl archive status".to_owned());
         Archive {
@@ -147,7 +152,8 @@ impl Archive {
     }
 }
 
-/// Data that a member has moved aside, because it may be the only copy.
+/// Data that a member no longer uses, but has moved aside instead of deleting it, because it may be the only
+/// copy.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SetAside {
@@ -167,7 +173,7 @@ pub struct StatusFacts {
     pub db_size_in_use: u64,
     /// The quota in bytes, or 0 if it is not known.
     pub quota: u64,
-    /// 0 if it is not known.
+    /// The raft term, or 0 if it is not known.
     pub term: u64,
     pub cluster_id: Option<u64>,
     pub errors: Vec<String>,
@@ -187,9 +193,9 @@ pub struct Measurements {
     pub compacted_secs: Option<i64>,
     pub started_secs: Option<i64>,
     pub quota: Option<u64>,
-    /// When it has replaced a member without data by itself, in seconds since 1970.
+    /// When this member automatically replaced a member that had lost its data, in Unix seconds.
     pub replaced_secs: Option<i64>,
-    /// The lines that its audit log has dropped since it started.
+    /// The number of audit log lines that the member has dropped since it started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub audit_dropped: Option<u64>,
     /// Resident memory.
@@ -218,15 +224,15 @@ pub enum Port {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Certificate {
     pub port: Port,
-    /// The name of its subject.
+    /// The name of the certificate's subject.
     pub subject: String,
-    /// The limits of its validity, in seconds since 1970.
+    /// The start and end of the certificate's validity, in Unix seconds.
     pub not_before: i64,
     pub not_after: i64,
 }
 
-/// By how many seconds a clock is ahead of the observer's. Both limits are known from a response that
-/// contains a time: it was written after the request was sent, and before the response arrived.
+/// Lower and upper bounds on how many seconds a member's clock is ahead of the observer's. They follow from a
+/// timestamp in a response, which was written after the request was sent and before the response arrived.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Clock {
     pub ahead_min_secs: f64,
@@ -251,7 +257,7 @@ pub struct UrlFailure {
     pub url: String,
     pub port: Port,
     pub why: String,
-    /// Whether the host has no address. Only an observer that is not a member has to know it.
+    /// Whether the host name could not be resolved. Only an observer that is not a member needs to set this.
     #[serde(skip)]
     pub is_name_unknown: bool,
 }
@@ -273,8 +279,8 @@ impl MemberFacts {
 }
 
 impl Alarm {
-    /// Reads an entry of the errors in a member's status, such as `memberID:7 alarm:NOSPACE`. Unlike the call that
-    /// lists alarms, the status needs no leader.
+    /// Reads an entry of the errors in a member's status, such as `memberID:7 alarm:NOSPACE`. Unlike the call
+    /// that lists alarms, the status needs no leader.
     pub fn from_status_error(error: &str) -> Option<Self> {
         let field = |name| error.split_whitespace().find_map(|word| word.strip_prefix(name));
         let member = field("memberID:").map_or(Some(0), |id| id.parse().ok())?;
@@ -286,11 +292,11 @@ impl Alarm {
     }
 }
 
-/// File systems whose files are in memory: tmpfs and ramfs.
+/// The `statfs` magic numbers of file systems that keep their files in memory: tmpfs and ramfs.
 const VOLATILE: [u64; 2] = [0x0102_1994, 0x8584_58f6];
 
 impl Directory {
-    /// From the result of `statfs`: the kind of file system, the size of a block, and numbers of blocks.
+    /// Builds a `Directory` from the result of `statfs`. `kind` is the file system's magic number.
     pub fn new(path: String, kind: u64, block_bytes: u64, free_blocks: u64, blocks: u64) -> Self {
         Self {
             member: String::new(),
@@ -305,7 +311,7 @@ impl Directory {
 impl Measurements {
     /// Reads the response to `/metrics`, of Keelson or etcd.
     pub fn from_metrics(metrics: &Metrics) -> Self {
-        // The 99th percentile of a few syncs would be that of the slowest, which may be chance.
+        // With fewer syncs, the 99th percentile would be the slowest sync, which may be an outlier.
         const SYNCS_MIN: f64 = 100.0;
         let syncs = metrics.histogram("etcd_disk_wal_fsync_duration_seconds", |_| true);
         let syncs = Some(syncs).filter(|syncs| syncs.count() >= SYNCS_MIN);
@@ -329,8 +335,8 @@ impl Measurements {
 }
 
 impl Clock {
-    /// From a time in a response, which is rounded down to seconds, and the observer's clock when the request
-    /// was sent and when the response arrived.
+    /// Computes the bounds from a timestamp in a response, which is rounded down to seconds, and the
+    /// observer's times of sending the request and receiving the response.
     pub fn from_response(written_secs: i64, sent_secs: f64, received_secs: f64) -> Self {
         let written = written_secs as f64;
         Self { ahead_min_secs: written - received_secs, ahead_max_secs: written + 1.0 - sent_secs }

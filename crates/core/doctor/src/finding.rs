@@ -9,7 +9,7 @@ use crate::texts::{self, Language, Text};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Gravity {
-    /// Good to know.
+    /// For information only.
     Note,
     /// The cluster works, but the next fault may stop it.
     Warning,
@@ -17,13 +17,13 @@ pub enum Gravity {
     Critical,
 }
 
-/// One thing that is wrong, or will be.
+/// A current or impending problem that a check has found.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Finding {
     /// The kind of problem, such as `certificate-ends`. It stays the same in later releases.
     pub id: &'static str,
     pub gravity: Gravity,
-    /// The names of the members concerned. If it is empty, this is the cluster as a whole.
+    /// The names of the members concerned. Empty if the finding is about the whole cluster.
     pub members: Vec<String>,
     #[serde(skip)]
     pub problem: Problem,
@@ -40,7 +40,7 @@ pub enum Problem {
         are_enough_up: bool,
     },
     TwoLeaders {
-        /// The term of both. `None`: they lead different clusters.
+        /// The term in which both lead. `None` if they lead different clusters.
         term: Option<u64>,
     },
     MemberListsDiffer {
@@ -53,7 +53,7 @@ pub enum Problem {
     },
     DamagedStore,
     ContentsDiffer {
-        /// What differs from which members, in English, as the member reports it.
+        /// The member's own description, in English, of what differs and from which members.
         how: String,
     },
     HashesDiffer {
@@ -65,11 +65,11 @@ pub enum Problem {
     },
     HashOverdue,
     OutOfService {
-        /// In English, as the member reports it.
+        /// The member's own explanation, in English.
         reason: String,
     },
     ArchiveFails {
-        /// `None` if an upload does not end.
+        /// `None` if an upload hangs instead of failing.
         error: Option<String>,
         lag_secs: i64,
     },
@@ -95,10 +95,10 @@ pub enum Problem {
         left: usize,
         voters: usize,
     },
-    /// The observer cannot reach a member, which does not show that it is down.
+    /// The observer cannot reach a member, but the member may still be running.
     OutOfReach {
         why: String,
-        /// A member that is connected to it. `None` if no member reports its connections.
+        /// A member that is connected to the unreachable one. `None` if no member reports its connections.
         witness: Option<String>,
     },
     AuditDropped {
@@ -172,7 +172,7 @@ pub enum Problem {
         url: String,
         port: Port,
         why: String,
-        /// The member that could not connect. `None`: the machine of the observer.
+        /// The member that could not connect. `None` if the observer is not a member.
         observer: Option<String>,
     },
     UnknownName {
@@ -206,7 +206,7 @@ impl Finding {
         Self::new(gravity, Vec::new(), problem)
     }
 
-    /// The problem, its cause and its cure, for people.
+    /// Describes the problem, its cause and its fix in `language`.
     pub fn text(&self, language: Language) -> Text {
         texts::text(self, language)
     }

@@ -1,6 +1,6 @@
 //! Flags of the server that have to be the same for all members.
 //!
-//! Keelson's members report the values that are in effect. Members of etcd show only their command line, so a flag
+//! Keelson members report the values that are in effect. etcd members show only their command line, so a flag
 //! that is not on it is unknown, unless their environment can be read too.
 
 use std::collections::BTreeMap;
@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use types::go;
 
-/// The quota of a member whose flag is 0.
+/// The quota that applies if `--quota-backend-bytes` is 0.
 const QUOTA_DEFAULT: i64 = 2 << 30;
 
-/// Flags of which members need the same value, with etcd's default. Members with other values work, but elect
-/// leaders at different times, refuse different requests, or do not accept each other's tokens.
+/// Flags that should have the same value on all members, each with etcd's default. Members with different
+/// values still work, but start elections at different times, reject different requests, or reject each
+/// other's tokens.
 const COMPARED: [(&str, &str); 15] = [
     ("auth-token", "simple"),
     ("auto-compaction-mode", "periodic"),
@@ -34,8 +35,8 @@ const COMPARED: [(&str, &str); 15] = [
 /// The value of `auth-token` may name key files; only its first part is compared.
 const TOKEN: &str = "auth-token";
 
-/// The values of the flags that should be the same for all members, as far as a member's command line and its
-/// `variables`, if these are known, show them.
+/// Extracts the flags that should be the same on all members from a member's command line and, if known, its
+/// environment `variables`. Flags whose value can't be determined are left out.
 pub fn comparable_flags(command_line: &[String], variables: Option<&[String]>) -> BTreeMap<String, String> {
     let given = |flag: &str| setting(command_line, variables.unwrap_or_default(), flag);
     if command_line.is_empty() || given("config-file").is_some() {
@@ -52,7 +53,8 @@ pub fn comparable_flags(command_line: &[String], variables: Option<&[String]>) -
     COMPARED.into_iter().filter_map(value).collect()
 }
 
-/// The flags in a spelling that is equal if they mean the same. Flags that have no effect are left out.
+/// Normalizes the values of flags, so that equivalent values compare equal. Flags that have no effect are
+/// left out.
 pub fn normalized(flags: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     let mode = flags.get("auto-compaction-mode").map(String::as_str);
     let retention = flags.get("auto-compaction-retention").and_then(|text| retention(text, mode));
@@ -73,7 +75,8 @@ pub fn normalized(flags: &BTreeMap<String, String>) -> BTreeMap<String, String> 
     flags.iter().filter_map(|(flag, text)| Some((flag.clone(), value(flag, text)?))).collect()
 }
 
-/// `None` if the meaning is unknown: a number is one of hours or of revisions, depending on the mode.
+/// Normalizes a value of `--auto-compaction-retention`. Returns `None` if it is invalid or ambiguous: a plain
+/// number means hours or revisions, depending on `mode`.
 fn retention(text: &str, mode: Option<&str>) -> Option<String> {
     let period = match (text.parse::<u32>(), mode) {
         _ if text.is_empty() => Duration::ZERO,
@@ -88,7 +91,8 @@ fn retention(text: &str, mode: Option<&str>) -> Option<String> {
     })
 }
 
-/// The value of a flag on a command line, or of its variable among `variables`, which have the form `NAME=value`.
+/// The value of a flag from a command line, or else from its `ETCD_*` environment variable. `variables` have
+/// the form `NAME=value`.
 pub fn setting(command_line: &[String], variables: &[String], flag: &str) -> Option<String> {
     let start = format!("ETCD_{}=", flag.to_uppercase().replace('-', "_"));
     let variable = variables.iter().find_map(|variable| variable.strip_prefix(&start));

@@ -1,4 +1,5 @@
-//! A member's report at `/keelson/insight`. The server writes it, and `etcdctl` and the other members read it.
+//! A member's report at `/keelson/insight`. The server writes it, and `etcdctl` and the other members read
+//! it.
 //!
 //! Every field may be missing, because the member may run another release.
 
@@ -16,11 +17,11 @@ pub struct MemberReport {
     pub time: i64,
     pub id: String,
     pub name: String,
-    /// The version of etcd that it replaces.
+    /// The etcd version that this member is compatible with.
     pub version: String,
-    /// Empty before release 0.3.0.
+    /// The member's Keelson release. Empty before release 0.3.0.
     pub keelson_version: String,
-    /// Empty if there is no leader.
+    /// The leader's ID in hexadecimal. Empty if there is no leader.
     pub leader: String,
     pub is_learner: bool,
     pub term: u64,
@@ -44,7 +45,7 @@ pub struct MemberReport {
     pub uptime_secs: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sync_p99_secs: Option<f64>,
-    /// Syncs in the last minute.
+    /// Number of syncs of the raft log in the last minute.
     pub recent_syncs: u64,
     pub open_files: Option<u64>,
     pub open_files_max: Option<u64>,
@@ -53,13 +54,13 @@ pub struct MemberReport {
     pub set_aside: Vec<SetAside>,
     /// The flags that should be the same for all members: see `shared_flags` in crate `settings`.
     pub flags: Option<BTreeMap<String, String>>,
-    /// The URL of the member's console, which is a detail.
+    /// The URL of the member's console. Omitted for callers who may not see details such as addresses.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub console_url: Option<String>,
     /// Open connections of clients.
     pub connections: usize,
     pub watchers: u64,
-    /// The latest start of a watcher, if it is beyond the next revision.
+    /// The highest start revision among the member's watchers, if that is beyond the next revision.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub future_watch: Option<i64>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -81,7 +82,7 @@ pub struct MemberReport {
 }
 
 impl MemberFacts {
-    /// Adds the facts that only a member of Keelson reports.
+    /// Adds the facts that only Keelson members report.
     pub fn add_report(&mut self, report: &MemberReport) {
         self.flags = report.flags.clone().or(self.flags.take());
         self.archive = report.archive.clone().or(self.archive.take());
@@ -129,7 +130,7 @@ pub struct CallerRate {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct SlowRequest {
-    /// When it ended, as in RFC 3339.
+    /// When the request ended, in RFC 3339 format.
     pub time: String,
     pub method: String,
     /// The first key of the request.

@@ -1,4 +1,4 @@
-//! Finds what threatens a cluster, from facts about it. `etcdctl doctor` and the console of the server show
+//! Diagnoses the problems of a cluster from facts about it. `etcdctl doctor` and the server's console show
 //! the same findings, because both call [`examine`].
 //!
 //! ```
@@ -9,13 +9,13 @@
 //! println!("{}", findings[0].text(doctor::Language::English).cure);
 //! ```
 //!
-//! The caller collects [`ClusterFacts`] and does all I/O. **Every fact may be missing**, since members of etcd
-//! report less than those of Keelson, and a console sees less than a command line: a check that lacks its
-//! facts finds nothing. Most facts about a member are in its metrics, which [`Measurements::from_metrics`]
+//! The caller collects [`ClusterFacts`] and does all I/O. **Every fact may be missing**, since etcd members
+//! report less than Keelson members, and the console sees less than `etcdctl doctor`. A check that lacks its
+//! facts reports nothing. Most facts about a member are in its metrics, which [`Measurements::from_metrics`]
 //! reads.
 //!
-//! A finding contains names, URLs and paths as members report them. They have to be escaped where it is
-//! shown.
+//! A finding contains names, URLs and paths exactly as members report them, so code that displays it must
+//! escape them.
 
 mod checks;
 mod facts;

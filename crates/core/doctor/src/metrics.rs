@@ -13,15 +13,15 @@ pub struct Sample {
     pub value: f64,
 }
 
-/// The distribution of a duration: for each upper bound in ascending order, how many were not longer. The
-/// last bound is infinite.
+/// A cumulative histogram of durations. Each bucket is an upper bound and the number of observations at or
+/// below it. The bounds ascend, and the last is infinite.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Histogram {
     buckets: Vec<(f64, f64)>,
 }
 
 impl Metrics {
-    /// Lines that are not samples are skipped.
+    /// Parses a response of `/metrics`. Lines that are not samples are skipped.
     pub fn parse(text: &str) -> Self {
         Self { samples: text.lines().filter_map(sample).collect() }
     }
@@ -30,7 +30,7 @@ impl Metrics {
         &self.samples
     }
 
-    /// The samples with a name.
+    /// All samples of the metric `name`.
     pub fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Sample> {
         self.samples.iter().filter(move |sample| sample.name == name)
     }
@@ -75,7 +75,8 @@ impl Histogram {
         self.buckets.last().map_or(0.0, |(_, count)| *count)
     }
 
-    /// The increase since an earlier state. If the process has restarted in between, this is all of it.
+    /// The observations added since `earlier`. If the counts show that the process has restarted in between,
+    /// returns the whole histogram.
     pub fn since(&self, earlier: &Histogram) -> Histogram {
         let is_older = earlier.buckets.len() == self.buckets.len() && earlier.count() <= self.count();
         let buckets = self.buckets.iter().zip(&earlier.buckets);
@@ -86,14 +87,14 @@ impl Histogram {
         }
     }
 
-    /// The duration that this share of all does not exceed, interpolated within its bucket as Prometheus
-    /// does. `None` if there is none.
+    /// The quantile `share` (between 0 and 1), interpolated within its bucket as Prometheus does. `None` if
+    /// the histogram is empty.
     pub fn quantile(&self, share: f64) -> Option<f64> {
         let rank = self.count() * share;
         let (mut below, mut lower) = (0.0, 0.0);
         for (bound, count) in self.buckets.iter().filter(|_| self.count() > 0.0) {
             if *count >= rank && *count > below {
-                // Nothing is known about durations above the last finite bound, except that they are longer.
+                // The last bucket has no finite upper bound to interpolate to, so use its lower bound.
                 return Some(if bound.is_finite() {
                     lower + (bound - lower) * (rank - below) / (count - below)
                 } else {
@@ -121,7 +122,7 @@ fn sample(line: &str) -> Option<Sample> {
         }
         rest = &rest[1..];
     }
-    // A time may follow the value.
+    // An optional timestamp after the value is ignored.
     let value = rest.split_whitespace().next()?.parse().ok()?;
     Some(Sample { name: name.to_owned(), labels, value })
 }

@@ -1,8 +1,9 @@
 //! The notices that a member adds to the errors in its status, and that the checks recognize.
 //!
-//! etcd's status has only texts for them, and released members send these. So the texts must not change.
+//! etcd's status response can carry them only as plain text, and released Keelson versions already send these
+//! texts. So the texts must not change.
 
-/// Begins the advice of [`Notice::TwoHistories`], after the description of both sides.
+/// The sentence that separates the description of both sides from the advice in a [`Notice::TwoHistories`].
 pub const CHOOSE_HISTORY: &str = "Choose one history.";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,7 +14,7 @@ pub enum Language {
     TraditionalChinese,
 }
 
-/// A finding in sentences. They contain names and URLs as members report them.
+/// A finding as human-readable text. It contains names and URLs exactly as members report them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Text {
     pub problem: String,
@@ -51,7 +51,7 @@ fn certificate_flag(port: Port) -> &'static str {
     }
 }
 
-/// `a 3.6.1, b 3.7.1`
+/// Formats pairs of a name and a value, for example `a 3.6.1, b 3.7.1`.
 fn pairs(values: &[(String, String)]) -> String {
     let shown = values.iter().map(|(name, value)| match value.as_str() {
         "" => format!("{name} \"\""),
@@ -71,7 +71,7 @@ fn is_fragmented(used: u64, in_use: u64) -> bool {
 
 /// A readable span of time in its largest unit. `units` are the names of seconds, minutes, hours and days.
 fn span(secs: i64, units: [&str; 4]) -> String {
-    // Two units of the larger kind are the smallest amount that is shown in it.
+    // Use a unit only from two of it upwards, so that 90 seconds are not shown as one minute.
     let lengths = [1, 60, 3600, 86_400];
     let index = lengths.iter().rposition(|length| secs >= 2 * length).unwrap_or_default();
     format!("{} {}", secs / lengths[index], units[index])

@@ -14,8 +14,8 @@
 //! * JSON follows the mapping of proto3: 64-bit numbers are strings, bytes are base64, enums are names, and
 //!   fields with their default value are left out. Responses use the field names of the .proto files, and
 //!   requests may also have them in lower camel case.
-//! * Errors have the texts of etcd's gateway ([`ErrorResponse`]), because scripts print them. These come from Go's
-//!   decoders, and contain the line, the column and the invalid part of the request.
+//! * Errors have the texts of etcd's gateway ([`ErrorResponse`]), because scripts print them. These come from
+//!   Go's decoders, and contain the line, the column and the invalid part of the request.
 //! * Requests are untrusted input, so their size and depth are limited, and they are kept in memory only
 //!   once.
 //!

@@ -1,7 +1,8 @@
 //! Converts JSON to a request message.
 //!
-//! serde_json splits the text into slices, one object or list at a time. The message's descriptor determines
-//! what they mean, and the position of a slice in the text is the position in an error.
+//! serde_json splits the text into raw slices, one object or list at a time. The message's descriptor
+//! determines how each slice is converted, and a slice's offset in the text gives the line and column for
+//! errors.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -18,14 +19,14 @@ use serde_json::value::RawValue;
 use crate::values::escaped;
 use crate::{ErrorResponse, Method};
 
-/// Levels of nested messages, at most. Transactions can be nested. The protobuf decoder allows about three
-/// times as many levels. The text of each level is read once more than that of the level around it, so this
-/// also limits the work for one request.
+/// Maximum depth of nested messages, such as transactions. The protobuf decoder allows about three times as
+/// many levels. Each level parses the text of the levels inside it again, so this also limits the work for
+/// one request.
 const DEPTH_MAX: usize = 32;
 
-/// Commas and opening brackets in a request, at most. Each may stand for a value that takes a hundred bytes
-/// of memory, but only two or three bytes of JSON. A request of the default maximum size has room for fewer
-/// operations that have an effect.
+/// Maximum number of commas and opening brackets in a request. This bounds memory: each may stand for a value
+/// that takes a hundred bytes of memory, but only two or three bytes of JSON. A request of the default
+/// maximum size cannot hold this many meaningful operations.
 const PARTS_MAX: usize = 1 << 20;
 
 impl Method {
@@ -45,7 +46,8 @@ impl Method {
     }
 }
 
-/// Returns the bytes as text of the same length, and the position of the first byte that is not valid UTF-8.
+/// Returns the bytes as text of the same length, with `?` for each byte that is not valid UTF-8, and the
+/// position of the first such byte.
 fn as_text(json: &[u8]) -> (Cow<'_, str>, Option<usize>) {
     let no_text = match std::str::from_utf8(json) {
         Ok(text) => return (text.into(), None),
@@ -64,7 +66,7 @@ fn raw(text: &str) -> Option<&RawValue> {
     serde_json::from_str(text).ok()
 }
 
-/// The names and values of an object, as they are written.
+/// The names and values of a JSON object, unparsed and in their original order.
 struct Members<'a>(Vec<(&'a RawValue, &'a RawValue)>);
 
 impl<'de> Deserialize<'de> for Members<'de> {
@@ -92,15 +94,15 @@ impl<'de> Deserialize<'de> for Members<'de> {
 struct Reader<'a> {
     /// The JSON of the whole request.
     bytes: &'a [u8],
-    /// The same as text, with a question mark for each byte that is not valid UTF-8.
+    /// `bytes` as text, with a question mark for each byte that is not valid UTF-8.
     text: &'a str,
     /// The position of the first byte that is not valid UTF-8.
     no_text: Option<usize>,
 }
 
 impl<'a> Reader<'a> {
-    /// Returns the encoded message. Inner ones are encoded at once, because an empty one would take 200
-    /// bytes.
+    /// Converts a JSON object to an encoded message. Nested messages are encoded at once, because even an
+    /// empty one would take 200 bytes as a `DynamicMessage`.
     fn message(
         &self,
         descriptor: &MessageDescriptor,
@@ -175,7 +177,7 @@ impl<'a> Reader<'a> {
         serde_json::from_str(list.get()).map_err(|error| ErrorResponse::invalid(error.to_string()))
     }
 
-    /// Converts a value that is no message. Returns `None` if it is an unknown name of an enum.
+    /// Converts the value of a field that is not a message. Returns `None` for an unknown enum value name.
     fn scalar(&self, field: &FieldDescriptor, value: &'a RawValue) -> Result<Option<Value>, ErrorResponse> {
         let text = value.get();
         let read = match field.kind() {
@@ -233,8 +235,8 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Returns the length of a `\u` escape, or of two if they are a surrogate pair. Like Go, it takes the
-    /// next six bytes for the second escape, whatever they are.
+    /// Returns the length of the `\u` escape at `at`, or of both escapes of a surrogate pair. Like Go, it
+    /// takes the six bytes after a surrogate as the second escape, whatever they are.
     fn escape_length(&self, string: usize, at: usize) -> Result<usize, ErrorResponse> {
         let unit = |escape: &[u8]| {
             let digits = escape.strip_prefix(b"\\u").unwrap_or_default();
@@ -272,7 +274,7 @@ impl<'a> Reader<'a> {
         ErrorResponse::invalid(format!("proto: syntax error (line {line}:{column}): {problem}"))
     }
 
-    /// The position of a slice in the text.
+    /// Returns the byte offset of `value` in the request's text.
     fn offset(&self, value: &RawValue) -> usize {
         (value.get().as_ptr() as usize).saturating_sub(self.text.as_ptr() as usize)
     }
@@ -289,7 +291,7 @@ impl<'a> Reader<'a> {
 /// The length of an escape: a backslash, a `u` and four hexadecimal digits.
 const ESCAPE_BYTES: usize = 6;
 
-/// Escapes bytes like Go does in quotes.
+/// Escapes bytes as Go does in a quoted string.
 fn shown(bytes: &[u8]) -> String {
     let mut shown = String::new();
     for chunk in bytes.utf8_chunks() {
@@ -299,7 +301,8 @@ fn shown(bytes: &[u8]) -> String {
     shown
 }
 
-/// The part of a value that errors contain. Of an object or a list it is only the bracket.
+/// Returns the text by which error messages quote a value. For an object or a list, that is only the opening
+/// bracket.
 fn token(value: &RawValue) -> &str {
     let text = value.get();
     if text.starts_with(['{', '[']) { &text[..1] } else { text }

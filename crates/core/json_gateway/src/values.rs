@@ -1,8 +1,8 @@
 //! Splits the body of a request into JSON values.
 //!
-//! A body contains one value, or for some calls a stream of values without a limit. It arrives in pieces, and
-//! every value is needed as soon as it is complete. So each byte is scanned only once, for brackets and
-//! quotes. serde_json checks the value once, when it is complete.
+//! A body contains one value, or for some calls an unlimited stream of values. It arrives in pieces, and
+//! every value is needed as soon as it is complete. To find its end, each byte is scanned only once, for
+//! brackets and quotes. serde_json validates the value once, when it is complete.
 
 use bytes::{Buf, Bytes, BytesMut};
 use serde::de::IgnoredAny;
@@ -69,8 +69,8 @@ impl Values {
                 None if ended => Err(parse(&self.buffer).expect_err("a bracket is open")),
                 None => Ok(None),
             },
-            // This cannot be a message. It is returned nevertheless, because `Method::read` has the right
-            // error for it.
+            // A string, number or literal is not a valid request. Return it anyway, because `Method::read`
+            // produces the right error for it.
             Some(_) => {
                 let is_first_look = self.scanned.bytes == 0;
                 let is_whole = self.scanned.end(&self.buffer).is_some();
@@ -102,8 +102,8 @@ fn is_literal_byte(byte: u8) -> bool {
 }
 
 impl Scan {
-    /// Returns the end of the value at the start of the buffer. After a number or a literal, that includes
-    /// the next byte.
+    /// Scans the new bytes, and returns the end of the value at the start of the buffer once it is complete.
+    /// For a number or a literal, the end includes the byte that follows it.
     fn end(&mut self, buffer: &[u8]) -> Option<usize> {
         for byte in &buffer[self.bytes..] {
             self.bytes += 1;
@@ -167,7 +167,7 @@ fn position(error: &serde_json::Error, text: &[u8]) -> usize {
         .take(error.line().saturating_sub(1))
         .map(<[u8]>::len)
         .sum::<usize>();
-    // Column 0 is the line feed before the line.
+    // serde_json counts columns from 1. Column 0 means the line feed that ends the previous line.
     let at = (line_start + error.column()).saturating_sub(1);
     at.min(text.len())
 }
@@ -180,7 +180,7 @@ fn go_syntax_error(error: &serde_json::Error, whole: &[u8]) -> String {
     let is_control = text.starts_with("control character");
     let escape = text.starts_with("invalid escape").then(|| hex_escape(before)).flatten();
     let culprit = match escape {
-        // serde_json reports the position of the byte before it.
+        // For a control character, serde_json reports the position of the preceding byte.
         _ if is_control => rest.get(1),
         Some(begin) => whole[begin..].iter().find(|byte| !byte.is_ascii_hexdigit()),
         None => rest.first(),
@@ -240,7 +240,7 @@ fn quoted(byte: u8) -> String {
     }
 }
 
-/// Escapes a character like Go does in quotes.
+/// Escapes a character as Go does in a quoted string.
 pub(crate) fn escaped(character: char) -> String {
     let escape = match character {
         '\x07' => r"\a",
@@ -253,7 +253,7 @@ pub(crate) fn escaped(character: char) -> String {
         '\\' => r"\\",
         '"' => r#"\""#,
         '\0'..='\x1f' | '\x7f' => return format!(r"\x{:02x}", u32::from(character)),
-        // Go does not print control characters, the no-break space, the soft hyphen and line separators.
+        // Go escapes control characters, the no-break space, the soft hyphen and line separators.
         '\u{80}'..='\u{a0}' | '\u{ad}' | '\u{2028}' | '\u{2029}' => {
             return format!(r"\u{:04x}", u32::from(character));
         }

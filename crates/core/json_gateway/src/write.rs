@@ -1,7 +1,7 @@
 //! Converts a response message to JSON.
 //!
-//! The JSON is written straight from the encoded message. A `DynamicMessage` of a range with many small keys would take
-//! many times the memory that the server reserves for the response.
+//! The JSON is written straight from the encoded message. A `DynamicMessage` of a range with many small keys
+//! would take many times the memory that the server reserves for the response.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -17,7 +17,8 @@ impl Method {
     /// # Errors
     /// The bytes are not a valid response message.
     pub fn write(&self, message: Bytes) -> Result<Vec<u8>, ErrorResponse> {
-        // Base64 needs four bytes for three. A buffer that grows leaves its smaller predecessors with the allocator.
+        // Base64 needs four bytes for three. Reserve the space now, because a growing buffer would leave its
+        // old allocations behind in the allocator.
         let mut json = Vec::with_capacity(message.len() + message.len() / 2);
         write_message(&self.response, &message, &mut json)?;
         Ok(json)
@@ -43,7 +44,7 @@ impl From<Malformed> for ErrorResponse {
     }
 }
 
-/// A value in the form in which messages contain it.
+/// A field's value in protobuf's wire format: a varint, or length-delimited bytes.
 #[derive(Clone, Copy)]
 enum Encoded<'a> {
     Number(u64),
@@ -96,7 +97,8 @@ fn split(mut message: &[u8]) -> Result<Vec<(u32, Encoded<'_>)>, Malformed> {
     Ok(values)
 }
 
-/// Whether JSON leaves out a field with this value: it is the default, and the field does not tell that from no value.
+/// Whether JSON omits a field with this value: the value is the default, and the field does not distinguish
+/// the default from being unset.
 fn is_omitted(field: &FieldDescriptor, value: Encoded<'_>) -> bool {
     matches!(value, Encoded::Number(0) | Encoded::Bytes([])) && !field.is_list() && !field.supports_presence()
 }
@@ -117,7 +119,7 @@ fn write_list<'a>(
     };
     for value in values {
         match value {
-            // The numbers of a list follow each other without keys.
+            // A packed repeated field: the varints follow each other without tags.
             Encoded::Bytes(mut numbers) if has_numbers => {
                 while !numbers.is_empty() {
                     write(Encoded::Number(decode_varint(&mut numbers).map_err(|_| Malformed)?))?;
@@ -167,7 +169,8 @@ impl ErrorResponse {
     }
 }
 
-/// Ends a line. In lines, and only there, etcd's gateway escapes the characters that are special in HTML.
+/// Closes the object and ends the line of a stream. etcd's gateway escapes the characters that are special in
+/// HTML, but only in streams.
 fn line(mut json: Vec<u8>) -> Vec<u8> {
     json.extend(b"}\n");
     let is_plain = |text: &str| !text.contains(['<', '>', '&', '\u{2028}', '\u{2029}']);

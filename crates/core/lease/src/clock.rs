@@ -6,8 +6,8 @@ use types::LeaseId;
 
 /// A deadline for every lease, and a queue of the leases that are due next.
 ///
-/// A lease is queued at its deadline. Once it was returned as expired, it is queued at the time at which it
-/// will be returned again.
+/// A lease is first queued at its deadline. After it has been returned as expired, it is queued at its retry
+/// time, in case the revoke fails.
 #[derive(Debug, Default)]
 pub(crate) struct Clock {
     times: BTreeMap<LeaseId, Times>,

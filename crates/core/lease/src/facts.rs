@@ -1,4 +1,4 @@
-//! The replicated facts about leases, which are determined by the log.
+//! The replicated state of leases, which is determined by the raft log alone.
 
 use std::collections::BTreeSet;
 use std::collections::btree_map::{BTreeMap, Entry};
@@ -8,11 +8,11 @@ use types::{ErrorKind, LeaseId};
 
 use crate::{AttachedKey, Lease};
 
-/// Leases and attachments.
+/// All leases, and the keys that are attached to them.
 ///
-/// Keys are copies: a key that is a slice of a log entry would keep the whole entry in memory for as long as
-/// it is attached. Both directions share one copy. There is one set for all leases instead of one set per
-/// lease, because that keeps the most common lease, one with a single key, small.
+/// Keys are copied, because a slice of a log entry would keep the whole entry in memory for as long as the
+/// key is attached. `keys_of` and `lease_of` share one copy. All leases share one set of keys instead of
+/// having one each, which saves memory for the most common lease, one with a single key.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseTable {
     leases: BTreeMap<LeaseId, Ttl>,
@@ -37,7 +37,7 @@ impl LeaseTable {
         facts
     }
 
-    /// Returns false if the id is in use.
+    /// Adds a lease. Returns false if its id is in use.
     pub fn insert(&mut self, lease: Lease) -> bool {
         let ttl = Ttl { granted_secs: lease.ttl_secs, remaining_secs: lease.remaining_secs };
         match self.leases.entry(lease.id) {
@@ -49,7 +49,7 @@ impl LeaseTable {
         }
     }
 
-    /// Returns the lease's keys in order, or `None` if there is no such lease.
+    /// Removes a lease. Returns its keys in order, or `None` if there is no such lease.
     pub fn remove(&mut self, id: LeaseId) -> Option<Vec<AttachedKey>> {
         self.leases.remove(&id)?;
         let keys: Vec<AttachedKey> = self.keys(id).cloned().collect();
@@ -104,7 +104,7 @@ impl LeaseTable {
         self.leases.iter().map(|(id, ttl)| ttl.of(*id))
     }
 
-    /// The leases with a greater id than this one, or all leases.
+    /// Returns the leases with an id greater than `id`, or all leases for `None`.
     pub fn after(&self, id: Option<LeaseId>) -> impl Iterator<Item = Lease> {
         let from = id.map_or(Bound::Unbounded, Bound::Excluded);
         self.leases.range((from, Bound::Unbounded)).map(|(id, ttl)| ttl.of(*id))

@@ -1,7 +1,8 @@
-//! Leases: the replicated facts, and apart from them the leader's clock.
+//! Leases: their replicated state, and the deadlines that only the leader keeps.
 //!
-//! A lease is a client's promise to call again: the keys attached to it are deleted once it has not been
-//! renewed for its time to live. What all members agree on is kept apart from what only the leader knows:
+//! The keys attached to a lease are deleted once the lease has not been renewed for its time to live (TTL).
+//! The state that all members agree on (the facts) is kept apart from the deadlines, which only the leader
+//! knows (the clock):
 //!
 //! ```text
 //!   Facts   id -> granted TTL, checkpointed remaining TTL      every member, changed only by apply
@@ -12,13 +13,13 @@
 //! Nothing expires by itself: the leader finds that a deadline has passed and **proposes** a revoke. The
 //! lease and its keys are deleted when that entry is applied, on all members at the same revision. A renewal
 //! moves a deadline and does not use the log. A new leader does not know when leases were last renewed, so it
-//! gives each its whole TTL (or what the last checkpoint left of it) plus an election timeout. Thus no lease
-//! expires early because a leader died.
+//! gives each its whole TTL (or the remaining TTL of its last checkpoint) plus an election timeout. Thus no
+//! lease expires early because a leader died.
 //!
-//! [`Lessor`] combines the two, and is meant to be shared by the apply loop and the lease handlers behind one
-//! mutex: each call costs O(log n), except `promote`, `restore` and `list`. All maps are ordered, so no
-//! rehash blocks a million leases, and the iteration order is the same on every run. Times are milliseconds
-//! of a monotonic clock, which the caller passes in.
+//! [`Lessor`] combines the facts and the clock, and is meant to be shared by the apply loop and the lease
+//! handlers behind one mutex: each call costs O(log n), except `promote`, `restore` and `list`. All maps are
+//! ordered, so there is no pause to rehash a million leases, and the iteration order is the same on every
+//! run. Times are milliseconds of a monotonic clock, which the caller passes in.
 //!
 //! # Invariants ([`Lessor::check`])
 //!
@@ -43,38 +44,38 @@ use facts::LeaseTable;
 /// The largest TTL that is granted, in seconds: with it, deadlines in nanoseconds fit 63 bits.
 pub const TTL_SECS_MAX: i64 = 9_000_000_000;
 
-/// From this many leases on, a promotion spreads their deadlines.
+/// A promotion spreads the deadlines out if there are at least this many leases.
 pub const SPREAD_FROM: usize = 1000;
 
-/// Maximum number of leases that expire per second after a promotion that spreads them: three quarters of the
-/// 1000 revokes per second that a leader proposes, so that leases that expire normally are revoked in time as
-/// well.
+/// Maximum number of leases that expire per second after a promotion has spread their deadlines. It is three
+/// quarters of the 1000 revokes per second that a leader proposes, which leaves room to revoke other expired
+/// leases in time.
 pub const SPREAD_PER_SEC: u64 = 750;
 
-/// An attached key, shared between the two directions of the attachment.
+/// A key that is attached to a lease. The lookups by lease and by key share its bytes.
 pub type AttachedKey = Arc<[u8]>;
 
 /// Settings of a lessor.
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
-    /// Minimum TTL in seconds; shorter ones are raised to it. Grants are applied according to it, so it must
-    /// be equal on all members: see [`min_ttl_secs`].
+    /// Minimum TTL in seconds; shorter ones are raised to it. That happens when a grant is applied, so the
+    /// value must be equal on all members: see [`min_ttl_secs`].
     pub min_ttl_secs: i64,
     /// Time after which an expired lease is returned again if it has not been revoked, in milliseconds: the
     /// request timeout.
     pub revoke_retry_ms: u64,
 }
 
-/// The minimum TTL in seconds for an election timeout: one and a half times it, rounded up.
+/// Returns the minimum TTL in seconds: 1.5 times the election timeout, rounded up.
 pub fn min_ttl_secs(election_timeout_ms: u64) -> i64 {
     let secs = election_timeout_ms.saturating_mul(3).div_ceil(2000);
     i64::try_from(secs).map_or(TTL_SECS_MAX, |secs| secs.min(TTL_SECS_MAX))
 }
 
-/// The replicated facts of one lease.
+/// The replicated state of one lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// Its id, never 0.
+    /// The lease's id, never 0.
     pub id: LeaseId,
     /// The TTL that was granted, in seconds.
     pub ttl_secs: i64,
@@ -92,9 +93,10 @@ impl Lease {
 /// The result of a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Renewed {
-    /// The TTL that starts again, in seconds.
+    /// The lease's full TTL in seconds, which counts from the renewal.
     pub ttl_secs: i64,
-    /// Whether the lease has a checkpoint that is now too short. Then a checkpoint of 0 has to be proposed.
+    /// Whether the lease has a checkpoint, whose remaining TTL the renewal has made too short. The caller
+    /// must then propose a checkpoint of 0 to clear it.
     pub clear_checkpoint: bool,
 }
 
@@ -137,7 +139,8 @@ pub struct Lessor {
     clock: Option<Clock>,
 }
 
-/// The facts. Only the apply loop calls these methods, with the same calls in the same order on every member.
+/// Changes of the replicated state. Only the apply loop calls these methods, with the same calls in the same
+/// order on every member.
 impl Lessor {
     /// A lessor without leases, not primary.
     pub fn new(config: Config) -> Self {
@@ -150,7 +153,7 @@ impl Lessor {
         self.clock = None;
     }
 
-    /// Grants a lease of at least `ttl_secs` (the minimum is used for less, also for negative ones).
+    /// Grants a lease. A `ttl_secs` below the minimum, including a negative one, is raised to the minimum.
     pub fn grant(&mut self, id: LeaseId, ttl_secs: i64, now_ms: u64) -> Result<Lease, ErrorKind> {
         if id == LeaseId(0) {
             return Err(ErrorKind::LeaseNotFound);
@@ -168,8 +171,7 @@ impl Lessor {
         Ok(lease)
     }
 
-    /// Removes a lease and returns the keys that were attached to it, in order. They have to be deleted as
-    /// well.
+    /// Removes a lease and returns the keys that were attached to it, in order. The caller must delete them.
     pub fn revoke(&mut self, id: LeaseId) -> Result<Vec<AttachedKey>, ErrorKind> {
         let keys = self.facts.remove(id).ok_or(ErrorKind::LeaseNotFound)?;
         if let Some(clock) = &mut self.clock {
@@ -197,7 +199,7 @@ impl Lessor {
 
 /// Queries that work on any member.
 impl Lessor {
-    /// The facts of one lease.
+    /// Returns the replicated state of one lease.
     pub fn get(&self, id: LeaseId) -> Option<Lease> {
         self.facts.get(id)
     }
@@ -239,15 +241,15 @@ impl Lessor {
     }
 }
 
-/// The clock, which only the leader has.
+/// Methods for deadlines, which only the leader keeps.
 impl Lessor {
-    /// Whether this member has a running clock.
+    /// Whether this lessor has been promoted, so that it keeps deadlines.
     pub fn is_primary(&self) -> bool {
         self.clock.is_some()
     }
 
-    /// Starts the clock: every lease gets its TTL, or what its checkpoint says is left, plus
-    /// `extend_ms`, the election timeout.
+    /// Starts to keep deadlines, because this member has become the leader. Every lease gets its TTL, or the
+    /// remaining TTL of its checkpoint, plus `extend_ms`, the election timeout.
     ///
     /// Leases that were granted together would also expire together, and all at once if there was no leader
     /// for long enough. With [`SPREAD_FROM`] leases or more, deadlines are therefore delayed until at most
@@ -266,7 +268,7 @@ impl Lessor {
         self.clock = Some(Clock::new(deadlines));
     }
 
-    /// Stops the clock, because another member leads.
+    /// Drops all deadlines, because this member no longer leads.
     pub fn demote(&mut self) {
         self.clock = None;
     }
@@ -283,7 +285,7 @@ impl Lessor {
         Ok(Renewed { ttl_secs: lease.ttl_secs, clear_checkpoint: lease.remaining_secs > 0 })
     }
 
-    /// How long a lease still lives. Errors: `NotPrimary`, `LeaseNotFound`.
+    /// Returns the remaining lifetime of a lease. Fails with `NotPrimary` or `LeaseNotFound`.
     pub fn time_to_live(&self, id: LeaseId, now_ms: u64) -> Result<TimeToLive, ErrorKind> {
         let clock = self.clock.as_ref().ok_or(ErrorKind::NotPrimary)?;
         let lease = self.facts.get(id).ok_or(ErrorKind::LeaseNotFound)?;
@@ -293,8 +295,8 @@ impl Lessor {
         Ok(TimeToLive { granted_secs: lease.ttl_secs, remaining_secs })
     }
 
-    /// Up to `max` leases whose deadline has passed, longest overdue first. Each is returned again only after
-    /// the retry time, when its revoke must have failed.
+    /// Returns up to `max` leases whose deadline has passed, longest overdue first. A lease is returned again
+    /// only if it still exists after `revoke_retry_ms`, which means that its revoke has failed.
     pub fn expired(&mut self, now_ms: u64, max: usize) -> Vec<LeaseId> {
         let retry_at_ms = now_ms.saturating_add(self.config.revoke_retry_ms.max(1));
         match &mut self.clock {
@@ -303,10 +305,11 @@ impl Lessor {
         }
     }
 
-    /// The checkpoints to propose for the next `max` leases after `after`, and the last lease that was
-    /// examined. A lease needs a checkpoint if it had more than `interval_secs` left at its last one, and has
-    /// less left now. The checkpoint holds the remaining time in whole seconds. If this is done for all
-    /// leases every `interval_secs`, a new leader extends a long lease by no more than that.
+    /// Examines the next `max` leases after `after`. Returns the checkpoints to propose for them, and the
+    /// last lease examined. A lease needs a checkpoint if it had more than `interval_secs` left at its last
+    /// one, and has less left now than it had then. The checkpoint holds the remaining time in whole seconds.
+    /// If this is done for all leases every `interval_secs`, a new leader extends a long lease by at most
+    /// that interval.
     pub fn checkpoints(
         &self,
         now_ms: u64,
@@ -348,10 +351,10 @@ fn deadline_ms(now_ms: u64, ttl_secs: i64) -> u64 {
     now_ms.saturating_add(u64::try_from(ttl_secs).unwrap_or(0).saturating_mul(1000))
 }
 
-/// Delays deadlines, which are in ascending order, so that at most [`SPREAD_PER_SEC`] of them are in a
-/// second.
+/// Delays deadlines, which must be in ascending order, so that at most [`SPREAD_PER_SEC`] of them fall into
+/// one second.
 fn spread(deadlines: &mut [(u64, LeaseId)]) {
-    // Slots are computed from the start of a run of crowded leases, so that rounding errors do not
+    // Compute each slot from the start of its run of closely spaced deadlines, so that rounding errors do not
     // accumulate.
     let (mut run_start_ms, mut position) = (0, 0);
     for (deadline_ms, _) in deadlines {

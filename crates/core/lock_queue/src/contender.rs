@@ -19,10 +19,11 @@ pub struct Contender {
     state: State,
     /// The header of the response that confirmed that the key is in the queue.
     entered: ResponseHeader,
-    /// The create revision of its key.
+    /// The create revision of this call's key.
     created: i64,
-    /// The revision of this call's last write, if the key may be deleted as long as no other write has
-    /// followed. No call has been granted the lock by then. `None` if one may have been.
+    /// The revision of this call's last write to the key, if older keys were in the queue at that time. While
+    /// no other write has followed, no call holds the lock through the key, so it may be deleted. `None` if a
+    /// call may have been granted the lock.
     removable: Option<i64>,
 }
 
@@ -44,7 +45,8 @@ pub enum LockStep {
     Granted(Grant),
     /// The call's key was deleted, either with its lease or by another client.
     Lost,
-    /// The call has given up. It has deleted its key, unless another call may use it.
+    /// The call has given up. It has deleted its key, unless another call with the same lease may be using
+    /// the key.
     GaveUp,
 }
 
@@ -55,7 +57,7 @@ pub struct Grant {
     pub key: Bytes,
     /// The create revision of the key, which distinguishes this grant from later ones of the same lease.
     pub created: i64,
-    /// The header of the response that made the call first in the queue.
+    /// The header of the response that showed that this call is first in the queue.
     pub header: ResponseHeader,
     /// The header of the response that confirmed that the key is in the queue.
     pub entered: ResponseHeader,
@@ -65,10 +67,11 @@ pub struct Grant {
 enum State {
     /// Creates the key, unless it exists.
     Entering,
-    /// The key existed and is the oldest one now. Reads whether it was the oldest from the beginning.
+    /// The key already existed and is now the oldest. Reads the queue at the key's create revision, to learn
+    /// whether the key was the oldest from the start.
     ReadingHistory,
-    /// Writes the key because another call may have written it last. `value` is the new value, or `None` to
-    /// keep the old one.
+    /// Writes the key again, so that another call with the same lease does not delete it when it gives up.
+    /// `value` is the new value, or `None` to keep the old one.
     Writing {
         value: Option<Bytes>,
         is_joining: bool,
@@ -83,8 +86,8 @@ enum State {
     Lost,
     /// The call gave up before the response to its first transaction. Reads whether the key exists.
     ReadingOwn,
-    /// The key exists, and another call that is still waiting may have created it. Writes the key, which the
-    /// other call notices.
+    /// The call is giving up, and its key exists, but may belong to another call that is still waiting.
+    /// Writes the key before deleting it, so that the other call notices.
     TakingOver,
     /// Deletes the key if its last write was at revision `written`.
     Removing {
@@ -100,7 +103,7 @@ impl State {
 }
 
 impl Contender {
-    /// A call with this lease, whose key gets this value.
+    /// Starts a call that queues with `lease` and stores `value` in its key.
     pub fn new(queue: Queue, lease: i64, value: Bytes) -> Self {
         Contender {
             key: queue.key(lease),
@@ -199,8 +202,8 @@ impl Contender {
         }
     }
 
-    /// Gives up, because the caller no longer waits for the outcome. The steps that remain are for the calls
-    /// that are waiting in the queue.
+    /// Gives up, because the caller no longer waits for the outcome. The caller should still carry out the
+    /// remaining steps: they delete this call's key, which would block the calls behind it.
     pub fn give_up(&mut self) {
         self.state = match (&self.state, self.removable) {
             (State::ReadingOwn | State::TakingOver | State::Removing { .. }, _) => return,
@@ -266,12 +269,14 @@ impl Contender {
                 self.created = own.create_revision;
                 State::TakingOver
             }
-            // Another call may have been granted the lock with this key.
+            // Delete nothing: the key is gone, or it is the oldest, and another call may have been granted
+            // the lock with it.
             _ => State::GaveUp,
         }
     }
 
-    /// Writes the key if it is still the same one, and reads the oldest key of the queue.
+    /// Returns a transaction that runs `write` if the key still has its create revision, and then reads the
+    /// oldest key of the queue.
     fn write(&self, write: RequestOp) -> TxnRequest {
         TxnRequest {
             compare: vec![is_created_at(self.key.clone(), self.created)],

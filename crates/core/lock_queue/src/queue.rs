@@ -28,19 +28,19 @@ impl Queue {
         [name, b"0"].concat().into()
     }
 
-    /// The key of a lease. A negative lease has a minus sign, as Go prints it.
+    /// Returns the queue key of a lease. A negative lease ID has a minus sign, as Go prints it.
     pub fn key(&self, lease: i64) -> Bytes {
         let sign = if lease < 0 { "-" } else { "" };
         let suffix = format!("{sign}{:x}", lease.unsigned_abs());
         [&*self.prefix, suffix.as_bytes()].concat().into()
     }
 
-    /// Reads the oldest key, which belongs to the lock's holder or to the leader.
+    /// Returns a request for the oldest key, which belongs to the lock's holder or to the leader.
     pub fn first(&self) -> RangeRequest {
         self.one(SortOrder::Ascend)
     }
 
-    /// Reads the newest key that is older than the one created at `revision`.
+    /// Returns a request for the newest key that was created before `revision`.
     pub(crate) fn last_before(&self, revision: i64) -> RangeRequest {
         RangeRequest { max_create_revision: revision - 1, ..self.one(SortOrder::Descend) }
     }
@@ -57,8 +57,8 @@ impl Queue {
     }
 }
 
-/// A compare that holds while the key is the one that was created at `revision`, or does not exist if that is
-/// 0.
+/// Returns a compare that holds if the key's create revision is `revision`. With 0, it holds if the key does
+/// not exist.
 pub fn is_created_at(key: Bytes, revision: i64) -> Compare {
     equals(key, CompareTarget::Create, TargetUnion::CreateRevision(revision))
 }
@@ -78,7 +78,8 @@ fn equals(key: Bytes, target: CompareTarget, operand: TargetUnion) -> Compare {
     }
 }
 
-/// Changes the value of a leader's key, if it is still the one that was created at `created`.
+/// Returns a transaction that changes the value of a leader's key, if the key's create revision is still
+/// `created`.
 pub fn proclaim(key: Bytes, created: i64, lease: i64, value: Bytes) -> TxnRequest {
     TxnRequest {
         compare: vec![is_created_at(key.clone(), created)],
@@ -87,7 +88,8 @@ pub fn proclaim(key: Bytes, created: i64, lease: i64, value: Bytes) -> TxnReques
     }
 }
 
-/// Deletes the key of a holder or a leader, if it is still the one that was created at `created`.
+/// Returns a transaction that deletes the key of a lock holder or a leader, if the key's create revision is
+/// still `created`.
 pub fn resign(key: Bytes, created: i64) -> TxnRequest {
     TxnRequest {
         compare: vec![is_created_at(key.clone(), created)],

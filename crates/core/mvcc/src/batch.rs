@@ -1,7 +1,7 @@
 //! A batch of changes in its final on-disk bytes.
 //!
-//! Applying entries appends records to one buffer. Sealing adds the commit record and hands over the bytes: the store
-//! writes them as they are, and readers share slices of them.
+//! Applying entries appends records to one buffer. Sealing adds the commit record and hands over the bytes:
+//! the store writes them as they are, and readers share slices of them.
 
 use bytes::{Bytes, BytesMut};
 use proto::storepb::Commit;
@@ -10,8 +10,8 @@ use types::Revision;
 use crate::record::{self, HEADER_LEN};
 use crate::{KvFields, Table, TableChange};
 
-/// A batch up to this size is sealed as a copy, and its buffer is used again. A new buffer would be copied several times
-/// while it grows, and keep up to twice the memory.
+/// A batch up to this size is copied out when it is sealed, so that its buffer can be reused. A new buffer
+/// would be reallocated several times while it grows, and could hold up to twice the memory needed.
 const COPIED_BYTES_MAX: usize = 256 << 10;
 
 /// One change of one key: a put or a tombstone.
@@ -22,12 +22,12 @@ pub struct Change {
     pub tombstone: bool,
     /// `mvccpb.KeyValue`; for a tombstone only its key.
     pub kv: Bytes,
-    /// Offset of its record in the bytes of its batch, or in the file that it was read from.
+    /// Offset of the change's record in its batch, or in the file that it was read from.
     pub offset: u64,
 }
 
 impl Change {
-    /// Bytes of its whole record, header included.
+    /// Size of the change's whole record in bytes, header included.
     #[allow(clippy::len_without_is_empty)]
     pub fn len(&self) -> u32 {
         (HEADER_LEN + self.kv.len()) as u32
@@ -54,7 +54,8 @@ impl Digest {
         self.0 = (self.0.rotate_left(23) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 
-    /// Mixes the high bits into all others, because digests are added up.
+    /// Returns the hash, with the high bits mixed into the low ones. Digests are summed, and a sum never
+    /// carries into lower bits.
     pub(crate) fn finish(self) -> u64 {
         let mixed = (self.0 ^ self.0 >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93);
         mixed ^ mixed >> 32
@@ -70,7 +71,7 @@ struct Pending {
     end: usize,
 }
 
-/// Position of a table change's record in the arena, and of its parts.
+/// Offsets in the arena of a table change's key, value and end.
 #[derive(Clone, Copy, Debug)]
 struct TableSpan {
     table: Table,
@@ -168,9 +169,9 @@ impl Batch {
         std::mem::take(&mut self.digest)
     }
 
-    /// Adds what must be equal on all members. Left out are the times of leases, which depend on a member's
-    /// settings, and members and versions, which may come from another member's data directory in another
-    /// form.
+    /// Adds a table change to the digest, which must be equal on all members. So it leaves out the times of
+    /// leases, which depend on a member's settings, and the rows for members and versions, which may come
+    /// from another member's data directory in a different form.
     fn digest_table(&mut self, table: Table, key: &[u8], value: Option<&[u8]>) {
         let value = match table {
             Table::Members | Table::MembersRemoved | Table::Cluster | Table::Meta => return,
@@ -203,7 +204,7 @@ pub struct SealedBatch {
     pub changes: Vec<Change>,
     /// The table changes in the order in which they happened.
     pub tables: Vec<TableChange>,
-    /// If false, no change names a lease.
+    /// If false, no change in the batch attaches a key to a lease.
     pub may_name_leases: bool,
     /// The content of the commit record.
     pub commit: Commit,

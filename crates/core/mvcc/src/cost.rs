@@ -1,16 +1,17 @@
-//! The cost of a range: its memory, and the time to find its keys. Both are known from the index, before a value is read.
+//! The cost of a range: its memory, and the time to find its keys. Both are known from the index, before a
+//! value is read.
 
 use crate::range::{Gathered, RangeError, RangeOptions, Reader, SLICE_KEYS, SortTarget, cut};
 use crate::{Cursor, ReadError, Wait};
 
-/// Slices that a read with [`Wait::No`] visits, and an estimate of its size. Together they take a fraction of a
-/// millisecond.
+/// Maximum number of index slices that a read with [`Wait::No`], or a size estimate, visits. That many take a
+/// fraction of a millisecond.
 const INLINE_SLICES_MAX: usize = 16;
 
-/// Keys whose values stand for all others in a quick estimate, at most.
+/// Maximum number of values that are sampled for a quick size estimate.
 const SAMPLE_KEYS: usize = 64;
 
-/// The slices of the index that a read may still visit.
+/// How many more slices of the index a read may visit; `None` means no limit.
 pub(crate) struct Slices(Option<usize>);
 
 impl Slices {
@@ -22,7 +23,8 @@ impl Slices {
         self.0.is_some()
     }
 
-    /// Begins the next slice. Fails if the read takes too long for a thread that others need.
+    /// Counts one more slice. Fails with `WouldBlock` at the limit, because the read would take too long for
+    /// a shared thread.
     pub fn begin_next(&mut self) -> Result<(), ReadError> {
         if let Some(left) = &mut self.0 {
             *left = left.checked_sub(1).ok_or(ReadError::WouldBlock)?;
@@ -32,7 +34,8 @@ impl Slices {
 }
 
 impl Reader<'_> {
-    /// Estimates the memory of a range whose keys are all found, from the sizes of a few values.
+    /// Estimates the memory of a range's result from the sizes of a few values. `gathered` must hold all keys
+    /// of the result.
     pub fn sampled_bytes(&self, options: &RangeOptions, gathered: &Gathered) -> Result<u64, RangeError> {
         let found = gathered.found.len();
         let sample = gathered.found.iter().step_by(found / SAMPLE_KEYS + 1);
@@ -44,8 +47,9 @@ impl Reader<'_> {
 
     /// Bytes of memory that [`range`](Self::range) would take, from the index and the sizes of values alone.
     ///
-    /// This is exact for up to [`SLICE_KEYS`] keys. Beyond that, the first ones are taken for an average, so that a
-    /// large range takes little longer: the error is how much the others differ from them.
+    /// The result is exact for up to [`SLICE_KEYS`] keys. For more, it is extrapolated from the first keys,
+    /// so that a large range takes little longer. It is off as far as the other keys differ from the first
+    /// ones.
     pub fn memory_bytes(&self, options: &RangeOptions) -> Result<u64, RangeError> {
         let (mut cursor, mut slices) = (Cursor::default(), Slices::new(Wait::No));
         let mut gathered = Gathered::new(options);

@@ -7,17 +7,18 @@
 //! are included.
 //!
 //! Three peculiarities of etcd are part of the hash:
-//! * a restore with `--bump-revision` leaves a row without a value, which counts as a key that exists forever;
+//! * a restore with `--bump-revision` leaves a row without a value, which counts as a key that exists
+//!   forever;
 //! * a tombstone at exactly the compact revision is not included, because not all releases keep it;
-//! * if no key exists at the hashed revision, all changes are included that the compaction kept.
+//! * if no key exists at the hashed revision, all changes that the compaction kept are included.
 //!
 //! Each compaction computes a hash too, because all members compact to the same revision. The hashes of the
 //! last few compactions are stored and returned when their revision is requested later. So members can be
 //! compared long after that part of the history is gone.
 //!
-//! If no key exists at a revision, and that revision deletes a key, the hash made at the compaction differs
-//! from the one made for a request. So a member that has compacted there returns another hash than an equal
-//! one that has not. [`HashKv::alternative`] is the other of the two.
+//! If a revision deletes the last key, the hash computed at a compaction to it differs from the one computed
+//! for a request. So two members with equal histories return different hashes if only one has compacted to
+//! that revision. [`HashKv::alternative`] holds the other hash.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -33,17 +34,17 @@ use crate::{Change, Cursor, KeyIndex, KvRef, Mvcc, RangeError, ReadError, Table}
 /// The name of etcd's bucket of keys.
 const BUCKET: &[u8] = b"key";
 
-/// Bytes of history read at a time, between two pauses: some 100 µs.
+/// Bytes of history that are hashed between two pauses. That takes about 100 µs.
 const SLICE_BYTES: usize = 64 << 10;
 
-/// Changes looked up in the index while it is locked once.
+/// Number of changes that are looked up per acquisition of the index lock.
 const CHANGES_PER_LOCK: usize = 64;
 
 /// Number of compactions whose hash is stored, as in etcd.
 const COMPACTIONS_MAX: usize = 10;
 
-/// The key in [`Table::Meta`] for the row that `--bump-revision` has left in etcd's bucket of keys. The value is the key
-/// of that row.
+/// The key in [`Table::Meta`] for the row that `--bump-revision` has left in etcd's bucket of keys. The value
+/// is the key of that row.
 pub const BUMP_ROW: &[u8] = b"bumpRevision";
 
 /// The revision of the row that `--bump-revision` has left, if there is one.
@@ -51,7 +52,7 @@ pub fn bump_row(tables: &BTreeMap<Table, BTreeMap<Bytes, Bytes>>) -> Option<Revi
     Revision::from_bolt_key(tables.get(&Table::Meta)?.get(BUMP_ROW)?)
 }
 
-/// A hash, and what it covers.
+/// The result of HashKV: the hash, and the revisions that it covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashKv {
     pub hash: u32,
@@ -72,11 +73,12 @@ impl HashKv {
     }
 }
 
-/// Why a history is hashed.
+/// Whether a hash is computed for a client's request or at a compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum HashReason {
     Request,
-    /// The hash is taken at a compaction. As in etcd, it includes the retained revisions, even a lone tombstone.
+    /// The hash is taken at a compaction. As in etcd, it includes the retained revisions, even a lone
+    /// tombstone.
     Compaction,
 }
 
@@ -84,7 +86,7 @@ enum HashReason {
 struct Sums {
     bump_row: Option<Revision>,
     plain: u32,
-    /// `None` before the first change after the row.
+    /// The CRC with the row. `None` until the first change after the row is added.
     after_bump_row: Option<u32>,
 }
 
@@ -140,7 +142,7 @@ impl CompactionHashes {
 }
 
 impl Mvcc {
-    /// Sets the [`bump_row`] of the history, when that is loaded.
+    /// Sets the [`bump_row`] of the history. Called when the history is loaded.
     pub fn set_bump_row(&self, row: Option<Revision>) {
         *self.bump_row.lock() = row;
     }
@@ -166,19 +168,19 @@ impl Mvcc {
                 return Err(RangeError::Compacted);
             }
             let hash = self.hash_at(compacted, revision, HashReason::Request, &|| {});
-            // A compaction in the meantime has changed which changes are included.
+            // Retry if a compaction happened meanwhile, because it affects which changes are hashed.
             if self.settled_compacted() == compacted {
                 return hash;
             }
         }
     }
 
-    /// Hashes the history for the compaction to `revision`, before the first
-    /// [`compact_step`](Self::compact_step) for it. `previous` is the compact revision before, and that
-    /// compaction must be complete. The hash is stored. Calls `pause` often, while the index is not locked.
+    /// Computes and stores the hash for the compaction to `revision`. Call it before that compaction's first
+    /// [`compact_step`](Self::compact_step). `previous` is the previous compact revision, and its compaction
+    /// must be complete. Calls `pause` often, while the index is not locked.
     ///
-    /// Fails with [`RangeError::Compacted`] if a history that is compacted further has [replaced](Self::replace) this
-    /// one, before the call or during it.
+    /// Fails with [`RangeError::Compacted`] if a history that is compacted further has
+    /// [replaced](Self::replace) this one, before the call or during it.
     pub fn hash_compaction(
         &self,
         previous: i64,
@@ -214,7 +216,7 @@ impl Mvcc {
         let hashes = |dead| self.hash(compacted, revision, dead, bump_row, pause);
         let sums = hashes(dead)?;
         let alternative = is_ambiguous.then(|| hashes(!dead)).transpose()?;
-        // With the row, etcd always finds a key.
+        // etcd counts the bump row as a live key, so with that row the store is never empty.
         let with_bump_row =
             if dead && bump_row.is_some() { hashes(false)?.with_bump_row() } else { sums.with_bump_row() };
         Ok(HashKv {
@@ -226,7 +228,8 @@ impl Mvcc {
         })
     }
 
-    /// `dead`: no key exists at `revision`.
+    /// Computes the CRCs of the changes up to `revision`. `dead` selects etcd's rule for a store in which no
+    /// key exists at `revision`.
     fn hash(
         &self,
         compacted: i64,

@@ -14,7 +14,7 @@ use crate::{
     Table, Wait,
 };
 
-/// Tombstones written to the index while it is locked once, so that readers do not wait long.
+/// Number of tombstones that are written per acquisition of the index lock, so that readers do not wait long.
 const DELETES_PER_LOCK: usize = 64;
 
 /// The newest state, owned by the loop that applies entries.
@@ -35,9 +35,9 @@ pub struct Head {
 /// The result of a put.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Put {
-    /// The key's state after it.
+    /// The key's state after the put.
     pub new: KeyMeta,
-    /// The key's state before it, if the key existed.
+    /// The key's state before the put, if the key existed.
     pub prev: Option<KeyMeta>,
 }
 
@@ -61,7 +61,7 @@ impl Head {
         self.compacted
     }
 
-    /// The part that is shared with readers.
+    /// The state that is shared with readers.
     pub fn mvcc(&self) -> &Arc<Mvcc> {
         &self.mvcc
     }
@@ -115,8 +115,8 @@ impl Head {
         Ok(())
     }
 
-    /// Ends the pending batch. It has everything that was applied since the last one, up to the entry at
-    /// `applied_index`.
+    /// Seals and returns the pending batch: everything that was applied since the previous batch, up to the
+    /// entry at `applied_index`.
     pub fn seal(&mut self, applied_index: Index, term: Term, conf_state: Option<ConfState>) -> SealedBatch {
         self.batch.seal(Commit {
             applied_index,
@@ -162,14 +162,15 @@ impl WriteTxn<'_> {
         Put { new, prev }
     }
 
-    /// Deletes the keys of a range. Returns them in key order, with their state before.
+    /// Deletes the keys of a range. Returns them in key order, each with its state before the deletion.
     pub fn delete_range(&mut self, range: &KeyRange) -> Vec<(Key, KeyMeta)> {
         let mut deleted = vec![];
         self.delete_in_slices(range, |slice| deleted.extend(slice));
         deleted
     }
 
-    /// Like [`delete_range`](Self::delete_range), but passes the keys on in slices, so that they need not be kept.
+    /// Like [`delete_range`](Self::delete_range), but passes the keys on in slices, so that they need not be
+    /// kept.
     pub fn delete_in_slices(&mut self, range: &KeyRange, mut on_deleted: impl FnMut(Vec<(Key, KeyMeta)>)) {
         let mut cursor = Cursor::default();
         while !cursor.is_done() {
@@ -200,7 +201,7 @@ impl WriteTxn<'_> {
         self.reader(self.revision()).count(range, &mut Cursor::default(), &mut Slices::new(Wait::Yes))
     }
 
-    /// Reads a range with all of etcd's rules.
+    /// Reads a range with etcd's semantics for filters, sorting and limits. Sees this transaction's changes.
     pub fn range(&self, options: &RangeOptions) -> Result<RangeResult, RangeError> {
         let at = options.at(self.revision(), self.head.compacted)?;
         Ok(RangeResult {

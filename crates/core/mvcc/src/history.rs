@@ -11,13 +11,14 @@ use crate::{Change, KvRef, Mvcc, RangeError, ReadError, Wait};
 pub struct History {
     /// Changes in revision order.
     pub changes: Vec<Change>,
-    /// Where to continue; `None` if the requested end is reached.
+    /// The revision at which to continue; `None` if the requested end is reached.
     pub next: Option<Revision>,
 }
 
 impl Mvcc {
-    /// Returns the changes of whole main revisions from `from` on, and the last of these revisions. The read
-    /// stops before `upto` at about `max_bytes`, and before a damaged revision. It fails if `from` itself is damaged.
+    /// Returns the changes of complete main revisions from `from` up to `upto`, and the last main revision
+    /// covered. Stops early at about `max_bytes`, or before a damaged revision. Fails if `from` itself is
+    /// damaged.
     pub fn whole_revisions(
         &self,
         from: i64,
@@ -37,7 +38,7 @@ impl Mvcc {
             match part.next {
                 None => break upto,
                 Some(rest) if rest.main > from => break rest.main - 1,
-                // The first revision is larger than a part.
+                // Revision `from` alone exceeds `max_bytes`. Keep reading until it is complete.
                 Some(rest) => next = rest,
             }
         };
@@ -48,8 +49,8 @@ impl Mvcc {
     /// Returns the changes from `from` up to and including main revision `upto_main` (or the current one, if
     /// that is lower), in parts of about `max_bytes`. A part may end within a transaction.
     ///
-    /// Below the compact revision this returns [`RangeError::Compacted`]. At exactly that revision, only the
-    /// changes are returned that the compaction kept. May wait for the disk.
+    /// Returns [`RangeError::Compacted`] if `from` is below the compact revision. Of the compact revision
+    /// itself, only the changes that the compaction kept are returned. May wait for the disk.
     pub fn history(&self, from: Revision, upto_main: i64, max_bytes: usize) -> Result<History, RangeError> {
         let upto_main = upto_main.min(self.current());
         let mut changes = vec![];

@@ -11,10 +11,10 @@
 //!                                          +-> older revisions of the key, if there are any
 //! ```
 //!
-//! A key that was put once takes 12 bytes, plus the bytes in which it differs from adjacent keys. One that was
-//! put again takes up to 19 more.
-//! Leaves grow by an eighth instead of doubling, so a half-full leaf wastes little. Three levels are enough:
-//! with a billion keys, the top is a list of some hundred thousand fences.
+//! A key that was put once takes 12 bytes, plus the bytes in which it differs from adjacent keys. One that
+//! was put again takes up to 19 more. Leaves grow by an eighth instead of doubling, so a half-full leaf
+//! wastes little. Three levels are enough: with a billion keys, the top is a list of some hundred thousand
+//! fences.
 //!
 //! Every leaf stores its newest revision and the number of its deleted keys. So counting a range at the
 //! current revision needs only the leaves, and a compaction skips leaves without history.
@@ -46,7 +46,7 @@ pub use leaf::KeyParts;
 use leaf::{KEYS_MAX, Leaf, Unpacked};
 use timeline::{OlderRevisionsPool, Slot};
 
-/// Most leaves in a branch.
+/// Maximum number of leaves in a branch.
 const LEAVES_MAX: usize = 128;
 
 /// A key's state at some revision.
@@ -56,7 +56,7 @@ pub struct KeyMeta {
     pub mod_rev: Revision,
     /// Main revision of the put that created the key.
     pub create_rev: i64,
-    /// Number of puts since then, including that one.
+    /// Number of puts since the key was created, including the put that created it.
     pub version: i64,
 }
 
@@ -97,7 +97,8 @@ pub struct KeyIndex {
     len: usize,
 }
 
-/// Adjacent leaves. They are boxed, because a leaf has 800 bytes and inserting moves up to a hundred of them.
+/// The leaves of a branch, in key order. They are boxed, because a leaf takes 800 bytes and an insertion
+/// moves up to a hundred of them.
 type Leaves = Vec<Box<Leaf>>;
 
 #[derive(Debug, Default)]
@@ -258,9 +259,9 @@ impl KeyIndex {
 
     /// Records a change that was read from the store. The changes of a key must come in revision order.
     ///
-    /// Changes up to `compacted` that the compaction did not retain may be missing, with one rule: a
-    /// tombstone may be missing only if the puts that it deleted are missing too, or the key would exist
-    /// again. The revisions of those that are not missing are appended to `dropped`.
+    /// Changes up to `compacted` that the compaction made obsolete may be missing, with one rule: a tombstone
+    /// may be missing only if the puts that it deleted are missing too, or the key would exist again. The
+    /// revisions of obsolete changes that are still present are appended to `dropped`.
     pub fn restore(
         &mut self,
         key: &[u8],
@@ -282,8 +283,8 @@ impl KeyIndex {
                 }
             }),
             Ok(at) => {
-                // This change replaces all earlier ones, and there are no older revisions: they would have
-                // been replaced too.
+                // This change is not newer than `compacted`, so it makes the key's previous change obsolete.
+                // The key has no older revisions: they were dropped in the same way.
                 dropped.push(leaf.slot(at).newest.rev());
                 if dead {
                     dropped.push(rev);
@@ -304,8 +305,8 @@ impl KeyIndex {
         }
     }
 
-    /// Whether the index disagrees with `put`, the key's oldest record, on version or create revision. Later versions
-    /// derive from that record.
+    /// Whether `put` is the key's oldest change and has a different version or create revision than the
+    /// index. The versions of later changes are counted from the oldest one.
     pub fn contradicts(&self, key: &[u8], put: &RestoredChange) -> bool {
         let oldest = self.slot(key).and_then(|slot| slot.oldest(&self.older_revisions));
         oldest.is_some_and(|oldest| {
@@ -314,7 +315,8 @@ impl KeyIndex {
         })
     }
 
-    /// Counts the key's versions from `put`, if the index [contradicts](Self::contradicts) it. Returns whether it did.
+    /// Recomputes the key's versions and create revision from `put`, if the index
+    /// [contradicts](Self::contradicts) it. Returns whether the index was wrong.
     pub fn correct(&mut self, key: &[u8], put: &RestoredChange) -> bool {
         let IndexPosition { branch, leaf } = self.locate(key);
         let is_wrong = self.contradicts(key, put);
@@ -403,8 +405,9 @@ impl KeyIndex {
         Some(leaf.slot(leaf.find(key).ok()?))
     }
 
-    /// Calls `visit` with the part of each leaf that is in the range, until it breaks at a key or the steps
-    /// reach the budget.
+    /// Calls `visit` with each leaf and the positions in it that are in the range. `visit` returns `Break`
+    /// with the position of the key to stop at, or `Continue` with its steps of work. Stops when the steps
+    /// reach `budget`.
     fn runs(
         &self,
         range: &KeyRange,
@@ -481,8 +484,8 @@ impl KeyIndex {
         all.extend(leaf, 0..at);
         all.push(key, slot);
         all.extend(leaf, at..leaf.len());
-        // Keys that arrive in order leave full leaves behind. Otherwise keys are expected on both sides of
-        // the split.
+        // When appending, split near the end, so that keys that arrive in order leave nearly full leaves.
+        // Otherwise split in the middle, because more keys are expected on both sides.
         let near = if at == leaf.len() { all.len() - 1 - all.len() / 8 } else { all.len() / 2 };
         let middle = all.split_point(near);
         let mut pieces = vec![];
@@ -528,7 +531,7 @@ impl KeyIndex {
         }
     }
 
-    /// Removes an empty leaf, except for the last one of the index.
+    /// Removes an empty leaf, unless it is the only leaf of the index.
     fn remove(&mut self, IndexPosition { branch: at, leaf }: IndexPosition) {
         let branch = &mut self.branches[at];
         if branch.leaves.len() > 1 {

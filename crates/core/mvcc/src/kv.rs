@@ -162,7 +162,7 @@ fn put_int(out: &mut BytesMut, number: u64, n: i64) {
     }
 }
 
-/// Appends a tag of one byte and a varint. Appending each byte by itself would take several times as long.
+/// Appends a one-byte tag and a varint in one call. Appending byte by byte would take several times as long.
 #[inline]
 fn put_tagged(out: &mut BytesMut, tag: u64, mut n: u64) {
     let mut bytes = [tag as u8; 1 + VARINT_LEN_MAX];

@@ -24,14 +24,14 @@ pub struct Mvcc {
     pub(crate) wait_for_repair: OnceLock<fn(u32) -> bool>,
     current: AtomicI64,
     compacted: AtomicI64,
-    /// The compact revision of the last history that replaced this one; -1 if none did.
+    /// The compact revision that the last call of `replace` installed; -1 if it was never called.
     pub(crate) replaced_at: AtomicI64,
 }
 
 /// The result of one step of a compaction.
 #[derive(Clone, Debug, Default)]
 pub struct CompactStep {
-    /// Revisions that the index has dropped. Their records are dead.
+    /// Revisions that the index has dropped. The store may discard their records.
     pub dropped: Vec<Revision>,
     /// Number of keys passed in this step, out of [`Mvcc::keys`].
     pub passed: usize,
@@ -55,8 +55,9 @@ impl Mvcc {
         })
     }
 
-    /// Lets a [`WriteTxn`](crate::WriteTxn), which cannot be undone, wait for a damaged value. `wait` gets the number of
-    /// earlier attempts, and returns whether to read the value again. Only the first call has an effect.
+    /// Sets the function with which a [`WriteTxn`](crate::WriteTxn) waits for the repair of a damaged value,
+    /// because it cannot be undone. `wait` gets the number of earlier attempts, and returns whether to read
+    /// the value again. Only the first call has an effect.
     pub fn set_wait_for_repair(&self, wait: fn(u32) -> bool) {
         let _ = self.wait_for_repair.set(wait);
     }
@@ -105,7 +106,8 @@ impl Mvcc {
         let old = std::mem::replace(&mut *live, index);
         self.hashes.clear();
         self.replaced_at.store(compacted, Ordering::Relaxed);
-        // In this order, so that a reader that is refused and tries again finds a revision that can be read.
+        // Store `current` before `compacted`, so that a reader that gets `Compacted` and retries finds a
+        // readable revision.
         self.current.store(current, Ordering::Release);
         self.compacted.store(compacted, Ordering::Release);
         drop(live);
@@ -134,8 +136,9 @@ impl Mvcc {
         self.range_reserving(options, wait, &mut |_| false)
     }
 
-    /// Like [`range`](Self::range). If all keys are found and the result exceeds its limit, `reserve` gets its size or an
-    /// estimate. If it returns `true`, that is the new limit, which saves finding the keys and reading values again.
+    /// Like [`range`](Self::range), but can raise `max_bytes` during the read. If all keys are found and the
+    /// result exceeds the limit, `reserve` is called with the result's size or an estimate. If it returns
+    /// `true`, that size becomes the limit, which avoids repeating the read.
     pub fn range_reserving(
         self: &Arc<Self>,
         options: &RangeOptions,
@@ -144,16 +147,17 @@ impl Mvcc {
     ) -> Result<RangeResult, RangeError> {
         loop {
             match self.view().range_reserving(options, wait, reserve) {
-                // A compaction has passed the view while it was read. The request did not name a revision, so
-                // a newer one can be used. Only another compaction leads to another attempt.
+                // A compaction passed the view's revision during the read. The request named no revision, so
+                // retry at a newer one. Each further retry needs another compaction.
                 Err(RangeError::Compacted) if options.revision <= 0 => {}
                 result => return result,
             }
         }
     }
 
-    /// Bytes of memory that a range would take, in a time that hardly depends on its size. This is exact for up to 1024
-    /// keys. For more, it assumes that the others are like the first ones. 0 if the range cannot be read.
+    /// Bytes of memory that a range would take, in a time that hardly depends on its size. This is exact for
+    /// up to 1024 keys. For more, it assumes that the others are like the first ones. 0 if the range cannot
+    /// be read.
     pub fn memory_bytes(self: &Arc<Self>, options: &RangeOptions) -> u64 {
         let view = self.view();
         let at = options.at(view.rev, self.compacted());
@@ -169,7 +173,8 @@ impl Mvcc {
         self.index.read().retains(key, rev, self.compacted())
     }
 
-    /// Compares the index with the record of a put, see [`KeyIndex::correct`]. Returns whether the index was wrong.
+    /// Corrects the index if it contradicts the record of a put, see [`KeyIndex::correct`]. Returns whether
+    /// the index was wrong.
     pub fn correct(&self, key: &[u8], put: &RestoredChange) -> bool {
         let is_wrong = self.index.read().contradicts(key, put);
         is_wrong && self.index.write().correct(key, put)
@@ -225,7 +230,7 @@ impl View {
         Ok(out.pop())
     }
 
-    /// Reads a range with all of etcd's rules.
+    /// Reads a range with etcd's semantics for filters, sorting and limits.
     pub fn range(&self, options: &RangeOptions, wait: Wait) -> Result<RangeResult, RangeError> {
         self.range_reserving(options, wait, &mut |_| false)
     }
@@ -240,7 +245,8 @@ impl View {
         Ok(RangeResult { revision: self.rev, ..self.reader(at).range(options, wait, reserve)? })
     }
 
-    /// Number of keys in the range. With [`Wait::No`], this fails with `WouldBlock` if the range is very large.
+    /// Number of keys in the range. With [`Wait::No`], this fails with `WouldBlock` if the range is very
+    /// large.
     pub fn count(&self, range: &KeyRange, wait: Wait) -> Result<i64, RangeError> {
         self.reader(self.rev).count(range, &mut Cursor::default(), &mut Slices::new(wait))
     }
@@ -258,8 +264,8 @@ impl View {
         self.reader(self.rev).chunk(range, keys_only, cursor, limit, wait)
     }
 
-    /// A limit of at most `limit` with which the next [`chunk`](Self::chunk) has one key, or takes at most `max_bytes`.
-    /// It may wait for the disk.
+    /// Lowers `limit` until the next [`chunk`](Self::chunk) takes at most `max_bytes` or has only one key,
+    /// and returns it. May wait for the disk.
     pub fn chunk_limit(
         &self,
         range: &KeyRange,

@@ -8,13 +8,13 @@ use crate::cost::Slices;
 use crate::range::{Gathered, Reader, SLICE_KEYS};
 use crate::{Cursor, Mvcc, RangeError, RangeOptions, RangeResult, Wait};
 
-/// The rest of a range. Its pieces together are what [`Mvcc::range`] would have returned, and a clone reads the same
-/// ones again. Reads may wait for the disk, and fail once a compaction has passed the revision.
+/// A range read in progress. Its pieces together equal the result of [`Mvcc::range`], and a clone reads the
+/// same pieces again. Reads may wait for the disk, and fail once a compaction has passed the revision.
 #[derive(Clone)]
 pub struct Pieces {
     mvcc: Arc<Mvcc>,
     options: RangeOptions,
-    /// The store's revision at the beginning, which may be later than the one that is read.
+    /// The store's revision when the read began. It may be later than `at`, the revision that is read.
     current: i64,
     at: i64,
     cursor: Cursor,
@@ -42,7 +42,8 @@ impl Pieces {
         })
     }
 
-    /// The next key-values: one, or as many as take at most `max_bytes`. None at the end.
+    /// Reads the next key-values: as many as fit into `max_bytes`, but at least one. Returns an empty list at
+    /// the end.
     pub fn read(&mut self, max_bytes: u64) -> Result<Vec<Bytes>, RangeError> {
         let mut keys = self.allowed.min(SLICE_KEYS);
         loop {
@@ -58,7 +59,7 @@ impl Pieces {
         }
     }
 
-    /// The result without its key-values, after all of them are read.
+    /// Returns the result without its key-values. Call it after all of them are read.
     pub fn summary(&self) -> Result<RangeResult, RangeError> {
         let (mut start, mut slices) = (Cursor::default(), Slices::new(Wait::Yes));
         Ok(RangeResult {

@@ -13,11 +13,11 @@ use types::{ErrorKind, KeyRange, Revision};
 use crate::cost::Slices;
 use crate::{Batch, Cursor, KeyIndex, KeyMeta, KeyParts, KvFields, KvRef, Mvcc, ReadError, Wait};
 
-/// Keys checked while the index is locked once. This takes some 20 µs, so a large range never delays a put by
-/// more than about its own fsync.
+/// Number of keys that are checked per acquisition of the index lock. This takes about 20 µs, so a large
+/// range never delays a put by more than about the put's own fsync.
 pub(crate) const SLICE_KEYS: usize = 1024;
 
-/// Keys whose values are read before their size is checked.
+/// Number of values that are read in one call. A non-blocking read checks the result's size after each call.
 const PIECE_KEYS: usize = 64;
 
 /// Bytes of values after which a thread that reads a large range lets others run.
@@ -118,9 +118,9 @@ impl RangeOptions {
             && within(meta.create_rev, self.min_create, self.max_create)
     }
 
-    /// Number of keys to collect before sorting and limiting: all, or one more than the limit, which shows
-    /// that there are more. Sorting needs all keys, with one exception of etcd: if a target is given without
-    /// an order, it sorts only the keys that it found first.
+    /// Returns the number of keys to collect before sorting and limiting: all, or one more than the limit, to
+    /// detect whether there are more. Sorting needs all keys, with one exception copied from etcd: given a
+    /// target but no order, it sorts only the keys that it found first.
     fn gather_limit(&self) -> usize {
         let sorts_all = match (self.target, self.order) {
             (_, SortOrder::None) => self.target != SortTarget::Key && self.has_filters(),
@@ -155,8 +155,8 @@ pub enum RangeError {
     /// The revision is compacted, possibly since the read began.
     #[error("the revision is compacted")]
     Compacted,
-    /// The result would take about this many bytes, which is above the limit. It is not kept in memory. The number is
-    /// exact with [`Wait::Yes`], and otherwise an estimate.
+    /// The result would take about this many bytes, which is above the limit. It is not kept in memory. The
+    /// number is exact with [`Wait::Yes`], and otherwise an estimate.
     #[error("the response would take {0} bytes, which is above the limit")]
     TooLarge(u64),
     #[error(transparent)]
@@ -188,7 +188,7 @@ pub(crate) struct Gathered {
     pub limit: usize,
     /// Whether the result contains keys without values, so that no values need to be read.
     wants_keys: bool,
-    /// The keys back to back, if they are wanted.
+    /// The concatenated keys, if `wants_keys` is set.
     keys: Vec<u8>,
 }
 
@@ -217,7 +217,8 @@ impl Reader<'_> {
         Ok(count)
     }
 
-    /// The whole result except for its revision. For `reserve`, see [`Mvcc::range_reserving`].
+    /// Reads a range, and fills in all of the result except its revision. For `reserve`, see
+    /// [`Mvcc::range_reserving`].
     pub fn range(
         &self,
         options: &RangeOptions,
@@ -237,7 +238,7 @@ impl Reader<'_> {
                 } else {
                     self.memory_bytes(options)?
                 };
-                // With a margin, because the keys of a range that exceeds its estimate have to be found once more.
+                // Add a margin, because a range that exceeds its estimate has to walk the index again.
                 max_bytes = (estimate + estimate / 8).max(gathered.overhead());
                 if !(gathered.is_complete(&cursor) && reserve(max_bytes)) {
                     return Err(RangeError::TooLarge(max_bytes));
@@ -264,8 +265,8 @@ impl Reader<'_> {
         Ok(result)
     }
 
-    /// Like [`fetch`](Self::fetch), but returns an error if the result takes more than `max_bytes`, and `reserve` does
-    /// not grant it.
+    /// Like [`fetch`](Self::fetch), but returns an error if the result takes more than `max_bytes`, and
+    /// `reserve` does not grant it.
     fn fetch_within(
         &self,
         mut max_bytes: u64,
@@ -280,8 +281,8 @@ impl Reader<'_> {
             bytes if bytes <= max_bytes || reserve(bytes) => Ok(bytes),
             bytes => Err(RangeError::TooLarge(bytes)),
         };
-        // A blocking read can be large, so its size is checked before any value is read. A non-blocking one is small, and
-        // looks up the exact size only after it has exceeded the limit.
+        // A blocking read can be large, so its size is checked before any value is read. A non-blocking one
+        // is small, and looks up the exact size only after it has exceeded the limit.
         if gathered.wants_keys || wait == Wait::Yes {
             exact_limit(max_bytes)?;
             return if gathered.wants_keys {
@@ -303,8 +304,9 @@ impl Reader<'_> {
         Ok(kvs)
     }
 
-    /// Reads values in the order in which they are stored, and returns them in that of `found`. Rewritten keys are not
-    /// neighbors in the files, so in key order each would take a system call.
+    /// Reads values in the order in which they are stored, and returns them in the order of `found`. The
+    /// values of adjacent keys that were overwritten are scattered in the files, so in key order each would
+    /// take its own system call.
     fn fetch_in_revision_order(&self, found: &[FoundKeys]) -> Result<Vec<Bytes>, RangeError> {
         let mut order: Vec<_> = found.iter().map(|found| found.meta.mod_rev).zip(0..).collect();
         order.sort_unstable();
@@ -318,14 +320,14 @@ impl Reader<'_> {
             }
             if bytes >= YIELD_BYTES {
                 bytes = 0;
-                // A thread that waits for a core need not wait for the whole range.
+                // Yield, so that a thread that waits for a core is not delayed by the whole range.
                 std::thread::yield_now();
             }
         }
         Ok(kvs)
     }
 
-    /// Bytes of the result and of the data that it is made from.
+    /// Returns the bytes of memory that the result takes, including the collected keys.
     pub fn result_bytes(&self, gathered: &Gathered) -> Result<u64, RangeError> {
         let mut bytes = gathered.overhead();
         if gathered.wants_keys {
@@ -444,7 +446,8 @@ impl Reader<'_> {
         if self.at < self.mvcc.compacted() { Err(RangeError::Compacted) } else { Ok(seen) }
     }
 
-    /// After a compaction, a revision may be dropped between the lookup in the index and the read.
+    /// Converts a read error. A missing value becomes `Compacted` if a compaction has passed the revision,
+    /// because it may have dropped the value between the index lookup and the read.
     pub fn explain(&self, err: ReadError) -> RangeError {
         match err {
             ReadError::Gone(_) if self.at < self.mvcc.settled_compacted() => RangeError::Compacted,
@@ -467,7 +470,7 @@ impl Gathered {
         self.found.len() >= self.limit
     }
 
-    /// Whether the walk that the cursor belongs to needs no more keys.
+    /// Whether the walk is finished: enough keys are collected, or the range has ended.
     pub fn is_complete(&self, cursor: &Cursor) -> bool {
         self.is_full() || cursor.is_done()
     }
@@ -500,7 +503,7 @@ impl Gathered {
         }
     }
 
-    /// Bytes of everything except the values.
+    /// Bytes of memory that the result takes without its values.
     pub fn overhead(&self) -> u64 {
         (self.keys.len() + self.found.len() * (size_of::<FoundKeys>() + size_of::<Bytes>())) as u64
     }
@@ -532,8 +535,8 @@ fn sort_by_value(kvs: &mut [Bytes], order: SortOrder) -> Result<(), ReadError> {
     Ok(())
 }
 
-/// Sorts one message of a range that is sent in parts, in ascending order. etcd does so if a request has a
-/// target and no order.
+/// Sorts the key-values in one message of a streamed range, in ascending order. etcd does so if a request has
+/// a sort target but no order.
 pub fn sort_piece(kvs: &mut [Bytes], target: SortTarget, keys_only: bool) -> Result<(), ReadError> {
     let by: fn(&KvFields<'_>) -> i64 = match target {
         SortTarget::Key => return Ok(()),

@@ -6,10 +6,11 @@ use types::{KeyRange, Revision};
 
 use crate::{Cursor, Mvcc, ReadError};
 
-/// Number of keys that one call adds up: some 100 µs, because their changes are scattered in memory.
+/// Number of keys that one call of `group_sizes` adds up. That takes about 100 µs, because their changes are
+/// scattered in memory.
 const STEP_KEYS: usize = 128;
 
-/// Adjacent keys of one group.
+/// The number and total size of adjacent keys that belong to one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupSize {
     pub group: Vec<u8>,
@@ -19,8 +20,8 @@ pub struct GroupSize {
 }
 
 impl Mvcc {
-    /// Adds up the next keys by group, and moves `cursor` after them. `group_of` returns the group of a key, such as
-    /// its prefix. The index is locked briefly, and nothing is read from the disk.
+    /// Adds up the next keys by group, and moves `cursor` after them. `group_of` returns the group of a key,
+    /// such as its prefix. The index is locked briefly, and nothing is read from the disk.
     ///
     /// # Errors
     /// `Gone` if a compaction has removed a value meanwhile. After an error the cursor is unchanged.

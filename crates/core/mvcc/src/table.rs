@@ -22,7 +22,7 @@ pub enum Table {
     MembersRemoved = 7,
     /// `clusterVersion` and `downgrade`.
     Cluster = 8,
-    /// What a member stores about its own state, for example `scheduledCompactRev`.
+    /// The member's own metadata, for example `scheduledCompactRev`.
     Meta = 9,
 }
 

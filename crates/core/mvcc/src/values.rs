@@ -15,7 +15,7 @@ use crate::{Change, SealedBatch};
 /// Whether a read may wait for the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// Read only what is in memory and takes a fraction of a millisecond. Everything else is
+    /// Allow only a read that is served from memory in a fraction of a millisecond. Any other fails with
     /// [`ReadError::WouldBlock`].
     No,
     /// Block the calling thread until the bytes are read.

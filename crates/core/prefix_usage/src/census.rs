@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
 
-/// Length of the longest directory. Longer keys belong to a directory above their own.
+/// Maximum length of a directory name. A key in a longer directory is counted in the nearest ancestor that
+/// fits.
 const DIRECTORY_BYTES_MAX: usize = 256;
 
-/// Number of directories in a census. Beyond it, the smaller half is added to the directories above.
+/// Maximum number of directories in a census. Beyond it, the smaller half of them is merged into their
+/// parents.
 const DIRECTORIES_MAX: usize = 4096;
 
-/// A key counts as much as this many bytes when sizes are compared, because many small keys cost memory, too.
+/// Bytes that are added for each key when sizes are compared, because many small keys cost memory, too.
 const KEY_WEIGHT: u64 = 256;
 
 /// The directory of a key: everything up to its last `/`. It is empty for a key without one.
@@ -19,12 +21,12 @@ pub fn directory(key: &[u8]) -> &[u8] {
     &start[..end]
 }
 
-/// The directory above this one. `None` for the empty one, which is above all others.
+/// Returns the parent of a directory, or `None` for the empty directory, which is the root.
 pub(crate) fn parent(path: &[u8]) -> Option<&[u8]> {
     Some(directory(&path[..path.len().checked_sub(1)?]))
 }
 
-/// Keys, and the bytes of their current values, before compression.
+/// A number of keys, and the bytes of their current values before compression.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Size {
     pub keys: u64,
@@ -44,15 +46,15 @@ impl AddAssign for Size {
     }
 }
 
-/// The keys of a store by directory.
+/// The number and size of a store's keys, by directory.
 #[derive(Clone, Debug, Default)]
 pub struct Census {
-    /// Each directory without those below it.
+    /// The size of each directory, excluding its subdirectories.
     directories: BTreeMap<Vec<u8>, Size>,
 }
 
 impl Census {
-    /// Adds keys of one [`directory`].
+    /// Adds `size` to one [`directory`].
     pub fn add(&mut self, directory: &[u8], size: Size) {
         match self.directories.get_mut(directory) {
             Some(sum) => *sum += size,
@@ -63,11 +65,11 @@ impl Census {
         }
     }
 
-    /// Adds small directories to those above them, until there are at most `max`.
+    /// Merges the smallest directories into their parents, until at most `max` are left.
     pub(crate) fn shrink(&mut self, max: usize) {
         let others_max = max.saturating_sub(1);
         loop {
-            // The empty directory always stays, because there is none above it.
+            // The root (the empty directory) always stays, because it has no parent.
             let mut weights: Vec<_> = self
                 .directories
                 .iter()
@@ -93,7 +95,7 @@ impl Census {
         }
     }
 
-    /// The directories in the order of their names, without those below them.
+    /// Returns the directories in name order, each with its size excluding subdirectories.
     pub fn directories(&self) -> impl Iterator<Item = (&[u8], Size)> {
         self.directories.iter().map(|(path, size)| (&path[..], *size))
     }

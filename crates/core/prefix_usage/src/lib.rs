@@ -1,22 +1,26 @@
 //! Counts the keys, bytes and requests of each key prefix.
 //!
-//! Keys are seen as paths: the *directory* of `/registry/pods/default/web` is `/registry/pods/default/`. A census
-//! ([`Census`]) adds up all keys by directory, in bounded memory. From it, [`Prefixes`] selects the prefixes to report:
+//! Keys are seen as paths: the *directory* of `/registry/pods/default/web` is `/registry/pods/default/`. A
+//! census ([`Census`]) adds up all keys by directory, in bounded memory. From it, [`Prefixes`] selects the
+//! prefixes to report:
 //!
 //! * the first two levels, such as `/registry/` and `/registry/pods/`;
-//! * deeper ones while more than half of the store is in the directory above them.
+//! * deeper ones, as long as their parent directory holds more than half of the store.
 //!
-//! A prefix of the first two levels is also listed from its first write on, and for as long as it is written to. So
-//! neither the writes before the next census nor those of short-lived keys are booked to the prefix above it.
+//! A prefix of the first two levels is also listed from its first write on, and for as long as it is written
+//! to. Otherwise its parent would be charged with the writes before the next census, and with those of
+//! short-lived keys.
 //!
-//! Each key belongs to the longest selected prefix that it begins with, so the figures of all prefixes add up to those
-//! of the store. [`Usage`] keeps the figures of the last hour, and computes rates and growth.
+//! Each key is counted under the longest selected prefix that it begins with, so the statistics of all
+//! prefixes add up to those of the store. [`Usage`] keeps the statistics of the last hour, and computes rates
+//! and growth.
 //!
 //! Invariants:
-//! * a census never loses keys or bytes: a small directory is added to the one above it;
-//! * the number of directories, prefixes and stored figures is bounded, whatever the keys are.
+//! * a census never loses keys or bytes: a small directory is merged into its parent;
+//! * the number of directories, prefixes and stored samples is bounded, whatever the keys are.
 //!
-//! Time is an argument, and the caller counts reads and writes where they happen ([`Prefixes::find`]).
+//! This crate reads no clock: the caller passes the time in. The caller also counts reads and writes where
+//! they happen, by the prefix numbers of [`Prefixes::find`].
 
 mod census;
 mod prefixes;

@@ -1,24 +1,27 @@
-//! Selects the prefixes to report, and finds the one of a key.
+//! Selects the prefixes to report, and finds the prefix under which a key is counted.
 
 use std::collections::BTreeMap;
 
 use crate::census::{Census, Size, directory, parent};
 
-/// Number of prefixes that are reported. Keys of other prefixes belong to the ones above them.
+/// Maximum number of reported prefixes. Keys under other prefixes are counted under their nearest reported
+/// ancestor.
 pub const PREFIXES_MAX: usize = 64;
 
-/// This many levels of directories are always reported.
+/// Directories up to this depth are reported even if they are small, as far as `PREFIXES_MAX` allows.
 pub(crate) const LEVELS: usize = 2;
 
-/// Prefixes in the order of their names. The first one is empty, so every key has a prefix.
+/// The reported prefixes, sorted by name. A prefix's position is its number. The first prefix is empty, so
+/// every key matches one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Prefixes {
     names: Vec<Vec<u8>>,
-    /// The longest other prefix that a prefix begins with. That of the first one is itself.
+    /// For each prefix, the number of its nearest listed ancestor. The empty prefix refers to itself.
     above: Vec<usize>,
-    /// Length of the beginning that all names but the first share.
+    /// Length of the common prefix of all names except the first, which is empty.
     shared_len: usize,
-    /// The next eight bytes of these names. Every request searches here, and comparing numbers is fast.
+    /// The eight bytes after the common prefix of each of those names, as a number. Every request searches
+    /// this list, and comparing numbers is fast.
     heads: Vec<u64>,
 }
 
@@ -29,11 +32,12 @@ impl Default for Prefixes {
 }
 
 impl Prefixes {
-    /// `names` are in order, and the first one is empty.
+    /// `names` must be sorted, and the first one must be empty.
     fn new(names: Vec<Vec<u8>>) -> Self {
         let mut above = vec![0];
         for (number, name) in names.iter().enumerate().skip(1) {
-            // The name before this one begins with all listed prefixes of this one.
+            // The names are sorted, so every listed ancestor of this name is the previous name or one of its
+            // ancestors.
             let mut at = number - 1;
             while !name.starts_with(&names[at]) {
                 at = above[at];
@@ -47,7 +51,7 @@ impl Prefixes {
         Prefixes { names, above, shared_len, heads }
     }
 
-    /// Selects the prefixes that matter in this census.
+    /// Selects the prefixes to report for a census, by the rules in the crate's documentation.
     pub fn select(census: &Census) -> Self {
         let mut totals = BTreeMap::<&[u8], Size>::new();
         for (path, size) in census.directories() {
@@ -72,8 +76,8 @@ impl Prefixes {
         Prefixes::new(selected.into_iter().map(<[u8]>::to_vec).collect())
     }
 
-    /// The prefix of the first levels that a key has, if it is not listed and there is room for it. `number` is the
-    /// result of [`find`](Self::find).
+    /// Returns the key's prefix within the first `LEVELS` levels, if it is not listed yet and the list has
+    /// room for it. `number` is the result of [`find`](Self::find) for the key.
     pub fn unlisted<'k>(&self, key: &'k [u8], number: usize) -> Option<&'k [u8]> {
         let listed = &self.names[number];
         if self.len() >= PREFIXES_MAX || level(listed) >= LEVELS {
@@ -85,7 +89,7 @@ impl Prefixes {
         (end >= listed.len()).then(|| &path[..=end])
     }
 
-    /// These prefixes and further ones, as far as there is room.
+    /// Returns these prefixes plus those of `more`, up to `PREFIXES_MAX` in total.
     pub(crate) fn with<'a>(&self, more: impl IntoIterator<Item = &'a [u8]>) -> Self {
         let mut names = self.names.clone();
         for name in more {
@@ -110,7 +114,8 @@ impl Prefixes {
         let lower = self.heads.partition_point(|known| *known < head);
         let equal = self.heads[lower..].iter().take_while(|known| **known == head).count();
         let equal = self.names[1 + lower..][..equal].partition_point(|name| &name[..] <= key);
-        // All prefixes of the key that are listed are also prefixes of the name before it.
+        // Start at the last name that does not sort after the key: every listed prefix of the key is that
+        // name or one of its ancestors.
         let mut at = lower + equal;
         while !key.starts_with(&self.names[at]) {
             at = self.above[at];
@@ -121,7 +126,8 @@ impl Prefixes {
     /// The number of the longest prefix that all keys from `first` up to `end` begin with, excluding `end`.
     pub fn find_range(&self, first: &[u8], end: &[u8]) -> usize {
         let shared = first.iter().zip(end).take_while(|(a, b)| a == b).count();
-        // The end of the range of a prefix has a last byte that is greater by one: `/a/` to `/a0`.
+        // Recognize a prefix range: its end is its start with the last byte incremented, as in `/a/` to
+        // `/a0`.
         let is_prefix = end.len() == first.len()
             && shared + 1 == first.len()
             && first[shared].checked_add(1) == Some(end[shared]);
@@ -139,7 +145,7 @@ impl Prefixes {
     }
 }
 
-/// The first eight bytes as a number that has their order. Missing ones count as zero.
+/// Returns the first eight bytes, zero-padded, as a big-endian number, which sorts like the bytes.
 fn head(bytes: &[u8]) -> u64 {
     let mut head = [0; 8];
     let length = bytes.len().min(8);
@@ -147,7 +153,7 @@ fn head(bytes: &[u8]) -> u64 {
     u64::from_be_bytes(head)
 }
 
-/// Number of directories in a path. A leading `/` is none.
+/// Returns the depth of a path: its number of slashes, not counting a leading one.
 pub(crate) fn level(path: &[u8]) -> usize {
     let path = path.strip_prefix(b"/").unwrap_or(path);
     path.iter().filter(|byte| **byte == b'/').count()

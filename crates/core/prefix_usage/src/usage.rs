@@ -1,4 +1,4 @@
-//! The figures of the last hour by prefix.
+//! Usage statistics of the last hour, by prefix.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::AddAssign;
@@ -7,21 +7,21 @@ use std::sync::Arc;
 use crate::census::{Census, Size};
 use crate::prefixes::{LEVELS, PREFIXES_MAX, Prefixes, level};
 
-/// Growth is that of the last hour.
+/// The period over which growth is measured.
 const HOUR_MS: u64 = 3_600_000;
-/// Time between two censuses that are kept for the growth.
+/// Minimum time between two censuses that are kept for computing growth.
 const KEPT_EVERY_MS: u64 = HOUR_MS / 12;
-/// Number of directories in a census that is kept.
+/// A census that is kept is shrunk to this many directories.
 const KEPT_DIRECTORIES_MAX: usize = 512;
-/// Growth is known after this time. A shorter period says little about an hour.
+/// Growth is reported only after this time, because a shorter period says little about an hour.
 const GROWTH_KNOWN_MS: u64 = HOUR_MS / 60;
-/// Rates are those of about this period.
+/// Rates are averaged over about this period.
 const RATE_MS: u64 = 30_000;
 
 /// Reads and writes of the keys with one prefix.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Activity {
-    /// Ranges that were read from this member.
+    /// Range requests that this member served.
     pub reads: u64,
     /// Puts and deletions of keys.
     pub writes: u64,
@@ -37,19 +37,19 @@ impl AddAssign for Activity {
     }
 }
 
-/// The figures of one prefix.
+/// The statistics of one prefix.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PrefixUsage {
     pub prefix: Vec<u8>,
     pub size: Size,
-    /// Since the prefix was selected.
+    /// All activity since the prefix was selected.
     pub total: Activity,
     pub reads_per_sec: f64,
     pub writes_per_sec: f64,
     pub written_bytes_per_sec: f64,
     pub watchers: u64,
-    /// Change of the size in the last hour, or in the time since the start, if that is shorter. `None` in the first
-    /// minute.
+    /// Change of the size in the last hour, or in the time since the start, if that is shorter. `None` in the
+    /// first minute.
     pub growth: Option<Growth>,
 }
 
@@ -59,7 +59,7 @@ pub struct Growth {
     pub period_ms: u64,
 }
 
-/// The activity by prefix at one time.
+/// The cumulative activity of each prefix at one point in time.
 struct Totals {
     at_ms: u64,
     by_prefix: Vec<Activity>,
@@ -71,9 +71,9 @@ pub struct Usage {
     prefixes: Arc<Prefixes>,
     sizes: Vec<Size>,
     watchers: Vec<u64>,
-    /// The oldest census is about an hour old.
+    /// Earlier censuses with their times, oldest first. They go back about an hour.
     censuses: VecDeque<(u64, Census)>,
-    /// The last ones are those of the last half minute.
+    /// Samples of the cumulative activity, oldest first. They cover about the last `RATE_MS`.
     totals: VecDeque<Totals>,
     /// The first [`PREFIXES_MAX`] prefixes that were ever selected.
     first_prefixes: BTreeSet<Vec<u8>>,
@@ -91,7 +91,7 @@ impl Prefixes {
 }
 
 impl Usage {
-    /// The prefixes by which the caller has to count.
+    /// The prefixes under which the caller must count reads, writes and watchers.
     pub fn prefixes(&self) -> &Arc<Prefixes> {
         &self.prefixes
     }
@@ -105,13 +105,13 @@ impl Usage {
             census.shrink(KEPT_DIRECTORIES_MAX);
             self.censuses.push_back((now_ms, census));
         }
-        // The first one stays until the second one is an hour old.
+        // Drop the oldest census only when the next one is an hour old, so that a full hour stays covered.
         while self.censuses.get(1).is_some_and(|(at_ms, _)| at_ms + HOUR_MS <= now_ms) {
             self.censuses.pop_front();
         }
     }
 
-    /// The prefixes of the first levels that have writes in the period of the rates.
+    /// Returns the prefixes of the first `LEVELS` levels that were written to in about the last `RATE_MS`.
     fn recently_written(&self) -> impl Iterator<Item = &[u8]> {
         let writes =
             |totals: Option<&Totals>, number: usize| totals.map(|totals| totals.by_prefix[number].writes);
@@ -124,7 +124,7 @@ impl Usage {
             .map(|(_, name)| name)
     }
 
-    /// Changes the prefixes, and assigns what was counted by the old ones.
+    /// Switches to new prefixes, and moves the existing counts over to them.
     fn select(&mut self, prefixes: Prefixes) {
         if prefixes == *self.prefixes {
             return;
@@ -142,7 +142,8 @@ impl Usage {
         self.watchers = self.prefixes.reassign(&old, &self.watchers);
     }
 
-    /// Lists prefixes that were [unlisted](Prefixes::unlisted) when they were written to, and adds these writes.
+    /// Lists prefixes that were [unlisted](Prefixes::unlisted) when they were written to, and adds these
+    /// writes.
     pub fn add_unlisted(&mut self, now_ms: u64, writes: &BTreeMap<Vec<u8>, Activity>) {
         if writes.is_empty() {
             return;
@@ -156,7 +157,8 @@ impl Usage {
         self.add_activity(now_ms, &prefixes, &activity);
     }
 
-    /// Adds what was counted by `prefixes` since the last call, which may be outdated ones.
+    /// Adds the activity since the last call. It is indexed by `prefixes`, which may be an outdated
+    /// selection.
     pub fn add_activity(&mut self, now_ms: u64, prefixes: &Prefixes, activity: &[Activity]) {
         let mut by_prefix = self.prefixes.reassign(prefixes, activity);
         if let Some(last) = self.totals.back() {
@@ -171,12 +173,13 @@ impl Usage {
         }
     }
 
-    /// Sets the number of watchers by `prefixes`, which may be outdated ones.
+    /// Sets the number of watchers per prefix. `watchers` is indexed by `prefixes`, which may be an outdated
+    /// selection.
     pub fn set_watchers(&mut self, prefixes: &Prefixes, watchers: &[u64]) {
         self.watchers = self.prefixes.reassign(prefixes, watchers);
     }
 
-    /// The figures of all prefixes that have any, the largest ones first.
+    /// Returns the statistics of all prefixes that have keys, activity or watchers, largest first.
     pub fn report(&self, now_ms: u64) -> Vec<PrefixUsage> {
         let mut usages: Vec<_> = self.prefixes.names().map(PrefixUsage::new).collect();
         usages.iter_mut().zip(&self.sizes).for_each(|(usage, size)| usage.size = *size);
@@ -207,8 +210,9 @@ impl Usage {
         usages
     }
 
-    /// The part of the report that becomes metrics: the first prefixes, and later ones that had keys five minutes
-    /// ago too. Otherwise each lock that is named by an ID would leave a time series in the monitoring system.
+    /// Returns the part of the report that is exported as metrics: the prefixes in `first_prefixes`, and
+    /// others that already had keys five minutes ago. Otherwise each lock that is named by an ID would leave
+    /// a time series in the monitoring system.
     pub fn lasting(&self, now_ms: u64) -> Vec<PrefixUsage> {
         let earlier = self.censuses.iter().rfind(|(at_ms, _)| at_ms + KEPT_EVERY_MS <= now_ms);
         let sizes = earlier.map(|(_, census)| self.prefixes.sizes(census));
@@ -219,7 +223,8 @@ impl Usage {
         self.report(now_ms).into_iter().filter(is_lasting).collect()
     }
 
-    /// The prefix whose keys have grown most in the last hour. `None` if none has grown, or in the first minute.
+    /// The prefix whose keys have grown most in the last hour. `None` if none has grown, or in the first
+    /// minute.
     pub fn grew_most(&self, now_ms: u64) -> Option<PrefixUsage> {
         let grown = |usage: &PrefixUsage| usage.growth.map_or(0, |growth| growth.bytes);
         self.report(now_ms).into_iter().max_by_key(grown).filter(|usage| grown(usage) > 0)
@@ -233,7 +238,8 @@ impl PrefixUsage {
 }
 
 impl Prefixes {
-    /// Assigns what was counted by other prefixes. What belonged to a prefix that was split stays with the rest of it.
+    /// Converts counts that are indexed by the prefixes `old` to these prefixes. If a prefix was split, its
+    /// whole count stays with that prefix, and the new ones below it start at zero.
     fn reassign<T: AddAssign + Copy + Default>(&self, old: &Prefixes, counts: &[T]) -> Vec<T> {
         let mut by_prefix = vec![T::default(); self.len()];
         for (name, count) in old.names().zip(counts) {

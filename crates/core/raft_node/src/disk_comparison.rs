@@ -1,35 +1,36 @@
 //! Decides when a leader with a slow disk hands over its leadership.
 //!
-//! A leader applies, and so acknowledges, only what is on its own disk. So its disk delays every write, while
-//! a single slow follower delays none. The leader measures how long it takes until some of its appends are on
-//! its own disk, and until each voter has acknowledged them. The latter includes the network, so a disk that
-//! is only a little slower than the way to another member is no reason to move. If all disks are slow, the
-//! leader stays.
+//! A leader applies, and so acknowledges, only entries that are on its own disk. So its disk delays every
+//! write, while a single slow follower delays none. For a sample of its appends, the leader measures the time
+//! until they are on its own disk, and until each voter has acknowledged them. The voters' times include the
+//! network, so a disk that is only a little slower than the round trip to another member causes no transfer.
+//! If all disks are slow, the leader stays.
 //!
-//! The leader moves only after several periods in a row with the same result, and not more than
-//! [`HANDOVERS_PER_HOUR`] times.
+//! A leader hands over only after several consecutive periods with a slow disk, and at most
+//! [`HANDOVERS_PER_HOUR`] times per hour.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use types::{Index, MemberId};
 
-/// The own disk is slow if it takes this many times as long as another voter.
+/// The leader's disk counts as slow if an append takes at least this many times as long as on another voter.
 const SLOW_FACTOR: u64 = 3;
-/// Smaller differences do not matter, whatever the factor.
+/// The leader's disk must also be slower by at least this much, whatever the factor.
 const SLOW_DIFFERENCE_MS: u64 = 10;
 /// The number of consecutive periods with a slow disk after which the leadership is handed over.
 const SLOW_PERIODS: u32 = 3;
 /// Limits the hand-overs of one member, so that the leadership does not wander between unsteady disks.
 const HANDOVERS_PER_HOUR: usize = 3;
 const HOUR_MS: u64 = 60 * 60 * 1000;
-/// Appends that are measured in one period, about.
+/// Approximate number of appends that are timed in one period.
 const SAMPLES_PER_PERIOD: u64 = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskComparisonConfig {
-    /// The length of a period, at least. With few writes it lasts until there are enough samples.
+    /// Minimum length of a measuring period. With few writes, a period lasts until it has `samples_min`
+    /// samples.
     pub period_ms: u64,
-    /// Appends that have to be measured in a period.
+    /// Minimum number of timed appends in a period.
     pub samples_min: usize,
 }
 
@@ -37,13 +38,12 @@ pub struct DiskComparisonConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Handover {
     pub to: MemberId,
-    /// The median times of this member and of its successor for an append. `None`: this member's disk hangs.
+    /// The median append times of this member and of its successor. `None` if this member's disk hangs.
     pub medians_ms: Option<(u64, u64)>,
 }
 
 /// An append that is being measured.
 struct Probe {
-    /// The number of the append.
     number: u64,
     last_index: Index,
     began_ms: u64,
@@ -76,7 +76,7 @@ impl DiskComparison {
         }
     }
 
-    /// Begins anew, because the leader has changed.
+    /// Discards the measurements. Called when the leadership changes.
     pub fn reset(&mut self) {
         self.probe = None;
         self.period_began_ms = None;
@@ -85,7 +85,7 @@ impl DiskComparison {
         self.slow_periods = 0;
     }
 
-    /// The leader begins to write an append, and sends it to the others.
+    /// Starts to time an append that the leader now writes and sends, if the next sample is due.
     pub fn appending(&mut self, number: u64, last_index: Index, now_ms: u64) {
         if self.probe.is_none() && now_ms >= self.next_probe_ms {
             self.next_probe_ms = now_ms + self.config.period_ms / SAMPLES_PER_PERIOD;
@@ -93,14 +93,14 @@ impl DiskComparison {
         }
     }
 
-    /// The leader's appends up to this number are durable.
+    /// Records that the leader's appends up to `number` are durable.
     pub fn persisted(&mut self, number: u64, now_ms: u64) {
         if let Some(probe) = self.probe.take_if(|probe| probe.number <= number) {
             self.own_ms.push(now_ms - probe.began_ms);
         }
     }
 
-    /// A member has the log up to this index on its disk.
+    /// Records that member `from` has the log up to `index` on its disk.
     pub fn acknowledged(&mut self, from: MemberId, index: Index, now_ms: u64) {
         if let Some(probe) = &mut self.probe
             && index >= probe.last_index
@@ -123,7 +123,8 @@ impl DiskComparison {
         let samples = self.own_ms.len();
         let own_ms = median(&mut std::mem::take(&mut self.own_ms));
         let mut voters_ms = std::mem::take(&mut self.voters_ms);
-        // A voter that has acknowledged less than half of the appends in time was no faster.
+        // Ignore a voter that acknowledged fewer than half of the samples before the leader's own write
+        // finished: it is not faster.
         let voters =
             voters_ms.iter_mut().filter(|(id, times)| candidates.contains(id) && times.len() * 2 >= samples);
         let fastest = voters.map(|(id, times)| (median(times), *id)).min();
@@ -147,7 +148,7 @@ impl DiskComparison {
     }
 }
 
-/// The median of at least one time.
+/// Returns the median. `times_ms` must not be empty.
 fn median(times_ms: &mut [u64]) -> u64 {
     times_ms.sort_unstable();
     times_ms[times_ms.len() / 2]

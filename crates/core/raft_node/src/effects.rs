@@ -29,8 +29,9 @@ pub struct Proposal {
     /// When the caller began to wait for the result. See [`Effects::lost`].
     pub began_ms: u64,
     pub payload: Payload,
-    /// Whether the proposal is accepted with a larger backlog. For everything that adds no data: deletions, compactions
-    /// and revocations free space, and changes of members may be what a cluster needs to recover.
+    /// Whether the proposal is still accepted with a larger backlog of unapplied entries. Set for requests
+    /// that add no data: deletions, compactions and revocations free space, and a cluster may need a
+    /// membership change to recover.
     pub urgent: bool,
     /// If set, the proposal is accepted only while this member leads in this term. Otherwise it is refused
     /// with `NotPrimary`, and never forwarded to another leader. For decisions that a leader bases on its own
@@ -46,22 +47,23 @@ pub enum Payload {
     ConfChange(ConfChange),
 }
 
-/// Everything that can happen to a member.
+/// An event that the driver passes to the node.
 #[derive(Debug)]
 pub enum Input {
     /// A heartbeat interval has passed.
     Tick,
-    /// From another member.
+    /// A raft message from another member.
     Message(Message),
     /// Puts proposals into the log. Refused ones are returned in [`Effects::refused`]. The others are not
     /// confirmed: their result is known when they are applied.
     Propose(Vec<Proposal>),
-    /// After `true`, proposals wait until `false`, also those that followers forward. Then they share one append, or one
-    /// message to the leader. Commits and reads do not wait.
+    /// `Gather(true)` holds proposals back, including those that followers forward, until `Gather(false)`.
+    /// They then share one append, or one message to the leader. Commits and reads are not delayed.
     Gather(bool),
     /// Requests the read index for a linearizable read. The result is returned in [`Effects::reads`].
     ReadIndex { id: ReadId },
-    /// Like `ReadIndex`, but the result comes as soon as a quorum has confirmed the leader, even if its index is not applied.
+    /// Like `ReadIndex`, but the result comes as soon as a quorum has confirmed the leader, even if its index
+    /// is not applied.
     ConfirmLeader { id: ReadId },
     /// The append with this number is durable.
     Persisted(u64),
@@ -81,8 +83,8 @@ pub enum Input {
     /// A snapshot of the state machine is durable. Older entries are dropped from memory, except for some
     /// that lagging followers may need.
     SnapshotDone(SnapshotMetadata),
-    /// Like `SnapshotDone`, but all older entries are dropped, because members of an older version would refuse
-    /// them after a downgrade of the cluster. A member that lacks any of them gets the snapshot.
+    /// Like `SnapshotDone`, but all older entries are dropped, because members of an older version would
+    /// refuse them after a downgrade of the cluster. A member that lacks any of them gets the snapshot.
     SnapshotReplacesLog(SnapshotMetadata),
     /// Transfers the leadership. The result is returned in [`Effects::transfers`].
     TransferLeader { id: TransferId, to: MemberId },
@@ -122,8 +124,8 @@ pub struct Effects {
     pub reads: Vec<ReadOutcome>,
     /// Proposals that were not put into the log, by ID.
     pub refused: Vec<(u64, ErrorKind)>,
-    /// Proposals that were lost together with an earlier leader. The outcome of those that still have no result
-    /// is unknown, and stays so.
+    /// Identifies the proposals that may have been lost with an earlier leader. Those that have no result yet
+    /// will get none, so their outcome is unknown.
     pub lost: Option<LostProposals>,
     /// Set if this member transfers its leadership because of its disk, to be logged.
     pub handover: Option<Handover>,
@@ -171,7 +173,7 @@ pub struct Status {
 impl Status {
     /// Returns the error for a request that went into the log but got no result in time.
     ///
-    /// `connected`: whether the leader, or a quorum if this member leads, was reachable all the time since
+    /// `connected` says whether the leader (or a quorum, if this member leads) has been reachable ever since
     /// the request began at `started_ms`.
     pub fn timeout(&self, started_ms: u64, election_timeout_ms: u64, connected: bool) -> ErrorKind {
         let lost_with_last_leader = self.leader_since_ms.is_some_and(|since| {

@@ -4,10 +4,10 @@
 //! without I/O: [`RaftNode::step`] takes the time and one [`Input`], [`RaftNode::take_effects`] returns
 //! [`Effects`]. A single event loop owns it. The data is not here but in the state machine.
 //!
-//! * **Proposals** wait until the effects are taken, and until the append before them is synced, so that all of
-//!   them go to raft as one batch. If the sync takes more than a moment, they go during it. Without a leader
-//!   they wait until there is one, or until their deadline. They are refused while more than [`BACKLOG_MAX`]
-//!   committed entries are not applied.
+//! * **Proposals** are queued until the effects are taken and the previous append is synced, so that all of
+//!   them go to raft as one batch. If the sync takes more than 2 ms, they no longer wait for it. Without a
+//!   leader they wait until there is one, or until their deadline. They are refused while more than
+//!   [`BACKLOG_MAX`] committed entries are not applied.
 //! * **Pending reads** are linearizable reads that wait for their read index, each with a [`ReadId`]. One
 //!   request to the leader serves all that wait. A read may continue when the state machine has applied its
 //!   index. A lone voter needs no request.

@@ -1,17 +1,18 @@
 //! Finds proposals that were lost together with an earlier leader.
 //!
-//! A follower sends proposals to the leader, which appends them to its log. If another leader is elected, some
-//! of them may be in no log that counts. Everything from earlier terms that will ever be applied comes before
-//! the first entry of the new leader. So when this entry is applied, an earlier proposal without a result is
-//! lost, with one exception: a message to the former leader may still be under way, and the former leader
-//! passes it on to the new one. So clients have to be told that the outcome is unknown.
+//! A follower sends proposals to the leader, which appends them to its log. If another leader is elected,
+//! some of them may be missing from the new leader's log. Everything from earlier terms that will ever be
+//! applied comes before the first entry of the new leader. So when this entry is applied, an earlier proposal
+//! without a result is lost, with one exception: a message to the former leader may still be in flight, and
+//! the former leader forwards it to the new one. So the error for clients must say that the outcome is
+//! unknown.
 
 use std::collections::BTreeSet;
 
 use types::Term;
 
-/// The proposals that were made before the current leader was known, except for those that it has received.
-/// Those without a result by now get none.
+/// The proposals that began before the current leader was known, except for those that were sent to this
+/// leader. Any of them that has no result by now will not get one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LostProposals {
     began_until_ms: u64,
@@ -25,7 +26,7 @@ impl LostProposals {
     }
 }
 
-/// Follows the changes of the leader.
+/// Tracks leader changes, to determine which proposals were lost with an earlier leader.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderProposals {
     /// The last term in which a leader was known.
@@ -35,7 +36,7 @@ pub(crate) struct LeaderProposals {
 }
 
 impl LeaderProposals {
-    /// There is a leader in this term. Called before the leader gets a proposal.
+    /// Records that `term` has a leader. Must be called before a proposal is sent to that leader.
     pub fn leader_known(&mut self, term: Term, now_ms: u64) {
         if term > self.term {
             self.term = term;
@@ -43,14 +44,16 @@ impl LeaderProposals {
         }
     }
 
-    /// The current leader gets this proposal, which may have waited for it.
+    /// Records that a proposal is sent to the current leader, so that it does not count as lost even if it
+    /// began before that leader was known.
     pub fn proposed(&mut self, id: u64, began_ms: u64) {
         if let Some(earlier) = self.earlier.as_mut().filter(|earlier| began_ms <= earlier.began_until_ms) {
             earlier.received.insert(id);
         }
     }
 
-    /// An entry of this term is applied. Returns the lost proposals if it is the first one.
+    /// Records that an entry of `term` is applied. Returns the lost proposals at the first such entry of the
+    /// current leader.
     pub fn applied_in_term(&mut self, term: Term) -> Option<LostProposals> {
         if term == self.term { self.earlier.take() } else { None }
     }

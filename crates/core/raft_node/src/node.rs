@@ -14,20 +14,21 @@ use crate::lost_proposals::LeaderProposals;
 use crate::reads::Reads;
 use crate::stall::{StallDetector, Waits};
 
-/// Committed entries that are not yet applied, at most. Beyond it, proposals are refused with
+/// Maximum number of committed entries that are not yet applied. Beyond it, proposals are refused with
 /// `TooManyRequests`. The value is etcd's.
 pub const BACKLOG_MAX: u64 = 5000;
 
-/// The same limit for urgent proposals.
+/// Like `BACKLOG_MAX`, for urgent proposals.
 pub const URGENT_BACKLOG_MAX: u64 = 10_000;
 
-/// Proposals that may wait for a leader, and their bytes. Beyond it, they are refused with `TooManyRequests`.
-/// If there is no leader for so long, a longer queue would not help: most of its requests would time out.
+/// Maximum number and bytes of proposals that wait for a leader. Beyond that, proposals are refused with
+/// `TooManyRequests`. If there is no leader for so long, a longer queue would not help: most of its requests
+/// would time out.
 const LEADERLESS_MAX: usize = 5000;
 const LEADERLESS_BYTES_MAX: usize = 64 << 20;
 
-/// While an append is being synced, proposals and commit indexes wait for it, so that the next messages carry
-/// more of them. After this time they wait no longer: the disk is slow, and the other members may be faster.
+/// Maximum time that proposals and new commit indexes wait for an append to be synced, so that they are sent
+/// in larger batches. After that, the local disk is slow, and the other members may be faster.
 const BATCH_WAIT_MS: u64 = 2;
 
 #[derive(Clone, Debug)]
@@ -46,10 +47,10 @@ pub struct Config {
 }
 
 impl Config {
-    /// etcd's settings: a request may take five seconds and two election timeouts (`tick_ms` is the heartbeat
-    /// interval), and 5000 entries are kept for lagging followers. The disk may hang for one election
-    /// timeout. A Go leader sends no heartbeats while it waits for its disk, and so loses its leadership
-    /// after the same time.
+    /// Returns etcd's settings: a request may take five seconds plus two election timeouts (`tick_ms` is the
+    /// heartbeat interval), and 5000 entries are kept for lagging followers. The disk may hang for one
+    /// election timeout. A Go leader sends no heartbeats while it waits for its disk, and so loses its
+    /// leadership after the same time.
     pub fn new(raft: consensus::Config, tick_ms: u64) -> Self {
         let election_timeout_ms = raft.election_tick as u64 * tick_ms;
         Config {
@@ -82,9 +83,9 @@ struct Transfer {
 /// An append to the log that is not yet durable.
 struct PendingAppend {
     number: u64,
-    /// When it was handed out.
+    /// When the append was given to the driver.
     since_ms: u64,
-    /// The index of the last entry at that time.
+    /// The log's last index when the append was given to the driver.
     last: Index,
 }
 
@@ -104,7 +105,8 @@ pub struct RaftNode {
     appending: VecDeque<PendingAppend>,
     disk_comparison: Option<DiskComparison>,
     stalls: StallDetector,
-    /// The applied index, and since when this member has led with later entries committed.
+    /// The applied index, and the time since which this leader has been stuck at it although later entries
+    /// are committed. Detects a store that hangs.
     applying: (Index, u64),
     leader_proposals: LeaderProposals,
     leadership: Leadership,
@@ -279,7 +281,7 @@ impl RaftNode {
         self.raft.conf_state()
     }
 
-    /// The raft state below this node, for status reports.
+    /// The underlying raft state, for status reports.
     pub fn consensus(&self) -> &Consensus {
         &self.raft
     }
@@ -287,7 +289,8 @@ impl RaftNode {
     fn batching(&self) -> Batching {
         match self.appending.front() {
             Some(append) if self.now_ms - append.since_ms < BATCH_WAIT_MS => Batching::RequestsAndCommits,
-            // Clients of followers send their next requests only after the commit.
+            // Do not delay commits while gathering: clients of followers send their next requests only after
+            // the commit.
             _ if self.is_gathering => Batching::Requests,
             _ => Batching::Off,
         }
@@ -435,8 +438,9 @@ impl RaftNode {
         self.pending_effects.transfers.push((id, outcome));
     }
 
-    /// Transfers the leadership if the disk hangs, or is slower than those of others. A leader that cannot write
-    /// its log or its store still commits what the others have written, but it applies nothing, so no lease expires.
+    /// Transfers the leadership if the disk hangs, or is slower than those of others. A leader that cannot
+    /// write its log or its store still commits what the others have written, but it applies nothing, so no
+    /// lease expires.
     fn hand_over_if_disk_is_slow(&mut self) {
         let raft = self.raft.status();
         let leads = self.leadership.role == Role::Leader;
@@ -455,13 +459,15 @@ impl RaftNode {
         let older_than = |age_ms| appends.iter().take_while(move |it| now_ms - it.since_ms >= age_ms);
         let store_hangs = now_ms - self.applying.1 >= self.config.request_timeout_ms;
         let hangs = store_hangs || older_than(self.config.disk_timeout_ms).next().is_some();
-        // A member whose own disk hangs too responds to heartbeats, but acknowledges no entries.
+        // The successor must have acknowledged the overdue entries. A member whose disk also hangs still
+        // responds to heartbeats, but acknowledges no entries.
         let overdue = older_than(self.config.disk_timeout_ms / 2).last();
         let overdue = overdue.map_or(raft.applied + 1, |append| append.last);
         let handover = match &mut self.disk_comparison {
             _ if hangs => candidates
                 .filter(|(_, progress)| progress.matched >= overdue)
-                // The leadership goes round, because the store of the successor may hang too.
+                // Choose the next lower ID, wrapping around, so that the leadership visits every member if
+                // the successor's store hangs too.
                 .max_by_key(|(id, _)| id.0.wrapping_sub(own.0))
                 .map(|(successor, _)| Handover { to: *successor, medians_ms: None }),
             Some(disks) => {
@@ -512,7 +518,7 @@ impl RaftNode {
         self.leadership.role == Role::Leader && self.promoted_in.is_none() && self.raft.has_applied_in_term()
     }
 
-    /// Every leader begins its term with an empty entry.
+    /// Whether `entry` is the empty entry with which the current leader began its term.
     fn is_first_of_term(&self, entry: &Entry) -> bool {
         entry.data.is_none() && entry.r#type == 0 && entry.term == self.leadership.term
     }
@@ -541,7 +547,7 @@ impl Proposal {
     fn bytes(&self) -> usize {
         match &self.payload {
             Payload::Request(request) => request.len(),
-            // Its context describes a member, in a few hundred bytes.
+            // An estimate: the change's context describes a member, in a few hundred bytes.
             Payload::ConfChange(_) => 512,
         }
     }

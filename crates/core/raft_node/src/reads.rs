@@ -26,7 +26,7 @@ use crate::effects::{ReadId, ReadOutcome};
 /// Time after which a request without a response is repeated. The value is etcd's.
 const RETRY_MS: u64 = 500;
 
-/// Reads that may be pending, at most. Even a busy server has fewer connections open. Beyond it, reads are
+/// Maximum number of pending reads. Even a busy server has fewer connections open. Beyond it, reads are
 /// refused with `TooManyRequests`.
 const PENDING_READS_MAX: usize = 1 << 16;
 
@@ -47,7 +47,7 @@ struct IndexRequest {
 
 #[derive(Default)]
 pub(crate) struct Reads {
-    /// In the order of their deadlines.
+    /// Reads for which no request has been sent yet, in the order of their deadlines.
     waiting: VecDeque<PendingRead>,
     /// The request in progress.
     request: Option<IndexRequest>,
@@ -118,8 +118,8 @@ impl Reads {
         self.request = self.request.take().filter(|request| !request.reads.is_empty());
     }
 
-    /// Fails the reads of the request in progress, because a new leader does not respond to the requests that
-    /// the last one got.
+    /// Fails the reads of the request in progress if the leader or term has changed, because a new leader
+    /// does not respond to requests that were sent to the previous one.
     pub(crate) fn leader_changed(
         &mut self,
         now: Leadership,
@@ -131,7 +131,7 @@ impl Reads {
             return;
         };
         if (request.leadership.term, request.leadership.leader) == (now.term, now.leader) {
-            // This member had only lost contact to its leader.
+            // The leader and term are the same: this member had only lost contact, so it retries.
             self.repeat_request(raft, now_ms);
         } else if let Some(request) = self.request.take() {
             let failed = |read: PendingRead| (read.id, Err(ErrorKind::LeaderChanged));
@@ -139,7 +139,7 @@ impl Reads {
         }
     }
 
-    /// Handles a response, which may belong to an earlier request.
+    /// Handles a read-index response. Ignores it if it belongs to an earlier request.
     pub(crate) fn confirm(&mut self, id: u64, index: Index, outcomes: &mut Vec<ReadOutcome>) {
         let Some(request) = self.request.take_if(|request| request.id == id) else {
             return;
@@ -153,7 +153,7 @@ impl Reads {
         }
     }
 
-    /// Ends the reads whose index is applied.
+    /// Completes the reads whose index is applied.
     pub(crate) fn release(&mut self, applied: Index, outcomes: &mut Vec<ReadOutcome>) {
         let is_applied = |(index, _): &&(Index, PendingRead)| *index <= applied;
         let released = self.confirmed.iter().take_while(is_applied).count();

@@ -1,7 +1,7 @@
 //! Notices that writes can't complete although raft seems to work.
 //!
-//! Heartbeats and read indexes do not wait for a disk. So a cluster whose disks hang keeps its leader and serves
-//! linearizable reads, and only its writes time out.
+//! Heartbeats and read indexes do not wait for a disk. So a cluster whose disks hang keeps its leader and
+//! serves linearizable reads, and only its writes time out.
 
 use types::{ErrorKind, Index};
 
@@ -10,7 +10,7 @@ use types::{ErrorKind, Index};
 pub enum Stall {
     /// An append to this member's log is not durable after the request timeout.
     OwnLog,
-    /// This member leads and has uncommitted entries, and has committed none for as long.
+    /// This member leads and has uncommitted entries, but has committed none within the request timeout.
     Quorum,
 }
 
@@ -33,7 +33,7 @@ pub(crate) struct Waits {
 
 #[derive(Default)]
 pub(crate) struct StallDetector {
-    /// The last `committing_after`, and the time since which it is the same.
+    /// The last value of `committing_after`, and the time when it took that value.
     committing: Option<(Index, u64)>,
     stall: Option<Stall>,
 }

@@ -1,21 +1,22 @@
 //! Memory for many short byte strings that are created and dropped in about the same order.
 //!
-//! A separate allocation costs two calls of the allocator, for the bytes and for their reference count, and each of them
-//! is likely to miss the processor's caches. Strings in an arena lie next to each other, and share both.
+//! Allocating a string by itself costs two calls of the allocator, for the bytes and for their reference
+//! count, and each is likely to miss the CPU caches. Strings in an arena lie next to each other, and share
+//! one allocation and one reference count.
 
 use bytes::{Bytes, BytesMut};
 
-/// Size of an allocation. A string keeps all of its chunk in memory.
+/// Size of the chunks that the arena allocates. A single live string keeps its whole chunk in memory.
 const CHUNK_BYTES: usize = 8 << 10;
 
-/// A longer string gets an allocation of its own.
+/// A string longer than this gets its own allocation.
 const SHARED_BYTES_MAX: usize = CHUNK_BYTES / 4;
 
 #[derive(Default)]
 pub struct Arena(BytesMut);
 
 impl Arena {
-    /// Returns what `write` appends to an empty buffer that has room for `length` bytes.
+    /// Calls `write` with an empty buffer that has room for `length` bytes, and returns the bytes written.
     #[inline]
     pub fn write(&mut self, length: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
         let mut own = BytesMut::new();
@@ -28,10 +29,11 @@ impl Arena {
         buffer.split().freeze()
     }
 
-    /// If all strings of the chunk were dropped, it is used from its beginning again, which is still in the cache.
+    /// Returns a chunk with room for `length` bytes. Reuses the current chunk from its start if all its
+    /// strings were dropped, because it is still in the CPU cache.
     fn chunk_with_room(&mut self, length: usize) -> &mut BytesMut {
         if !self.0.try_reclaim(CHUNK_BYTES) && self.0.capacity() < length {
-            // Zeroing loads all of it into the cache at once.
+            // Zeroing loads the whole chunk into the CPU cache at once.
             self.0 = BytesMut::zeroed(CHUNK_BYTES);
             self.0.clear();
         }

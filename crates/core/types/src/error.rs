@@ -138,14 +138,15 @@ error_kinds! {
     ClusterVersionUnavailable: FailedPrecondition, "etcdserver: cluster version not found during downgrade";
     DowngradeInProcess: FailedPrecondition, "etcdserver: cluster has a downgrade job in progress";
     NoInflightDowngrade: FailedPrecondition, "etcdserver: no inflight downgrade job";
-    /// After a member change, too few of the members would be started. The code on the wire is `Unknown`.
+    /// A membership change was refused, because too few of the resulting members would be started. The code
+    /// on the wire is `Unknown`.
     NotEnoughStarted: Unknown, "etcdserver: re-configuration failed due to not enough started members";
     /// Too many committed entries are waiting to be applied. The code on the wire is `Unknown`.
     TooManyRequests: Unknown, "etcdserver: too many requests";
     /// The client cancelled its request while it was being handled.
     ContextCanceled: Canceled, "context canceled";
-    /// A proposal has waited for a leader in vain, and raft never took it. Go's client repeats every call that
-    /// ends with this code.
+    /// A proposal timed out while it waited for a leader, and was never passed to raft. Go's client retries
+    /// every call that ends with this code.
     ContextDeadlineExceeded: DeadlineExceeded, "context deadline exceeded";
     /// Raft refused the proposal.
     ProposalDropped: Unknown, "raft proposal dropped";
@@ -169,16 +170,17 @@ error_kinds! {
     StreamSortUnsupported: Unimplemented, "RangeStream does not support custom sort orders";
     /// A RangeStream request has revision bounds.
     StreamFilterUnsupported: Unimplemented, "RangeStream does not support revision filters";
-    /// The health service was asked about a service. It knows only the empty name.
+    /// A health check named a service. Only the empty service name is known.
     UnknownService: NotFound, "unknown service";
-    /// This member's log and its leader's contradict each other, so it follows no leader. Other members can
-    /// respond.
+    /// This member's log contradicts its leader's, so it follows no leader. Other members can serve the
+    /// request.
     LogsContradict: Unavailable, "etcdserver: the log of this member contradicts that of its leader";
-    /// This member is the only voter of its lineage, and has met another one that counts it as a member.
+    /// This member is the only voter in its own history of the cluster, but has met a member with a different
+    /// history that also counts it as a member.
     TwoLineages: Unavailable, "etcdserver: another member has a different history of this cluster";
-    /// A watcher needs a change whose record is damaged. Other members can respond.
+    /// A watcher needs a change whose record is damaged on this member. Other members can serve the watch.
     HistoryUnreadable: Unavailable, "etcdserver: a change that the watch needs is damaged on this member";
-    /// For health checks: a write to this member's raft log does not end.
+    /// For health checks: a write to this member's raft log hangs.
     LogStalled: Unavailable, "etcdserver: the disk of this member does not finish writing the raft log";
     /// For health checks: this member leads, and no quorum acknowledges its entries.
     CommitStalled: Unavailable, "etcdserver: no quorum of the members finishes writing the raft log";
@@ -203,7 +205,8 @@ impl ErrorKind {
         self.parts().1
     }
 
-    /// The error that a text on the wire stands for. Only [`ErrorKind::TooManyRequests`] may be followed by details.
+    /// Returns the error with this text. Only the text of [`ErrorKind::TooManyRequests`] may be followed by
+    /// details.
     pub fn from_text(text: &str) -> Option<Self> {
         let details = text.strip_prefix(ErrorKind::TooManyRequests.text());
         if details.is_some_and(|details| details.starts_with(": ")) {

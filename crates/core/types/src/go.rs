@@ -115,15 +115,15 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
             .checked_mul(*unit)
             .and_then(|whole| whole.checked_add(fraction_of(*unit, fraction)))
             .and_then(|part| nanos.checked_add(part));
-        // Go's durations are signed.
+        // Go's durations are `int64` nanoseconds, so a larger sum is invalid.
         nanos = sum.filter(|sum| *sum <= i64::MAX as u64).ok_or_else(invalid)?;
         rest = tail;
     }
     if negative && nanos > 0 { Err(invalid()) } else { Ok(Duration::from_nanos(nanos)) }
 }
 
-/// The part of a unit that the digits after a decimal point stand for, with Go's rounding. Digits that do not
-/// fit into an `int64` are ignored.
+/// Returns `0.<digits>` times `unit` in nanoseconds, with Go's rounding. Digits that do not fit into an
+/// `int64` are ignored.
 fn fraction_of(unit: u64, digits: &str) -> u64 {
     let (mut value, mut scale) = (0_u128, 1.0);
     for digit in digits.bytes() {

@@ -1,4 +1,4 @@
-//! Types for the terms of etcd's API.
+//! Basic types of etcd's API: keys, ranges, revisions, IDs and errors.
 //!
 //! Bare integers and byte strings from the wire are converted to these types once, when a request arrives.
 //! Then a lease id cannot be mistaken for a revision, and authorization and execution use the same parsed key
@@ -20,7 +20,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-/// The etcd release whose behaviour this is; clients enable features by it.
+/// The etcd release whose behaviour Keelson implements. Clients use it to decide which features to enable.
 pub const VERSION: &str = "3.7.1";
 
 /// A key. The empty key is not valid, and requests that contain it are refused.

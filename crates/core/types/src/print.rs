@@ -47,7 +47,7 @@ fn quote(text: &mut String, character: char) {
     }
 }
 
-/// A readable size in powers of a thousand, with one decimal below ten.
+/// Formats a size for humans, in powers of 1000, with one decimal place for values below 10.
 pub fn size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 10 {

@@ -1,8 +1,10 @@
-//! Random numbers from a seed: SplitMix64 (Steele, Lea, Flood: "Fast splittable pseudorandom number generators", 2014).
+//! Random numbers from a seed: SplitMix64 (Steele, Lea, Flood: "Fast splittable pseudorandom number
+//! generators", 2014).
 //!
-//! The numbers are the same on every machine and in every release, which recorded seeds rely on. They are not secret.
+//! The numbers are the same on every machine and in every release, which recorded seeds rely on. They are not
+//! secret.
 
-/// The distance between two states: 2^64 divided by the golden ratio.
+/// The increment of the generator's state: 2^64 divided by the golden ratio.
 const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// The number at a position in the sequence of a seed. Positions count from 0.

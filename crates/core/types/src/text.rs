@@ -24,7 +24,8 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
     })
 }
 
-/// Decodes the contents of a file, and replaces invalid characters by U+FFFD. The byte-order mark of UTF-8 stays.
+/// Decodes the contents of a file, and replaces invalid characters by U+FFFD. A UTF-8 byte-order mark is
+/// kept.
 pub fn decode_lossy(bytes: &[u8]) -> String {
     match utf16(bytes) {
         Some((letters, _)) => {
@@ -34,12 +35,14 @@ pub fn decode_lossy(bytes: &[u8]) -> String {
     }
 }
 
-/// If the text is UTF-16: its characters, `None` for invalid ones, and whether the number of bytes is even.
+/// Decodes UTF-16. Returns the characters, with `None` for invalid ones, and whether the number of bytes is
+/// even. Returns `None` if the text is not UTF-16.
 fn utf16(bytes: &[u8]) -> Option<(Vec<Option<char>>, bool)> {
     let (bytes, unit): (_, fn([u8; 2]) -> u16) = match bytes {
         [0xff, 0xfe, rest @ ..] => (rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => (rest, u16::from_be_bytes),
-        // Without a byte-order mark: ASCII characters have a zero byte in UTF-16, and text in UTF-8 has none.
+        // Without a byte-order mark, detect UTF-16 by the zero byte of a leading ASCII character. UTF-8 text
+        // has no zero bytes.
         [1..=0xff, 0, ..] => (bytes, u16::from_le_bytes),
         [0, 1..=0xff, ..] => (bytes, u16::from_be_bytes),
         _ => return None,

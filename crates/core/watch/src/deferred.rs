@@ -1,7 +1,8 @@
 //! A response that is too large to be encoded at once under a memory limit.
 //!
-//! It is encoded in parts while the client reads them: fragments if the watcher takes them, and otherwise whole
-//! revisions. Meanwhile the outbox takes no other response, because clients expect fragments to follow each other.
+//! It is encoded in parts while the client reads them: as fragments if the watcher has enabled them, and
+//! otherwise as whole revisions. Meanwhile the outbox accepts no other response, because clients expect
+//! fragments to follow each other.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use crate::{Event, Frame, Limits, Lookup, Outbox, Unreadable};
 #[derive(Debug)]
 pub(crate) struct Deferred {
     pub outbox: Outbox,
-    /// The watcher's key; `None` once it is removed.
+    /// The watcher's key in the hub's slab; `None` once the watcher is removed.
     pub watcher: Option<usize>,
     pub watch_id: i64,
     pub options: EventOptions,
@@ -24,11 +25,12 @@ pub(crate) struct Deferred {
     pub events: Arc<[Event]>,
     /// Indexes of the events that the watcher still has to get.
     pub rest: VecDeque<usize>,
-    /// The next part, if it is measured and waits for memory.
+    /// The next part, if its size is already computed but it has to wait for memory.
     pub next: Option<Part>,
 }
 
-/// The first events of the rest.
+/// The size of the next part: how many events it takes from the front of `Deferred::rest`, and their encoded
+/// bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Part {
     events: usize,
@@ -36,10 +38,10 @@ pub(crate) struct Part {
 }
 
 pub(crate) enum DeferredProgress {
-    /// The hub is woken when the response can continue.
+    /// The response has to wait for room in the outbox or for memory. The hub is woken when it can continue.
     Waiting,
     Done,
-    /// The events of this revision can't be sent. All earlier ones are queued.
+    /// The events of this revision exceed the memory limit and can't be sent. All earlier events are queued.
     TooLarge(i64),
 }
 
@@ -56,7 +58,8 @@ impl Deferred {
                 Some(part) => part,
                 None => self.measure(target, bytes_max, prev)?,
             };
-            // Fragments and small parts never wait for memory, so a client that stops reading can't hold them up.
+            // Fragments and small parts are exempt from the shared memory limit, so another client that stops
+            // reading can't hold them up.
             let is_counted = !self.options.fragment && part.bytes > target;
             if is_counted && part.bytes > bytes_max {
                 return Ok(DeferredProgress::TooLarge(self.revision(0)));
@@ -76,8 +79,8 @@ impl Deferred {
         Ok(DeferredProgress::Done)
     }
 
-    /// Finds the next part: as much as fits into `target` bytes, but at least what can't be split. That is measured only
-    /// until it exceeds `bytes_max`.
+    /// Sizes the next part: as many events as fit into `target` bytes, but at least one indivisible unit (an
+    /// event with fragments, otherwise a revision). Stops measuring that unit once it exceeds `bytes_max`.
     fn measure(&self, target: usize, bytes_max: usize, prev: Lookup<'_>) -> Result<Part, Unreadable> {
         let (mut part, mut bytes) = (Part::default(), 0);
         for nth in 0..self.rest.len() {
@@ -108,7 +111,8 @@ impl Deferred {
         Ok(event.encode(event.previous(self.options.prev_kv, prev)?.as_deref()))
     }
 
-    /// The head of the part before the rest. Clients resume after the revision in it.
+    /// Builds the head for the part that was just taken from `rest`. Clients resume after the revision in its
+    /// header, so that revision is below all remaining events.
     fn head(&self) -> WatchResponse {
         let next = self.rest.front().map(|&event| self.events[event].revision);
         let revision = next.map_or(self.header.revision, |next| next - 1);

@@ -25,7 +25,7 @@ const KEY: u32 = 1;
 const CREATE_REVISION: u32 = 2;
 const MOD_REVISION: u32 = 3;
 
-/// `Event.type` of a deletion; a put's is 0 and so not on the wire.
+/// `Event.type` of a deletion. The type of a put is 0, which protobuf omits.
 const DELETE: u64 = 1;
 
 /// The effect of a change on its key.
@@ -128,7 +128,7 @@ impl Event {
     }
 }
 
-/// Tag and length of a length-delimited field of `len` bytes.
+/// Writes the tag and length of a length-delimited field of `len` bytes.
 fn put_field(tag: u32, len: usize, out: &mut BytesMut) {
     encode_key(tag, WireType::LengthDelimited, out);
     encode_varint(len as u64, out);

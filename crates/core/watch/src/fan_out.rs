@@ -20,8 +20,8 @@ use crate::{Event, Frame, Limits, Lookup, StreamId};
 pub(crate) struct FannedOut {
     /// Number of responses that were queued.
     pub responses: usize,
-    /// Watchers whose outbox is full, or that need an unreadable value. They were removed from the index, and their
-    /// `next_revision` is the first one that they did not get.
+    /// Watchers whose outbox is full, or that need an unreadable value. They were removed from the index, and
+    /// their `next_revision` is the first one that they did not get.
     pub refused: Vec<usize>,
     /// The streams of the watchers that need an unreadable value.
     pub unreadable: Vec<StreamId>,
@@ -29,9 +29,10 @@ pub(crate) struct FannedOut {
     pub deferred: Vec<Deferred>,
 }
 
-/// Delivers `events` to the watchers in `index`. They are all changes up to the revision of `header`.
+/// Delivers `events` to the watchers in `index`. `events` must be complete up to the revision in `header`.
 ///
-/// Clients resume after the revision in a header, so each header ends before the events of the next response.
+/// Clients resume after the revision in a header, so each response's header has a revision below the events
+/// of the next response.
 pub(crate) fn fan_out(
     index: &mut Index,
     watchers: &mut Slab<Watcher>,
@@ -82,7 +83,8 @@ pub(crate) fn fan_out(
                 }
             }
         }
-        // This comes before the next response, because a watcher must not get revision 8 without revision 7.
+        // Remove refused watchers before building the next response, or they could get a later revision after
+        // missing an earlier one.
         for &key in &refused[first_refused..] {
             remove_from_index(index, watchers, key);
         }
@@ -100,7 +102,8 @@ pub(crate) fn remove_from_index(index: &mut Index, watchers: &mut Slab<Watcher>,
 }
 
 impl Watcher {
-    /// Queues one response, in pieces if it is large; `false` when the outbox is full.
+    /// Queues one response, split into fragments if it is large and the watcher has enabled them. Returns
+    /// `false` if the outbox is full.
     fn send(&self, header: ResponseHeader, events: Bytes, count: u32, limits: &Limits) -> bool {
         let head = WatchResponse { header: Some(header), watch_id: self.id, ..Default::default() };
         let frame = Frame::new(head, events, count);
@@ -129,7 +132,7 @@ fn responses(events: &[Event], max_bytes: usize) -> impl Iterator<Item = Range<u
     })
 }
 
-/// The encoded events of one response, `count` of them, which watchers share.
+/// The `count` encoded events of one response. Watchers that get the same events share the bytes.
 #[derive(Clone)]
 struct Body {
     events: Result<Bytes, NotEncoded>,
@@ -145,14 +148,14 @@ enum NotEncoded {
     TooLarge,
 }
 
-/// An event that concerns a group; ordered by group, then by event.
+/// An event that matches the key range of a group of watchers. Hits sort by group, then by event.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Hit {
     group: usize,
     event: usize,
 }
 
-/// The bodies that can be made of some events, each encoded on first use.
+/// Builds and caches the response bodies for a slice of events. Each body is encoded on first use.
 struct Bodies<'a, 'p> {
     events: &'a [Event],
     prev: Lookup<'p>,
@@ -178,7 +181,7 @@ impl<'a, 'p> Bodies<'a, 'p> {
         }
     }
 
-    /// The groups that each event concerns.
+    /// Matches each event against `index`, and returns the hits sorted by group.
     fn hits(&self, index: &Index) -> Vec<Hit> {
         let mut hits = Vec::new();
         for (event, Event { key, .. }) in self.events.iter().enumerate() {
@@ -214,7 +217,7 @@ impl<'a, 'p> Bodies<'a, 'p> {
         Ok(())
     }
 
-    /// `None` if the watcher gets no event.
+    /// Returns the body for `watcher`, or `None` if it gets none of the events.
     fn body(&mut self, hits: &[Hit], watcher: &Watcher) -> Option<Body> {
         let list = self.list(hits, watcher);
         let first_revision = self.events[*list.first()?].revision;
@@ -264,7 +267,8 @@ impl<'a, 'p> Bodies<'a, 'p> {
     }
 }
 
-/// The last bodies that were made for a group, one for each combination of options that affects them.
+/// Caches the bodies for one group of watchers, one for each combination of `no_put`, `no_delete` and
+/// `prev_kv`.
 #[derive(Default)]
 struct Memo([Option<Option<Body>>; 8]);
 

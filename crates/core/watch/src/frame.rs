@@ -1,4 +1,5 @@
-//! A response to one watcher: a small head of its own, and encoded events that are shared with others.
+//! A response to one watcher: a small per-watcher head, and encoded events that are shared with other
+//! watchers.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::encoding::{DecodeContext, WireType, check_wire_type, decode_varint, encode_key, encode_varint};
@@ -17,7 +18,7 @@ use crate::event::EVENTS;
 pub struct Frame {
     /// Everything but the events; `head.events` stays empty.
     head: WatchResponse,
-    /// The entries of field 11, each with tag and length.
+    /// The encoded entries of `WatchResponse.events` (field 11), each with tag and length.
     events: Bytes,
     count: u32,
 }
@@ -48,7 +49,8 @@ impl Frame {
         &self.events
     }
 
-    /// The plain message, for locks and elections, which watch from inside the server.
+    /// Decodes the frame into a plain `WatchResponse`. Used by locks and elections, which watch from inside
+    /// the server.
     ///
     /// # Errors
     /// The stored bytes of an event are damaged.
@@ -58,8 +60,8 @@ impl Frame {
         Ok(response)
     }
 
-    /// Splits the response into pieces of less than `max_bytes`, each with at least one event. All but the
-    /// last are marked as incomplete, and their headers end before the revision of the next event.
+    /// Splits the response into fragments of less than `max_bytes`, each with at least one event. All but the
+    /// last have `fragment` set, and a header revision below that of the next event.
     pub(crate) fn fragments(self, max_bytes: usize) -> Vec<Frame> {
         if self.encoded_len() < max_bytes {
             return vec![self];
@@ -85,7 +87,8 @@ impl Frame {
     }
 }
 
-/// The revision of the first encoded event. For a damaged event it is `Revision::FIRST`, so that no header skips the event.
+/// The revision of the first encoded event. For a damaged event it is `Revision::FIRST`, so that a client
+/// that resumes from the header does not skip the event.
 fn first_revision(events: Bytes) -> i64 {
     let response = WatchResponse::decode(events).unwrap_or_default();
     let kv = response.events.first().and_then(|event| event.kv.as_ref());
@@ -99,7 +102,7 @@ fn entry_len(events: &[u8]) -> Option<usize> {
     Some(events.len() - rest.len() + len)
 }
 
-/// Makes the ordinary codec of a `WatchResponse` work for frames.
+/// Lets the gRPC codec encode and decode a `Frame` as if it were a `WatchResponse`.
 impl Message for Frame {
     fn encode_raw(&self, buf: &mut impl BufMut) {
         self.head.encode_raw(buf);

@@ -30,15 +30,16 @@ pub struct Hub {
     compacted: i64,
     streams: BTreeMap<StreamId, Stream>,
     watchers: Slab<Watcher>,
-    /// The synced watchers.
+    /// The synced watchers, by key range.
     index: Index,
-    /// The streams that need history and have room for it.
+    /// The streams whose watchers need history and whose outbox has room for it.
     ready: Ready,
     /// The next progress tick of every stream.
     ticks: BTreeSet<(u64, StreamId)>,
-    /// The watchers that were created with a start beyond the store's next revision, by that start.
+    /// The watchers whose start revision was beyond the store's next revision when they were created, as
+    /// (start revision, watcher key).
     future: BTreeSet<(i64, usize)>,
-    /// At most one for each stream, oldest first.
+    /// Large responses that are being sent in parts. At most one for each stream, oldest first.
     deferred: Vec<Deferred>,
 }
 
@@ -92,7 +93,7 @@ pub struct MissedEvents<'a> {
     /// The last revision that was read completely; less than `from` if nothing could be read.
     pub reached: i64,
     /// The store's compact revision as seen *after* reading. Events below it may be missing, so the hub uses
-    /// only those from there on.
+    /// only the events at or above it.
     pub compacted: i64,
 }
 
@@ -101,7 +102,7 @@ pub struct MissedEvents<'a> {
 pub struct Metrics {
     /// Open streams.
     pub streams: usize,
-    /// Watchers on them.
+    /// Watchers on all streams.
     pub watchers: usize,
     /// Watchers that are catching up.
     pub slow_watchers: usize,
@@ -109,7 +110,7 @@ pub struct Metrics {
     pub pending_events: u64,
     /// Events taken out of outboxes so far.
     pub sent_events: u64,
-    /// The latest start of a watcher, if it is beyond the next revision.
+    /// The highest start revision of any watcher, if it is beyond the next revision.
     pub future_start: Option<i64>,
 }
 
@@ -133,7 +134,7 @@ impl Hub {
         }
     }
 
-    /// Opens streams for this hub, from any thread.
+    /// Returns a handle that opens streams for this hub from any thread.
     pub fn opener(&self) -> Opener {
         self.opener.clone()
     }
@@ -165,12 +166,13 @@ impl Hub {
         }
     }
 
-    /// The ranges of the watchers in these slots, as `key` and `range_end` of a request. Some slots are free.
+    /// The key ranges of the watchers in `slots`, as `key` and `range_end` of a request. Empty slots are
+    /// skipped.
     pub fn ranges(&self, slots: Range<usize>) -> impl Iterator<Item = (&[u8], &[u8])> {
         slots.filter_map(|slot| self.watchers.get(slot)).map(|watcher| watcher.range.to_wire())
     }
 
-    /// Number of slots for watchers.
+    /// Number of watcher slots, used or empty: the upper bound for the slots passed to `ranges`.
     pub fn watcher_slots(&self) -> usize {
         self.watchers.capacity()
     }
@@ -205,7 +207,8 @@ impl Hub {
             0 => (now + 1, now),
             start => (start, start),
         };
-        // The store's revision, also for a start in the past: etcd-cpp-apiv3 takes a start beyond it for the future, and gives up.
+        // The header has the store's revision even if the watch starts in the past. If the start is above the
+        // header's revision, etcd-cpp-apiv3 treats it as a future revision and gives up.
         to.outbox.push_unbounded(Frame::control(WatchResponse {
             header: Some(header),
             watch_id: id,
@@ -238,7 +241,7 @@ impl Hub {
     /// Refuses a create for which the client has no permission. The stream stays open.
     pub fn refuse(&mut self, stream: StreamId, error: ErrorKind) {
         if let Some(to) = self.streams.get(&stream) {
-            // This is how Go formats a status, and etcd sends the formatted text here.
+            // etcd sends the error as text here, formatted the way Go formats a gRPC status.
             let reason = format!("rpc error: code = {} desc = {}", error.code().name(), error.text());
             to.outbox.push_unbounded(refusal(self.header, reason));
         }
@@ -261,9 +264,9 @@ impl Hub {
         }
     }
 
-    /// Sends the client the revision that all its watchers have reached, if there is one: the stream has
-    /// watchers, all are synced, and none waits for a start in the future. Otherwise, and when the outbox is
-    /// full, the request is dropped, and clients repeat it.
+    /// Answers a progress request with the revision that all watchers of the stream have reached. This
+    /// requires that the stream has watchers, all are synced, and none starts in the future. Otherwise, or if
+    /// the outbox is full, the request is dropped, and clients repeat it.
     pub fn progress(&mut self, stream: StreamId) {
         let Some(of) = self.streams.get_mut(&stream) else {
             return;
@@ -280,8 +283,9 @@ impl Hub {
         }
     }
 
-    /// Records that the client sends no more requests. Its watchers continue, and the stream ends with the last one:
-    /// some clients never close a stream in another way, and the streams of a connection are limited.
+    /// Records that the client sends no more requests. Its watchers continue, and the stream ends with its
+    /// last watcher: some clients never close a stream in any other way, and the number of streams per
+    /// connection is limited.
     pub fn half_close(&mut self, id: StreamId) {
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.is_half_closed = true;
@@ -333,8 +337,8 @@ impl Hub {
         responses
     }
 
-    /// Continues the responses that were too large for [`Limits::memory_bytes`] to be encoded at once. This has to be
-    /// called after events are delivered, and after the hub is woken.
+    /// Continues the responses that were too large for [`Limits::memory_bytes`] to be encoded at once. This
+    /// has to be called after events are delivered, and after the hub is woken.
     pub fn send_deferred(&mut self, prev_kv: Lookup<'_>) {
         for mut deferred in std::mem::take(&mut self.deferred) {
             match deferred.advance(&self.options.limits, prev_kv) {
@@ -343,7 +347,8 @@ impl Hub {
                 Ok(DeferredProgress::TooLarge(revision)) => self.cancel_too_large(&deferred, revision),
                 Err(Unreadable) => {
                     self.end_unreadable(vec![deferred.outbox.id()]);
-                    // A stream that was closed before would still wait for parts.
+                    // End the parts here too. `end_unreadable` does nothing to the outbox of a stream that
+                    // was already closed, whose reader would wait for parts forever.
                     deferred.outbox.end_parts();
                 }
             }
@@ -371,8 +376,8 @@ impl Hub {
         }
     }
 
-    /// Records that the store was compacted at `revision`. Watchers that still need something below it are
-    /// cancelled: at once, or when their stream has room again.
+    /// Records that the store was compacted at `revision`. Watchers that still need an earlier revision are
+    /// cancelled: at once, or when their outbox has room again.
     pub fn compacted(&mut self, revision: i64) {
         if revision > self.compacted {
             self.compacted = revision;
@@ -383,8 +388,8 @@ impl Hub {
         }
     }
 
-    /// Sends a progress notification to each watcher that has requested notifications, and whose client could not resume
-    /// otherwise because its next revision is compacted.
+    /// Sends a progress notification to each watcher with `progress_notify` whose resume revision is now
+    /// compacted. Without it, the client could not resume after a broken connection.
     fn notify_of_compaction(&mut self) {
         for &key in self.streams.values().flat_map(|stream| &stream.notified) {
             let watcher = &mut self.watchers[key];
@@ -435,8 +440,8 @@ impl Hub {
 
 /// Catching up.
 impl Hub {
-    /// The history to read next; `None` if no watcher that is catching up has room for it. The result stays
-    /// the same until history is delivered.
+    /// Returns the range of history to read next, or `None` if no watcher that is catching up has room in its
+    /// outbox. The result stays the same until history is delivered.
     ///
     /// The history should be delivered before the next [`publish`](Self::publish) where possible: a watcher
     /// is synced when it has reached the hub's revision, and every publish increases that.
@@ -480,7 +485,8 @@ impl Hub {
         self.end_unreadable(unreadable);
     }
 
-    /// Ends the streams that wait for the first revision of a job, because one of its records is damaged.
+    /// Call this if a record of the job's first revision is damaged. Ends the streams that have a watcher
+    /// waiting for that revision.
     pub fn history_is_unreadable(&mut self, job: CatchUp) {
         let waiting = (job.from, 0)..=(job.from, usize::MAX);
         let mut streams = self.ready.upto(job.from);
@@ -488,8 +494,9 @@ impl Hub {
         self.end_unreadable(streams);
     }
 
-    /// Removes watchers from `behind` whose next revision is in `from..=reached` and whose stream has room:
-    /// no more per stream than its outbox can hold, and no more in total than the limit.
+    /// Takes the watchers that one history read will serve out of `Stream::behind`: those whose next revision
+    /// is in `from..=reached` and whose outbox has room. Takes at most `outbox_frames` per stream and
+    /// `catch_up_watchers` in total.
     fn take_behind(&mut self, from: i64, reached: i64) -> Vec<usize> {
         let limits = self.options.limits;
         let mut taken = Vec::new();
@@ -529,7 +536,7 @@ impl Hub {
         }
     }
 
-    /// Updates watchers whose outbox was full.
+    /// Moves watchers whose response was refused to catching up, and marks their streams as full.
     fn handle_refused(&mut self, refused: Vec<usize>) {
         for key in refused {
             if let Some(stream) = self.streams.get_mut(&self.watchers[key].stream()) {
@@ -540,8 +547,8 @@ impl Hub {
         }
     }
 
-    /// Ends whole streams, because clients then resume their watchers, perhaps at another member. They do not resume a
-    /// cancelled watcher.
+    /// Ends the streams that need a damaged record. Cancelling only the watcher would be worse: clients
+    /// resume the watchers of an ended stream, perhaps at another member, but not a cancelled watcher.
     fn end_unreadable(&mut self, streams: Vec<StreamId>) {
         for stream in streams {
             self.end_stream(stream, Some(ErrorKind::HistoryUnreadable));
@@ -567,7 +574,8 @@ impl Hub {
         }
     }
 
-    /// Cancels a watcher because the events of `revision` don't fit. The header ends before them.
+    /// Cancels a watcher because the events of `revision` exceed the memory limit. The response's header has
+    /// the revision before.
     fn cancel_too_large(&mut self, deferred: &Deferred, revision: i64) {
         if let Some(key) = deferred.watcher {
             deferred.outbox.push_part(Frame::control(WatchResponse {
@@ -625,7 +633,8 @@ impl Hub {
 }
 
 impl Watcher {
-    /// Sends a progress notification if the watcher has all events up to the hub's revision, and its outbox has room.
+    /// Sends a progress notification if the watcher has all events up to the hub's revision, and its outbox
+    /// has room.
     fn notify_progress(&mut self, header: ResponseHeader) {
         let has_started = self.progress_from <= header.revision;
         if has_started && self.is_synced && self.outbox.push([progress(header, self.id)]) {
@@ -634,8 +643,9 @@ impl Watcher {
     }
 }
 
-/// Whether a watcher with this start misses the next changes of a store at `current`, probably by mistake. etcd's
-/// `grpc-proxy` starts one at `i64::MAX - 2` on purpose: it only waits for the loss of the leader.
+/// Whether a watcher that starts at `start` would miss the next changes of a store at revision `current`,
+/// probably by mistake. A start of `i64::MAX - 2` is exempt: etcd's `grpc-proxy` uses it on purpose, for a
+/// watcher that only detects the loss of the leader.
 pub fn skips_changes(start: i64, current: i64) -> bool {
     (current + 2..i64::MAX - 2).contains(&start)
 }

@@ -54,7 +54,8 @@ impl Index {
         WatcherSlot { group, slot: members.len() - 1 }
     }
 
-    /// Removes the watcher of `range` at `place`. Returns the watcher that has moved there, if any.
+    /// Removes the watcher of `range` at `place`. Returns the watcher that was moved into the freed slot, if
+    /// any; the caller must update that watcher's position.
     pub fn remove(&mut self, range: &WatchRange, place: WatcherSlot) -> Option<usize> {
         let members = &mut self.groups[place.group];
         members.swap_remove(place.slot);

@@ -21,7 +21,7 @@ struct Node {
     /// The range with the largest end in this subtree.
     reach: WatchRange,
     height: u8,
-    /// Smaller intervals, larger intervals.
+    /// The left subtree has the smaller intervals, the right subtree the larger ones.
     children: [Link; 2],
 }
 

@@ -19,11 +19,12 @@
 //!                                                    └──▶ cancelled: its next revision is compacted
 //! ```
 //!
-//! A *synced* watcher has been given everything up to the hub's revision; [`Hub::publish`] serves it. One
-//! that is *catching up* has a single number, its next revision: everything below it is queued, nothing from
-//! it on. When its stream has room, [`Hub::next_job`] requests history from there on, and [`Hub::history`]
-//! delivers it. History states facts ("this happened from 5 to 9") and does not belong to a single watcher:
-//! it serves all whose next revision lies within, and does no harm if it is delivered late or twice.
+//! A *synced* watcher has been given everything up to the hub's revision; [`Hub::publish`] serves it. A
+//! watcher that is *catching up* tracks only its next revision: all events below it are queued, and none at
+//! or above it. When its stream has room, [`Hub::next_job`] requests history from there on, and
+//! [`Hub::history`] delivers it. A piece of history is just the changes in a range of revisions, and is not
+//! tied to one watcher: it serves all watchers whose next revision is in the range, and does no harm if it is
+//! delivered late or twice.
 //!
 //! A slow client affects only its own watchers: when its outbox is full, each of them changes to catching up
 //! at the first event that does not fit. No thread waits, every buffer is bounded, and no set of past
@@ -81,12 +82,13 @@
 //! # Guarantees (etcd, "KV API guarantees", watch)
 //!
 //! * ordered, unique, atomic: `next_revision` only grows, and a response ends at the end of a revision;
-//! * reliable: an event that a watcher cannot be given makes it catch up *from that revision*;
+//! * reliable: if an event cannot be queued for a watcher, the watcher catches up *from that revision*;
 //! * resumable: a watcher may start at any revision that is not compacted. If its next revision is compacted,
 //!   it is cancelled with the compact revision, and never served with a gap;
 //! * whole: a stream ends with an error rather than skip a damaged change or previous value;
-//! * bookmarkable: a response with events or progress is queued after all other events up to the revision in its
-//!   header, so a client may resume after that. Only the response to a create has the store's revision, as in etcd.
+//! * bookmarkable: a response with events or progress is queued after all other events up to the revision in
+//!   its header, so a client may resume after that. Only the response to a create has the store's revision,
+//!   as in etcd.
 //!
 //! # Deliberately missing
 //!

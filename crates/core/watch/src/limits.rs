@@ -1,15 +1,15 @@
 //! All limits of this crate, with their reasons.
 
-/// Maximum number of queued responses per stream. If the client does not read, more of them would only become
-/// old; its watchers continue from the store later.
+/// Maximum number of queued responses per stream. If the client does not read, further responses would only
+/// go stale in the queue; its watchers catch up from the store later instead.
 const OUTBOX_FRAMES: usize = 1024;
 
 /// Maximum size of a stream's queue in memory, in bytes. A thousand clients that stop reading must not cost
 /// more than 256 MiB, whatever they watch.
 const OUTBOX_BYTES: usize = 192 << 10;
 
-/// Maximum number of watchers per stream, including those that a compaction has ended. Each takes some 300
-/// bytes and its key.
+/// Maximum number of watchers per stream, including those that a compaction has cancelled. Each takes about
+/// 300 bytes plus its key.
 const STREAM_WATCHERS: usize = 100_000;
 
 /// Revisions are merged into one response up to this many bytes of events. That is large enough to make the
@@ -26,35 +26,36 @@ const FRAGMENT_SLACK_BYTES: usize = 512 << 10;
 /// synced watchers, so it should take about a millisecond.
 const CATCH_UP_REVISIONS: i64 = 1000;
 
-/// Maximum number of bytes in such a read. A single larger revision is still read completely.
+/// Maximum number of bytes in one catch-up read. A single larger revision is still read completely.
 const CATCH_UP_BYTES: usize = 1 << 20;
 
-/// Maximum number of watchers that are served from one read. The others need another read.
+/// Maximum number of watchers that are served from one catch-up read. The others need another read.
 const CATCH_UP_WATCHERS: usize = 4096;
 
 /// The limits of a hub.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Responses in one outbox.
+    /// Maximum number of responses in one outbox.
     pub outbox_frames: usize,
-    /// Bytes in one outbox, shared bytes counted as if they were not.
+    /// Maximum bytes in one outbox. Bytes that are shared with other outboxes count in full.
     pub outbox_bytes: usize,
-    /// Watchers of one stream.
+    /// Maximum number of watchers per stream.
     pub stream_watchers: usize,
-    /// Bytes of events up to which several revisions share a response.
+    /// Several revisions are merged into one response up to this many bytes of events.
     pub response_bytes: usize,
-    /// Size in bytes from which on a response is split, if the client can take it in pieces.
+    /// A response of at least this many bytes is split, if the watcher has enabled fragments.
     pub fragment_bytes: usize,
-    /// Revisions of one read for watchers that catch up.
+    /// Maximum number of revisions in one catch-up read.
     pub catch_up_revisions: i64,
-    /// Bytes of one read for watchers that catch up.
+    /// Maximum number of bytes in one catch-up read.
     pub catch_up_bytes: usize,
-    /// Watchers served from one read.
+    /// Maximum number of watchers served from one catch-up read.
     pub catch_up_watchers: usize,
-    /// Bytes by which the buffers for encoding are sized.
+    /// Memory budget for encoding responses. It bounds the bytes encoded at once for all watchers, and the
+    /// target size of each part of a deferred response.
     pub memory_bytes: usize,
-    /// Bytes of all large responses in transit. A watcher that needs more for one revision is cancelled,
-    /// unless it takes fragments.
+    /// Maximum total bytes of all large responses in transit. A watcher that needs more for a single revision
+    /// is cancelled, unless it has enabled fragments.
     pub revision_bytes: usize,
 }
 
@@ -77,12 +78,13 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Bytes that may be encoded at once for the watchers of some events. Further responses are deferred.
+    /// Maximum bytes encoded at once when a slice of events is delivered to its watchers. Responses beyond
+    /// this are deferred.
     pub(crate) fn fan_out_bytes(&self) -> usize {
         self.memory_bytes / 4
     }
 
-    /// Derives the size from which responses are fragmented from the server's `--max-request-bytes`.
+    /// Sets `fragment_bytes` from the server's `--max-request-bytes`, as etcd does.
     pub fn with_max_request_bytes(self, max_request_bytes: usize) -> Self {
         Limits { fragment_bytes: max_request_bytes.saturating_add(FRAGMENT_SLACK_BYTES), ..self }
     }

@@ -31,7 +31,7 @@ use types::ErrorKind;
 use crate::{Frame, Limits, RuntimeWaker, lock};
 
 /// Capacity that an empty queue keeps, in responses. Most streams are idle most of the time, so a queue that
-/// was long once does not keep its memory.
+/// was once long gives its memory back.
 const IDLE_FRAMES: usize = 4;
 
 /// Identifies a client's stream. Ids are never reused in the life of a process.
@@ -90,7 +90,7 @@ impl Opener {
     }
 }
 
-/// Notifications of the streams to their hub.
+/// Notifications from the streams to their hub.
 #[derive(Debug)]
 pub(crate) struct Signals {
     /// Wakes the hub's loop.
@@ -175,9 +175,11 @@ struct Queue {
     bytes: usize,
     /// Whether a push was refused since the queue was last less than half full.
     refused: bool,
-    /// While a response is queued in parts: the responses to requests, which have to follow it.
+    /// `Some` while a large response is being queued in parts. Holds the responses to client requests, which
+    /// must wait until the last part is queued.
     after_parts: Option<Vec<Frame>>,
-    /// The events that the reader is converting, so that they count until it requests the next ones.
+    /// The events that the reader is converting to another format. Holding them here keeps them counted
+    /// against the memory limit until the reader polls again.
     converting: Option<Bytes>,
     end: Option<End>,
     reader: Option<Waker>,
@@ -268,7 +270,8 @@ impl Outbox {
         self.wake(reader);
     }
 
-    /// Makes each byte of a response count this many times against the memory limit, because the reader converts it.
+    /// Makes each byte of a response count `weight` times against the memory limit. For readers that need
+    /// extra memory to convert responses to another format.
     pub fn set_weight(&self, weight: usize) {
         self.0.weight.store(weight.max(1), Relaxed);
     }
@@ -290,7 +293,8 @@ impl Outbox {
         Bytes::from_owner(Counted { events, bytes, signals })
     }
 
-    /// Like [`push`](Self::push), for a response whose parts follow. The queue is full until [`end_parts`](Self::end_parts).
+    /// Begins a response that is queued in parts. Like [`push`](Self::push), returns `false` if the queue is
+    /// full. The queue then counts as full until [`end_parts`](Self::end_parts).
     #[must_use]
     pub(crate) fn begin_parts(&self) -> bool {
         let mut queue = lock(&self.0.queue);
@@ -310,7 +314,7 @@ impl Outbox {
         lock(&self.0.queue).after_parts.is_some()
     }
 
-    /// If there is no room, the hub is notified when there is.
+    /// Whether the queue has room for another part. If not, the hub is notified once there is room.
     pub(crate) fn has_room_for_part(&self) -> bool {
         let mut queue = lock(&self.0.queue);
         let is_at_limit = queue.is_at_limit(&self.0.limits);
@@ -333,7 +337,8 @@ impl Outbox {
         for frame in queue.after_parts.take().unwrap_or_default() {
             queue.add(frame, &self.0.signals);
         }
-        // Otherwise the reader notifies the hub, when it takes a frame.
+        // If the queue is empty, notify the hub here that it has room. Otherwise the reader does so when it
+        // takes a frame.
         let was_refused = queue.frames.is_empty() && mem::take(&mut queue.refused);
         let wakers = [queue.reader.take(), queue.writer.take()];
         drop(queue);

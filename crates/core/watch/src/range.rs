@@ -8,7 +8,7 @@ use types::KeyRange;
 /// thousands of watchers, and each has its range in several indexes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct WatchRange {
-    /// The start, then the end if there is one.
+    /// The start key, followed by the end key if the range has one.
     keys: Arc<[u8]>,
     start_len: u32,
     kind: Kind,
@@ -47,7 +47,7 @@ impl From<&KeyRange> for WatchRange {
         };
         WatchRange {
             keys: [start, end].concat().into(),
-            // Requests are far smaller than 4 GiB.
+            // The cast can't truncate, because requests are far smaller than 4 GiB.
             start_len: start.len() as u32,
             kind,
         }

@@ -1,9 +1,9 @@
 //! Chooses the history to read next.
 //!
 //! Reads work like an elevator: they sweep from the oldest requested revision to the newest, and serve every
-//! watcher on the way. A watcher that the sweep has passed waits for the next one, so no watcher waits for
-//! ever. But one that is only a few revisions behind must not wait for a sweep through all history, so every
-//! other read is for the watcher that is closest to the present.
+//! watcher on the way. A watcher that the sweep has passed waits for the next sweep, so none starves. But a
+//! watcher that is only a few revisions behind must not wait for a sweep through all history, so every other
+//! read is for the watcher that is closest to the current revision.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +23,7 @@ pub(crate) struct Ready {
     by_highest: BTreeSet<(i64, StreamId)>,
     /// The revision that the sweep has reached.
     sweep: i64,
-    /// Whether the next read is for the watcher closest to the present.
+    /// Whether the next read is for the watcher closest to the current revision, rather than for the sweep.
     is_closest_turn: bool,
 }
 
@@ -37,8 +37,8 @@ impl Ready {
         ahead.or(self.by_lowest.first()).map(|&(lowest, _)| lowest)
     }
 
-    /// Records a read that has served the watchers below `end`. Those that did not fit wait for the next
-    /// sweep.
+    /// Records a read that covered the revisions below `end`. Watchers in that range that it could not serve
+    /// wait for the next sweep.
     pub fn record_read(&mut self, end: i64) {
         if !self.is_closest_turn {
             self.sweep = end;
@@ -46,7 +46,8 @@ impl Ready {
         self.is_closest_turn = !self.is_closest_turn;
     }
 
-    /// Moves a stream from its current position to `extent`.
+    /// Re-sorts stream `id` from its old extent `ranked` to `extent`, and updates `ranked`. An `extent` of
+    /// `None` removes the stream.
     pub fn rank(&mut self, ranked: &mut Option<Extent>, extent: Option<Extent>, id: StreamId) {
         if *ranked == extent {
             return;

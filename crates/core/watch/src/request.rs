@@ -71,7 +71,7 @@ impl EventOptions {
         }
     }
 
-    /// A number below eight for each combination of options that affects which bytes a watcher gets.
+    /// Packs the options that affect a response's bytes into a number below 8, the index into `Memo`.
     pub fn body_kind(self) -> usize {
         let options = [self.no_put, self.no_delete, self.prev_kv];
         options.into_iter().fold(0, |bits, option| bits << 1 | usize::from(option))

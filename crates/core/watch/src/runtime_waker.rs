@@ -1,9 +1,9 @@
 //! Wakes many tasks of one runtime by waking a single task.
 //!
-//! Waking a task of another thread's runtime is a system call (with tokio about 700 ns for each task; an
-//! event with 10 000 clients takes 7 ms of the hub that way). So the hub collects the wakers in the runtime's
-//! [`RuntimeWaker`], and wakes only the task that runs [`RuntimeWaker::run`]. That task calls them on its own
-//! runtime, which is cheap (20 ns for the hub, and a fifth of the time in total).
+//! Waking a task on another thread's runtime is a system call: about 700 ns per task with tokio, so an event
+//! with 10 000 clients would cost the hub 7 ms. So the hub collects the wakers in the runtime's
+//! [`RuntimeWaker`], and wakes only the task that runs [`RuntimeWaker::run`]. That task calls the wakers on
+//! its own runtime, which is cheap: 20 ns per task for the hub, and a fifth of the time in total.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -26,12 +26,13 @@ struct Pending {
     is_held: bool,
 }
 
-/// With this many wakers, the runtime has enough to do while the hub continues.
+/// The runtime is woken despite a hold once this many wakers are pending, because it then has enough work to
+/// do while the hub continues.
 const HELD_MAX: usize = 1024;
 
 impl RuntimeWaker {
-    /// Keeps the runtime asleep until [`release`](Self::release). A connection then finds the events of all its streams
-    /// at once, and sends them in one write.
+    /// Delays waking the runtime until [`release`](Self::release). A connection then finds the events of all
+    /// its streams at once, and sends them in one write.
     pub fn hold(&self) {
         lock(&self.0).is_held = true;
     }

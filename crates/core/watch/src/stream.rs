@@ -10,7 +10,8 @@ use crate::ready::{Extent, Ready};
 use crate::request::EventOptions;
 use crate::{Create, Outbox, StreamId};
 
-/// The reason for refusing a watcher beyond the limit of its stream. Clients recognize it by this text, as it has no code.
+/// The reason for refusing a watcher beyond the limit of its stream. Clients recognize it by this text, as it
+/// has no code.
 pub const TOO_MANY_WATCHERS: &str = "keelson: too many watchers on this stream; open another";
 
 #[derive(Debug)]
@@ -23,11 +24,12 @@ pub(crate) struct Stream {
     next_id: i64,
     /// Watchers that are catching up, by the next revision they need.
     pub behind: BTreeSet<(i64, usize)>,
-    /// Whether a response was refused. Then no history is read for the stream until its outbox has drained.
+    /// Whether the outbox has refused a response. If so, no history is read for the stream until the outbox
+    /// has drained.
     pub is_full: bool,
-    /// The stream's position in [`Ready`].
+    /// The extent under which the stream is currently sorted in [`Ready`]; `None` if it is not listed there.
     pub ranked: Option<Extent>,
-    /// Watchers with progress notification.
+    /// The watchers that have requested progress notifications.
     pub notified: BTreeSet<usize>,
     /// An upper bound for the `progress_from` of all watchers.
     pub progress_from: i64,
@@ -53,9 +55,9 @@ pub(crate) struct Watcher {
     /// The revision from which the client would watch again after a broken connection.
     pub resume_revision: i64,
     pub is_synced: bool,
-    /// Its position in the index, if synced.
+    /// The watcher's position in the index. Valid only while it is synced.
     pub place: WatcherSlot,
-    /// No events since the last progress tick.
+    /// Whether the watcher has had no events since the last progress tick.
     pub is_quiet: bool,
 }
 
@@ -107,7 +109,8 @@ impl Stream {
         Ok(request.watch_id)
     }
 
-    /// Ends the stream if it has no watcher, and can get none. The hub forgets it when its reader is gone.
+    /// Ends the stream if it has no watchers and the client can't create any more. The hub removes the stream
+    /// once its reader is gone.
     pub fn close_if_unused(&self) {
         if self.is_half_closed && self.watchers.is_empty() {
             self.outbox.close();
@@ -118,8 +121,8 @@ impl Stream {
         self.watchers.contains_key(&id) || self.lost.contains(&id)
     }
 
-    /// The next revisions of the watchers that are catching up; `None` if there are none, or if the outbox is
-    /// full.
+    /// The lowest and highest next revision of the watchers that are catching up; `None` if there are none,
+    /// or if the outbox is full.
     pub fn extent(&self) -> Option<Extent> {
         let (&(lowest, _), &(highest, _)) = (self.behind.first()?, self.behind.last()?);
         (!self.is_full).then_some(Extent { lowest, highest })

@@ -1,4 +1,4 @@
-//! `keelson.v1.Times` and `keelson.v1.Archive`. etcd has neither.
+//! The services `keelson.v1.Times` and `keelson.v1.Archive`, which etcd does not have.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,11 +23,12 @@ use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 use types::{ErrorKind, KeyRange};
 
-/// Messages that may wait for a client that reads slowly.
+/// Maximum number of messages that are buffered for a client that reads the archive slowly.
 const READ_QUEUE: usize = 4;
-/// A client that takes no message for this time loses its turn.
+/// An archive read is aborted if its client accepts no message for this long, because it blocks all other
+/// archive reads.
 const READ_STALL_MAX: Duration = Duration::from_secs(30);
-/// The time in which a status is computed if the call has no deadline.
+/// Time limit for computing the archive status if the call has no deadline.
 const STATUS_WAIT: Duration = Duration::from_secs(30);
 
 #[derive(Clone)]
@@ -59,7 +60,8 @@ impl archive_server::Archive for ArchiveCalls {
         self.access.require_root(&head).await.map_err(status)?;
         let timeout =
             head.metadata().get("grpc-timeout").and_then(|it| grpc_encoding::parse_timeout(it.as_bytes()));
-        // The response names the cause of a delay, so it has to arrive before the deadline.
+        // Use only 4/5 of the client's timeout, so that a response that explains a delay still arrives before
+        // the deadline.
         let limit = timeout.map_or(STATUS_WAIT, |it| it / 5 * 4);
         archiver(self)?.status(limit).await.map(Response::new).map_err(|error| refusal(&error, true))
     }
@@ -81,7 +83,7 @@ impl archive_server::Archive for ArchiveCalls {
         if request.key.is_empty() {
             return Err(status(ErrorKind::EmptyKey));
         }
-        // A member that is cut off may not know that a permission was revoked.
+        // Catch up first: a partitioned member may not know that a permission was revoked.
         calls.replica.read_barrier().await.map_err(status)?;
         let identity = calls.access.identify(&head).await.map_err(status)?;
         let range = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
@@ -112,7 +114,7 @@ fn archiver(calls: &ArchiveCalls) -> Result<&Arc<Archiver>, Status> {
     calls.archiver.as_ref().ok_or_else(none)
 }
 
-/// Addresses and paths are only for root.
+/// Converts an archive error to a status. Only root gets the details, which may contain addresses and paths.
 fn refusal(error: &Error, is_root: bool) -> Status {
     match error {
         Error::Outside { .. } | Error::Elsewhere { .. } | Error::RepeatedTime { .. } | Error::NoBase => {

@@ -1,7 +1,7 @@
 //! `etcdserverpb.Auth`.
 //!
-//! All requests go through the log, including reads, and the state machine checks permissions. Passwords
-//! never get into the log. It contains only their hashes, or that a password was correct.
+//! All requests go through the raft log, including reads, and the state machine checks permissions. Passwords
+//! never enter the log: it contains only their hashes, or the fact that a password was correct.
 
 use std::sync::Arc;
 
@@ -81,8 +81,8 @@ impl Auth {
         }
     }
 
-    /// Hashes a new password. Rejects passwords that are too short, and those of which bcrypt would ignore a
-    /// part.
+    /// Hashes a new password. Rejects it if it is too short, or contains a zero byte, after which bcrypt may
+    /// ignore the rest.
     async fn hash(&self, password: String) -> Result<String, Status> {
         if password.contains('\0') {
             return Err(Status::invalid_argument(
@@ -103,8 +103,7 @@ impl Auth {
     ///
     /// In the state machine, a grant replaces only the first permission with the same key. If the role also
     /// had a write permission on this range, it would survive a grant of read permission. The state machine
-    /// has to stay compatible with members in Go, so the other permission is revoked with a request of its
-    /// own.
+    /// has to behave like etcd's, so the other permission is revoked with a separate request.
     async fn grant(
         &self,
         head: &CallHead,
@@ -121,10 +120,11 @@ impl Auth {
             };
             let revocation =
                 InternalRaftRequest { auth_role_revoke_permission: Some(revocation), ..Default::default() };
-            // The result of the revocation is not that of the call, so the audit log does not get it.
+            // The revocation is proposed without an audit witness, because the audit log should record the
+            // result of the grant.
             let identity = self.access.identify(head).await.map_err(status)?;
             match self.replica.propose_as(Proposer::user(identity, None), revocation).await {
-                // Another client may just have revoked it.
+                // Another client may have revoked the permission in the meantime.
                 Ok(_) | Err(ErrorKind::PermissionNotGranted) => {}
                 Err(error) => return Err(status(error)),
             }
@@ -148,7 +148,8 @@ impl Auth {
                 Err(error) => {
                     let hint = (password.len() > BYTES_MAX)
                         .then_some("this password is longer than 72 bytes; if etcd before 3.5.7 set it, its first 72 bytes are the password");
-                    // A client may have taken all of `name:password` for the name.
+                    // Log the name only up to the first colon: a client may have sent `name:password` as the
+                    // user name.
                     let user = name.split_inclusive(':').next().unwrap_or_default();
                     tracing::warn!(user, %error, cure = hint, "invalid authentication was requested");
                     return Err(error.status());
@@ -174,7 +175,8 @@ impl Auth {
     }
 }
 
-/// The response of the state machine does not fit the request. This is a bug, but must not stop the server.
+/// The error for a state machine response whose type does not match the request. That is a bug, but must not
+/// stop the server.
 fn unexpected_response(response: &auth::Response) -> Status {
     Status::internal(format!("keelson: unexpected result type: {response:?}"))
 }
@@ -205,10 +207,11 @@ impl auth_server::Auth for Auth {
         self.access.admit(&head)?;
         let AuthenticateRequest { name, password } = request;
         let attempt = LoginAttempt::new(&name, access::address(&head));
-        // The limit comes first, so that rejected attempts cost little.
+        // Check the login rate limit first, so that rejected attempts cost little.
         self.access.passwords.admit(attempt, self.replica.now_ms()).await.map_err(LoginError::status)?;
         match self.replica.read_barrier().await {
-            // A halted member takes logins, for `etcdctl endpoint keep`.
+            // A member that has halted because it met two lineages still accepts logins, so that an operator
+            // can run `etcdctl endpoint keep`.
             Ok(()) | Err(ErrorKind::TwoLineages) => {}
             Err(error) => return Err(status(error)),
         }

@@ -170,7 +170,7 @@ fn may_remove(replica: &Replica, id: MemberId) -> Result<(), ErrorKind> {
     if !replica.is_connected_since(id, Instant::now()) {
         return Ok(());
     }
-    // The member is healthy, so removing it leaves one healthy member less.
+    // The member to remove is connected, so it counts in `healthy`. The others must form a quorum without it.
     let left = membership.voters().count() - 1;
     if healthy(replica) > quorum(left) { Ok(()) } else { Err(ErrorKind::Unhealthy) }
 }
@@ -179,7 +179,7 @@ fn quorum(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// The number of voters that have been connected for a while, including this member.
+/// The number of voters that have been connected for at least `HEALTHY_AFTER`, including this member.
 fn healthy(replica: &Replica) -> usize {
     match Instant::now().checked_sub(HEALTHY_AFTER) {
         Some(since) => replica.connected_since(since),

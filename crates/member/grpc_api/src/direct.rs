@@ -1,7 +1,7 @@
-//! The handlers of [direct calls](connections::direct).
+//! Dispatches [direct calls](connections::direct), the frequent gRPC calls that bypass tonic's servers.
 //!
-//! They are the same as in tonic's services, which serve all other methods, the JSON gateway, and calls that are
-//! compressed or traced.
+//! They run the same handlers as tonic's services. Those serve all other methods, the JSON gateway, and calls
+//! that are compressed or traced.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -59,7 +59,7 @@ where
     }
 }
 
-/// Calls a handler that has tonic's types, and a small response.
+/// Adapts a tonic handler to a direct call. The response is encoded in one piece, so it should be small.
 async fn call_tonic<M: prost::Message + Default, R: UnaryResponse, F>(
     head: CallHead,
     message: Bytes,
@@ -73,9 +73,11 @@ where
     Ok(Message::Whole(response.into_inner().encode_whole()))
 }
 
-/// Encodes a response. A large range is encoded while it is sent, and any other large response on another thread.
+/// Encodes a response. A large range is encoded while it is sent, and any other large response on another
+/// thread.
 ///
-/// This is not an `async fn`, because the future of a small call would contain that of a large one.
+/// This is not an `async fn`, because every small call would then carry the future state that only large
+/// responses need.
 fn respond<M: UnaryResponse + 'static>(
     admission: &Arc<Admission>,
     Reserved { response, reservation }: Reserved<M>,

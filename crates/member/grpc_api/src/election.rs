@@ -100,14 +100,15 @@ async fn current_leader(
 struct Observer {
     client: InternalClient,
     queue: Queue,
-    /// The watch on the leader's key, and received events that are not sent yet.
+    /// The watch on the leader's key, and the events from it that have not been sent to the client yet.
     watched: Option<(InternalWatch, std::vec::IntoIter<LeaderResponse>)>,
     /// The mod revision of the value that was sent last.
     sent_revision: i64,
 }
 
 impl Observer {
-    /// The next value of a leader. Values whose history is compacted are skipped.
+    /// Waits for the next value that a leader publishes. Values that were compacted in the meantime are
+    /// skipped.
     async fn next(&mut self) -> Result<LeaderResponse, Status> {
         loop {
             match self.next_event().await {

@@ -8,16 +8,17 @@ use prost::encoding::{WireType, encoded_len_varint};
 use proto::etcdserverpb::{LeaseGrantResponse, LeaseKeepAliveResponse, LeaseRevokeResponse};
 use proto::raw;
 
-/// Size of the parts of a large range: that of the four frames that a stream sends in its turn. A smaller range is encoded
-/// at once.
+/// A large range response is encoded in parts of this size: the four HTTP/2 frames that a stream may send per
+/// turn. A smaller response is encoded in one piece.
 const PART_BYTES: usize = 64 << 10;
 
-/// A key-value of this size is a part by itself, and is not copied.
+/// A key-value of at least this size is sent as a separate part, without being copied.
 const SHARED_BYTES_MIN: usize = 2 << 10;
 
 /// The number and the wire type of field `kvs` in a `RangeResponse`.
 const KVS_TAG: u8 = 2 << 3 | WireType::LengthDelimited as u8;
-/// The tag, and a length of 32 bits.
+/// Maximum size of the bytes that precede a key-value: one for the tag, and five for a 32-bit length as a
+/// varint.
 const KV_HEAD_BYTES_MAX: usize = 6;
 
 pub fn prefix(length: usize) -> [u8; PREFIX_BYTES] {
@@ -25,7 +26,7 @@ pub fn prefix(length: usize) -> [u8; PREFIX_BYTES] {
     [0, a, b, c, d]
 }
 
-/// A buffer with the prefix of a message, and room for the message.
+/// Allocates a buffer for the encoded message, and writes the gRPC length prefix into it.
 fn buffer_for(message: &impl Message) -> Vec<u8> {
     let length = message.encoded_len();
     let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
@@ -33,7 +34,7 @@ fn buffer_for(message: &impl Message) -> Vec<u8> {
     bytes
 }
 
-/// The only message of a response. It is encoded with its prefix.
+/// The response of a unary call, which is encoded together with its gRPC length prefix.
 pub trait UnaryResponse: Message + Sized {
     fn encode_whole(self) -> Vec<u8> {
         let mut bytes = buffer_for(&self);
@@ -41,7 +42,8 @@ pub trait UnaryResponse: Message + Sized {
         bytes
     }
 
-    /// Prepares to encode a large message while it is sent, and returns the length of all parts. Most types can't do that.
+    /// Returns an iterator that encodes a large message part by part while it is sent, and the total length
+    /// of the parts. Returns `Err(self)` if the message has to be encoded in one piece, as most types do.
     fn into_parts(self) -> Result<(BodyParts, usize), Self> {
         Err(self)
     }
@@ -53,7 +55,8 @@ impl UnaryResponse for raw::TxnResponse {}
 impl UnaryResponse for LeaseGrantResponse {}
 impl UnaryResponse for LeaseRevokeResponse {}
 
-/// Encoded messages of one type can be joined. So the header, the key-values and the rest are encoded one after the other.
+/// Concatenated protobuf messages of one type decode as one merged message. So the header, the key-values and
+/// the remaining fields can be encoded separately, one after the other.
 impl UnaryResponse for raw::RangeResponse {
     fn encode_whole(mut self) -> Vec<u8> {
         let mut bytes = buffer_for(&self);
@@ -83,7 +86,7 @@ impl UnaryResponse for raw::RangeResponse {
 /// Encodes a range part by part.
 struct RangeParts {
     head: Vec<u8>,
-    /// The key-value whose tag and length ended the last part.
+    /// A large key-value to return as the next part. The previous part ended with its tag and length.
     shared: Option<Bytes>,
     kvs: std::vec::IntoIter<Bytes>,
     end: Vec<u8>,
@@ -100,7 +103,8 @@ impl Iterator for RangeParts {
         let mut part = Vec::with_capacity(self.head.len() + length + KV_HEAD_BYTES_MAX);
         part.append(&mut self.head);
         encode_kvs(&self.kvs.as_slice()[..count], &mut part);
-        // Dropping a key-value is an atomic operation, which would make the processor wait for each copy.
+        // Drop the key-values only after all are copied. Each drop is an atomic operation, which would make
+        // the processor wait for the preceding copy.
         self.kvs.by_ref().take(count).for_each(drop);
         match self.kvs.as_slice().first() {
             Some(kv) if kv.len() >= SHARED_BYTES_MIN => {
@@ -131,12 +135,13 @@ fn next_part(kvs: &[Bytes], room: usize) -> (usize, usize) {
     (kvs.len(), length)
 }
 
-/// The length of a key-value with its tag and its length.
+/// The encoded size of a key-value, including its tag and length prefix.
 pub fn encoded_kv_len(kv: &[u8]) -> usize {
     1 + encoded_len_varint(kv.len() as u64) + kv.len()
 }
 
-/// Prost would clone each key-value, and write its length through `BufMut`. Both take as long as copying it.
+/// Encodes the `kvs` field by hand. Prost would clone each key-value and write its length through `BufMut`,
+/// which both take as long as copying the key-value.
 pub fn encode_kvs(kvs: &[Bytes], out: &mut Vec<u8>) {
     for kv in kvs {
         encode_kv_head(kv, out);
@@ -156,7 +161,8 @@ fn encode_kv_head(kv: &[u8], out: &mut Vec<u8>) {
 
 /// One of the messages in a stream of responses.
 pub trait StreamedResponse {
-    /// The fields that have to be encoded, and those after them that are encoded once for all streams.
+    /// Splits the message into the fields that must be encoded for this stream, and the trailing fields that
+    /// were encoded once for all streams.
     fn parts(&self) -> (&impl Message, &Bytes);
 }
 

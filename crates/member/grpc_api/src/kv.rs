@@ -35,7 +35,7 @@ pub use write::Write;
 impl KvCall<'_> {
     pub async fn txn(self, request: TxnRequest) -> Result<Reserved<raw::TxnResponse>, Status> {
         if check::is_read_only(&request) {
-            // In a box, because the future of a write would be as large as this one.
+            // Boxed, so that this large future does not add to the size of every write's future.
             Box::pin(self.read_only_txn(request)).await
         } else {
             self.write(request).await

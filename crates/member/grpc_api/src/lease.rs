@@ -28,7 +28,8 @@ use types::{ErrorKind, KeyRange, LeaseId};
 use crate::require_leader::RequireLeader;
 use crate::responses::{count_failure, unexpected_outcome};
 
-/// The renewals of one stream that are in progress at the same time. Further ones are not read yet.
+/// Maximum number of concurrent renewals on one keep-alive stream. Further requests are not read until one
+/// finishes.
 const PIPELINED_RENEWALS_MAX: usize = 512;
 
 pub struct Leases {
@@ -56,7 +57,7 @@ impl lease_server::Lease for Leases {
                 grant.id = self.replica.new_lease_id().0;
             }
             match propose_grant(&self.replica, &head, identity.clone(), grant).await {
-                // Another request has just used the same random ID.
+                // Another request has just used the same random ID, so try again with a new one.
                 Err(ErrorKind::LeaseExist) if !is_chosen => {}
                 Ok(Done { outcome: Outcome::LeaseGrant(lease), revision, .. }) => {
                     return Ok(Response::new(LeaseGrantResponse {
@@ -158,8 +159,9 @@ async fn propose_grant(
 
 /// Checks that the caller may write all keys of a lease, which is the condition for renewing it.
 ///
-/// A follower catches up first, because it may lag for any time and not know the latest keys and permissions. The leader
-/// does so only before it refuses: while it is slow to apply, the lease could expire.
+/// A follower catches up first, because it may lag arbitrarily and miss the latest keys and permissions. The
+/// leader catches up only if its local check fails, because the lease could expire while it waits for slow
+/// applies.
 async fn may_renew(access: &Access, head: &CallHead, id: LeaseId) -> Result<(), ErrorKind> {
     if !access.replica.status.auth_enabled()
         || access.replica.status.raft().leads && may_write_keys(access, head, id).await.is_ok()
@@ -195,7 +197,7 @@ fn may_list(access: &Access, identity: &Principal, leases: &[LeaseId]) -> Result
     access.check_auth_revision(identity)
 }
 
-/// Renews a lease once. If the lease does not exist, or no longer, the response has TTL 0 and the stream
+/// Renews a lease once. If the lease does not exist or has expired, the response has TTL 0 and the stream
 /// continues.
 async fn keep_alive(
     access: &Access,

@@ -1,7 +1,8 @@
 //! The gRPC services of the client port. A handler checks the request, converts it, passes it to the replica,
 //! and converts the result.
 //!
-//! Each service has a file, and a struct with the parts of the member that it uses. [`Services`] routes calls to them.
+//! Each service has a file, and a struct with the parts of the member that it uses. [`Services`] routes calls
+//! to them.
 
 // Handlers read the clock.
 #![allow(clippy::disallowed_methods)]

@@ -1,8 +1,8 @@
 //! Waits until a lock or an election is granted to a call.
 //!
 //! Crate `lock_queue` computes the next step. This module carries it out by calling this member's own KV,
-//! lease and watch services with the caller's token, so the caller needs the same permissions as for the
-//! single steps.
+//! lease and watch services with the caller's token, so the caller needs the same permissions as if it made
+//! those calls itself.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ use crate::kv::Kv;
 use crate::lease::Leases;
 use crate::watch::may_watch;
 
-/// TTL of the lease that is created for a call without one. It is not renewed.
+/// TTL of the lease that is created if a call names no lease. That lease is never renewed.
 const NEW_LEASE_TTL_SECS: i64 = 60;
 
 /// Pause between attempts to delete the key of a call that has given up. Other calls wait for the deletion,
@@ -130,7 +130,7 @@ impl InternalClient {
 
     /// Carries out the contender's steps until it has the lock, or until the client disconnects. A
     /// transaction is never interrupted, because it could otherwise create the key after the cleanup has
-    /// looked for it.
+    /// looked for that key.
     async fn wait_for_grant<T>(
         &self,
         contender: &mut Contender,
@@ -172,9 +172,9 @@ pub struct AcquireOptions {
     pub lost_error: &'static str,
 }
 
-/// Waits until a lock or an election is granted, in a task of its own. The task notices when the client
-/// disconnects, and then removes the call from the queue. The number of tasks is limited by that of open
-/// calls.
+/// Waits until a lock or an election is granted. The waiting runs in a separate task, which notices when the
+/// client disconnects and then removes the call from the queue. The limit on open calls also bounds the
+/// number of these tasks.
 pub async fn acquire<T: Send + 'static>(
     client: InternalClient,
     options: AcquireOptions,
@@ -184,7 +184,7 @@ pub async fn acquire<T: Send + 'static>(
     tasks::spawn(async move {
         let lease = match client.lease_or_new(options.lease).await {
             Ok(lease) => lease,
-            // The client may have disconnected.
+            // A failed send is ignored: the client may have disconnected.
             Err(error) => return drop(response.send(Err(error))),
         };
         let contender = Contender::new(Queue::of(&options.name), lease, options.value);
@@ -202,7 +202,7 @@ pub async fn acquire<T: Send + 'static>(
             }
             Err(error) => {
                 let left = entry.try_to_leave().await;
-                // The client may have disconnected.
+                // A failed send is ignored: the client may have disconnected.
                 drop(response.send(Err(error)));
                 if left.is_err() {
                     entry.leave().await;
@@ -213,7 +213,7 @@ pub async fn acquire<T: Send + 'static>(
     outcome.await.unwrap_or_else(|_| Err(status(ErrorKind::Stopped)))
 }
 
-/// A call in the queue, which has to be removed if it gives up.
+/// A call's entry in the queue of a lock or an election. It must be removed if the call gives up.
 struct QueueEntry {
     replica: Arc<Replica>,
     contender: Contender,
@@ -234,7 +234,8 @@ impl QueueEntry {
         }
     }
 
-    /// Uses this member's own permissions, because the caller's token may have expired in the meantime.
+    /// Makes one attempt to remove the entry. Runs as root, because the caller's token may have expired in
+    /// the meantime.
     async fn try_to_leave(&mut self) -> Result<(), ErrorKind> {
         if let Some(id) = self.own_lease {
             let revoke =
@@ -293,8 +294,8 @@ fn decoded<T: Message + Default>(response: &impl Message) -> Result<T, Status> {
     T::decode(Bytes::from(response.encode_to_vec())).map_err(|error| Status::data_loss(error.to_string()))
 }
 
-/// The error of an internal call as etcd returns it. etcd's lock service uses a client, which keeps only the
-/// text of server errors and loses the code.
+/// Converts the error of an internal call to the form that etcd returns. etcd's lock service uses a client,
+/// which keeps only the text of server errors and loses the code.
 fn as_client_error(error: Status) -> Status {
     match ErrorKind::from_text(error.message()) {
         None | Some(ErrorKind::ContextCanceled | ErrorKind::ContextDeadlineExceeded) => error,

@@ -28,14 +28,15 @@ use types::{ErrorKind, MemberId};
 
 use crate::responses::{blocking, range_failed, unexpected_outcome};
 
-/// Pieces of a backup that may wait for a client that reads slowly.
+/// Maximum number of backup chunks that are buffered for a client that reads slowly.
 const SNAPSHOT_QUEUE: usize = 8;
 /// etcd's default quota, which `Status` reports if none is configured.
 const DEFAULT_QUOTA_BYTES: i64 = 2 << 30;
-/// The metadata of a response to `Status` with one of the member's [`notices`]. Crate `client` reads it.
+/// The gRPC metadata key under which a `Status` response carries each of the member's [`notices`]. Crate
+/// `client` reads it.
 const NOTICE_KEY: &str = "keelson-notice";
 
-/// A backup that starts later than this has waited for a thread.
+/// A backup that takes longer than this to start has waited for a free thread, and is reported as delayed.
 const BACKUP_START_MAX: Duration = Duration::from_secs(1);
 static BACKUPS: logging::Limit = logging::Limit::new("backups being sent", "take fewer backups at a time");
 
@@ -63,7 +64,8 @@ impl maintenance_server::Maintenance for Maintenance {
         }
         check::alarm(&alarm).map_err(status)?;
         if alarm.action == AlarmAction::Get as i32 {
-            // Listing ignores the ID, and a reserved ID would make all members compare their contents.
+            // Clear the member ID. Listing does not need it, and a reserved ID in the log would make all
+            // members compare their contents.
             alarm.member_id = 0;
         }
         match self
@@ -88,7 +90,7 @@ impl maintenance_server::Maintenance for Maintenance {
         self.access.require_user(&head).await.map_err(status)?;
         let (raft, replicated) = (self.replica.status.raft(), self.replica.status.replicated());
         let downgrade = replicated.versions.downgrade();
-        // k3s and other operators take a member with any entry in `errors` for unhealthy.
+        // k3s and other operators treat a member as unhealthy if `errors` has any entry.
         let mut errors = Vec::new();
         if raft.leader.is_none() {
             errors.push(ErrorKind::NoLeader.text().to_owned());

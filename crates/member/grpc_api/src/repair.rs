@@ -1,4 +1,5 @@
-//! `keelson.v1.Repair`: an operator's decisions about the data of this member. etcd has no such service.
+//! `keelson.v1.Repair`: lets an operator decide whether this member keeps its data or fetches it again. etcd
+//! has no such service.
 
 use std::sync::Arc;
 

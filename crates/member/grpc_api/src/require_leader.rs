@@ -14,8 +14,8 @@ use tokio_stream::Stream;
 use tonic::Status;
 use types::ErrorKind;
 
-/// Number of election timeouts without a leader after which it counts as lost. An election may fail and be
-/// repeated.
+/// The leader counts as lost after this many election timeouts without one, which allows for a failed and
+/// repeated election.
 const LOST_AFTER_ELECTIONS: u32 = 3;
 
 /// Resolves when the leader is lost.

@@ -1,4 +1,4 @@
-//! The steps with which many handlers end.
+//! Helpers that handlers share for building responses and errors.
 
 use std::error::Error;
 
@@ -32,7 +32,8 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     tasks::run_blocking(work).await.map_err(|_| status(ErrorKind::Stopped))
 }
 
-/// The outcome has another type than the request. This is a bug, but must not stop the server.
+/// The error for an outcome whose type does not match the request. That is a bug, but must not stop the
+/// server.
 pub fn unexpected_outcome(done: Done) -> Status {
     Status::internal(format!("keelson: unexpected result type: {:?}", done.outcome))
 }

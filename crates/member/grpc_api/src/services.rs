@@ -87,7 +87,7 @@ pub struct Services {
     times: TimesServer<ArchiveCalls>,
     archive: ArchiveServer<ArchiveCalls>,
     repair: RepairServer<Repair>,
-    /// For the calls that skip tonic's servers.
+    /// Handles direct calls, which bypass tonic's servers.
     handlers: DirectHandlers,
     auth_handler: Arc<Auth>,
     request_memory: Option<Arc<RequestMemory>>,
@@ -227,7 +227,7 @@ impl Services {
             };
             request.extensions_mut().insert(grpc::Precheck(Arc::new(check)));
         }
-        // The gateway has reserved the memory of its requests.
+        // Skip the reservation for JSON requests: the gateway has already reserved memory for them.
         let Some(memory) =
             self.request_memory.as_ref().filter(|_| request.extensions().get::<AsJson>().is_none())
         else {
@@ -240,7 +240,8 @@ impl Services {
         let message_bytes_max = self.handlers.message_bytes_max;
         request.body_mut().wait_for_memory(reserve.clone(), message_bytes_max);
         let response = encode_elsewhere(admission, call(&self.kv, request));
-        // Tonic drops the body before it calls the handler, but the memory is in use until the response.
+        // Hold the reservation until the response. Tonic drops the body before it calls the handler, but the
+        // decoded request still occupies memory.
         Box::pin(response.inspect(move |_| drop(reserve)))
     }
 }
@@ -252,14 +253,14 @@ async fn encode_elsewhere(
 ) -> Result<Response<Body>, Infallible> {
     let Ok(response) = call.await;
     let reservation = response.extensions().get::<Reservation>().cloned();
-    // The messages of a stream are short, and not all of them exist yet.
+    // `RangeStream` is not encoded in advance: its messages are short, and not all of them exist yet.
     let Some(large) =
         reservation.filter(|large| large.is_large() && large.requester().kind != TurnKind::RangeStream)
     else {
         return Ok(response);
     };
     let (head, body) = response.into_parts();
-    // The message exists, so its body never has to wait.
+    // The response is already complete, so collecting the body never has to wait.
     let encode = move || body.collect().now_or_never();
     let encoded = admission.large_reads.run(large.requester(), large.bytes(), encode).await;
     Ok(match encoded {

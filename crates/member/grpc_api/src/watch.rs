@@ -74,7 +74,7 @@ async fn forward_requests(
     head: CallHead,
     mut requests: Streaming<WatchRequest>,
 ) -> Result<(), Status> {
-    // One check for each stream, so that a client cannot start any number of tasks.
+    // Check for a future start revision only once per stream, so that a client cannot spawn unlimited tasks.
     let mut has_checked_start = false;
     loop {
         let Some(request) =
@@ -120,7 +120,8 @@ fn is_in_future(replica: &Replica, start_revision: i64) -> bool {
     watch::skips_changes(start_revision, replica.mvcc.current())
 }
 
-/// Logs a watcher that skips the next changes, unless this member only lags behind the revision that its client has seen.
+/// Warns about a watcher that starts at a future revision and so misses the next changes. Catches up first,
+/// because this member may only be lagging behind the revision that the client has seen.
 async fn warn_of_future_start(replica: Arc<Replica>, start_revision: i64, address: Option<IpAddr>) {
     if replica.read_barrier().await.is_ok() && is_in_future(&replica, start_revision) {
         tracing::warn!(
@@ -146,10 +147,11 @@ pub async fn may_watch(access: &Access, head: &CallHead, create: &Create) -> Res
 /// The responses from the stream's outbox, with metrics.
 pub struct ResponseStream {
     frames: Frames,
-    /// Why a request could not be read. That ends the stream, because later requests would get no response.
+    /// Receives the error if a request could not be read. The error ends the stream, because later requests
+    /// would get no response.
     failure: oneshot::Receiver<Status>,
     metrics: Arc<Metrics>,
-    /// The response that was returned last.
+    /// The response that was returned last, kept to measure how long sending it takes.
     sending: Option<Sending>,
     _counted: StreamGuard,
 }

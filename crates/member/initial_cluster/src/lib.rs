@@ -1,8 +1,8 @@
 //! The members of a cluster as `--initial-cluster` lists them, and the IDs that are computed from the list.
 //!
-//! Every bootstrap member computes the IDs of all members from the list and the cluster token. So all bootstrap members start
-//! with the same log entries before they have connected to each other. A member that is restored from a
-//! backup starts in the same way.
+//! Every bootstrap member computes the IDs of all members from the list and the cluster token. So all
+//! bootstrap members start with the same log entries before they have connected to each other. A member that
+//! is restored from a backup starts in the same way.
 
 mod url;
 
@@ -37,9 +37,9 @@ pub struct Bootstrap {
     pub cluster_id: ClusterId,
     /// All members, this one included.
     pub members: Vec<Member>,
-    /// Whether these members found a new cluster. Otherwise, this member joins a running one.
+    /// Whether these members bootstrap a new cluster. Otherwise, this member joins a running one.
     pub is_new_cluster: bool,
-    /// The identity that the members of a running cluster have reported.
+    /// The lineage of the cluster that this member joins, as its running members have reported it.
     pub lineage: LineageIdentity,
 }
 

@@ -1,4 +1,4 @@
-//! The URLs of the flags: a transport and an address, never a path.
+//! The URLs that flags accept: a scheme and an address, but no HTTP path.
 //!
 //! `http://host:port` and `https://host:port` are TCP addresses. `unix://a/b` and `unixs://a/b` are sockets
 //! in the file system. Host and path together are the socket's path: `unix://a:1` is the file `a:1` in the

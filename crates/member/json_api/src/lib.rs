@@ -1,15 +1,15 @@
 //! The JSON gateway: calls that arrive as JSON over HTTP.
 //!
 //! Crate [`json_gateway`] maps paths to methods, and JSON to messages. This crate reads and writes the
-//! bodies, and makes the call. It calls the same gRPC services as clients from the network do, with the same
-//! metrics, but without a connection: the channel of the client stub is the service itself.
+//! bodies, and makes the call. It calls the same gRPC services as network clients do, with the same metrics,
+//! but in-process: the client stub uses the service itself as its channel.
 //!
-//! Streams have flow control. The next response is taken from the service when the connection has accepted
-//! the line of the last one. The next request is read from the body when the service asks for it.
+//! Streams have flow control. The next response is taken from the service only when the connection has
+//! accepted the previous line. The next request is read from the body only when the service polls for it.
 //!
 //! Only a token identifies the user. The certificate of a TLS connection is not passed to the services,
-//! because it does not identify the user of a call through the gateway (CVE-2018-16886). The client's address,
-//! the counters of its connection and the record for the audit log are passed on.
+//! because it does not identify the user of a call through the gateway (CVE-2018-16886). The client's
+//! address, the counters of its connection and the record for the audit log are passed on.
 
 // Deadlines need a clock.
 #![allow(clippy::disallowed_methods)]
@@ -51,20 +51,20 @@ use tonic::client::Grpc;
 use tonic::metadata::MetadataMap;
 use tonic::{Status, Streaming};
 
-/// Maximum size of the JSON of a request, relative to the largest request. Base64 needs four bytes for three,
-/// and the JSON of small fields in a transaction is a few times as large as the fields.
+/// A request's JSON may be this many times as large as the largest gRPC request. Base64 needs four bytes for
+/// three, and the JSON of small fields in a transaction is a few times as large as the fields.
 const JSON_BYTES_PER_BYTE: usize = 4;
 
 /// Messages up to this size are converted from or to JSON on the connection's thread. Larger ones are
 /// converted on another thread, so that they do not delay other connections.
 const INLINE_BYTES_MAX: usize = 64 << 10;
 
-/// Methods with a single response that wait for other clients, without a time limit.
+/// Unary methods that may wait indefinitely for other clients.
 const LONG_CALLS: [&str; 2] = ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"];
 
 static JSON_REQUEST: Limit = Limit::new("JSON request", "have the client send smaller ones, or use gRPC");
 
-/// The gateway, as one connection uses it.
+/// The JSON gateway. Each connection has its own clone.
 #[derive(Clone)]
 pub struct Gateway {
     channel: ServiceChannel,
@@ -89,12 +89,12 @@ impl Gateway {
         self.channel.0.set_local_address(address);
     }
 
-    /// The bound for large requests in progress, if there is one.
+    /// The memory budget for large requests in progress, if there is one.
     pub fn request_memory(&self) -> Option<&Arc<RequestMemory>> {
         self.channel.0.request_memory()
     }
 
-    /// Begins the record of a request for the audit log, and adds it to the request.
+    /// Begins the audit record for a request, and stores it in the request's extensions.
     pub fn audit(&self, request: &mut Parts) -> Option<AuditRecord> {
         let audit = Some(self.channel.0.audit()).filter(|audit| audit.is_enabled())?;
         let method = Method::at(&route(request.uri.path()))?;
@@ -127,14 +127,16 @@ impl Gateway {
         }
         let (head, body) = request.into_parts();
         let chunks = body.into_data_stream().map(|chunk| {
-            // The beginning of a request must not be taken for the whole.
+            // Report a broken body as an error, so that a truncated request is not mistaken for a complete
+            // one.
             chunk.map_err(|error| match error.downcast::<Status>() {
                 Ok(status) => to_refusal(*status),
                 Err(_) => ErrorResponse::new(3, "unexpected EOF"),
             })
         });
         let mut chunks: BodyChunks = Box::pin(chunks);
-        // Other services have small requests, or calls that would keep the memory for any time.
+        // Only KV requests reserve memory. Other services have small requests, or calls that could hold a
+        // reservation indefinitely.
         let is_for_keys = |method: &Method| method.rpc.starts_with("/etcdserverpb.KV/");
         let memory = self.request_memory().filter(|_| method.is_some_and(is_for_keys));
         let share = memory.map(|memory| Arc::new(Share::new(memory, Decoder::Json)));
@@ -159,8 +161,8 @@ impl Gateway {
             Ok(deadline) => deadline,
             Err(refusal) => return error_response(&refusal),
         };
-        // Only long calls end when the client closes its side. Other calls end soon, and a client that has closed
-        // its side may still want the response.
+        // Only long calls are canceled when the client half-closes the connection. Other calls end soon
+        // anyway, and such a client may still want the response.
         let is_long =
             method.client_streaming || method.server_streaming || LONG_CALLS.contains(&&*method.rpc);
         let limits = CallLimits { deadline, half_close: caller.half_close.clone().filter(|_| is_long) };
@@ -189,7 +191,8 @@ impl Gateway {
     }
 }
 
-/// Makes a large body wait for its memory before it is read. Without a length, it counts as one of `bytes_max`.
+/// Wraps a body so that, if it is large, reading waits until its memory is reserved. A large body without
+/// `Content-Length` is assumed to have `bytes_max` bytes.
 fn wait_for_memory(
     mut chunks: BodyChunks,
     share: Arc<Share>,
@@ -214,7 +217,7 @@ fn wait_for_memory(
     }))
 }
 
-/// The client of the gateway.
+/// The properties of the HTTP client that a gateway call needs.
 struct Caller {
     headers: HeaderMap,
     /// Used by the rate limit for failed logins.
@@ -264,7 +267,7 @@ pub fn takes_stream(path: &str) -> bool {
     Method::at(&route(path)).is_some_and(|method| method.client_streaming)
 }
 
-/// The path as the routes have it: decoded, and with `/v3/` in place of `/v3beta/`.
+/// Normalizes a path for the route lookup: percent-decodes it, and replaces `/v3beta/` with `/v3/`.
 fn route(path: &str) -> String {
     let path = percent_encoding::percent_decode_str(path).decode_utf8_lossy();
     path.replacen("/v3beta/", "/v3/", 1)
@@ -384,7 +387,8 @@ impl Call {
         let response =
             limits.run(async { self.grpc.unary(request, path, EncodedCodec).await.map_err(to_refusal) });
         let (_, message, mut extensions) = response.await?.into_parts();
-        // The response stays in memory until its JSON has been sent. Under a memory limit, its reservation lasts as long.
+        // The response stays in memory until its JSON has been sent, so under a memory limit its reservation
+        // is held until then.
         let reservation = extensions.remove::<Reservation>().filter(|_| self.has_memory_limit);
         let method = self.method;
         let json = convert(message, move |message| method.write(message)).await?;
@@ -406,7 +410,7 @@ impl Call {
             Ok(messages) => ResponseStream { method, limits, messages },
             Err(refusal) => return stream_error_response(refusal),
         };
-        // As in etcd's gateway, the headers are sent only when the first message is there.
+        // As in etcd's gateway, the headers are sent only once the first message has arrived.
         match responses.next().await {
             Ok(Some(first)) => {
                 ok_response(lines(stream::iter([first]).chain(responses.into_lines(self.stop))))
@@ -443,7 +447,8 @@ impl ResponseStream {
         Ok(Some(line.into()))
     }
 
-    /// Returns the remaining responses as lines. If the call fails or the member stops, the last line is the error.
+    /// Returns the remaining responses as lines. If the call fails or the member stops, the last line is the
+    /// error.
     fn into_lines(self, stop: StopSignal) -> impl Stream<Item = Bytes> + Send + 'static {
         stream::unfold(Some((self, stop)), |state| async move {
             let (mut responses, mut stop) = state?;
@@ -460,7 +465,7 @@ impl ResponseStream {
     }
 }
 
-/// When a call has to end: at its deadline, or when the client has closed its side.
+/// The conditions that end a call early: its deadline passes, or the client half-closes the connection.
 #[derive(Clone)]
 struct CallLimits {
     deadline: Option<Instant>,

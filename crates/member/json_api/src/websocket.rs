@@ -1,4 +1,4 @@
-//! The gateway over websockets, for browsers, whose HTTP can't stream in both directions.
+//! The gateway over websockets, for browsers, which can't stream in both directions over plain HTTP.
 //!
 //! Each message from the client is a piece of the request body, and each line of the response is a message to
 //! the client. Browsers can't set the header `Authorization` here, so the token comes as the second
@@ -31,10 +31,10 @@ use tokio_tungstenite::tungstenite::{Error, Message, Utf8Bytes};
 
 use crate::{BodyChunks, Caller, Gateway, JSON_REQUEST};
 
-/// Messages of the client that are queued for the call. One more is held by the task that reads them.
+/// Maximum number of client messages that are queued for the call. The task that reads them holds one more.
 const MESSAGES_MAX: usize = 1;
 
-/// Whether a request asks for an upgrade to a websocket.
+/// Whether the request is a websocket upgrade.
 pub fn is_requested(headers: &HeaderMap) -> bool {
     has_token(headers, &CONNECTION, "upgrade") && has_token(headers, &UPGRADE, "websocket")
 }
@@ -62,7 +62,7 @@ pub fn open(
         _ if request.method != http::Method::GET => return refuse(StatusCode::METHOD_NOT_ALLOWED),
         _ if !has_token(headers, &SEC_WEBSOCKET_VERSION, "13") => return refuse(StatusCode::BAD_REQUEST),
         (Some(key), Some(guard)) => (key, guard),
-        // The key is missing or invalid, or the protocol does not support upgrades, as HTTP/2.
+        // The key is missing or invalid, or the protocol (such as HTTP/2) does not support upgrades.
         _ => return refuse(StatusCode::BAD_REQUEST),
     };
     let mut response = Response::new(ResponseBody::http(Bytes::new()));
@@ -77,14 +77,14 @@ pub fn open(
     }
     let caller = Caller {
         headers: authorization(headers),
-        // A websocket has a close message of its own.
+        // Half-close detection is not needed, because a websocket has its own close message.
         half_close: None,
         ..Caller::of(request)
     };
     let mut guard = guard;
     tasks::spawn(async move {
         let relaying = async {
-            // The client has disconnected before the upgrade was complete.
+            // The upgrade fails if the client disconnects before it is complete.
             let Ok(connection) = upgrade.await else {
                 return;
             };
@@ -106,7 +106,8 @@ pub fn open(
         tokio::select! {
             () = &mut relaying => {}
             _ = guard.must_close() => {
-                // The last line of a stream is sent if the socket takes it at once.
+                // The connection must close. Poll once more, so that the stream's last line is sent if the
+                // socket accepts it without waiting.
                 let _sent = relaying.now_or_never();
             }
         }

@@ -1,4 +1,4 @@
-//! Metrics of gRPC calls by method. Crates `caller` and `proxy` update them.
+//! Metrics of gRPC calls by method. Crates `call_middleware` and `proxy` update them.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -9,9 +9,9 @@ use super::kinds::{Counter, Histogram, Metric, Sharded};
 use super::latency::{Latencies, LatencyCounts};
 use super::text::Text;
 
-/// Services and their methods. Methods are unary unless their type is given. The flag is set if a service is
-/// shown before its first call. As in etcd, this is not the case for locks and elections, nor for Keelson's
-/// own services.
+/// Each entry is a service, whether its metrics are exported before its first call, and its methods. Methods
+/// are unary unless their type is given. As in etcd, locks and elections are exported only after a call, and
+/// so are Keelson's own services.
 const SERVICES: [(&str, bool, &str); 13] = [
     ("etcdserverpb.KV", true, "Range RangeStream:server_stream Put DeleteRange Txn Compact"),
     ("etcdserverpb.Watch", true, "Watch:bidi_stream"),
@@ -45,7 +45,8 @@ const SERVICES: [(&str, bool, &str); 13] = [
 /// The type of a method with one message in each direction.
 const UNARY: &str = "unary";
 
-/// Label names of `grpc_server_handled_total`. The other families have all of them except the last.
+/// Label names of `grpc_server_handled_total`. The other `grpc_server_*` families have the same labels
+/// without `grpc_code`.
 const LABELS: [&str; 4] = ["grpc_type", "grpc_service", "grpc_method", "grpc_code"];
 
 /// The metrics of one method.
@@ -60,18 +61,18 @@ pub struct Method {
     pub latencies: Latencies,
 }
 
-/// The calls of a method since the start.
+/// The call totals of one method since the process started.
 #[derive(Clone, Debug, Default)]
 pub struct MethodTotals {
     pub name: &'static str,
-    /// Unary calls that have ended. For streams, the number of received messages.
+    /// For a unary method, the number of finished calls. For a stream, the number of received messages.
     pub requests: u64,
     /// Calls that ended with an error. Canceled ones are not counted.
     pub errors: u64,
     pub latencies: LatencyCounts,
 }
 
-/// The counts of one thread.
+/// One thread's shard of a method's counters.
 #[derive(Default)]
 pub struct Counts {
     pub started: AtomicU64,
@@ -150,7 +151,8 @@ impl Method {
 /// method without a reference count, which all cores would have to share.
 pub struct Grpc {
     methods: &'static [Method],
-    /// The path of each method. The hot ones come first, so a search is faster than hashing.
+    /// The path of each method. The most frequently called come first, so a linear search is faster than
+    /// hashing.
     paths: Vec<String>,
 }
 
@@ -170,7 +172,7 @@ impl Grpc {
             let typed = names.split(' ').map(|word| word.split_once(':').unwrap_or((word, UNARY)));
             methods.extend(typed.map(|(name, call_type)| method(service, name, call_type, always_shown)));
         }
-        // Calls of unknown methods; only the bytes of their messages are shown.
+        // The last entry counts all calls of unknown methods. Only the bytes of their messages are exported.
         methods.push(method("", "", UNARY, false));
         let methods: &'static [Method] = methods.leak();
         let paths = methods.iter().map(|method| format!("/{}/{}", method.service, method.name)).collect();
@@ -182,7 +184,7 @@ impl Grpc {
         &self.methods[known.unwrap_or(self.methods.len() - 1)]
     }
 
-    /// The calls of each method that was called, in a fixed order.
+    /// The totals of each method that has been called, in a fixed order.
     pub fn totals(&self) -> Vec<MethodTotals> {
         self.called().map(Method::totals).collect()
     }

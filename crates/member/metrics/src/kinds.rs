@@ -17,12 +17,12 @@ pub struct Spec {
 }
 
 pub trait Metric {
-    /// The kind's name in the text format.
+    /// The metric type in Prometheus' text format, such as `counter`.
     const KIND: &'static str;
 
     fn new(spec: &Spec) -> Self;
 
-    /// Writes the samples. Their family has been set in `text`.
+    /// Writes the metric's samples. The caller must have set their family in `text`.
     fn write(&self, text: &mut Text);
 }
 
@@ -83,7 +83,7 @@ impl<T> Sharded<T> {
     }
 }
 
-/// Reads the value of a metric that other code stores.
+/// An optional callback that supplies a metric's value at scrape time, for values that other code stores.
 type ValueFn = OnceLock<Box<dyn Fn() -> f64 + Send + Sync>>;
 
 /// A number that only grows.
@@ -232,12 +232,14 @@ impl Metric for Histogram {
     }
 }
 
-/// The two series of a family with the label `success`. Each is created when it is first used.
+/// Cached handles for the two series of a family with the label `success`. Each series is created when it is
+/// first used.
 #[derive(Default)]
 pub struct BySuccess([OnceLock<Arc<Histogram>>; 2]);
 
 impl BySuccess {
-    /// Returns the series. `make` creates it for the value of the label.
+    /// Returns the series for `success`. On first use, `make` creates it from the label value, `true` or
+    /// `false`.
     pub fn get(&self, success: bool, make: impl FnOnce(&str) -> Arc<Histogram>) -> &Histogram {
         let label = if success { "true" } else { "false" };
         self.0[usize::from(success)].get_or_init(|| make(label))

@@ -1,6 +1,8 @@
-//! Latencies with a resolution of a fifth, from one microsecond up, for percentiles of any period.
+//! Fine-grained latency histograms, for percentiles over any period. Buckets start at one microsecond, and
+//! each is about 20% wider than the previous one.
 //!
-//! The buckets of etcd's histograms begin at a tenth of a millisecond or later, and many requests take less.
+//! etcd's histograms are too coarse for this: their buckets begin at 0.1 ms or later, and many requests take
+//! less.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -30,7 +32,7 @@ impl Latencies {
         self.0.local().get_or_init(new)[bucket(took)].fetch_add(1, Relaxed);
     }
 
-    /// The counts so far. They wrap around, so only differences have a meaning.
+    /// The counts so far. They wrap around, so only differences between two readings are meaningful.
     pub fn counts(&self) -> LatencyCounts {
         let mut counts = LatencyCounts::default();
         for shard in self.0.iter().filter_map(OnceLock::get) {
@@ -58,7 +60,7 @@ impl LatencyCounts {
         LatencyCounts(std::array::from_fn(|at| self.0[at].wrapping_sub(earlier.0[at])))
     }
 
-    /// Adds the counts of another method.
+    /// Adds the counts of `other`, for example to combine several methods.
     pub fn add(&mut self, other: &LatencyCounts) {
         for (sum, count) in self.0.iter_mut().zip(other.0) {
             *sum = sum.wrapping_add(count);
@@ -69,7 +71,8 @@ impl LatencyCounts {
         self.0.iter().map(|count| u64::from(*count)).sum()
     }
 
-    /// The duration that this part of the requests did not exceed, such as 0.99. `None` without requests.
+    /// The quantile `part` (such as 0.99) in seconds, taken as the middle of its bucket. `None` if nothing
+    /// was counted.
     pub fn quantile_secs(&self, part: f64) -> Option<f64> {
         let rank = ((self.total() as f64 * part).ceil() as u64).max(1);
         let mut seen = 0;
@@ -81,9 +84,10 @@ impl LatencyCounts {
     }
 }
 
-/// The bucket of a duration: the position of its highest bit, and the two bits after that.
+/// The bucket index of a duration, computed from the position of its highest set bit and the two bits below
+/// that.
 fn bucket(took: Duration) -> usize {
-    // Four times the microseconds, so that the two bits exist for one microsecond, too.
+    // Count in quarters of a microsecond, so that even one microsecond has two bits below its highest bit.
     let quarters = (took.as_nanos() / 250).clamp(4, u64::MAX.into()) as u64;
     let doubling = quarters.ilog2();
     let part = (quarters >> (doubling - 2)) as u32 - BUCKETS_PER_DOUBLING;

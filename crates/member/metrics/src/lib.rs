@@ -34,10 +34,11 @@ use kinds::{Buckets, BySuccess, Spec};
 /// The content type of a response with metrics.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
 
-/// The status codes of responses to requests for metrics. All are shown from the start.
+/// The status codes by which scrapes are counted. Their series are exported from the start, even while they
+/// are 0.
 const SCRAPE_CODES: [&str; 3] = ["200", "500", "503"];
 
-/// A family, as the table declares it.
+/// The description of a metric family, for comparing it with etcd's.
 pub struct Declaration {
     pub name: &'static str,
     /// `counter`, `gauge` or `histogram`.
@@ -316,7 +317,7 @@ impl Metrics {
         let metrics = Metrics::empty(config.extensive_metrics);
         metrics.server_version.with(&[VERSION]).set(1);
         metrics.server_go_version.with(&[RUNTIME]).set(1);
-        // Without a quota, the value is negative, so alerts that divide by it don't fire.
+        // Without a quota, export -1, so that alerts that divide by the quota don't fire.
         metrics.server_quota_backend_bytes.set(config.quota_backend_bytes.map_or(-1, |bytes| bytes as i64));
         for code in SCRAPE_CODES {
             metrics.scrapes.with(&[code]);
@@ -347,19 +348,20 @@ impl Metrics {
         self.ranges.get(success, make).observe_duration(took);
     }
 
-    /// Counts the ranges of a transaction that only reads. As in etcd, the transaction itself counts if it
+    /// Counts the ranges of a read-only transaction. As in etcd, the transaction itself is counted only if it
     /// has more than one operation.
     pub fn count_reads(&self, operations: Operations) {
         self.mvcc_range_total.add(operations.ranges);
         self.mvcc_txn_total.add(operations.count_as_txn().into());
     }
 
-    /// Shows the member's ID.
+    /// Exports the member's ID as the label of `etcd_server_id`.
     pub fn set_id(&self, id: MemberId) {
         self.server_id.with(&[&id.to_string()]).set(1);
     }
 
-    /// Sets which members exist. Removed ones are shown with value 0.
+    /// Updates `etcd_network_known_peers`, where removed members get the value 0, and this member's
+    /// replacement time.
     pub fn set_members(&self, local: MemberId, membership: &Membership) {
         if let Some(stamp) = membership.get(local).and_then(Stamp::of) {
             self.replaced_secs.set(stamp.unix_secs.into());
@@ -377,7 +379,7 @@ impl Metrics {
         self.cluster_version.with(&[major_minor]).set(1);
     }
 
-    /// Sets which alarms are active. Earlier ones are shown with value 0.
+    /// Sets which alarms are active. Alarms that have been cleared stay exported with the value 0.
     pub fn set_alarms(&self, alarms: &[AlarmMember]) {
         self.debugging_server_alarms.for_each(|_, gauge| gauge.set(0));
         for alarm in alarms {
@@ -451,9 +453,9 @@ fn request_kinds() -> impl Iterator<Item = &'static str> {
     [READ_TXN].iter().chain(state_machine::KINDS).copied()
 }
 
-/// The kind of a range.
+/// The `type` label of a range request in `etcd_server_request_duration_seconds`.
 pub const RANGE: &str = "Range";
-/// The kind of a transaction that only reads.
+/// The `type` label of a read-only transaction in `etcd_server_request_duration_seconds`.
 pub const READ_TXN: &str = "ReadonlyTxn";
 
 #[cfg(test)]

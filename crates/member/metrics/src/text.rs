@@ -11,7 +11,7 @@ use std::fmt::Write;
 
 use types::go;
 
-/// Builds a text in this format.
+/// Builds a metrics response in Prometheus' text format.
 #[derive(Default)]
 pub struct Text {
     /// The text of each family, by name. Families without samples are left out.
@@ -24,7 +24,7 @@ pub struct Text {
     formatted_labels: String,
 }
 
-/// The label of histogram buckets, which is always last.
+/// The label of histogram buckets, which always comes after all other labels.
 const BUCKET: &str = "le";
 
 impl Text {

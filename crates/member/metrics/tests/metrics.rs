@@ -1,5 +1,5 @@
-//! Compares the metrics with etcd's. Each of ours has the type, labels and buckets of one of etcd's. Each of
-//! etcd's exists here, or is listed below with the reason why it does not.
+//! Compares the metrics with etcd's. Each of Keelson's has the type, labels and buckets of one of etcd's.
+//! Each of etcd's exists here, or is listed below with the reason why it does not.
 
 use std::collections::BTreeMap;
 

@@ -1,13 +1,15 @@
 //! The console: a web page about the cluster, on the ports of `--listen-metrics-urls`.
 //!
-//! The page and its requests, which crate [`console_page`] describes, are below `/console/`. In addition, a POST to
-//! `/console/login` exchanges a name and a password for a token. `etcdctl console` gets the [`state`] from the client port.
+//! The page and its requests, which crate [`console_page`] describes, are below `/console/`. In addition, a
+//! POST to `/console/login` exchanges a name and a password for a token. `etcdctl console` gets the [`state`]
+//! from the client port.
 //!
 //! Keys can be changed only with `--console-writes`: see [`write`].
 //!
-//! [`crate::policy::decide`] says who sees what. A page of another site can't use the console: browsers don't send the
-//! token by themselves, and no header allows other origins. If the name of that site resolves to this server (DNS
-//! rebinding), it gets no details and can't log in: see [`crate::known_hosts`].
+//! [`crate::policy::decide`] determines what each caller may see. A page of another site can't use the
+//! console: browsers don't send the token automatically, and no CORS header allows other origins. If the name
+//! of that site resolves to this server (DNS rebinding), its page gets no details and can't log in: see
+//! [`crate::known_hosts`].
 
 mod keys;
 pub mod state;
@@ -33,7 +35,8 @@ use crate::request_checks::is_same_origin;
 use crate::response::{json, refused};
 use crate::routes::{ConsoleRoute, KeysRoute};
 
-/// The body of a request that the console sends, as an extension of its head.
+/// The body of a console request that sets a key. It is passed to the handler as an extension of the request
+/// head.
 #[derive(Clone, Debug)]
 pub struct ReceivedValue(pub Bytes);
 
@@ -46,7 +49,8 @@ pub struct Console {
     pub calls: Arc<dyn ConsoleCalls>,
 }
 
-/// Counts a request for keys as load of its caller, and begins the audit record of a change or a login.
+/// Prepares a console request. A request for keys is counted in its caller's load. For a write or a login,
+/// begins and returns an audit record.
 pub fn begin(console: &Console, route: ConsoleRoute, request: &mut Parts) -> Option<AuditRecord> {
     if let ConsoleRoute::Keys(_) = route {
         let load =
@@ -72,7 +76,8 @@ pub async fn respond(console: &Console, route: ConsoleRoute, request: &Parts, gr
         (ConsoleRoute::Page, _) if request.uri.path() == "/console" => {
             redirect(StatusCode::PERMANENT_REDIRECT)
         }
-        // Another server may have this address later, so browsers must not remember the redirection.
+        // A temporary redirect, which browsers don't cache, because another server may use this address
+        // later.
         (ConsoleRoute::Page, _) if request.uri.path() == "/" => redirect(StatusCode::FOUND),
         (ConsoleRoute::Login, &Method::POST) => login(console, request).await,
         (ConsoleRoute::Login, _) => text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n"),
@@ -93,7 +98,7 @@ pub async fn respond(console: &Console, route: ConsoleRoute, request: &Parts, gr
     response
 }
 
-/// Whether a request has a value for a key as its body.
+/// Whether the request sets a key, and so has the value as its body.
 pub fn takes_body(request: &Parts) -> bool {
     request.method == Method::PUT && request.uri.path() == "/console/key"
 }
@@ -105,7 +110,7 @@ fn redirect(status: StatusCode) -> HttpResponse {
     response
 }
 
-/// Rejects a request that the page of another web site may have sent.
+/// Rejects a request that may come from a page of another web site (CSRF).
 fn refuse_other_pages(request: &Parts) -> Option<HttpResponse> {
     let is_own_page = match request.headers.get(ORIGIN).map(HeaderValue::to_str) {
         None => true,

@@ -6,7 +6,7 @@ use settings::{Config, Url};
 
 pub const PATH: &str = "/console/";
 
-/// Logs where the console is, or how to get one.
+/// Logs the console's URLs, or how to open a console if this member serves none.
 pub fn log(config: &Config) {
     let urls = Vec::from_iter(urls(config).map(|(_, url)| url));
     if !urls.is_empty() {
@@ -16,13 +16,15 @@ pub fn log(config: &Config) {
     }
 }
 
-/// The URL for links from the consoles of other members. A loopback address counts only if they use one too.
+/// The URL under which the consoles of other members link to this one. A loopback address is used only if
+/// this member's peer URLs are loopback too, which means that all members share a machine.
 pub fn for_other_members(config: &Config) -> Option<String> {
     let is_cluster_local = config.initial_advertise_peer_urls.iter().all(|url| is_loopback(url.host()));
     urls(config).find(|(host, _)| is_cluster_local || !is_loopback(host)).map(|(_, url)| url)
 }
 
-/// Each URL with its host. The host that is announced to clients stands for "all addresses".
+/// The console's URLs, each paired with its host. A wildcard address such as `0.0.0.0` is replaced by the
+/// advertised client host.
 fn urls(config: &Config) -> impl Iterator<Item = (&str, String)> {
     let announced = config.advertise_client_urls.iter().find(|url| url.port().is_some());
     let served = config.listen_metrics_urls.iter().filter(|_| config.console);

@@ -1,4 +1,4 @@
-//! The ports for monitoring and for other members while the member opens its data, or waits to be replaced.
+//! Serves the metrics and peer ports while the member is still opening its data, or waiting to be replaced.
 
 use std::sync::{Arc, OnceLock};
 
@@ -11,7 +11,8 @@ use metrics::Metrics;
 use crate::endpoints::{HttpEndpoints, health};
 use crate::routes::Route;
 
-/// Serves health and metrics until the member has started. It has nothing that is not public. Cheap to clone.
+/// Serves health and metrics until the member has started. All of its responses are public, so it checks no
+/// access. Cheap to clone.
 #[derive(Clone)]
 pub struct EarlyEndpoints {
     waiting: Waiting,
@@ -31,7 +32,7 @@ impl EarlyEndpoints {
         EarlyEndpoints { only: Some(text), ..EarlyEndpoints::new(self.waiting.clone(), self.metrics.clone()) }
     }
 
-    /// Passes all further requests to the member. Only the first call has an effect.
+    /// Hands all further requests to the started member's `endpoints`. Only the first call has an effect.
     pub fn pass_to(&self, endpoints: HttpEndpoints) {
         self.started.get_or_init(|| endpoints);
     }

@@ -1,10 +1,11 @@
 //! The endpoints of one port: checks a request, applies [`decide`] to it, and calls its handler.
 //!
-//! Response bodies, status codes and headers equal etcd's to the byte, including newlines, because load
+//! Response bodies, status codes and headers match etcd's byte for byte, including newlines, because load
 //! balancers and probes compare them. On the client port, `request_checks` rejects requests for unlisted host
 //! names and from unlisted origins.
 //!
-//! The endpoints read only the head of a request, never its body. Setting a key in the console is an exception.
+//! The endpoints read only the head of a request, never its body. Setting a key in the console is an
+//! exception.
 
 mod debug;
 pub mod health;
@@ -57,7 +58,8 @@ impl HttpEndpoints {
         }))
     }
 
-    /// Prepares a request before anything can refuse it. Returns its record, if the audit log has one for it.
+    /// Prepares a request before any check can reject it. Returns its audit record, if the request is
+    /// audited.
     pub fn begin(&self, request: &mut Parts) -> Option<AuditRecord> {
         match Route::of(request.uri.path())? {
             Route::Console(route) if self.0.port == Port::Metrics && self.0.config.console => {
@@ -67,7 +69,8 @@ impl HttpEndpoints {
         }
     }
 
-    /// Whether the endpoint of this request reads its body, as a [`ReceivedValue`](crate::console::ReceivedValue).
+    /// Whether the endpoint of this request reads its body, as a
+    /// [`ReceivedValue`](crate::console::ReceivedValue).
     pub fn takes_body(&self, request: &Parts) -> bool {
         self.0.port == Port::Metrics && self.0.config.console && console::takes_body(request)
     }
@@ -81,7 +84,8 @@ impl HttpEndpoints {
         if endpoints.port != Port::Client {
             return endpoints.route(request).await;
         }
-        // A name that is added to `--host-whitelist` for the console must not lock out probes and `etcdctl top`.
+        // Monitoring routes skip `--host-whitelist` if the host name is known to be this server's. Otherwise,
+        // adding a name to the whitelist for the console would lock out probes and `etcdctl top`.
         let route = Route::of(request.uri.path());
         let is_monitoring =
             matches!(route, Some(Route::Health | Route::Checks | Route::Metrics | Route::Insight));
@@ -94,7 +98,8 @@ impl HttpEndpoints {
             Method::OPTIONS => Response::default(),
             _ => endpoints.route(request).await,
         };
-        // These routes show names of keys, which a web page can't get otherwise while the gateway is off.
+        // No CORS headers for these two routes: they show key names, which a web page has no other way to
+        // read while the gateway is off.
         if !matches!(route, Some(Route::Insight | Route::Overview)) {
             self.allow_origin(request.headers.get(ORIGIN), response.headers_mut());
         }
@@ -146,12 +151,13 @@ impl Inner {
             Route::Insight | Route::Overview | Route::Report | Route::Console(_) => {
                 self.member.respond_as_keelson(route, request, grant).await
             }
-            // The router has the handlers of these routes, unless they are turned off.
+            // The router handles these routes itself. They arrive here only if they are disabled.
             Route::Gateway | Route::Members => not_found(),
         }
     }
 
-    /// Applies [`decide`] to a request. A password or a token is checked only if nothing else is missing.
+    /// Applies [`decide`] to a request. A password or a token is checked only if the missing login is the
+    /// only reason for a denial.
     async fn authorize(&self, route: Route, request: &Parts) -> Result<Grant, HttpResponse> {
         let address = request.extensions.get::<ClientAddress>();
         let mut caller = HttpCaller {
@@ -167,7 +173,8 @@ impl Inner {
         {
             match self.member.identify_caller(self.port, route, request).await {
                 Ok(identified) => (caller.login, identity) = identified,
-                // Monitoring continues with an outdated password.
+                // If the login fails, serve metrics as to an anonymous caller, so that an outdated password
+                // does not stop monitoring.
                 Err(_) if route == Route::Metrics => {}
                 Err(error) => {
                     let status = error.status();

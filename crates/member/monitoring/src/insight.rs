@@ -1,12 +1,13 @@
 //! Load statistics for operators: requests by method, slow requests, callers, prefixes, and the last hour.
 //!
-//! `/keelson/insight` returns the current [`InsightReport`], for `etcdctl top` and for scripts. The console shows the same.
+//! `/keelson/insight` returns the current [`InsightReport`], for `etcdctl top` and for scripts. The console
+//! shows the same.
 //!
-//! Requests only update counters. [`collect`] reads these every few seconds, and `Samples` turns them into rates,
-//! percentiles and charts.
+//! Requests only update counters. [`collect`] reads these every few seconds, and `Samples` turns them into
+//! rates, percentiles and charts.
 //!
-//! Names of prefixes, keys and users, addresses, paths and flags are *details*. [`crate::policy::decide`] says who sees
-//! them.
+//! In this crate, *details* means the sensitive parts of a report: names of prefixes, keys and users,
+//! addresses, paths and flags. [`crate::policy::decide`] determines who may see them.
 
 mod addresses;
 mod callers;
@@ -58,7 +59,7 @@ pub struct Insight {
     events: Mutex<Events>,
     member_reports: MemberReports,
     addresses: Addresses,
-    /// The connections of clients.
+    /// The load counters of each client connection.
     pub client_loads: ClientLoads,
 }
 
@@ -85,12 +86,12 @@ impl Insight {
         }
     }
 
-    /// The points of the charts after this time, in seconds since 1970.
+    /// Returns the chart points after the Unix time `unix_secs`.
     pub fn points_since(&self, unix_secs: u64) -> Vec<Point> {
         self.charts.lock().since(unix_secs)
     }
 
-    /// Adds up what the connections have counted. Returns the number of open ones.
+    /// Adds each connection's load counters to its caller's total. Returns the number of open connections.
     fn collect_callers(&self, now_ms: u64) -> usize {
         let mut callers = self.callers.lock();
         callers.begin(now_ms);

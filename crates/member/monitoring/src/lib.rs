@@ -1,7 +1,7 @@
 //! A member's HTTP endpoints: version, health, metrics, diagnostics, load and the console.
 //!
-//! [`ROUTES`] lists all paths, and [`decide`] says which ports have them and who gets what. Handlers are given that
-//! decision and make none of their own.
+//! [`ROUTES`] lists all paths. [`decide`] determines which ports serve them and what each caller may see.
+//! Handlers receive that decision and do no access control of their own.
 //!
 //! | to change | look in |
 //! |---|---|

@@ -1,8 +1,9 @@
 //! Logins over plain HTTP, and the responses to callers that are refused.
 //!
-//! The header `Authorization` has a token from `Authenticate`, or a name and a password (`Basic`). Without it, a
-//! client certificate identifies the user only for `/keelson/insight` and `/keelson/overview` on the client port, as it
-//! does for gRPC there. Elsewhere it does not, as in the JSON gateway, because a browser or a proxy may send its own.
+//! The `Authorization` header carries a token from `Authenticate`, or a name and a password (`Basic`).
+//! Without the header, a client certificate identifies the user only for `/keelson/insight` and
+//! `/keelson/overview` on the client port, as it does for gRPC there. Other routes ignore the certificate,
+//! like the JSON gateway, because it may belong to a browser or a proxy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,16 +33,18 @@ use crate::policy::{Denial, Login};
 use crate::response::refused_with;
 use crate::routes::{ConsoleRoute, Route};
 
-/// The time that a diagnosis waits for the log entry that created a token. Without a quorum it may never arrive.
+/// How long a diagnostic route waits for the log entry that created a token. Without a quorum, the entry may
+/// never arrive.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The time that a diagnosis waits for the check of a password. Prometheus gives up after 10 s by default.
+/// How long a diagnostic route waits for a password check. Prometheus gives up after 10 s by default.
 const PASSWORD_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The user who makes a request while authentication is on.
+/// Identifies the user of a request while authentication is enabled.
 ///
-/// Keys are read linearizably, and so are the users for them. All other routes diagnose, which must work without a
-/// quorum: they rely on the users as this member knows them, and a caller whose check takes too long is anonymous.
+/// Routes that read keys are linearizable, so they catch up before checking the user. All other routes are
+/// diagnostic and must work without a quorum: they use this member's local auth state, and treat the caller
+/// as anonymous if the check times out.
 pub async fn identify(
     access: &Access,
     audit: &Audit,
@@ -75,8 +78,8 @@ pub async fn identify(
     with_login(access, identity)
 }
 
-/// The user in the client certificate. Browsers send certificates by themselves, so that of a request from a web
-/// page names no user.
+/// Returns the user that the client certificate names. Ignores the certificate if the request comes from a
+/// web page, because browsers send certificates automatically.
 fn certificate_user<'a>(access: &Access, request: &'a Parts) -> Option<&'a str> {
     let name = request.extensions.get::<TlsClient>()?.common_name.as_deref()?;
     let is_from_page = request.headers.contains_key(ORIGIN);
@@ -129,7 +132,8 @@ async fn check_password(
     access.passwords.admit(attempt, access.replica.now_ms()).await?;
     let revision = access.check_password(attempt, &name, password).await?;
     let identity = Principal { user: name.into(), revision };
-    // If this member can't create tokens, a password is of no use on the client port, and so it is of none here.
+    // Reject the login if this member can't create tokens. The password would then be useless on the client
+    // port, so it must not work here either.
     access.tokens.token(&identity, String::new())?;
     Ok(identity)
 }
@@ -146,7 +150,8 @@ pub async fn login_with_password(calls: &dyn ConsoleCalls, request: &Parts) -> R
     Ok(response?.token)
 }
 
-/// A gRPC call on behalf of an HTTP request. It has the token, but not the certificate, which names no user here.
+/// Builds a gRPC request on behalf of an HTTP request. Passes on the token, but removes the client
+/// certificate, which must not identify a user here.
 pub fn as_call<T>(request: &Parts, message: T) -> Request<T> {
     let mut headers = HeaderMap::new();
     if let Some(token) = request.headers.get(AUTHORIZATION) {
@@ -157,7 +162,7 @@ pub fn as_call<T>(request: &Parts, message: T) -> Request<T> {
     Request::from_parts(MetadataMap::from_headers(headers), extensions, message)
 }
 
-/// Begins the header of a login with a password.
+/// The prefix of an `Authorization` header with a name and a password.
 const BASIC: &str = "Basic ";
 
 fn name_and_password(header: &str) -> Option<(String, String)> {
@@ -167,7 +172,7 @@ fn name_and_password(header: &str) -> Option<(String, String)> {
     Some((name.to_owned(), password.to_owned()))
 }
 
-/// The response to a caller that gets nothing from a route.
+/// The error response for a caller who is denied access to a route.
 pub fn denied(denial: Denial) -> HttpResponse {
     match denial {
         Denial::NeedsCertificate => text(

@@ -1,4 +1,4 @@
-//! The state of a member as the endpoints see it. Tests supply other states.
+//! The state of a member as the endpoints see it. It is a trait so that tests can supply a fake member.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,8 @@ pub trait MemberStatus: Send + Sync {
     /// The current leader, if this member knows one.
     fn leader(&self) -> Option<MemberId>;
     fn is_learner(&self) -> bool;
-    /// Why this member does not serve clients yet, unless it only lacks a leader.
+    /// What this member is waiting for before it serves clients. `None` if it is not waiting, or only lacks a
+    /// leader.
     fn waits_for(&self) -> Option<String> {
         None
     }
@@ -45,13 +46,14 @@ pub trait MemberStatus: Send + Sync {
     fn archive(&self) -> Option<doctor::Archive> {
         None
     }
-    /// The load by prefix.
+    /// The size and load of each key prefix.
     fn prefix_usages(&self) -> Vec<PrefixUsage> {
         Vec::new()
     }
     /// Adds the metrics that only some members have.
     fn write_metrics(&self, _out: &mut Text) {}
-    /// Prepares a request to the console before it is checked. Returns its record, if the audit log has one for it.
+    /// Prepares a console request before access is checked. Returns its audit record, if the request is
+    /// audited.
     fn begin_console_request(&self, _route: ConsoleRoute, _request: &mut Parts) -> Option<AuditRecord> {
         None
     }
@@ -96,6 +98,6 @@ pub struct RaftProgress {
     pub matched: u64,
     /// Index of the next entry to send.
     pub next: u64,
-    /// The state in which the leader sends entries to the member.
+    /// Raft's replication state for the member: `StateProbe`, `StateReplicate` or `StateSnapshot`.
     pub state: &'static str,
 }

@@ -1,17 +1,21 @@
 //! Access control for all routes and ports, in one function.
 //!
-//! The rule is that **no listener shows a caller more than the client port would**. Figures for monitoring are public.
-//! Everything else needs a caller that the client port would accept:
+//! The rule is that **no listener shows a caller more than the client port would**. Numbers for monitoring
+//! are public. Everything else needs a caller that the client port would accept:
 //!
-//! * If clients need a certificate on any of their URLs, the caller has presented one. The metrics port has the TLS
-//!   settings of the client port, so its handshake checks authorities, allowed names and revocations in the same way.
-//!   A client URL without TLS, usually for the machine itself, opens no other port.
-//! * If clients are served only on loopback addresses or Unix sockets, the caller has come that way too.
+//! * If any client URL requires a certificate, the caller must have presented one. The metrics port has the
+//!   TLS settings of the client port, so its handshake checks authorities, allowed names and revocations in
+//!   the same way. An additional client URL without TLS, usually for local use, does not lift this
+//!   requirement on other ports.
+//! * If clients are served only on loopback addresses or Unix sockets, the caller must have connected that
+//!   way too.
 //!
-//! That comes before a login, so other callers can't try passwords either. While authentication is on, *details* also
-//! need the role `root`. They are names of prefixes, keys and users, addresses, paths and flags.
+//! These checks come before the login, so callers who fail them can't try passwords either. While
+//! authentication is on, *details* also need the role `root`. Details are names of prefixes, keys and users,
+//! addresses, paths and flags.
 //!
-//! The exception is etcd's protocol between members, which carries all data. Only peer certificates protect it.
+//! The exception is etcd's protocol between members, which carries all data. Only peer certificates protect
+//! it.
 
 use std::net::IpAddr;
 
@@ -27,14 +31,15 @@ use crate::routes::{ConsoleRoute, Route};
 pub struct HttpCaller {
     pub port: Port,
     pub distance: Distance,
-    /// Whether the caller has completed a TLS handshake, and so has a valid certificate if the port requires one.
+    /// Whether the caller has completed a TLS handshake, and so has a valid certificate if the port requires
+    /// one.
     pub has_tls: bool,
     /// Whether the host name in the request is this server's: see module `known_hosts`.
     pub is_host_known: bool,
     pub login: Login,
 }
 
-/// The network distance of a caller. The nearest comes first.
+/// How far away a caller is in the network. Variants are ordered from nearest to farthest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Distance {
     UnixSocket,
@@ -61,7 +66,7 @@ pub enum Decision {
     Serve,
 }
 
-/// The reason for a denial. The console has a text for each.
+/// The reason for a denial. The console page has a message for each variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Denial {
@@ -69,7 +74,7 @@ pub enum Denial {
     /// The client port is not reachable from where the caller is.
     NeedsLocalCaller,
     UnknownHost,
-    /// The console shows keys only to users, and authentication is off.
+    /// The console shows keys only to logged-in users, but authentication is off.
     NeedsUsers,
     NeedsLogin,
     NeedsRoot,
@@ -116,7 +121,8 @@ pub fn decide(config: &Config, route: Route, caller: HttpCaller) -> Decision {
 
 /// Checks that the client port would accept this caller.
 fn check_client(config: &Config, caller: HttpCaller) -> Result<(), Denial> {
-    // Without the gateway, a port of `--listen-client-http-urls` serves no keys, so it is like the metrics port.
+    // Without the gateway, a port of `--listen-client-http-urls` serves no keys, so it is like the metrics
+    // port.
     let http_serves_keys = config.listen_client_http_urls.is_empty() || config.enable_grpc_gateway;
     if caller.port == Port::Client && http_serves_keys {
         return Ok(());
@@ -135,7 +141,7 @@ fn check_client(config: &Config, caller: HttpCaller) -> Result<(), Denial> {
     }
 }
 
-/// The flags for certificates have no effect if no client URL has TLS.
+/// Whether clients need a certificate. The certificate flags have no effect if no client URL has TLS.
 fn requires_client_certificates(config: &Config) -> bool {
     let mut urls = config.listen_client_urls.iter().chain(&config.listen_client_http_urls);
     config.client_tls.settings.requires_certificate && urls.any(|url| url.scheme().is_tls())
@@ -143,7 +149,7 @@ fn requires_client_certificates(config: &Config) -> bool {
 
 const PROTECT_PEER_PORT: &str = "use an https URL with --peer-client-cert-auth and --peer-trusted-ca-file";
 
-/// Warns if other machines can avoid the certificates for clients by acting as a member.
+/// Warns if other machines can bypass client certificates by posing as a member on an unprotected peer port.
 pub fn warn_about_open_peer_port(config: &Config) {
     if let Some(url) = open_peer_url(config).filter(|_| requires_client_certificates(config)) {
         tracing::warn!(
@@ -154,7 +160,7 @@ pub fn warn_about_open_peer_port(config: &Config) {
     }
 }
 
-/// Warns if other machines can avoid the login of users by acting as a member.
+/// Warns if other machines can bypass user authentication by posing as a member on an unprotected peer port.
 pub fn warn_about_peer_port_beside_users(config: &Config) {
     if let Some(url) = open_peer_url(config).filter(|_| !requires_client_certificates(config)) {
         tracing::warn!(
@@ -183,7 +189,7 @@ impl Distance {
         }
     }
 
-    /// The largest network distance of a listener's callers.
+    /// The farthest distance from which callers can reach a listener at `url`.
     fn served_by(url: &Url) -> Self {
         match url.ip() {
             _ if url.scheme().is_unix() => Distance::UnixSocket,
@@ -194,7 +200,7 @@ impl Distance {
     }
 }
 
-/// The content that a route serves to an accepted caller.
+/// The result of authorizing a request: who the caller is, and whether details are hidden from them.
 pub struct Grant {
     /// Why the response must have no details. `None` if it may have them.
     pub hidden: Option<Denial>,

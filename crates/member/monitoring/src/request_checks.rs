@@ -5,8 +5,8 @@
 //!
 //! * If the host name of the page resolves to this server (DNS rebinding, CVE-2018-5702), the page could even
 //!   read the responses. With TLS, the certificate does not match the name. On plain ports,
-//!   `--host-whitelist` lists the names that requests may be for. Health checks, metrics and `/keelson/insight` are also
-//!   served for hosts that [can't be another site's](crate::known_hosts).
+//!   `--host-whitelist` lists the names that requests may be for. Health checks, metrics and
+//!   `/keelson/insight` are also served for hosts that [can't be another site's](crate::known_hosts).
 //! * A page of another origin can't read responses, unless CORS headers allow it, but it could send requests
 //!   that change data (CVE-2018-1098). Browsers name the origin in all such requests, and the gateway rejects
 //!   origins that `--cors` does not allow. Other clients send no origin and are not restricted, whatever the
@@ -60,7 +60,8 @@ impl RequestChecks {
         Some(text(StatusCode::MISDIRECTED_REQUEST, body))
     }
 
-    /// Rejects a certificate with a common name, if that could be taken for a user's name.
+    /// Rejects a gateway request whose client certificate has a common name, if that name could be mistaken
+    /// for a user name.
     pub fn refuse_certificate(&self, request: &Parts, has_users: bool) -> Option<HttpResponse> {
         let client = request.extensions.get::<TlsClient>()?;
         let name = client.common_name.as_ref().filter(|name| !name.is_empty());

@@ -1,8 +1,8 @@
 //! All paths that a member serves over HTTP.
 //!
-//! A path that is not in [`ROUTES`] is served on no port. [`decide`](crate::decide) says on which ports a route exists,
-//! and who gets what there. A test of crate `etcd` requests every path of the table, and fails for one that it does not
-//! know.
+//! A path that is not in [`ROUTES`] is served on no port. [`decide`](crate::decide) determines on which ports
+//! a route exists, and what each caller may see there. A test in crate `etcd` requests every path in the
+//! table, and fails if it has no expectation for one.
 
 use archiver::RUNS_PATH;
 use cluster::comparison::CONTENTS_PATH;
@@ -56,7 +56,7 @@ pub enum KeysRoute {
     Changes,
 }
 
-/// The first matching path counts. One that ends with `*` matches all paths that begin like it.
+/// Maps paths to routes. The first match wins, and a path that ends with `*` matches as a prefix.
 pub const ROUTES: &[(&str, Route)] = &[
     ("/version", Route::Version),
     ("/health", Route::Health),

@@ -1,4 +1,4 @@
-//! The [`MemberStatus`] of a member that runs.
+//! The [`MemberStatus`] of a running member.
 
 use std::sync::Arc;
 
@@ -48,7 +48,8 @@ impl MemberStatus for RunningMember {
 
     fn waits_for(&self) -> Option<String> {
         match (self.waiting.reason()?.as_str(), self.replica.received.progress(self.replica.mvcc.current())) {
-            // The read of a health check names that reason.
+            // Return nothing here, because the health check's read fails with the reason why the member is
+            // out of service.
             _ if self.replica.status.out_of_service().is_some() => None,
             (CATCHING_UP, _) if self.replica.leader().is_none() => None,
             (_, Some(progress)) => Some(format!("receiving missing changes: {progress}")),

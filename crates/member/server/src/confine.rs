@@ -8,18 +8,19 @@
 //! **Rules are for directories, not for files.** A rule applies to an existing file or directory, not to a
 //! path. Certificates are replaced by renaming a new file to the path, or by changing a symbolic link
 //! (`..data` in a Kubernetes secret). A rule for the old file would not apply to the new one. So the process
-//! may read the directory of each file and, if the path contains links, the directory around each link's
-//! target. The whole of `/etc` is readable for the same reason: `resolv.conf` and `hosts` are replaced by
-//! renaming too.
+//! may read the directory of each file and, if the path contains links, the directory that contains each
+//! link's target. The whole of `/etc` is readable for the same reason: `resolv.conf` and `hosts` are replaced
+//! by renaming too.
 //!
 //! **The parent directory is included**, because whole directories are replaced too
 //! (`mv ssl ssl.old; mkdir ssl`), and a rule does not apply to the new directory. Parents in which other
 //! software has its directories are not included: `/var/lib/ssl` does not make `/var/lib` readable. If such a
 //! directory is replaced, the log explains why the process can't read the new one.
 //!
-//! Files and sockets that are already open stay open, such as those that the log is written to. Log files
-//! that are rotated are in directories with full access. In the directory of the audit log, files can be created and
-//! written, so that a removed one is replaced. That excludes directories that other software uses, such as `/var/log`.
+//! Files and sockets that are already open stay open, such as those that the log is written to. The process
+//! has full access to the directories of rotated log files. It may create and write files in the directory of
+//! the audit log, so that it can recreate a removed audit log, unless other software uses that directory too,
+//! as with `/var/log`.
 //!
 //! The restriction is as strict as the kernel supports. If a rule for one of the member's own directories
 //! can't be made, the process is not restricted at all. Otherwise it would behave as if a disk were lost.
@@ -55,8 +56,8 @@ const WRITE: BitFlags<AccessFs> = make_bitflags!(AccessFs::{
 /// Access to the directory of a log that is not rotated.
 const CREATE: BitFlags<AccessFs> = make_bitflags!(AccessFs::{MakeReg | WriteFile});
 
-/// Files for name resolution, and certificates of the authorities that this machine trusts. Directories to
-/// which links at [`RESOLVER_FILES`] lead are added.
+/// Files for name resolution, and the CA certificates that this machine trusts. If the [`RESOLVER_FILES`] are
+/// symbolic links, the directories of their targets are allowed too.
 const SYSTEM_PATHS: [&str; 6] = [
     "/etc",
     "/usr/share/ca-certificates",
@@ -66,23 +67,23 @@ const SYSTEM_PATHS: [&str; 6] = [
     "/dev/urandom",
 ];
 
-/// Statistics of the kernel about this process, for metrics. A rule for this process's own directory in
-/// `/proc` would be lost when the kernel frees memory. Private data of other processes there, such as their
-/// environment, need a capability (`CAP_PERFMON`) to read.
+/// Kernel statistics about this process, for metrics. All of `/proc` is allowed, because a rule for only this
+/// process's directory would be lost when the kernel frees memory. Reading private data of other processes
+/// there, such as their environment, needs a capability (`CAP_PERFMON`).
 const KERNEL_STATISTICS: [&str; 2] = ["/proc", "/sys/fs/cgroup"];
 
-/// Directories of libraries. Only profiles need them: the libraries themselves are loaded by now, and crate
-/// `dialer` resolves names without any.
+/// Directories of shared libraries. Only the profiler needs them: the libraries are already loaded when the
+/// process is confined, and crate `dialer` resolves names without loading any.
 const LIBRARIES: [&str; 5] = ["/lib", "/lib64", "/usr/lib", "/usr/lib64", "/usr/local/lib"];
 
 /// Files of the resolver, which are often links to directories of the software that manages the network.
 const RESOLVER_FILES: [&str; 3] = ["/etc/resolv.conf", "/etc/hosts", "/etc/nsswitch.conf"];
 
-/// Environment variables with further paths of trusted authorities.
+/// Environment variables that name further paths of trusted CA certificates.
 const TRUST_VARIABLES: [&str; 2] = ["SSL_CERT_FILE", "SSL_CERT_DIR"];
 
-/// Directories whose subdirectories contain directories of many owners, such as `/var/lib`, `/usr/local` and
-/// `/home/alice`.
+/// The direct subdirectories of these paths, such as `/var/lib`, `/usr/local` and `/home/alice`, are shared
+/// with other software. `private_parent` never grants access to them.
 const SHARED_PARENTS: [&str; 4] = ["/", "/home", "/usr", "/var"];
 
 /// Added to error messages about files that the process can't read, although their permissions allow it.
@@ -96,7 +97,7 @@ const LINKS_MAX: usize = 40;
 /// The argument with which the server's binary runs [`probe_landlock`] and nothing else.
 pub const PROBE_COMMAND: &str = "--internal-probe-landlock";
 
-/// The exit status of the probing process if Landlock has returned an error.
+/// The exit status of the probe process if Landlock is unavailable or returns an error.
 const PROBE_REFUSED: u8 = 3;
 
 /// The level to which the process is restricted.
@@ -140,7 +141,8 @@ pub fn confine_if_enabled(config: &Config) {
     if !config.confine_files {
         return info!("file access is not restricted: --confine-files is false");
     }
-    // Like a kernel without Landlock, this is no warning: many containers have such a filter.
+    // A seccomp filter that blocks Landlock is common in containers, so this is logged as info, like a kernel
+    // without Landlock.
     if let Err(reason) = probe_under_filter() {
         return info!("file access is not restricted: {reason}");
     }
@@ -158,7 +160,8 @@ pub fn confine_if_enabled(config: &Config) {
     }
 }
 
-/// Tries Landlock in a child process if a system call filter is active, because the filter may kill the caller.
+/// Tries Landlock in a child process if a seccomp filter is active, because the filter may kill a process
+/// that calls Landlock.
 fn probe_under_filter() -> Result<(), String> {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     if status.lines().any(|line| line.split_whitespace().eq(["Seccomp:", "0"])) {
@@ -175,9 +178,10 @@ fn probe_under_filter() -> Result<(), String> {
     }
 }
 
-/// Makes all three system calls of Landlock. It is the whole work of a process with the argument [`PROBE_COMMAND`].
+/// Makes all three Landlock system calls, to test whether they are allowed. A process started with
+/// [`PROBE_COMMAND`] runs only this function.
 pub fn probe_landlock() -> ExitCode {
-    // The end by the filter's signal is expected, and should leave no core file.
+    // The seccomp filter may kill this process. That is expected, and should leave no core file.
     let no_core = Rlimit { current: Some(0), maximum: Some(0) };
     let _ = setrlimit(Resource::Core, no_core);
     let paths = AllowedPaths { read: [PathBuf::from("/")].into(), ..AllowedPaths::default() };
@@ -243,7 +247,7 @@ impl AllowedPaths {
             paths.system.extend(directories_of_resolver_file(Path::new(file)));
         }
         if let Some(archive) = &config.archive {
-            // A file that is missing is an error of the archive alone.
+            // These paths are optional: a missing file should break only the archive, not the member.
             let files = archive.key_file.iter().cloned().chain(bucket::credential_files());
             paths.system.extend(files.flat_map(|file| directories_of_file(&file)));
         }
@@ -302,7 +306,8 @@ impl AllowedPaths {
         self.read.extend(file.into_iter().flat_map(directories_of_file));
     }
 
-    /// The directory of the archive is open already, because a call with its path may hang.
+    /// Applies the rules. `archive` is the archive's directory, passed already open because a system call on
+    /// its path may hang.
     fn confine(&self, archive: Option<fs::File>) -> Result<Confined, ConfineError> {
         let mut rules = Ruleset::default().handle_access(AccessFs::from_all(VERSION))?.create()?;
         let needed =
@@ -315,7 +320,8 @@ impl AllowedPaths {
         if let Some(directory) = archive {
             rules = rules.add_rule(PathBeneath::new(directory, WRITE))?;
         }
-        // A missing certificate has ended the start by now, unless no URL needs it.
+        // Skip paths that can't be opened. If a URL needed a missing certificate, startup would already have
+        // failed.
         for path in self.read.iter().chain(&self.system) {
             if let Ok(open) = PathFd::new(path) {
                 rules = rules.add_rule(rule(open, path, READ))?;
@@ -336,8 +342,8 @@ fn rule(open: PathFd, path: &Path, access: BitFlags<AccessFs>) -> PathBeneath<Pa
     PathBeneath::new(open, access)
 }
 
-/// The directories in which a file can be replaced: its own, those of the targets of links in its path, and
-/// the private parents of all these.
+/// Returns the directories that must be readable for `file` to stay readable after it is replaced: its own
+/// directory, those of the targets of links in its path, and the `private_parent` of each.
 fn directories_of_file(file: &Path) -> BTreeSet<PathBuf> {
     let mut found = BTreeSet::from([directory_of(file)]);
     let mut rest: Vec<_> = parts(file);
@@ -358,8 +364,9 @@ fn directories_of_file(file: &Path) -> BTreeSet<PathBuf> {
     found
 }
 
-/// Like [`directories_of_file`]. A link may also lead into a directory that the network's manager creates only after
-/// this process has started. Rules need a directory that exists, so the nearest one above it is used, but not the root.
+/// Like [`directories_of_file`], but a link may point into a directory that the network manager creates only
+/// after this process has started. A rule needs an existing directory, so the nearest existing ancestor is
+/// used, unless it is the root.
 fn directories_of_resolver_file(file: &Path) -> BTreeSet<PathBuf> {
     let existing = |path: PathBuf| path.ancestors().find_map(|above| above.canonicalize().ok());
     directories_of_file(file)

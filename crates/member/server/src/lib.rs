@@ -26,6 +26,6 @@ pub use cluster::bootstrap;
 pub use confine::{PROBE_COMMAND, probe_landlock};
 pub use run::{RunError, check, run};
 
-/// The allocator of each program with a server.
+/// The global allocator of every binary that links this crate.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -1,4 +1,4 @@
-//! Follows the memory limit of the process, and warns before the kernel enforces it.
+//! Tracks the process's memory limit, and warns before the kernel enforces it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,10 +8,11 @@ use settings::MemoryLimit;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The share of the limit from which the log warns. `doctor` uses the same.
+/// A warning is logged when memory use reaches this percentage of the limit. `doctor` uses the same
+/// threshold.
 const WARNING_PERCENT: u64 = 80;
 
-/// The share below which the memory has to fall before the next warning.
+/// After a warning, memory use must fall below this percentage of the limit before another warning is logged.
 const RELIEF_PERCENT: u64 = 70;
 
 pub fn read_limit() -> MemoryLimit {
@@ -28,8 +29,8 @@ pub fn read_limit() -> MemoryLimit {
     limit
 }
 
-/// Passes each change of the limit to the member, and warns near it. Caches and responses stay well below the
-/// limit, so memory that remains near it is taken by keys, leases or clients.
+/// Passes each change of the cgroup's memory limit to the replica, and warns when memory use nears the limit.
+/// Caches and responses stay well below the limit, so lasting high use comes from keys, leases or clients.
 pub async fn follow_limit(replica: Arc<Replica>) {
     let mut has_warned = false;
     while let Some(used) = diagnostics::process::resident_bytes() {

@@ -1,4 +1,4 @@
-//! Builds the parts around a replica, and gives each the others that it uses.
+//! Builds the components that surround a replica, and wires them together.
 
 use std::sync::Arc;
 

@@ -1,8 +1,9 @@
-//! The ports of a member: which sockets the flags ask for, and which handler gets each request.
+//! The ports of a member: binds the sockets that the flags configure, and routes each request to its handler.
 //!
-//! Sockets are bound early ([`Listeners::bind`]), so that a port in use is noticed before any data is changed. Metrics
-//! and health are served from then on, and clients once the member can handle their requests. Crate [`connections`]
-//! accepts and limits the connections, and passes their requests to a [`Router`].
+//! Sockets are bound early ([`Listeners::bind`]), so that a port in use is noticed before any data is
+//! changed. Metrics and health are served from then on, and clients once the member can handle their
+//! requests. Crate [`connections`] accepts and limits the connections, and passes their requests to a
+//! [`Router`].
 
 mod clean_path;
 mod error;

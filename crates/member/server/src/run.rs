@@ -1,7 +1,7 @@
 //! Starts a server, runs it and stops it.
 //!
-//! A [`Process`] gets its ports and keys once. Its [`member`] may start several times: after it has given up an empty cluster,
-//! or has fetched another store.
+//! A [`Process`] binds its ports and reads its keys once. Its [`member`] may restart several times within the
+//! process: after it has left an empty cluster, or has fetched a replacement store.
 
 mod member;
 
@@ -40,7 +40,7 @@ pub enum RunError {
     AuditLog(String),
     #[error("cannot start the connection threads: {0}")]
     Threads(std::io::Error),
-    /// Only a check of the configuration returns this error. A member starts without its archive.
+    /// Returned only when checking the configuration. A real start continues even if the archive is unusable.
     #[error("--archive-url: {0}")]
     Archive(#[from] archive::Error),
     /// The server can't continue.
@@ -75,11 +75,12 @@ pub fn check(config: &Config) -> Result<(), RunError> {
     Ok(config.archive.iter().try_for_each(archiver::check)?)
 }
 
-/// Runs a server until `stop` resolves or it fails. Calls `ready` when it has caught up and serves clients.
+/// Runs a server until `stop` resolves or the server fails. Calls `ready` once the member has caught up and
+/// serves clients.
 ///
 /// Ports are bound before data is touched. Metrics and health are served early, clients only once the member
-/// has published its client URLs to the cluster and has caught up. If it replaces one that has lost its data, it
-/// also has to be a voter first.
+/// has published its client URLs to the cluster and has caught up. A member that replaces one that lost its
+/// data must also become a voter first.
 pub async fn run(
     config: Config,
     ready: impl FnOnce(),
@@ -88,7 +89,8 @@ pub async fn run(
     run_boxed(config, Box::new(ready), Box::pin(stop)).await
 }
 
-/// Without type parameters, the whole server is compiled in this crate, with its optimizations.
+/// The body of `run`. It has no type parameters, so that the whole server is compiled in this crate, with
+/// this crate's optimization settings.
 fn run_boxed<'a>(
     config: Config,
     ready: Box<dyn FnOnce() + 'a>,
@@ -107,7 +109,8 @@ fn run_boxed<'a>(
                 Next::Restart => None,
                 Next::Fetch(why) => Some(why),
             };
-            // `--force-new-cluster` was for the start of the process. Members may have been added since.
+            // `--force-new-cluster` applies only to the first start in this process, because members may have
+            // been added since.
             Arc::make_mut(&mut process.config).force_new_cluster = false;
         }
     })
@@ -124,7 +127,8 @@ enum Next {
     Fetch(FetchStore),
 }
 
-/// The resources that outlive a restart of the member. A confined process could not open them again.
+/// The resources that outlive a restart of the member, because a process confined by Landlock could not open
+/// them again.
 struct Process<'a> {
     config: Arc<Config>,
     /// The member serves clones of these listeners. They are closed as soon as the process is going to exit.
@@ -146,7 +150,8 @@ impl<'a> Process<'a> {
             config.audit_log.as_ref().map(QueuedLog::open).transpose().map_err(RunError::AuditLog)?;
         make_auto_tls_certificates(&mut config)?;
         let has_data = has_data(&config)?;
-        // As in etcd. An empty cluster with the ID of the real one could displace it.
+        // As in etcd, ignore `--force-new-cluster` without data. It would create an empty cluster with the
+        // real cluster's ID, which could displace the real one.
         config.force_new_cluster &= has_data;
         config.log_start(has_data);
         config.memory_limit = crate::memory::read_limit();

@@ -1,4 +1,4 @@
-//! Takes the place of module `confine` on systems without Landlock.
+//! Replaces module `confine` on systems without Landlock.
 
 use std::process::ExitCode;
 

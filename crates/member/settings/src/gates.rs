@@ -4,7 +4,8 @@
 
 use std::fmt;
 
-/// The gates of the next release of etcd, which are accepted and have no effect: `Defragment` never blocks.
+/// Gates of etcd's next release. They are accepted but have no effect, because `Defragment` never blocks
+/// here.
 const NEXT_RELEASE: [&str; 1] = ["NonBlockingDefrag"];
 
 /// The maturity of a feature.
@@ -58,7 +59,8 @@ gates! {
     SetMemberLocalAddr = "SetMemberLocalAddr", Alpha, false;
     /// Always on: renewing a lease does not wait until earlier entries are applied.
     FastLeaseKeepAlive = "FastLeaseKeepAlive", Beta, true;
-    /// Always on: the leader's own requests, such as revoking leases, are accepted when clients' are refused.
+    /// Always on: the leader's own requests, such as lease revocations, are accepted even while client
+    /// requests are refused.
     PriorityRequest = "PriorityRequest", Alpha, false;
     /// Sets all alpha gates that are not set by name.
     AllAlpha = "AllAlpha", Alpha, false;
@@ -90,8 +92,8 @@ pub struct Gates {
 }
 
 impl Gates {
-    /// Whether `gate` is on. A value set by name takes precedence over one set for the stage, and that one
-    /// over the default.
+    /// Whether `gate` is on. A value set by name overrides `AllAlpha` or `AllBeta`, which in turn overrides
+    /// the default.
     pub fn enabled(&self, gate: Gate) -> bool {
         let (_, stage, default) = gate.parts();
         let group = match stage {

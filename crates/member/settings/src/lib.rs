@@ -36,7 +36,7 @@ pub const PEER_TIMEOUT_MIN: Duration = peer::STREAM_TIMEOUT;
 /// The name of a member without `--name`.
 pub const DEFAULT_NAME: &str = "default";
 
-/// The limit for a gRPC message is [`Config::max_request_bytes`] plus this.
+/// The size limit for a gRPC message is [`Config::max_request_bytes`] plus this overhead.
 pub const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
 
 /// The kind of token with which clients authenticate.
@@ -81,7 +81,8 @@ pub struct Config {
 
     /// URLs to listen on for other members.
     pub listen_peer_urls: Vec<Url>,
-    /// URLs to listen on for clients. They serve HTTP as well as gRPC, unless `listen_client_http_urls` is set.
+    /// URLs to listen on for clients. They serve HTTP as well as gRPC, unless `listen_client_http_urls` is
+    /// set.
     pub listen_client_urls: Vec<Url>,
     /// URLs to listen on for clients that use HTTP without gRPC.
     pub listen_client_http_urls: Vec<Url>,
@@ -106,35 +107,40 @@ pub struct Config {
     /// The way to find the other members at the first start, if `initial_cluster` does not list them.
     pub discovery: Option<Discovery>,
     pub initial_cluster_state: ClusterState,
-    /// Goes into the hashes for member and cluster IDs, so that clusters with equal URLs have different IDs.
+    /// Is hashed into the member and cluster IDs, so that clusters with equal URLs have different IDs.
     pub initial_cluster_token: String,
-    /// Whether to remove all other members from the cluster and to keep its data, after the others were lost.
+    /// Whether to keep the data but remove all other members from the cluster. Used to recover after the
+    /// others were lost.
     pub force_new_cluster: bool,
     pub max_learners: usize,
-    /// Whether a new cluster begins only when all its bootstrap members run, instead of a majority.
+    /// Whether a new cluster waits until all its bootstrap members are running, instead of starting with a
+    /// majority.
     pub wait_for_all_bootstrap_members: bool,
-    /// Time for which a member without data waits to be added to an existing cluster. `None`: it ends with an error at once.
+    /// How long a member without data waits to be added to an existing cluster. `None`: it exits with an
+    /// error at once.
     pub join_timeout: Option<Duration>,
-    /// Time after which a member that has lost its data has itself replaced by a new one.
-    /// `None`: it ends with an error instead.
+    /// How long a member that has lost its data waits before it automatically replaces itself with a new
+    /// member. `None`: it exits with an error instead.
     pub auto_replace_delay: Option<Duration>,
-    /// Time after the replacement of another member in which that needs an operator. `None`: it never does.
+    /// For this long after one member was replaced, replacing another needs an operator. `None`: there is no
+    /// such restriction.
     pub auto_replace_interval: Option<Duration>,
     /// Whether to refuse membership changes that could cost the quorum.
     pub strict_reconfig_check: bool,
 
-    /// The length of a raft heartbeat_interval: tick, which is also the leader's heartbeat interval.
+    /// The leader's heartbeat interval, which is also the length of a raft tick.
     pub heartbeat_interval: Duration,
     /// Time without a leader after which a member starts an election.
     pub election_timeout: Duration,
     /// Whether the first election may start after one tick instead of the whole timeout.
     pub initial_election_tick_advance: bool,
-    /// Whether a member asks the others if it can win before it starts an election that disturbs the cluster.
+    /// Whether to use raft's pre-vote: a member checks that it could win before it starts an election that
+    /// would disrupt the cluster.
     pub pre_vote: bool,
     /// Whether a leader with a slow disk transfers its leadership to a member with a faster one.
     pub slow_disk_handover: bool,
-    /// Whether a write that was lost together with the leader fails as soon as that is known, instead of after
-    /// the request timeout.
+    /// Whether a write that was lost together with the leader fails as soon as that is known, instead of
+    /// after the request timeout.
     pub fail_lost_writes_early: bool,
     /// A connection to another member is closed if nothing is received for this long.
     pub raft_read_timeout: Duration,
@@ -151,9 +157,9 @@ pub struct Config {
     pub max_wals: Option<usize>,
     /// Size of the store at which alarm NOSPACE is raised.
     pub quota_backend_bytes: Option<u64>,
-    /// Whether alarm NOSPACE is also raised when no quorum has free disk space.
+    /// Whether alarm NOSPACE is also raised when the members with free disk space no longer form a quorum.
     pub full_disk_alarm: bool,
-    /// Time for which all members must have had room before the leader clears alarm NOSPACE.
+    /// How long all members must have had enough space before the leader clears alarm NOSPACE.
     pub nospace_clear_delay: Option<Duration>,
     /// Whether the process gives up access to all files that it does not need (`--confine-files`).
     pub confine_files: bool,
@@ -161,11 +167,11 @@ pub struct Config {
     pub console: bool,
     /// Whether users can change keys in the console (`--console-writes`).
     pub console_writes: bool,
-    /// The server sets this when its process starts.
+    /// The memory limit of the process's cgroup. It is not a flag: the server fills it in at startup.
     pub memory_limit: MemoryLimit,
     /// Log files that are rotated, so the process needs access to their directories.
     pub rotated_log_files: Vec<PathBuf>,
-    /// The output of `--audit-log`.
+    /// Where the audit log is written (`--audit-log`).
     pub audit_log: Option<logging::Destination>,
     /// Whether to wait until data is synced to disk. Without this, a crash can lose acknowledged writes.
     pub fsync: bool,
@@ -188,7 +194,7 @@ pub struct Config {
     pub root_password: Option<Password>,
     /// Whether a root password is configured, but cannot be read or is invalid.
     pub is_root_password_invalid: bool,
-    /// Whether a script around the server creates `root` instead.
+    /// Whether a wrapper script creates the user `root`, so that the server must not.
     pub leaves_root_to_script: bool,
 
     pub auto_compaction: AutoCompaction,
@@ -210,7 +216,8 @@ pub struct Config {
     pub enable_grpc_gateway: bool,
     /// Whether to measure how long gRPC calls take.
     pub extensive_metrics: bool,
-    /// Whether every caller gets the metrics by prefix, which contain parts of keys.
+    /// Whether the metrics per key prefix are served to every caller, although their labels reveal parts of
+    /// keys.
     pub public_prefix_metrics: bool,
     /// Whether to serve profiles under `/debug/pprof/`.
     pub enable_pprof: bool,
@@ -311,13 +318,13 @@ impl Default for Config {
 /// TLS for clients, or for connections between members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tls {
-    /// The settings in the flags. Without a certificate there is no TLS, unless `auto` is set.
+    /// The TLS settings from the flags. Without a certificate there is no TLS, unless `auto` is set.
     pub settings: TlsSettings,
     /// Whether to generate a certificate if none is configured.
     pub auto: bool,
     /// Whether `--client-cert-auth` or `--peer-client-cert-auth` is set. Then certificates are required, and
-    /// those of clients identify users. With only a file of trusted authorities, they are required but
-    /// identify nobody.
+    /// client certificates identify users. With only a trusted CA file, certificates are required but
+    /// identify no user.
     pub client_cert_auth: bool,
     /// Whether the other end's certificate must be valid for the address that it connects from.
     pub checks_address: bool,
@@ -325,13 +332,13 @@ pub struct Tls {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ArchiveConfig {
-    /// It has no credentials.
+    /// The location of the archive (`--archive-url`). The URL contains no credentials.
     pub url: String,
-    /// `None`: objects are not encrypted.
+    /// The file with the encryption key. `None`: objects are not encrypted.
     pub key_file: Option<PathBuf>,
     /// The time between two uploads.
     pub interval: Duration,
-    /// The age up to which moments can be restored.
+    /// How far back in time the archive can restore.
     pub retention: Duration,
 }
 
@@ -344,7 +351,7 @@ pub struct Tracing {
     pub service_name: String,
     /// The name of this instance of the service in traces. Empty: none.
     pub instance_id: String,
-    /// Number of calls per million that are traced, if the client has not decided it.
+    /// Number of calls per million that are traced, unless the client has made the sampling decision.
     pub sampling_per_million: u32,
 }
 
@@ -394,7 +401,7 @@ pub enum ClusterState {
 pub struct Keepalive {
     /// Idle time after which the server sends a ping.
     pub interval: Option<Duration>,
-    /// Timeout for the response, after which the server closes the connection.
+    /// Timeout for the response to a ping, after which the server closes the connection.
     pub timeout: Option<Duration>,
     /// Minimum time between two pings of a client.
     pub ping_interval_min: Option<Duration>,
@@ -434,7 +441,7 @@ impl Config {
             .find(|ip| is_enabled && !ip.is_loopback() && !ip.is_unspecified())
     }
 
-    /// `--initial-advertise-peer-urls`, as a list of members has them.
+    /// The URLs of `--initial-advertise-peer-urls` as strings, the form that member lists use.
     pub fn peer_urls(&self) -> Vec<String> {
         self.initial_advertise_peer_urls.iter().map(ToString::to_string).collect()
     }
@@ -499,7 +506,8 @@ impl Config {
             "auto-compaction-retention" = retention,
             "downgrade-check-interval" = go(self.downgrade_check_time),
             "max-learners" = self.max_learners,
-            // This is the only supported phase. The flag's value is ignored.
+            // Always `write-only`, the only supported value of `--v2-deprecation`. The flag itself is
+            // ignored.
             "v2-deprecation" = "write-only",
             "starting an etcd server"
         );
@@ -512,7 +520,7 @@ pub const GIT_SHA: &str = match option_env!("KEELSON_GIT_SHA") {
     None => "unknown",
 };
 
-/// Keelson's own release. [`VERSION`] is that of the etcd which it replaces.
+/// Keelson's own release. [`VERSION`] is the etcd version that Keelson is compatible with.
 pub const KEELSON_VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Printed where etcd prints its Go version.

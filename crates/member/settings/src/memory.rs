@@ -1,77 +1,84 @@
 //! Divides the memory limit of the process among its caches and buffers.
 //!
-//! A budget is an upper bound: each cache has a size of its own, and uses the lower of the two. So nothing changes
-//! without a limit, and no cache is smaller under a limit of 2 GiB or more. The budgets leave room for the key index,
-//! which can't be bounded, and for freed memory that the allocator has not returned yet.
+//! Each budget is only an upper bound: a cache has its own default size, and uses the lower of the two. So
+//! nothing changes without a limit, and no cache shrinks under a limit of 2 GiB or more. The budgets leave
+//! room for the key index, which can't be bounded, and for freed memory that the allocator has not returned
+//! yet.
 
 /// Memory that even an idle member takes.
 const BASE_BYTES: u64 = 16 << 20;
 
-/// Memory that a member with few keys takes beside its requests while it writes large values.
+/// Memory that a member with few keys uses while it writes large values, not counting the requests
+/// themselves.
 const BUSY_BYTES: u64 = 64 << 20;
 
-/// Lower limits are treated as this one, so that no budget is too small to make progress.
+/// A smaller limit is rounded up to this, so that no budget is too small to make progress.
 const LIMIT_MIN: u64 = 32 << 20;
 
-/// The limit in bytes, if there is one.
+/// The memory limit of the process in bytes, if there is one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryLimit(pub Option<u64>);
 
 impl MemoryLimit {
-    /// Applied entries that are kept for lagging followers, and entries on their way to one follower.
+    /// Budget for applied entries that are kept for lagging followers, and for entries in flight to one
+    /// follower.
     pub fn log_cache_bytes(self) -> u64 {
         self.share(16)
     }
 
-    /// Entries that leader and follower keep while the follower installs a snapshot.
+    /// Budget for the entries that leader and follower keep while the follower installs a snapshot.
     pub fn transfer_log_bytes(self) -> u64 {
         self.share(4)
     }
 
-    /// One part of a transfer of state.
+    /// Budget for one part of a state transfer between members.
     pub fn transfer_part_bytes(self) -> u64 {
         self.share(64)
     }
 
-    /// Entries after the last raft snapshot, which a start may have to apply again.
+    /// Budget for the entries after the last raft snapshot, which a restart may have to replay.
     pub fn replay_bytes(self) -> u64 {
         self.share(8)
     }
 
-    /// All large requests in progress. Each is in memory as it was received and in the log of every member, and the
-    /// allocator returns both only a while after they are freed.
+    /// Budget for all large requests in progress. It is small because each request is in memory both as
+    /// received and in every member's log, and the allocator returns freed memory only after a delay.
     pub fn requests_bytes(self) -> Option<u64> {
         let part_of_rest = self.0?.saturating_sub(BUSY_BYTES) / 16;
         Some(part_of_rest.max(self.share(32)))
     }
 
-    /// The first bytes of all requests that wait for [`requests_bytes`](Self::requests_bytes).
+    /// Budget for the bytes already received of requests that are waiting for room in
+    /// [`requests_bytes`](Self::requests_bytes).
     pub fn waiting_requests_bytes(self) -> u64 {
         self.share(8)
     }
 
-    /// All responses in transit.
+    /// Budget for all responses that are being sent.
     pub fn responses_bytes(self) -> u64 {
         self.share(4)
     }
 
-    /// The largest range that is read at once if it could be read in pieces.
+    /// A range larger than this is read and sent in pieces where possible, instead of being held in memory as
+    /// a whole.
     pub fn whole_range_bytes(self) -> u64 {
         self.share(8)
     }
 
-    /// The size above which a response that has to be in memory can't fit. This is no budget: a smaller one is served
-    /// even if the member may not survive it, because a refusal would break clients for which it does.
+    /// The size above which a response that must be held in memory can't possibly fit. Unlike a budget, this
+    /// leaves no margin: a smaller response is served even if it may exhaust the memory, because rejecting it
+    /// would break clients whose responses do fit.
     pub fn response_bytes_max(self) -> u64 {
         self.0.map_or(u64::MAX, |limit| limit.max(LIMIT_MIN) - BASE_BYTES)
     }
 
-    /// The same for a response that is in memory twice: as it was read, and encoded.
+    /// Like `response_bytes_max`, for a response that is in memory twice: as it was read, and encoded.
     pub fn copied_response_bytes_max(self) -> u64 {
         self.0.map_or(u64::MAX, |_| self.response_bytes_max() / 2)
     }
 
-    /// The size above which the changes of one request are refused. The index of their keys needs memory too.
+    /// The size above which the changes of one request are rejected. It leaves room for the index of their
+    /// keys.
     pub fn changes_bytes_max(self) -> u64 {
         self.share(3)
     }

@@ -24,7 +24,7 @@ impl NameSet {
     /// Parses a comma-separated list of origins of web pages.
     ///
     /// # Errors
-    /// If an entry is not an origin as browsers send it. No page would ever match it.
+    /// If an entry is not an origin in the form that browsers send, because no page would ever match it.
     pub fn origins(text: &str) -> Result<Self, String> {
         let mut set = NameSet::parse(text);
         for origin in &set.0 {
@@ -63,7 +63,7 @@ impl NameSet {
             let authority = name.split_once("://").map_or(&**name, |(_, authority)| authority);
             let authority = authority.trim_end_matches('/');
             *name = match (authority.parse::<Ipv6Addr>(), Authority::try_from(authority)) {
-                // Requests have IPv6 addresses in brackets.
+                // Add brackets, because that is how requests name an IPv6 host.
                 (Ok(address), _) => format!("[{address}]"),
                 (_, Ok(authority)) => authority.host().to_owned(),
                 _ => continue,

@@ -1,20 +1,21 @@
-//! Turns the errors of `object_store` into one line with a cause and a cure, and without credentials.
+//! Turns an error of `object_store` into one line that gives the cause and a remedy, and contains no
+//! credentials.
 
 use std::error::Error as _;
 
 use crate::Location;
 
-/// A response may be a whole web page.
+/// Error texts are cut to this length, because a response may be a whole web page.
 const TEXT_CHARS_MAX: usize = 600;
-/// Replacing shorter values would garble the text.
+/// Secrets shorter than this are not redacted from error texts, because replacing them would garble the text.
 const SECRET_LEN_MIN: usize = 6;
 
 pub(crate) const NO_AUTHORITIES: &str = "No CA certificates";
-/// Begins the text of a timeout.
+/// The start of the error text for a request that has timed out.
 pub(crate) const NO_PROGRESS: &str = "no progress";
 
-/// Words of an error and their cure, in which `*` stands for the variables of the cloud. The first that fits
-/// counts.
+/// Pairs of substrings of an error text and the remedy to suggest. The first match wins. In a remedy, `*` is
+/// replaced by the pattern of the cloud's environment variables, such as `AWS_*`.
 const CURES: [(&[&str], &str); 13] = [
     (
         &["NoSuchBucket", "ContainerNotFound", "404 Not Found"],
@@ -53,7 +54,7 @@ const CURES: [(&[&str], &str); 13] = [
         "the credentials are wrong; correct the variables *",
     ),
     (
-        // S3 refuses a deletion with status 200, and has the code in the body.
+        // S3 reports a refused deletion with status 200 and `AccessDenied` in the body.
         &["403 Forbidden", "AccessDenied"],
         "the permission is missing; allow these credentials to list, read, write and delete objects there",
     ),
@@ -99,7 +100,8 @@ pub(crate) fn with_causes(error: &object_store::Error) -> String {
     text
 }
 
-/// Keeps only the code and the message of a response in XML, and no query of a URL. Both may have a token.
+/// Reduces an error text to one line. Of an XML response it keeps only the code and the message, and it
+/// strips the query from URLs, because the rest of the response and the query may contain a token.
 fn one_line(text: &str) -> String {
     let element = |tag| Some(text.split_once(tag)?.1.split_once('<')?.0);
     let parts = [text.split('<').next(), element("<Code>"), element("<Message>")];

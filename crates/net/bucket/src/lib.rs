@@ -7,8 +7,8 @@
 //! | `gs://BUCKET/PREFIX` | `GOOGLE_*`, or the same |
 //! | `az://CONTAINER/PREFIX` | `AZURE_*`, or the same |
 //!
-//! A bucket has a runtime of its own, which runs only while a call blocks. So it must not be called by a
-//! task.
+//! A bucket has its own tokio runtime, which runs only while a call blocks on it. Its methods must therefore
+//! not be called from an async task.
 
 // This crate uses the network and reads the environment.
 #![allow(clippy::disallowed_methods)]
@@ -37,34 +37,38 @@ use tokio::sync::watch;
 
 pub use location::{Location, credential_files};
 
-/// Objects have some megabytes, unless a single value or the small tables are larger.
+/// A larger object is reported as damaged instead of being read. Objects are normally a few megabytes, unless
+/// a single value or the small tables are larger.
 const OBJECT_BYTES_MAX: u64 = 1 << 30;
 
-/// The time for which a request may make no progress.
+/// A request fails if it makes no progress for this long.
 const STALL_MAX: Duration = Duration::from_secs(30);
-/// The progress of an upload can't be seen, so it gets the time that this rate needs: 250 kbit/s.
+/// The progress of an upload can't be observed, so its timeout allows for this minimum rate: about 250
+/// kbit/s.
 const UPLOAD_BYTES_PER_SEC_MIN: u64 = 32 << 10;
-/// A call on a directory that hangs keeps its thread.
+/// The limit for threads that do blocking file I/O. A call on a hung file system never frees its thread.
 const FILE_THREADS_MAX: usize = 16;
-/// The names that are removed with one deadline.
+/// The maximum number of objects that are removed in one batch, which is retried as a whole.
 const REMOVALS_MAX: usize = 100;
 
-/// The created objects whose tags are kept for [`Bucket::take_written`].
+/// The maximum number of created objects whose names and tags are remembered for [`Bucket::take_written`].
 const WRITTEN_MAX: usize = 10_000;
 
-/// The time for which [`open_with_retries`] repeats a request, and its longest pause.
+/// The total time for which [`open_with_retries`] retries a request, and the longest pause between two
+/// attempts.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(600);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(8);
 
-/// Gets the error after which a request is to be repeated. Returns false to give up.
+/// Called with the error before each retry of a request. Returns false to give up.
 pub type OnRetry = Box<dyn Fn(&Error) -> bool + Send + Sync>;
 
-/// Makes no request yet. A directory must exist.
+/// Opens the bucket at `url` without sending a request. For a `file:` URL, the directory must already exist.
 pub fn open(url: &str) -> Result<Arc<dyn Bucket>, Error> {
     Ok(Arc::new(Objects::open(url, None)?))
 }
 
-/// For long work that can't be resumed: requests are repeated for ten minutes while the storage is away.
+/// Like `open`, but retries each request for up to ten minutes while the storage is unavailable. Meant for
+/// long jobs that can't be resumed.
 pub fn open_with_retries(url: &str, on_retry: OnRetry) -> Result<Arc<dyn Bucket>, Error> {
     Ok(Arc::new(Objects::open(url, Some(on_retry))?))
 }
@@ -72,7 +76,7 @@ pub fn open_with_retries(url: &str, on_retry: OnRetry) -> Result<Arc<dyn Bucket>
 struct Objects {
     location: Location,
     store: Arc<dyn ObjectStore>,
-    /// `None` only while it is dropped.
+    /// `None` only during `drop`, which takes the runtime to shut it down.
     runtime: Option<Runtime>,
     is_closed: watch::Sender<bool>,
     on_retry: Option<OnRetry>,
@@ -97,7 +101,8 @@ impl Objects {
         })
     }
 
-    /// `what` is the verb for an error.
+    /// Blocks until `request` and its retries have finished, or the bucket is closed. `what` is the verb for
+    /// error messages, such as "read from".
     fn call<T>(&self, what: &str, request: impl AsyncFn() -> object_store::Result<T>) -> Result<T, Error> {
         let (runtime, mut is_closed) =
             (self.runtime.as_ref().ok_or(Error::Interrupted)?, self.is_closed.subscribe());
@@ -144,13 +149,15 @@ impl Objects {
         Ok(())
     }
 
-    /// Like [`Self::put`], but a file and its new directories are open only to their owner. That is the owner
-    /// of the directory above, if this process may give them away: root runs tools on the members' archive.
+    /// Like [`Self::put`], but in a local directory the file and its new parent directories are accessible
+    /// only to their owner. They get the owner of the directory above if this process may change owners,
+    /// because root may run tools on an archive that belongs to the members.
     async fn put_private(&self, name: &str, content: Bytes) -> object_store::Result<()> {
         let Location::Directory(root) = &self.location else {
             return self.put(name, content).await;
         };
-        // If these steps fail, either `put` fails with the better error, or the file system has no modes.
+        // Errors of the extra steps are ignored: either `put` fails too, with a better error, or the file
+        // system does not support permissions.
         let (file, same_file) = (root.join(name), root.join(name));
         let _ = tasks::run_blocking(move || create_private_parents(file)).await;
         self.put(name, content).await?;
@@ -163,7 +170,8 @@ impl Objects {
     }
 }
 
-/// Some storages quote an ETag in a response, but not in a list.
+/// Hashes an object's size and ETag into a short tag. Quotes are stripped, because some providers quote an
+/// ETag in a response but not in a listing.
 fn tag(bytes: u64, e_tag: Option<String>) -> u32 {
     let e_tag = e_tag.unwrap_or_default();
     BuildHasherDefault::<DefaultHasher>::default().hash_one((bytes, e_tag.trim_matches('"'))) as u32
@@ -184,7 +192,7 @@ fn inherit_owner(path: &std::path::Path) -> std::io::Result<()> {
     lchown(path, Some(above.uid()), Some(above.gid()))
 }
 
-/// `object_store` panics if it can't form a request.
+/// Runs `work` and turns a panic into an error, because `object_store` panics if it can't build a request.
 fn without_panic<T>(location: &Location, work: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| {
         Err(Error::Bucket(format!(
@@ -205,8 +213,8 @@ async fn in_time<T>(
     })
 }
 
-/// Passes on the items of a stream until `take` returns false. It may take any time, as long as they keep
-/// coming.
+/// Passes the items of a stream to `take` until it returns false. The timeout applies to each item, not to
+/// the whole stream.
 async fn each_in_time<T>(
     mut items: impl Stream<Item = object_store::Result<T>> + Unpin,
     mut take: impl FnMut(T) -> bool,
@@ -226,7 +234,7 @@ impl Bucket for Objects {
         let limit = STALL_MAX + Duration::from_secs(content.len() as u64 / UPLOAD_BYTES_PER_SEC_MIN);
         self.call("write to", async || {
             match in_time(limit, self.put_private(name, content.clone())).await {
-                // Status 409 has other causes too.
+                // Check that the object really exists, because status 409 has other causes too.
                 Err(conflict @ object_store::Error::AlreadyExists { .. }) => {
                     match in_time(STALL_MAX, self.store.get(&Path::from(name))).await {
                         Err(object_store::Error::NotFound { .. }) => Err(conflict),
@@ -244,7 +252,7 @@ impl Bucket for Objects {
                 Ok(object) if object.meta.size > OBJECT_BYTES_MAX => {
                     Ok(Err(Error::Damaged { name: name.to_owned(), problem: "it exceeds 1 GiB" }))
                 }
-                // As a stream, a file would be read in pieces of 8 KiB.
+                // Read a local file at once. As a stream, it would be read in pieces of 8 KiB.
                 Ok(object) if matches!(self.location, Location::Directory(_)) => {
                     Ok(Ok(Some(in_time(STALL_MAX, object.bytes()).await?)))
                 }
@@ -264,8 +272,8 @@ impl Bucket for Objects {
     }
 
     fn list(&self, dir: &str, after: &str, take: &mut dyn FnMut(Listed) -> bool) -> Result<(), Error> {
-        // Only requests to clouds are repeated. Those list in order, so the next attempt goes on after the
-        // last name.
+        // A retry resumes after the last name that was listed. That is safe because only cloud requests are
+        // retried, and clouds list names in order.
         let (after, take) = (RefCell::new(after.to_owned()), RefCell::new(take));
         self.call("list", async || {
             let objects = match after.borrow().as_str() {
@@ -289,7 +297,7 @@ impl Bucket for Objects {
         let listed =
             self.call("list", async || in_time(STALL_MAX, self.store.list_with_delimiter(None)).await)?;
         let objects = listed.objects.into_iter().map(|object| object.location);
-        // Some tools create an object with the name of the prefix itself.
+        // Skip the empty name: some tools create an object that is named like the prefix itself.
         Ok(objects.chain(listed.common_prefixes).map(String::from).filter(|name| !name.is_empty()).collect())
     }
 
@@ -318,7 +326,8 @@ impl Bucket for Objects {
 
 impl Drop for Objects {
     fn drop(&mut self) {
-        // Otherwise this would wait for a file system that hangs, which a task must not do.
+        // A plain drop of the runtime would wait for calls on a hung file system, and an async task must not
+        // block.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }

@@ -1,4 +1,4 @@
-//! The URL of an archive, and the client for it.
+//! Parses the URL of an archive, and builds the `object_store` client for it.
 
 use std::env;
 use std::fmt;
@@ -18,17 +18,19 @@ use url::Url;
 use crate::errors;
 use crate::variables::{self, Variable};
 
-/// Short, because the callers repeat their work, and report errors meanwhile.
+/// The number of retries inside `object_store`. It is low because the callers retry their work themselves,
+/// and report errors in the meantime.
 const RETRIES_MAX: usize = 3;
-/// With this pause, the retries last longer than the second in which some storages take one write to a name.
+/// Some providers accept only one write per second to the same name. With this pause, the retries span more
+/// than a second.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(400);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Names a file with further authorities.
+/// The environment variable that names a file with additional CA certificates.
 const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
 
-/// The variables that name files with credentials or authorities. Tokens among them are replaced while a
-/// process runs.
+/// The environment variables that name files with credentials or CA certificates. The token files among them
+/// are replaced while the process runs.
 const FILE_VARIABLES: [&str; 10] = [
     CA_BUNDLE,
     "AWS_WEB_IDENTITY_TOKEN_FILE",
@@ -48,7 +50,7 @@ pub enum Location {
     Cloud(Url),
 }
 
-/// The files that a client of a cloud may read.
+/// Returns the files with credentials or CA certificates that a cloud client may read.
 pub fn credential_files() -> Vec<PathBuf> {
     let of_gcloud = env::var_os("HOME")
         .map(|home| Path::new(&home).join(".config/gcloud/application_default_credentials.json"));
@@ -61,7 +63,7 @@ pub fn credential_files() -> Vec<PathBuf> {
 }
 
 impl Location {
-    /// The error does not repeat the text, which may have credentials.
+    /// Parses the URL of an archive. The error does not quote `text`, which may contain credentials.
     pub fn parse(text: &str) -> Result<Location, String> {
         const FORMS: &str =
             "write file:///DIRECTORY, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX";
@@ -92,7 +94,7 @@ impl Location {
         }
     }
 
-    /// The beginning of the variables that configure its client.
+    /// The prefix of the environment variables that configure this location's client. `None` for a directory.
     pub(crate) fn variable_prefix(&self) -> Option<&'static str> {
         let Location::Cloud(url) = self else {
             return None;
@@ -121,8 +123,8 @@ impl Location {
         let variables = used_variables(url.scheme(), self.variables());
         variables.iter().try_for_each(Variable::check).map_err(invalid)?;
         let options = client_options(&variables).map_err(invalid)?;
-        // A system without authorities can still use an endpoint without TLS, or the authorities of the
-        // bundle.
+        // If the system has no CA certificates, build the client without them. It can still use an `http://`
+        // endpoint, or the certificates in `AWS_CA_BUNDLE`.
         let needs_none = |it: &Variable| it.value.starts_with("http://") || it.name == CA_BUNDLE;
         let bucket = match build(url, &variables, options.clone()) {
             Err(error)
@@ -138,7 +140,8 @@ impl Location {
     }
 }
 
-/// Leaves out the variables of other programs, and adds the two that lack the prefix of their cloud.
+/// Keeps only the variables that configure the client, since other programs use the same prefix. Adds the two
+/// that lack their cloud's prefix: `SERVICE_ACCOUNT` and `IDENTITY_ENDPOINT`.
 fn used_variables(scheme: &str, mut variables: Vec<Variable>) -> Vec<Variable> {
     variables.retain(|it| {
         let name = it.name.to_lowercase();
@@ -158,7 +161,8 @@ fn used_variables(scheme: &str, mut variables: Vec<Variable>) -> Vec<Variable> {
 }
 
 fn client_options(variables: &[Variable]) -> Result<ClientOptions, String> {
-    // Only an endpoint in a variable can be one without TLS. The callers limit the time without progress.
+    // HTTP is allowed, because only an endpoint that is set explicitly in a variable can lack TLS. The
+    // overall timeout is disabled, because the callers limit the time without progress.
     let mut options = ClientOptions::new()
         .with_allow_http(true)
         .with_timeout_disabled()
@@ -202,7 +206,8 @@ fn build(
         |it: &Variable| ["AWS_ENDPOINT", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"].contains(&&*it.name);
     Ok(match url.scheme() {
         "s3" if variables.iter().any(is_endpoint) => build!(AmazonS3Builder::new()),
-        // With Object Lock, AWS demands a checksum. Other providers may refuse one.
+        // Send checksums only to AWS itself, which requires them with Object Lock. Other providers may refuse
+        // them.
         "s3" => build!(AmazonS3Builder::new().with_checksum_algorithm(Checksum::SHA256)),
         "gs" => build!(GoogleCloudStorageBuilder::new()),
         _ => build!(MicrosoftAzureBuilder::new()),
@@ -218,7 +223,7 @@ impl fmt::Display for Location {
     }
 }
 
-/// Resolves names as all other connections do, without the C library.
+/// Resolves host names with crate `dialer`, like all other connections, instead of with the C library.
 #[derive(Debug)]
 struct Dialer;
 

@@ -1,15 +1,16 @@
-//! The variables that configure the client of a cloud. `object_store` panics on a value that is no valid part of a
-//! request, so it gets only those that are trimmed and checked here. No error repeats a value.
+//! The environment variables that configure a cloud client. `object_store` panics on a value that is not
+//! valid in a request, so values are trimmed and checked here first. Error messages never quote a value.
 
 use std::env;
 
 use url::Url;
 
-/// The ends of the names of variables that have a URL.
+/// Name suffixes of the variables that hold a URL.
 const URLS: [&str; 6] = ["_ENDPOINT", "_URL", "_URL_S3", "_URL_STS", "_FULL_URI", "_AUTHORITY_HOST"];
-/// The ends of the names of variables that become a part of a host name.
+/// Name suffixes of the variables whose value becomes part of a host name.
 const HOST_PARTS: [&str; 2] = ["_REGION", "_ACCOUNT_NAME"];
-/// The ends of the names of variables that have a path or several lines, and are in no request.
+/// Name suffixes of the variables that hold a path or multi-line text. Their values are not put into
+/// requests, so they are not checked.
 const FREE_TEXTS: [&str; 7] =
     ["_FILE", "_PATH", "_BUNDLE", "_CERTIFICATE", "SERVICE_ACCOUNT", "SERVICE_ACCOUNT_KEY", "_CREDENTIALS"];
 
@@ -62,7 +63,8 @@ impl Variable {
 fn is_endpoint(text: &str) -> bool {
     let lower = text.to_ascii_lowercase();
     let rest = lower.strip_prefix("http://").or(lower.strip_prefix("https://"));
-    // `Url` would repair such a text, but `object_store` uses it as it is.
+    // Reject extra slashes and special characters. `Url` would normalize them, but `object_store` uses the
+    // text unchanged.
     let is_plain = |rest: &str| !rest.starts_with('/') && !rest.contains(|it| " \"<>\\^`{|}@#".contains(it));
     rest.is_some_and(is_plain) && Url::parse(text).is_ok()
 }

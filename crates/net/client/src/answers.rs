@@ -54,13 +54,13 @@ impl Client {
 
     /// Returns the progress of a member's long-running job, now and after each change, until the job ends.
     /// [`Client::at`] selects the member. The stream is empty if the job is not running. Only members that
-    /// run Keelson know this call.
+    /// run Keelson support this call.
     pub fn progress(&self, job: Job) -> Answers<ProgressRequest, ProgressResponse> {
         self.answers("/keelson.v1.Progress/Watch", ProgressRequest { job: job.into() })
     }
 
-    /// Reads the changes of a key range from a member's archive. Keys are not mapped into a namespace. Only members
-    /// that run Keelson know this call.
+    /// Reads the changes of a key range from a member's archive. The client's namespace is not applied to the
+    /// keys. Only members that run Keelson support this call.
     pub fn archive_read(
         &self,
         request: ArchiveReadRequest,
@@ -76,12 +76,12 @@ impl Client {
 /// The keys of a range, in several parts; see [`Client::range_stream`].
 pub struct RangeStream {
     answers: Answers<RangeRequest, RangeStreamResponse>,
-    /// Why the request can't be sent.
+    /// Set if the request cannot be mapped into the namespace. The first call of `next` returns this error.
     refused: Option<Error>,
 }
 
 impl RangeStream {
-    /// Waits for the next part. `None` follows the last part or an error.
+    /// Waits for the next part. Returns `None` after the last part or after an error.
     pub async fn next(&mut self) -> Option<Result<RangeStreamResponse, Error>> {
         if let Some(error) = self.refused.take() {
             self.answers.state = State::Ended;
@@ -100,7 +100,7 @@ where
     Q: Message + Clone + 'static,
     A: Message + Default + 'static,
 {
-    /// Waits for the next message. `None` follows the last message or an error.
+    /// Waits for the next message. Returns `None` after the last message or after an error.
     ///
     /// Until the first message has arrived, the call is retried like a read.
     pub async fn next(&mut self) -> Option<Result<A, Error>> {

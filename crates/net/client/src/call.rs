@@ -3,16 +3,16 @@
 //! Whether a failed attempt is repeated depends on what is known about it:
 //!
 //! * The request has certainly not reached a server: every call is repeated (mostly in [`crate::channel`]).
-//! * The server reports that it is unavailable or a timeout, the connection broke, or a load balancer
-//!   ended the call: it is repeated if it only reads or may be carried out twice. Other writes are not
-//!   repeated, because the first attempt may have been carried out.
-//! * The member is a learner, or the endpoint is a web server that refuses the call: every call is repeated if
-//!   there is another endpoint.
+//! * The server reports a timeout or that it is unavailable, the connection broke, or a load balancer ended
+//!   the call: reads and idempotent writes are repeated. Other writes are not, because the first attempt may
+//!   have been carried out.
+//! * The member is a learner, or the endpoint is a web server that refuses the call: every call is repeated
+//!   if there is another endpoint.
 //! * The member knows no leader, and the client requires one: every call is repeated.
 //! * The token is no longer valid: the call is repeated with a new one.
 //!
-//! The client waits between two rounds; a round has one attempt for each member of a majority. All limits are
-//! those of etcd's own client.
+//! Attempts are made in rounds, with a wait after each round. A round has as many attempts as a majority of
+//! the endpoints. All limits are those of etcd's own client.
 
 use std::time::{Duration, Instant};
 
@@ -36,14 +36,14 @@ use crate::{Client, Error};
 /// When a failed call may be repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retry {
-    /// Always: it only reads, or has the same effect when it is carried out twice.
+    /// Always, because the call only reads or is idempotent.
     Always,
-    /// Only if it has certainly not been carried out.
+    /// Only if the failed attempt has certainly not been carried out.
     IfUnsent,
 }
 
-/// How often a read is tried at a learner if the client has no other endpoint. This takes a fraction of a
-/// second.
+/// The maximum number of attempts for a read that a learner refuses, if the client has no other endpoint.
+/// Together they take a fraction of a second.
 const LEARNER_ATTEMPTS_MAX: u32 = 10;
 
 /// The version of etcd's API that the client supports. It is sent with every call.
@@ -72,7 +72,8 @@ impl Client {
         decode(self.call_encoded(path, request, retry).await?.into_inner())
     }
 
-    /// The future is behind a pointer, so that its code is compiled only in this crate.
+    /// Makes a call with an encoded request. The future is boxed, so that its code is compiled only in this
+    /// crate.
     pub(crate) fn call_encoded(
         &self,
         path: &'static str,
@@ -117,8 +118,8 @@ impl Client {
         }
     }
 
-    /// Prepares the next attempt after attempt number `attempt` has failed, or returns the error if there
-    /// should be none.
+    /// Prepares a retry after attempt number `attempt` has failed: renews the token if necessary, and waits.
+    /// Returns the error if the call should not be retried.
     pub(crate) async fn recover(
         &self,
         path: &'static str,
@@ -131,7 +132,8 @@ impl Client {
         let next = self.next(&failure, retry, attempt);
         let error = Error::from(failure);
         warn!(method = path, attempt, %error, "call failed");
-        // An attempt that the deadline interrupts would replace this error by one that names no cause.
+        // Don't retry shortly before the deadline. If the deadline interrupted the retry, the caller would
+        // get a bare timeout instead of this error, which names the cause.
         let needed = self.core.config.retry_wait.saturating_mul(2);
         let is_late =
             deadline.is_some_and(|deadline| deadline.saturating_duration_since(Instant::now()) < needed);
@@ -167,7 +169,8 @@ impl Client {
             Failure::Lost(lost) if lost.is_not_etcd && self.core.channel.len() == 1 => Next::GiveUp,
             Failure::Lost(Lost { is_unprocessed, .. }) => retry_if(*is_unprocessed || retry == Retry::Always),
             Failure::Status(status) if self.may_renew(kind(status)) => Next::RenewToken,
-            // The call has not begun. Another member may know a leader, or this one may know one soon.
+            // The member refused the call without executing it, so a retry is safe. Another member may know a
+            // leader, or this member may know one soon.
             Failure::Status(status) if self.requires_leader && kind(status) == Some(ErrorKind::NoLeader) => {
                 Next::Retry
             }
@@ -182,8 +185,8 @@ impl Client {
         }
     }
 
-    /// Waits before the next attempt if a round has ended. A round has one attempt for each member of a
-    /// majority.
+    /// Waits if `attempt` was the last one of a round. A round has as many attempts as a majority of the
+    /// endpoints.
     pub(crate) async fn wait(&self, attempt: u32) {
         let majority = self.core.channel.len() as u32 / 2 + 1;
         if attempt.is_multiple_of(majority) {
@@ -191,18 +194,18 @@ impl Client {
         }
     }
 
-    /// Whether a call that failed with this message may be repeated with a new token. A token from
-    /// [`Client::on_behalf_of`] can't be renewed here.
+    /// Whether a call that failed with `error` may be repeated with a new token. A token from
+    /// [`Client::on_behalf_of`] belongs to another user, so this client can't renew it.
     pub(crate) fn may_renew(&self, error: Option<ErrorKind>) -> bool {
         self.token.is_none() && self.core.login.may_renew(error)
     }
 
-    /// Identifies the token that calls are made with.
+    /// Returns the number of token renewals so far, which identifies the current token.
     pub(crate) fn token_generation(&self) -> u64 {
         self.core.login.generation()
     }
 
-    /// Gets a new token, unless there is one that is newer than `token_generation`.
+    /// Authenticates again to get a new token, unless another task has renewed it since `token_generation`.
     pub(crate) async fn renew_token(&self, token_generation: u64) -> Result<(), Error> {
         let sign_in = async |request: proto::etcdserverpb::AuthenticateRequest| {
             let request = Bytes::from(request.encode_to_vec());
@@ -223,7 +226,8 @@ impl Client {
         self.core.login.renew(token_generation, sign_in).await
     }
 
-    /// A request with the metadata that all calls have.
+    /// Wraps `message` in a request with the metadata of all calls: the API version and, if set, the token
+    /// and the requirement of a leader.
     pub(crate) fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         let metadata = request.metadata_mut();
@@ -244,8 +248,8 @@ impl Client {
             .max_decoding_message_size(config.max_receive_bytes)
     }
 
-    /// Opens a stream in both directions. This returns when the server has sent its headers, which some
-    /// servers do only with their first message.
+    /// Opens a bidirectional stream. This returns when the server has sent its headers, which some servers do
+    /// only with their first message.
     pub(crate) async fn open<Q, A, S>(
         &self,
         reopen: Reopen,
@@ -272,7 +276,7 @@ pub(crate) fn decode<A: Message + Default>(response: Bytes) -> Result<A, Error> 
     A::decode(response).map_err(|error| Status::internal(error.to_string()).into())
 }
 
-/// The action before a stream is opened again.
+/// The steps to take before a failed stream is reopened: a wait, and possibly a renewal of the token.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Reopen {
     pub wait: Duration,

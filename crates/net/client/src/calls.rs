@@ -40,12 +40,12 @@ calls! {
     /// Discards the history before a revision.
     compact(CompactionRequest) -> CompactionResponse = "etcdserverpb.KV/Compact", call IfUnsent;
 
-    /// Creates a lease. If the server chooses the ID, the call is repeated like a read: a lease of an earlier
-    /// attempt is known to no client, has no keys, and expires.
+    /// Creates a lease. If the server chooses the ID, the call is retried like a read. That is safe, because
+    /// a lease left by an earlier attempt is known to no client, has no keys, and expires.
     lease_grant(LeaseGrantRequest) -> LeaseGrantResponse = "etcdserverpb.Lease/LeaseGrant", call_grant Always;
     /// Revokes a lease, which deletes its keys.
     lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse = "etcdserverpb.Lease/LeaseRevoke", call Always;
-    /// Returns how long a lease still lives, and its keys if requested.
+    /// Returns the remaining time to live of a lease, and its keys if requested.
     lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse = "etcdserverpb.Lease/LeaseTimeToLive", call_with_keys Always;
     /// Lists all leases.
     lease_leases(LeaseLeasesRequest) -> LeaseLeasesResponse = "etcdserverpb.Lease/LeaseLeases", call Always;
@@ -112,12 +112,13 @@ calls! {
     /// Revokes a permission from a role.
     role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse = "etcdserverpb.Auth/RoleRevokePermission", call IfUnsent;
 
-    /// Waits for a lock that the server manages. For one with a session, see [`crate::Session::lock`].
+    /// Waits for a lock through the server's lock service. For a lock that belongs to a client-side session,
+    /// see [`crate::Session::lock`].
     lock(LockRequest) -> LockResponse = "v3lockpb.Lock/Lock", call IfUnsent;
     /// Releases a lock that the server manages.
     unlock(UnlockRequest) -> UnlockResponse = "v3lockpb.Lock/Unlock", call IfUnsent;
-    /// Waits to become the leader of an election that the server manages. For one with a session, see
-    /// [`crate::Session::campaign`].
+    /// Waits to become the leader of an election, through the server's election service. To campaign with a
+    /// client-side session, see [`crate::Session::campaign`].
     campaign(CampaignRequest) -> CampaignResponse = "v3electionpb.Election/Campaign", call IfUnsent;
     /// Changes the value that the leader has proclaimed.
     proclaim(ProclaimRequest) -> ProclaimResponse = "v3electionpb.Election/Proclaim", call IfUnsent;
@@ -129,25 +130,29 @@ calls! {
     /// Returns whether a member is healthy, by gRPC's standard protocol; [`Client::at`] selects the member.
     health_check(HealthCheckRequest) -> HealthCheckResponse = "grpc.health.v1.Health/Check", call Always;
 
-    /// Returns the times of the revisions that a member has. Only members that run Keelson know this call.
+    /// Returns the timestamps of the revisions that a member has. Only members that run Keelson support this
+    /// call.
     times(TimesRequest) -> TimesResponse = "keelson.v1.Times/Get", call Always;
-    /// Describes the archive of a member; [`Client::at`] selects it. Only members that run Keelson know this call.
+    /// Describes the archive of a member; [`Client::at`] selects the member. Only members that run Keelson
+    /// support this call.
     archive_status(ArchiveStatusRequest) -> ArchiveStatusResponse = "keelson.v1.Archive/Status", call Always;
-    /// Has a member compare its archive with its store; [`Client::at`] selects it.
+    /// Makes a member compare its archive with its store; [`Client::at`] selects the member.
     archive_check(ArchiveCheckRequest) -> ArchiveCheck = "keelson.v1.Archive/Check", call IfUnsent;
-    /// Has a member replace its store by the state of another one; [`Client::at`] selects it.
+    /// Makes a member replace its store with the state of another member; [`Client::at`] selects the member
+    /// to repair.
     refetch(RefetchRequest) -> RefetchResponse = "keelson.v1.Repair/Refetch", call IfUnsent;
-    /// Has a member ignore the other lineages that it meets now; [`Client::at`] selects it. This call
-    /// also reaches a member that has halted, and that refuses the client's other connections.
+    /// Makes a member keep its own history and ignore the other lineages (diverged histories of the cluster)
+    /// that it currently sees; [`Client::at`] selects the member. This call also reaches a halted member,
+    /// which refuses the client's other connections.
     keep(KeepRequest) -> KeepResponse = "keelson.v1.Repair/Keep", call_as_operator Always;
 }
 
-/// The metadata of a response to `Status` that has a notice.
+/// The metadata key under which a `Status` response carries the member's notices.
 const NOTICE_KEY: &str = "keelson-notice";
 
 impl Client {
-    /// Like [`status`](Self::status), and also returns the member's notices: texts for operators that are not errors,
-    /// such as the progress of a transfer. Only members that run Keelson have any.
+    /// Like [`status`](Self::status), and also returns the member's notices: texts for operators that are not
+    /// errors, such as the progress of a transfer. Only members that run Keelson have any.
     pub async fn status_with_notices(&self) -> Result<(StatusResponse, Vec<String>), Error> {
         let path = "/etcdserverpb.Maintenance/Status";
         let response = self.call_encoded(path, Default::default(), Retry::Always).await?;
@@ -160,7 +165,8 @@ impl Client {
         Ok((decode(response.into_inner())?, notices))
     }
 
-    /// Makes a call that contains keys, and maps them into and out of the namespace.
+    /// Makes a call that contains keys: adds the namespace prefix to the keys of the request, and removes it
+    /// from those of the response.
     async fn call_with_keys<Q, A>(&self, path: &'static str, mut request: Q, retry: Retry) -> Result<A, Error>
     where
         Q: Message + AddPrefix + Clone + 'static,
@@ -185,8 +191,8 @@ impl Client {
         client.call(path, request, retry).await
     }
 
-    /// Grants a lease. A request with an ID is not repeated, because it would be refused as a duplicate of
-    /// itself.
+    /// Grants a lease. A request that specifies the ID is not retried if it may have been sent: had the first
+    /// attempt succeeded, the retry would fail because the lease already exists.
     async fn call_grant(
         &self,
         path: &'static str,
@@ -197,7 +203,7 @@ impl Client {
         self.call(path, request, retry).await
     }
 
-    /// Carries out a transaction that has the same effect when it is repeated.
+    /// Carries out an idempotent transaction, which can therefore be retried like a read.
     pub(crate) async fn repeatable_txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
         self.call_with_keys("/etcdserverpb.KV/Txn", request, Retry::Always).await
     }

@@ -1,8 +1,8 @@
 //! Load balancing: all members of a cluster as one gRPC channel.
 //!
 //! Each endpoint has a [`Subchannel`], which connects to it, and reconnects when the connection breaks. Calls
-//! use the connected subchannels in turn, and wait while there is none. A call that has certainly not been
-//! sent is passed on to the next subchannel, which the caller does not notice.
+//! use the connected subchannels round-robin, and wait while none is connected. A call that has certainly not
+//! been sent moves to the next subchannel, without an error for the caller.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ impl Channel {
         self.0.subchannels.send_modify(|current| *current = subchannels(endpoints, current, &self.0.dialer));
     }
 
-    /// A channel to these endpoints only. It shares existing connections.
+    /// Returns a channel that uses only `endpoints`. It shares this channel's existing connections to them.
     pub fn only(&self, endpoints: Vec<Endpoint>) -> Self {
         let subchannels = subchannels(endpoints, &self.0.subchannels.borrow(), &self.0.dialer);
         Channel(Arc::new(Shared {
@@ -64,7 +64,8 @@ impl Channel {
         }))
     }
 
-    /// A channel to the same endpoints, whose connections a member accepts even while it is out of service.
+    /// Returns a channel to the same endpoints whose connections are marked as an operator's. A member
+    /// accepts those even while it is out of service.
     pub fn for_operator(&self) -> Self {
         let dialer = Dialer { is_operator: true, ..Dialer::clone(&self.0.dialer) };
         let subchannels = self.0.subchannels.borrow();
@@ -81,7 +82,7 @@ impl Channel {
         self.0.subchannels.borrow().len()
     }
 
-    /// Why the last attempt to connect failed, unless a member is connected.
+    /// Returns why the last attempt to connect failed, or `None` if any member is connected.
     pub fn last_failure(&self) -> Option<Unreachable> {
         let subchannels = self.0.subchannels.borrow().clone();
         if subchannels.iter().any(|subchannel| subchannel.sender().is_some()) {
@@ -104,7 +105,7 @@ impl Channel {
             for state in &mut states {
                 match &*state.borrow_and_update() {
                     State::Up(sender) if !sender.is_closed() => return Ok(()),
-                    // The task that connects reports it soon.
+                    // The connection has closed. The subchannel's task will soon change the state to `Down`.
                     State::Up(_) => {}
                     State::Down(cause) => down += usize::from(cause.is_some()),
                 }
@@ -117,7 +118,7 @@ impl Channel {
         }
     }
 
-    /// The next connected member in turn.
+    /// Returns the next connected member in round-robin order.
     fn next_connected(&self) -> Option<(Arc<Subchannel>, Arc<SendRequest>)> {
         let subchannels = self.0.subchannels.borrow();
         let next_index = self.0.next_index.fetch_add(1, Ordering::Relaxed);
@@ -125,7 +126,7 @@ impl Channel {
         order.take(subchannels.len()).find_map(|subchannel| Some((subchannel.clone(), subchannel.sender()?)))
     }
 
-    /// The next connected member in turn, as soon as there is one.
+    /// Waits until a member is connected, and returns the next connected one in round-robin order.
     async fn ready(&self) -> (Arc<Subchannel>, Arc<SendRequest>) {
         if let Some(ready) = self.next_connected() {
             return ready;
@@ -135,7 +136,7 @@ impl Channel {
             let subchannels = news.borrow_and_update().clone();
             let mut states: Vec<_> =
                 subchannels.iter().map(|subchannel| subchannel.state.subscribe()).collect();
-            // Changes from now on are reported, so none is missed.
+            // Check again after subscribing, so that a connection made in between is not missed.
             if let Some(ready) = self.next_connected() {
                 return ready;
             }
@@ -210,7 +211,7 @@ impl Service<Request<Body>> for Channel {
 struct Subchannel {
     endpoint: Endpoint,
     state: watch::Sender<State>,
-    /// The task that connects. It ends when this is dropped.
+    /// The task that keeps the endpoint connected. It is aborted when the subchannel is dropped.
     task: parking_lot::Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -220,7 +221,8 @@ enum State {
     Up(Arc<SendRequest>),
 }
 
-/// The wait after the first failure. Each further failure multiplies it by 1.6, up to `PAUSE_MAX`.
+/// The wait before reconnecting after the first failure. Each further failure multiplies it by 1.6, up to
+/// `PAUSE_MAX`.
 const PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// A connection that did not last this long counts as a failure, since a server may accept connections only
@@ -270,16 +272,16 @@ impl Subchannel {
         *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
     }
 
-    /// The failure of a call that may have been carried out.
+    /// Builds the error for a call that failed on this subchannel and may have been carried out.
     fn lost(&self, cause: String) -> Lost {
         Lost { endpoint: self.endpoint.to_string(), cause, is_unprocessed: false, is_not_etcd: false }
     }
 
-    /// The failure of a call whose response is plain HTTP.
+    /// Builds the error for a call whose response is plain HTTP instead of gRPC.
     ///
-    /// A load balancer reports a server that is down, slow or busy in this way, possibly after it has passed the
-    /// call on. Any other status comes from a web server that is not etcd, such as a peer port or a metrics
-    /// port. Only its refusals prove that the call had no effect.
+    /// With status 5xx, 408 or 429, a load balancer reports a server that is down, slow or busy, possibly
+    /// after forwarding the call. Any other status comes from a web server without etcd's API, such as a peer
+    /// port or a metrics port. Only a refusal by such a server proves that the call had no effect.
     fn not_grpc(&self, status: StatusCode) -> Lost {
         let is_temporary = status.is_server_error()
             || matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS);
@@ -299,7 +301,8 @@ impl Drop for Subchannel {
     }
 }
 
-/// Whether the response is one of gRPC. Load balancers may put a status of gRPC into any response.
+/// Whether this is a gRPC response. A `grpc-status` header counts with any HTTP status or content type,
+/// because load balancers may add it to any response.
 fn is_grpc(response: &Response<Incoming>) -> bool {
     let kind = response.headers().get(CONTENT_TYPE);
     let has_messages = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
@@ -310,7 +313,7 @@ fn has_status(headers: &HeaderMap) -> bool {
     headers.contains_key("grpc-status")
 }
 
-/// Whether the server has reported that it did not begin with the call: it refused the stream or was shutting
+/// Whether the server has reported that it did not start the call: it refused the stream or was shutting
 /// down.
 fn is_unprocessed(error: &hyper::Error) -> bool {
     let mut source = std::error::Error::source(error);
@@ -372,8 +375,8 @@ fn pause(failures: u32, chance: &mut Rng) -> Duration {
     PAUSE.mul_f64(growth).min(PAUSE_MAX).mul_f64(0.8 + 0.4 * chance.f64())
 }
 
-/// The body of a response. It keeps the subchannel on which it arrives. If it ends without a status, as an
-/// idle stream does at a load balancer, that counts as a lost connection.
+/// The body of a response. It keeps its subchannel alive while it is read. A body that ends without a gRPC
+/// status counts as a lost connection; load balancers end idle streams that way.
 pub struct ResponseBody {
     body: Incoming,
     subchannel: Arc<Subchannel>,

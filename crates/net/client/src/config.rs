@@ -25,19 +25,19 @@ pub struct Config {
     pub server_name: Option<String>,
     /// The user to authenticate as, if the cluster requires authentication.
     pub user: Option<User>,
-    /// The timeout of the login, and the time after which an endpoint counts as unreachable. The attempt to
-    /// connect continues for 20 seconds in all. Zero means no limit.
+    /// The timeout of the login, and the time after which an endpoint is reported as unreachable. The attempt
+    /// to connect still continues in the background, until it has lasted 20 seconds. Zero means no limit.
     pub dial_timeout: Duration,
     /// The timeout of a call, including its retries. There is none by default. It does not apply to streams.
     /// If it leaves no time for another attempt, the call fails with the error of the last one.
     pub call_timeout: Option<Duration>,
     /// How long a connection may be silent before the client sends a ping. It sends none by default. The
-    /// minimum is ten seconds, because servers take frequent pings for an attack.
+    /// minimum is ten seconds, because servers treat frequent pings as an attack.
     pub keep_alive_interval: Option<Duration>,
     /// How long the response to a ping may take before the connection counts as lost. Zero means the default.
     pub keep_alive_timeout: Duration,
-    /// Whether to send pings also while no call is in progress. By default, etcd's servers take that for an
-    /// attack.
+    /// Whether to send pings also while no call is in progress. By default, etcd's servers treat such pings
+    /// as an attack.
     pub keep_alive_while_idle: bool,
     /// The size limit of a request, in bytes.
     pub max_send_bytes: usize,
@@ -89,14 +89,14 @@ impl Default for Config {
 /// The credentials of the client.
 #[derive(Clone, PartialEq, Eq)]
 pub enum User {
-    /// With a name and a password. They are exchanged for a token, which is renewed when it expires.
+    /// A user name and a password. They are exchanged for a token, which is renewed when it expires.
     Password {
         /// The name of the user.
         name: String,
         /// The password of the user.
         password: String,
     },
-    /// With a token, which is used as it is.
+    /// An existing token, which is sent unchanged and never renewed.
     Token(String),
 }
 

@@ -26,13 +26,13 @@ use crate::error::{Cause, PROXY_FAILURE, SILENT_SERVER};
 
 pub type SendRequest = http2::SendRequest<Body>;
 
-/// Opens connections with these settings.
+/// The settings for opening connections to members.
 #[derive(Clone)]
 pub struct Dialer {
-    /// `None` stands for the default settings, which are loaded only when they are needed: reading the
-    /// authorities of the system takes longer than a whole command without TLS.
+    /// `None` stands for the default TLS settings. They are loaded only when needed, because reading the
+    /// system's CA certificates takes longer than a whole command without TLS.
     pub tls: Option<tls::Client>,
-    /// The name that certificates must have, unless it is that of the endpoint.
+    /// The name that server certificates must have. `None` means the host of the endpoint.
     pub server_name: Option<String>,
     /// Whether the client has a certificate.
     pub has_identity: bool,
@@ -53,28 +53,28 @@ pub struct Connection {
     pub ended: oneshot::Receiver<String>,
 }
 
-/// How many bytes of a response may be in flight before they are read, for one call and for the whole
-/// connection. This is enough for a fast network.
+/// The HTTP/2 flow-control windows in bytes, for one call and for the whole connection. They are large enough
+/// for a fast network.
 const STREAM_WINDOW: u32 = 2 << 20;
 const CONNECTION_WINDOW: u32 = 8 << 20;
 
-/// The shortest interval between two pings. Servers take clients that ping more often than every five seconds
-/// for attackers, and close the connection.
+/// The shortest interval between two pings. Servers treat clients that ping more often than every five
+/// seconds as attackers, and close the connection.
 const KEEP_ALIVE_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
-/// The minimum duration of an attempt to connect, even if it has been reported as failed. With a short
-/// timeout, no attempt would ever succeed over a slow link. This is gRPC's minimum.
+/// An attempt to connect may run at least this long, even after its timeout has been reported. Otherwise,
+/// with a short timeout, no attempt would ever succeed over a slow link. This is gRPC's minimum.
 const ATTEMPT_MIN: Duration = Duration::from_secs(20);
 
-/// The timeout of a second connection, which only explains why the first one failed.
+/// The timeout of a diagnostic connection, which is opened only to find out why the first connection failed.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The first bytes of an HTTP/2 client: the connection preface and an empty SETTINGS frame.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00";
 
 impl Dialer {
-    /// Connects, and waits until the server has sent its first bytes of HTTP/2. If the attempt continues after
-    /// the timeout, `overdue` is called with the cause.
+    /// Connects, and waits until the server has sent its first bytes of HTTP/2. When the timeout expires,
+    /// `overdue` is called with the cause, and the attempt continues for the rest of `ATTEMPT_MIN`.
     pub async fn dial(&self, endpoint: &Endpoint, overdue: impl FnOnce(Cause)) -> Result<Connection, Cause> {
         let is_accepted = AtomicBool::new(false);
         let cause = || {
@@ -148,7 +148,8 @@ impl Dialer {
             _ = &mut connection => first_byte_read.await,
         };
         match first {
-            // HTTP/2 begins with the length of a frame, and the first frame of every server is small.
+            // An HTTP/2 server's first byte is 0: a frame begins with its length, and the first frame is
+            // always small.
             Ok(Ok(0)) => {}
             Ok(Ok(TLS_ALERT)) => return Err(Cause::TlsServer),
             Ok(Ok(_)) => return Err(Cause::NotGrpc("it uses another protocol".into())),
@@ -191,7 +192,7 @@ impl Dialer {
         }
     }
 
-    /// The cause that the server reports with an alert.
+    /// Classifies a TLS alert that the server has sent.
     fn alert_cause(&self, alert: AlertDescription, text: String) -> Cause {
         match alert {
             AlertDescription::CertificateRequired => Cause::CertificateRequired(text),
@@ -288,7 +289,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
 
 fn io_cause(error: &io::Error) -> Cause {
     match error.kind() {
-        // If the file of a Unix socket is missing, no server listens there.
+        // `NotFound` means that the file of a Unix socket is missing, so no server listens there.
         ErrorKind::ConnectionRefused | ErrorKind::NotFound => Cause::Refused,
         ErrorKind::TimedOut => Cause::Timeout,
         _ => Cause::Io(error.to_string()),
@@ -319,8 +320,8 @@ struct ObservedSocket {
 }
 
 impl ObservedSocket {
-    /// Passes the first byte or the first error on to the task that waits for it. After an error, the HTTP/2
-    /// connection gets a general one, which is ignored.
+    /// Sends the first byte or the first error to the task that waits in `start_http2`. That task takes the
+    /// error, so the HTTP/2 connection gets a generic one instead, which is ignored.
     fn report(&mut self, read: io::Result<Option<u8>>) -> io::Result<()> {
         if let Err(error) = &read {
             *self.last_error.lock() = Some(tls::describe(error));
@@ -355,7 +356,7 @@ impl AsyncWrite for ObservedSocket {
     tasks::forward_writes!(socket);
 }
 
-/// The difference between two times as a text, rounded down to minutes, hours or days.
+/// Formats the difference between two times in seconds, rounded down to minutes, hours or days.
 fn time_between(later: u64, earlier: u64) -> String {
     match later.saturating_sub(earlier) / 60 {
         minutes if minutes < 120 => format!("{minutes} minutes"),

@@ -54,7 +54,7 @@ impl Office {
         self.revision
     }
 
-    /// The header of the response to the last proclamation, which may be that of the campaign.
+    /// The header of the response to the last `proclaim`, or to the campaign if there was none.
     pub fn header(&self) -> &ResponseHeader {
         &self.header
     }
@@ -101,7 +101,7 @@ impl Client {
     }
 }
 
-/// The leader of an election and the values it proclaims, as other clients see them.
+/// Follows the leader of an election and the values that it proclaims; see `Client::follow_election`.
 #[derive(Debug)]
 pub struct Followed {
     client: Client,
@@ -122,7 +122,7 @@ enum Watched {
 
 impl Followed {
     /// Waits for the next leader, or for the next value of the current one, and returns its key and value.
-    /// `None` follows an error.
+    /// Returns `None` after an error.
     pub async fn next(&mut self) -> Option<Result<RangeResponse, Error>> {
         if self.is_over {
             return None;
@@ -209,7 +209,7 @@ impl Followed {
     }
 }
 
-/// A response that contains only the leader, and not how many sessions are waiting in the queue.
+/// Builds a response with only the leader's key. It leaves out the count of sessions that wait in the queue.
 fn elected(header: Option<ResponseHeader>, kv: KeyValue) -> RangeResponse {
     RangeResponse { header, kvs: vec![kv], ..RangeResponse::default() }
 }

@@ -1,9 +1,9 @@
 //! Parses endpoints.
 //!
-//! Every spelling that etcd's tools accept is accepted here, including unusual ones: spaces and quotes around
-//! the text, which templates and files of variables leave there; a scheme in capitals; a missing host, which
-//! stands for this machine; a missing port; a path. A user and a password before the host have no meaning.
-//! They are removed, so that they never appear in output.
+//! Every spelling that etcd's tools accept is accepted here, including unusual ones: surrounding spaces and
+//! quotes, as left by templates and environment files; an upper-case scheme; a missing host, which means this
+//! machine; a missing port; a path. A user and a password before the host are ignored. They are removed, so
+//! that they never appear in output.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -20,13 +20,13 @@ pub struct Endpoint {
     pub is_secure: bool,
     /// The name that the server's certificate must have.
     pub server_name: String,
-    /// The authority that requests are sent with.
+    /// The HTTP/2 `:authority` of requests to this endpoint.
     pub authority: Authority,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Address {
-    /// The host of an IPv6 address has no brackets, and may have a zone.
+    /// A TCP address. An IPv6 `host` has no brackets, and may have a zone (`%eth0`).
     Net {
         host: String,
         port: u16,
@@ -40,8 +40,8 @@ const DEFAULT_PORT: u16 = 2379;
 /// The host if an endpoint names none.
 const DEFAULT_HOST: &str = "localhost";
 
-/// Cleans the endpoints of a list for display: without quotes and passwords, and without empty entries, which
-/// a superfluous comma creates.
+/// Cleans a list of endpoints for display: removes quotes, passwords, and the empty entries that stray commas
+/// create.
 pub fn written_endpoints(texts: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<String> {
     let cleaned = texts.into_iter().map(|text| {
         let text = text.as_ref().trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '\''));
@@ -72,13 +72,13 @@ impl Endpoint {
         };
         let (name, authority) = match &address {
             Address::Net { host, port } => {
-                // A zone has no meaning for the server.
+                // Drop the IPv6 zone (`%eth0`), which has no meaning for the server.
                 let host = host.split('%').next()?;
                 let authority = dialer::join_host_port(host, *port);
                 (host, authority.parse().ok()?)
             }
-            // The file of a socket is named `host:port` after its server. If the name is no authority,
-            // `localhost` is used.
+            // By convention, a socket file is named `host:port` after its server. If the file name is not a
+            // valid authority, `localhost` is used.
             Address::Unix(path) => {
                 let file = path.file_name()?.to_str()?;
                 let authority = file.parse().unwrap_or_else(|_| Authority::from_static(DEFAULT_HOST));
@@ -95,7 +95,7 @@ impl fmt::Display for Endpoint {
     }
 }
 
-/// The scheme and the path of a Unix socket.
+/// Splits a Unix socket endpoint into scheme and path. Returns `None` for other endpoints.
 fn split_unix(text: &str) -> Option<(&str, &str)> {
     let is_unix = |scheme: &str| ["unix", "unixs"].iter().any(|known| scheme.eq_ignore_ascii_case(known));
     text.split_once(':').filter(|(scheme, _)| is_unix(scheme))
@@ -114,7 +114,7 @@ fn net(text: &str, is_url: bool) -> Option<Address> {
         None => (without_port(authority)?, DEFAULT_PORT),
     };
     let host = match host.split_once("%25") {
-        // A URL has `%25` instead of the percent sign before a zone.
+        // In a URL, the percent sign before an IPv6 zone is escaped as `%25`.
         Some((address, zone)) if is_url && !zone.is_empty() => format!("{address}%{zone}"),
         _ => host.to_owned(),
     };

@@ -29,7 +29,7 @@ pub enum Error {
         /// Why the connection broke.
         cause: String,
     },
-    /// The timeout expired. If no member was connected by then, this has the reason.
+    /// The timeout expired. If no member was connected at that time, the field says why.
     #[error("context deadline exceeded{}", .0.as_ref().map(|last| format!(" ({last})")).unwrap_or_default())]
     Deadline(Option<Unreachable>),
     /// The events that a watcher should have received next are compacted, so they are lost.
@@ -144,7 +144,7 @@ pub enum Cause {
     Io(String),
 }
 
-/// The text of [`Cause::Io`] for a silent server.
+/// The text of [`Cause::Io`] for a server that accepts the connection but does not complete the handshake.
 pub const SILENT_SERVER: &str = "the port accepts connections, but the server does not respond";
 
 /// The start of the text of [`Cause::Io`] for a failure of the HTTP proxy.
@@ -159,21 +159,20 @@ impl Cause {
         matches!(self, Cause::Io(why) if why.starts_with(PROXY_FAILURE))
     }
 
-    /// Whether the port has accepted the connection, but the handshake was not completed in time. A server is
-    /// silent like this while it starts, and when it hangs.
+    /// Whether the port has accepted the connection, but the handshake was not completed in time. This
+    /// happens while a server is starting, or when it hangs.
     pub fn is_silent_server(&self) -> bool {
         matches!(self, Cause::Io(why) if why == SILENT_SERVER)
     }
 }
 
-/// A failed connection, as the transport reports it to the retries. It is wrapped in tonic's errors on the
-/// way.
+/// The transport's error for a failed connection. It reaches the retry logic wrapped in tonic's errors.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("connection to {endpoint} is lost: {cause}")]
 pub struct Lost {
     pub endpoint: String,
     pub cause: String,
-    /// Whether the server has certainly not begun with the call.
+    /// Whether the server has certainly not started the call, so that any call can be retried.
     pub is_unprocessed: bool,
     /// Whether the response came from a web server that is not etcd.
     pub is_not_etcd: bool,
@@ -197,7 +196,7 @@ impl From<Status> for Failure {
     }
 }
 
-/// Finds the transport's error in the status that tonic has made of it.
+/// Searches the sources of a tonic status for the transport's `Lost` error.
 fn lost(status: &Status) -> Option<Lost> {
     let mut source = std::error::Error::source(status);
     while let Some(error) = source {
@@ -230,7 +229,7 @@ impl From<Failure> for Error {
     }
 }
 
-/// Translates tonic's error for a response above the client's size limit into that of Go's clients.
+/// Rewrites tonic's message for a response above the client's size limit into the wording of Go clients.
 fn too_large(message: &str) -> Option<String> {
     let sizes = message.strip_prefix("Error, decoded message length too large: found ")?;
     let (size, max) = sizes.split_once(" bytes, the limit is: ")?;

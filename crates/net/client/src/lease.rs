@@ -1,10 +1,10 @@
 //! Keeps leases alive, across lost connections.
 //!
-//! All leases of a client share one stream. Each lease is renewed after a third of its time to live. That
-//! time counts from the moment at which the renewal was sent. The server starts its clock later, so a lease
-//! that counts as alive here is alive on the server. If no renewal was confirmed for the whole time to live,
-//! the lease counts as expired, whatever the reason, and its [`KeepAlive`] reports that: the holder of a lock
-//! must know when it may have lost it.
+//! All leases of a client share one stream. Each lease is renewed after a third of its time to live (TTL).
+//! The client counts the TTL from the moment it sent the renewal. The server starts counting later, so a
+//! lease that the client considers alive is alive on the server too. If no renewal is confirmed for a whole
+//! TTL, for whatever reason, the lease counts as expired and its [`KeepAlive`] reports that, because the
+//! holder of a lock must know when it may have lost the lock.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::pin::pin;
@@ -23,19 +23,20 @@ use tracing::info;
 use crate::call::{Reopen, next_message};
 use crate::{Client, Error, next_or_close};
 
-/// Confirmations that were not read yet. Further ones are dropped, since later ones contain the same.
+/// The maximum number of unread confirmations for one `KeepAlive`. Further ones are dropped, since later
+/// confirmations carry the same information.
 const UNREAD_MAX: usize = 16;
-/// Leases that the keeper has not accepted yet. Callers with further ones wait.
+/// The capacity of the queue that passes new leases to the keeper task. Callers wait while it is full.
 const COMMANDS_MAX: usize = 64;
-/// Requests that the connection has not accepted yet.
+/// The capacity of the queue of renewals that wait to be sent on the stream.
 const REQUESTS_MAX: usize = 64;
-/// The wait after a failure.
+/// The wait before a failed stream is reopened.
 const PAUSE: Duration = Duration::from_millis(500);
 /// The longest time between two renewals, for leases with a very long time to live.
 const RENEWAL_MAX: Duration = Duration::from_secs(24 * 3600);
-/// How long the first confirmation may take in addition to the time for a connection.
+/// Added to the dial timeout to get the timeout for a lease's first confirmation.
 const FIRST_CONFIRMATION_EXTRA: Duration = Duration::from_secs(1);
-/// How long the first confirmation may take if the time for a connection has no limit, as in Go.
+/// The timeout for a lease's first confirmation if there is no dial timeout, as in etcd's Go client.
 const FIRST_CONFIRMATION_DEFAULT: Duration = Duration::from_secs(5);
 
 const PATH: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
@@ -58,9 +59,9 @@ impl KeepAlive {
         self.lease
     }
 
-    /// Waits for the next confirmation that the lease is alive. It fails with [`Error::LeaseGone`] or
-    /// [`Error::LeaseSilent`] when the lease has ended. `None` follows an error. The lease is kept alive
-    /// whether or not this is called.
+    /// Waits for the next confirmation that the lease is alive. Fails with [`Error::LeaseGone`] or
+    /// [`Error::LeaseSilent`] when the lease has ended, and returns `None` after an error. The lease is kept
+    /// alive whether or not this is called.
     pub async fn next(&mut self) -> Option<Result<LeaseKeepAliveResponse, Error>> {
         if self.is_over {
             return None;
@@ -84,7 +85,7 @@ impl Client {
         let (sender, confirmations) = mpsc::channel(UNREAD_MAX + 1);
         let mut command = (lease, sender);
         while let Err(mpsc::error::SendError(unsent)) = self.keeper().send(command).await {
-            // That keeper has just ended, so the loop starts another.
+            // The keeper task has just ended. The next iteration starts a new one.
             command = unsent;
         }
         Ok(KeepAlive { lease, confirmations, until: None, is_over: false })
@@ -104,7 +105,7 @@ impl Client {
     }
 
     fn keeper(&self) -> mpsc::Sender<Command> {
-        // A member that is disconnected from the others can't renew leases.
+        // Require a leader, because a member that is disconnected from the others can't renew leases.
         let client = self.requiring_leader();
         let start = |commands| drop(tasks::spawn(Keeper::new(client.clone(), commands).run()));
         self.core.lease_keepers.get_or_start(&client, COMMANDS_MAX, start)
@@ -119,7 +120,7 @@ struct Lease {
     readers: Vec<mpsc::Sender<Confirmation>>,
     /// When the lease expires, unless it is renewed.
     expires_at: Instant,
-    /// The lease's time in the agenda: when it has to be renewed, or expires.
+    /// The time under which this lease is listed in `Keeper::agenda`: its next renewal, or its expiry.
     agenda_time: Instant,
     /// When the last renewal was sent, if it is not confirmed yet.
     renewal_sent: Option<Instant>,
@@ -129,14 +130,15 @@ struct Keeper {
     client: Client,
     commands: mpsc::Receiver<Command>,
     leases: HashMap<i64, Lease>,
-    /// All leases, sorted by the time of their next renewal or of their end.
+    /// All leases, sorted by the time of their next renewal or expiry.
     agenda: BTreeSet<(Instant, i64)>,
     /// Leases that have to be renewed now.
     due: VecDeque<i64>,
     /// Futures that return the ID of a lease when one of its readers is dropped.
     dropped: FuturesUnordered<BoxFuture<'static, i64>>,
     /// Whether to wait for each confirmation before the next renewal is sent. When the server refuses a
-    /// renewal, it ends the stream for all leases, and this finds out which lease is the cause.
+    /// renewal, it ends the stream for all leases. Renewing one lease at a time reveals which lease was
+    /// refused.
     one_at_a_time: bool,
     reopen: Reopen,
 }
@@ -193,7 +195,7 @@ impl Keeper {
         }
     }
 
-    /// Schedules the renewals again that the previous stream has not confirmed.
+    /// Queues again the renewals that were sent on the previous stream but not confirmed.
     fn reschedule_unconfirmed(&mut self) {
         let unconfirmed =
             self.leases.iter_mut().filter_map(|(id, lease)| lease.renewal_sent.take().map(|_| *id));
@@ -236,7 +238,7 @@ impl Keeper {
         Some(lease)
     }
 
-    /// Sets the time of a lease in the agenda.
+    /// Moves a lease to `time` in the agenda.
     fn schedule(&mut self, id: i64, time: Instant) {
         if let Some(lease) = self.leases.get_mut(&id) {
             self.agenda.remove(&(lease.agenda_time, id));
@@ -284,10 +286,10 @@ impl Keeper {
             return;
         };
         let ttl = Duration::from_secs(response.ttl.unsigned_abs());
-        // An end that `Instant` can't represent is beyond any time to live that servers grant.
+        // Servers grant no TTL that is long enough to overflow `Instant`. On overflow, keep the old expiry.
         lease.expires_at = sent.checked_add(ttl).unwrap_or(lease.expires_at);
         for reader in lease.readers.iter().filter(|reader| reader.capacity() > 1) {
-            // If the reader is gone, `dropped` reports it.
+            // Sending fails only if the reader is gone, which `self.dropped` handles.
             let _ = reader.try_send(Ok((response, lease.expires_at)));
         }
         self.schedule(id, sent + (ttl / 3).min(RENEWAL_MAX));
@@ -298,12 +300,12 @@ impl Keeper {
 
     fn end(&mut self, id: i64, error: &Error) {
         for reader in self.remove(id).into_iter().flat_map(|lease| lease.readers) {
-            // The last slot is free for this, unless the reader is gone.
+            // The queue's last slot is reserved for this error, so sending fails only if the reader is gone.
             let _ = reader.try_send(Err(error.clone()));
         }
     }
 
-    /// Prepares the next stream, after one could not be opened or broke.
+    /// Prepares the next stream, after the last one broke or could not be opened.
     fn recover(&mut self, error: &Error) {
         info!(%error, leases = self.leases.len(), "keep-alive stream lost");
         self.reopen.wait = PAUSE;
@@ -322,11 +324,12 @@ impl Keeper {
     }
 }
 
-/// How long the first confirmation may take. Until then, the time to live of the lease is unknown.
+/// Returns the timeout for a lease's first confirmation. Before that confirmation, the lease's TTL is
+/// unknown.
 fn first_confirmation_max(dial_timeout: Duration) -> Duration {
     match dial_timeout {
         Duration::ZERO => FIRST_CONFIRMATION_DEFAULT,
-        // `Instant` can't represent much longer times.
+        // Cap the timeout, so that adding it to an `Instant` can't overflow.
         dial_timeout => dial_timeout.min(RENEWAL_MAX) + FIRST_CONFIRMATION_EXTRA,
     }
 }

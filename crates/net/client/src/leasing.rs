@@ -3,11 +3,10 @@
 //!
 //! Clients that share a prefix grant each other the right to cache keys. A client that reads a key also
 //! creates the *owner key* `prefix` + key, attached to the lease of its session, unless another client has
-//! done so. From then on it owns the key, and may serve reads of it from memory. A client that writes a key
-//! does so on the condition that no other client has its owner key. If one has, the writer puts the value
-//! `REVOKE` there and waits until the owner has deleted its owner key, which the owner does after it has
-//! discarded the cached response. Reads therefore stay linearizable, as long as **every write to these keys
-//! goes through a client with the same prefix**.
+//! done so. From then on it owns the key, and may serve reads of it from memory. A write is conditional on no
+//! other client owning the key. If there is an owner, the writer sets the owner key to `REVOKE` and waits.
+//! The owner discards its cached response and then deletes the owner key. Reads therefore stay linearizable,
+//! as long as **every write to these keys goes through a client with the same prefix**.
 //!
 //! This is the protocol of etcd's `client/v3/leasing`, so its proxies and these clients can share a prefix.
 //! Invariants:
@@ -64,20 +63,21 @@ const RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// The wait before a new session is started, and before a failed request is repeated.
 const RETRY_WAIT: Duration = Duration::from_secs(1);
 
-/// The value that other clients write to an owner key to ask its owner to delete it.
+/// The value that another client writes to an owner key to request that the owner delete it.
 const REVOKE: &[u8] = b"REVOKE";
 
-/// A client that serves reads from memory if the cluster would certainly respond the same. Cheap to clone.
+/// A client that serves a read from memory when the cluster would certainly return the same result. Cheap to
+/// clone.
 #[derive(Clone)]
 pub struct Leasing {
-    /// Makes the calls, possibly on behalf of another user.
+    /// The client for reads and writes, which may act on behalf of another user.
     client: Client,
     shared: Arc<Shared>,
     _task: Arc<Task>,
 }
 
 struct Shared {
-    /// Owns the keys.
+    /// The client that holds the session and releases owner keys, as its own user.
     client: Client,
     prefix: Bytes,
     state: Mutex<State>,
@@ -92,7 +92,8 @@ impl Drop for Task {
     }
 }
 
-/// The owned keys, and what is in progress. The ownership ends with the session.
+/// The keys that this client owns, and the acquisitions and writes in progress. Ownership ends with the
+/// session.
 #[derive(Default)]
 struct State {
     session: Option<Arc<Session>>,
@@ -101,16 +102,17 @@ struct State {
     acquiring: HashMap<Bytes, i64>,
     /// Keys that were revoked, and when. They are not acquired again for some time.
     revoked: HashMap<Bytes, Instant>,
-    /// Writes in progress, by their numbers.
+    /// The keys of the writes in progress, by the sequence number that `counter` gave each write.
     writes: HashMap<u64, Target>,
     /// Whether an owner key was deleted by something other than this client. This happens when the lease
     /// ends, so the lease has to be checked.
     must_check_lease: bool,
-    /// Counts reads and writes.
+    /// A sequence number that each read and write increments. It identifies writes, and orders keys by last
+    /// use.
     counter: u64,
 }
 
-/// A key that no other client writes.
+/// The cache entry of a key that this client owns. Other clients must revoke the key before they write it.
 struct Owned {
     /// The revision at which the owner key was created.
     revision: i64,
@@ -129,7 +131,7 @@ impl Owned {
     }
 }
 
-/// The way to carry out a read.
+/// The decision whether a read is served from the cache or from the cluster.
 enum Read {
     Cached(RangeResponse),
     /// Read from the cluster.
@@ -167,8 +169,9 @@ impl State {
         Read::Acquire(session)
     }
 
-    /// Stores a key that was acquired, unless it was revoked in the meantime or the session has changed. If
-    /// there are too many keys, this returns the one to release, with the revision of its owner key.
+    /// Records an acquired key as owned, unless it was revoked in the meantime or the session has changed. If
+    /// too many keys are now owned, evicts the least recently used one, and returns it with the revision of
+    /// its owner key so that the caller releases it.
     fn acquired(
         &mut self,
         session: &Arc<Session>,
@@ -200,8 +203,8 @@ impl State {
         }
     }
 
-    /// Processes the event of an owner key. Returns whether the owner key has to be deleted for another
-    /// client.
+    /// Processes a watch event for the owner key of `key`. Returns true if another client has revoked this
+    /// client's ownership, so that the owner key has to be deleted.
     fn process(&mut self, key: &[u8], event: &Event) -> bool {
         let Some(kv) = &event.kv else {
             return false;
@@ -226,9 +229,11 @@ impl State {
         self.writes.values().any(|target| target.covers(key))
     }
 
-    /// Begins a write. Cached responses for its keys are discarded, and reads in progress are not cached. A
-    /// key that the write attaches to a lease is no longer owned. Returns the number of the write and, if a
-    /// single key is written that was owned, the revision of its owner key, else 0.
+    /// Registers a write. Cached responses for its keys are discarded, and reads in progress will not be
+    /// cached. A key that the write attaches to a lease is no longer owned.
+    ///
+    /// Returns the write's sequence number and the revision of the owner key of `target.key`, or 0 if this
+    /// client did not own that key.
     fn begin(&mut self, target: &Target) -> (u64, i64) {
         self.counter += 1;
         self.writes.insert(self.counter, target.clone());
@@ -265,13 +270,14 @@ fn revision(response: &RangeResponse) -> i64 {
     response.header.unwrap_or_default().revision
 }
 
-/// Writes in progress, until this is dropped.
+/// Marks writes as in progress until it is dropped. If their outcome is unknown by then, their keys are
+/// released.
 struct WriteGuard<'a> {
     shared: &'a Shared,
     targets: &'a [Target],
-    /// The number of each write, and the revision of its owner key.
+    /// For each target, the write's sequence number and the revision of its owner key (0 if not owned).
     begun: Vec<(u64, i64)>,
-    /// Whether the outcome is known.
+    /// Whether the cluster has responded, so that the outcome of the writes is known.
     is_settled: bool,
 }
 
@@ -290,7 +296,7 @@ impl Drop for WriteGuard<'_> {
     }
 }
 
-/// A key that is being acquired, until this is dropped.
+/// Removes a key from `State::acquiring` when it is dropped.
 struct AcquireGuard<'a> {
     shared: &'a Shared,
     key: &'a Bytes,
@@ -320,7 +326,7 @@ impl Target {
         Target { key: delete.key.clone(), end: delete.range_end.clone(), is_leased: false }
     }
 
-    /// Collects what both branches of a transaction write.
+    /// Appends to `targets` the keys that either branch of a transaction writes.
     fn of_txn(txn: &TxnRequest, targets: &mut Vec<Target>) {
         let ops = txn.success.iter().chain(&txn.failure);
         for op in ops.filter_map(|op| op.request.as_ref()) {
@@ -348,7 +354,8 @@ impl Shared {
         [&self.prefix[..], key].concat().into()
     }
 
-    /// The owner keys of a target. If the target contains owner keys itself, these are all owner keys.
+    /// Returns the range of the owner keys for the keys of `target`. If `target` itself overlaps the owner
+    /// keys, returns the range of all owner keys.
     fn owner_keys(&self, target: &Target) -> (Bytes, Bytes) {
         if self.contains_owner_keys(target) {
             return (self.prefix.clone(), prefix_end(&self.prefix));
@@ -404,7 +411,7 @@ impl Shared {
             .collect()
     }
 
-    /// Whether the lease has to be checked. This is reported only once.
+    /// Returns and clears the flag `State::must_check_lease`.
     fn must_check_lease(&self) -> bool {
         std::mem::take(&mut self.state.lock().must_check_lease)
     }
@@ -423,7 +430,8 @@ impl Leasing {
         Leasing { client: client.clone(), shared, _task: Arc::new(Task(task)) }
     }
 
-    /// The same cache, with calls by another client, for example on behalf of another user.
+    /// Returns a handle to the same cache that makes its calls through `client`, for example on behalf of
+    /// another user.
     pub fn by(&self, client: &Client) -> Self {
         Leasing { client: client.clone(), ..self.clone() }
     }
@@ -495,7 +503,8 @@ impl Leasing {
         };
         let response = match self.client.repeatable_txn(txn).await {
             Ok(response) => response,
-            // The session's lease may have ended, which does not matter for a read.
+            // The transaction may have failed because the session's lease has ended. A plain read works
+            // without the lease.
             Err(Error::Server { .. }) => return self.client.range(get(key.clone())).await,
             Err(error) => return Err(error),
         };
@@ -505,7 +514,8 @@ impl Leasing {
         let owner = found.next().and_then(|range| range.kvs.into_iter().next());
         let read = RangeResponse { header, ..read };
         let excess = match owner {
-            // The owner key belongs to this session, but the key is no longer in `owned`.
+            // The owner key belongs to this session, but the key is no longer in `owned`. Release the stale
+            // owner key.
             Some(owner) if owner.lease == session.lease() => Some((key.clone(), revision(&read))),
             _ if is_new => self.shared.state.lock().acquired(session, key, &read),
             _ => None,
@@ -555,8 +565,9 @@ impl Leasing {
         }
     }
 
-    /// Waits until no other client owns a key in a range, which is given as owner keys. Returns a revision;
-    /// owner keys that are created from now on are newer.
+    /// Revokes the owner keys of other clients in `key..end`, and waits until they are deleted. Returns the
+    /// highest create revision found in that range, so that the caller can detect owner keys that are created
+    /// later.
     async fn revoke_range(&self, key: Bytes, end: Bytes) -> Result<i64, Error> {
         let range = RangeRequest { range_end: end, ..get(key) };
         let owners = self.client.range(range).await?.kvs;
@@ -568,8 +579,8 @@ impl Leasing {
         Ok(newest.unwrap_or(0))
     }
 
-    /// Asks the owner to delete its owner key, and waits until that is done. If the owner key no longer
-    /// exists or is a new one, there is nothing to wait for.
+    /// Requests that the owner delete its owner key, and waits for the deletion. Returns at once if the owner
+    /// key has already been deleted or recreated.
     async fn revoke(&self, owner: KeyValue) -> Result<(), Error> {
         let ask = PutRequest { ignore_lease: true, ..put(owner.key.clone(), Bytes::from_static(REVOKE), 0) };
         let txn = TxnRequest {
@@ -595,7 +606,7 @@ async fn keep(shared: Arc<Shared>) {
         if let Some(session) = session {
             info!(%error, "leasing session ended");
             let revoke = LeaseRevokeRequest { id: session.lease() };
-            // Without this, the owner keys are deleted when the lease expires.
+            // Errors are ignored: the owner keys are also deleted when the lease expires.
             let _ = client.with_timeout(RETRY_WAIT).lease_revoke(revoke).await;
         }
         sleep(RETRY_WAIT).await;
@@ -654,7 +665,7 @@ fn reads_one_key(request: &RangeRequest) -> bool {
     *request == plain && !request.key.is_empty()
 }
 
-/// Removes what `keys_only` and `count_only` exclude from a response.
+/// Removes the values from a response for `keys_only`, and all key-value pairs for `count_only`.
 fn filtered(mut response: RangeResponse, request: &RangeRequest) -> RangeResponse {
     if request.count_only {
         response.kvs.clear();

@@ -15,7 +15,7 @@
 //! ```
 //!
 //! Requests and responses are etcd's own messages, from crate `proto`, with one method for each call
-//! (`calls`). The client adds what makes several members look like one that never fails:
+//! (`calls`). On top of that, the client makes several members look like one server that never fails:
 //!
 //! * calls are spread over the connected members, and repeated where that is safe (`channel`, `call`);
 //! * a password is exchanged for a token, which is renewed when it expires (`login`);
@@ -31,7 +31,7 @@
 //! tokio runtime on which it was created.
 
 #![warn(missing_docs)]
-// The client needs the clock and random numbers. Only the core has to do without them.
+// The client needs the clock and random numbers. Only the deterministic core crates must not use them.
 #![allow(clippy::disallowed_methods)]
 
 mod answers;
@@ -147,7 +147,8 @@ impl Client {
             return Ok(());
         }
         let work = async {
-            // A member that has halted takes logins, so that its operator can call `keep`.
+            // If no member is reachable, try an operator's connection. A halted member still accepts logins
+            // there, so that its operator can call `keep`.
             let client = match self.reached().await {
                 Ok(()) => self.clone(),
                 Err(_) => self.with_channel(self.core.channel.for_operator()),
@@ -194,8 +195,9 @@ impl Client {
         Client { requires_leader: true, ..self.clone() }
     }
 
-    /// Waits until a member is connected, or until the last attempt to connect has failed for each of them.
-    /// This reports a failure early, while calls wait until a member is available.
+    /// Waits until a member is connected, or fails when the last attempt to connect has failed for every
+    /// member. Use this to detect an unreachable cluster early: calls themselves keep waiting until a member
+    /// is available.
     pub async fn reached(&self) -> Result<(), Unreachable> {
         self.core.channel.reached().await
     }
@@ -217,7 +219,8 @@ impl Client {
         token.to_str().ok().map(str::to_owned)
     }
 
-    /// Forwards a gRPC call unchanged to the next member in turn, once one is connected.
+    /// Forwards a gRPC call unchanged to the next member in round-robin order. Waits while no member is
+    /// connected.
     pub async fn forward(&self, request: http::Request<Body>) -> Result<http::Response<Body>, Error> {
         let response = self.core.channel.clone().call(request).await;
         Ok(response.map_err(|lost| Error::from(error::Failure::Lost(lost)))?.map(Body::new))
@@ -255,8 +258,8 @@ impl<Command> Default for Workers<Command> {
 }
 
 impl<Command> Workers<Command> {
-    /// The queue of the worker for a client. If there is none, or if it has ended, `start` starts a new one.
-    /// Workers that have ended are removed.
+    /// Returns the command queue of the worker for `client`'s metadata. If that worker is missing or has
+    /// ended, `start` starts a new one, and all ended workers are removed.
     fn get_or_start(
         &self,
         client: &Client,
@@ -277,9 +280,9 @@ impl<Command> Workers<Command> {
     }
 }
 
-/// The next request for a worker that is otherwise idle. If none is waiting, the queue is closed and the
-/// worker can end: a client that has another request finds the queue closed and starts a new worker, so that
-/// no request is lost.
+/// Returns the next command for an idle worker. If none is waiting, this closes the queue and returns `None`,
+/// so that the worker can end. No command is lost: a later sender finds the queue closed and starts a new
+/// worker.
 async fn next_or_close<Command>(commands: &mut mpsc::Receiver<Command>) -> Option<Command> {
     if commands.is_empty() {
         commands.close();

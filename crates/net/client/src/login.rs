@@ -19,7 +19,7 @@ use crate::config::User;
 pub struct Login {
     user: Option<User>,
     token: RwLock<Option<MetadataValue<Ascii>>>,
-    /// How often the token has been renewed.
+    /// The number of token renewals so far.
     generation: AtomicU64,
     /// Locked during a renewal, so that calls do not renew the token at the same time.
     renewing: tokio::sync::Mutex<()>,
@@ -60,13 +60,13 @@ impl Login {
                 error,
                 Some(ErrorKind::InvalidAuthToken | ErrorKind::AuthOldRevision | ErrorKind::UserEmpty)
             ),
-            // A user with a certificate has no token that could be old. Users or roles were changed during
-            // the call, and another attempt is enough.
+            // This client has no token that could be outdated; the server may identify it by its certificate.
+            // The error means that users or roles changed during the call, so a plain retry is enough.
             None => error == Some(ErrorKind::AuthOldRevision),
         }
     }
 
-    /// Gets a new token by the call `sign_in`, unless another task has done so since `generation`.
+    /// Calls `sign_in` to get a new token, unless another task has renewed the token since `generation`.
     pub async fn renew(
         &self,
         generation: u64,

@@ -1,9 +1,9 @@
 //! Namespaces: a client whose keys all have a prefix that its user does not see.
 //!
 //! The prefix is added to the keys in requests and removed from those in responses. This includes ranges,
-//! compares, nested transactions, watches and the keys of a lease. It does not include the names of locks and
-//! elections that a server manages for a client ([`crate::Client::lock`] and similar calls). Those of a
-//! [`crate::Session`] are ordinary keys, and are inside the namespace.
+//! compares, nested transactions, watches and the keys of a lease. It does not include the names passed to
+//! the server's lock and election services ([`crate::Client::lock`] and similar calls). The locks and
+//! elections of a [`crate::Session`] are ordinary keys, and are inside the namespace.
 
 use bytes::Bytes;
 use proto::etcdserverpb::request_op::Request;
@@ -34,8 +34,8 @@ impl Namespace {
         [&self.0[..], key].concat().into()
     }
 
-    /// Adds the prefix to a key. An empty key is refused here, because with the prefix it would be a valid
-    /// one.
+    /// Adds the prefix to a key. An empty key is refused here, because after prefixing the server would
+    /// accept it.
     fn key(&self, key: &mut Bytes) -> Result<(), Error> {
         if key.is_empty() {
             return Err(Error::Server {
@@ -51,14 +51,15 @@ impl Namespace {
         self.key(key)?;
         match &end[..] {
             b"" => {}
-            // The end of all keys becomes the end of the namespace.
+            // `\0` means "to the end of all keys", which here is the end of the namespace.
             b"\0" => *end = prefix_end(&self.0),
             _ => *end = self.with_prefix(end),
         }
         Ok(())
     }
 
-    /// Removes the prefix from a key. A key without it, which no response should have, stays as it is.
+    /// Removes the prefix from a key. A key without the prefix, which no response should contain, is left
+    /// unchanged.
     fn strip_prefix(&self, key: &mut Bytes) {
         if key.starts_with(&self.0) {
             *key = key.slice(self.0.len()..);

@@ -1,5 +1,5 @@
-//! A session's position in the queue for a lock or an election. Crate `lock_queue` decides what comes next,
-//! and this module carries it out.
+//! A session's position in the queue for a lock or an election. Crate `lock_queue` decides on each step, and
+//! this module carries out the steps with the client.
 
 use bytes::Bytes;
 use lock_queue::{Contender, Grant, LockStep, Queue, resign};
@@ -24,7 +24,7 @@ enum State {
     Left,
 }
 
-/// The reaction if other sessions are ahead in the queue.
+/// Whether to wait or to fail if other sessions are ahead in the queue.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum IfLocked {
     Wait,
@@ -47,8 +47,8 @@ impl Session {
         tasks::spawn(async move {
             let granted = position.contend(&mut response, if_locked).await;
             if let Err(Error::Locked) = granted {
-                // The next attempt must not find this key. If this fails, the key is deleted when the lease
-                // expires.
+                // Delete the session's key before returning, so that the next attempt does not find it. If
+                // the deletion fails, the key is deleted when the lease expires.
                 let _ = position.leave().await;
             }
             // If the caller has stopped waiting, this drops the position, which leaves the queue.
@@ -111,7 +111,8 @@ impl QueuePosition {
         Ok(())
     }
 
-    /// Keeps the key when this is dropped. It is deleted when the session ends.
+    /// Consumes the position without leaving the queue. The key stays until it is deleted or the session
+    /// ends.
     pub fn keep(mut self) {
         self.state = State::Left;
     }

@@ -15,8 +15,9 @@ use tokio::time::Instant;
 
 use crate::{Client, Error, KeepAlive};
 
-/// The presence of a client in the cluster. Locks and leaderships belong to a session. They become free when
-/// it ends: when it is closed, or when the client has crashed or was disconnected for too long.
+/// A lease that is kept alive, and to which the client's locks and leaderships are attached. They are
+/// released when the session ends: when it is closed, or when the client has crashed or was disconnected for
+/// too long.
 ///
 /// ```no_run
 /// # async fn example(client: client::Client) -> Result<(), client::Error> {
@@ -70,8 +71,7 @@ impl Session {
         self.lease
     }
 
-    /// Whether the session has certainly not expired at this moment, by the time of the last confirmed
-    /// renewal.
+    /// Whether the session is certainly still alive, judging by the last confirmed renewal of its lease.
     pub fn lasts(&self) -> bool {
         self.until.lock().is_some_and(|until| Instant::now() < until)
     }
@@ -85,8 +85,8 @@ impl Session {
         }
     }
 
-    /// Ends the session, which immediately releases everything that it holds. If a session is only dropped,
-    /// that happens when its lease expires.
+    /// Revokes the session's lease, which immediately releases its locks and leaderships. If a session is
+    /// only dropped, they are released when the lease expires.
     pub async fn close(self) -> Result<(), Error> {
         let revoke = LeaseRevokeRequest { id: self.lease };
         self.client.lease_revoke(revoke).await.map(drop)
@@ -117,7 +117,8 @@ async fn keep(mut kept: KeepAlive, ends: watch::Sender<Option<Error>>, until: Ar
 }
 
 impl Client {
-    /// Waits until a key is deleted that existed at revision `seen`.
+    /// Waits for the deletion of `key`, which existed at revision `seen`. Also returns if the events after
+    /// `seen` have been compacted.
     pub(crate) async fn wait_for_deletion(&self, key: Bytes, seen: i64) -> Result<(), Error> {
         let create = WatchCreateRequest {
             key,
@@ -140,7 +141,7 @@ impl Client {
     }
 }
 
-/// Accepts that events were compacted, for callers that read the current state again.
+/// Turns `Error::Compacted` into `Ok`, for callers that then read the current state again.
 pub(crate) fn ignore_compacted(error: Error) -> Result<(), Error> {
     match error {
         Error::Compacted { .. } => Ok(()),

@@ -27,17 +27,17 @@ pub struct Target {
     pub host: String,
     /// The port for clients.
     pub port: u16,
-    /// Members with the lowest number are used first. The others are used only if all of those are
-    /// unavailable.
+    /// The SRV priority. Members with the lowest value are used first, and the others only if all of those
+    /// are unavailable.
     pub priority: u16,
-    /// How often the member is chosen among those of the same priority, in relation to their weights.
+    /// The SRV weight: the member's relative chance of being chosen among those of the same priority.
     pub weight: u16,
     /// Whether the member uses TLS.
     pub is_secure: bool,
 }
 
 impl Target {
-    /// Parses an endpoint in any spelling. A Unix socket has no target.
+    /// Parses an endpoint in any accepted spelling. Returns `None` if it is invalid or a Unix socket.
     pub fn parse(endpoint: &str) -> Option<Self> {
         let endpoint = Endpoint::parse(written_endpoints([endpoint]).first()?, false)?;
         match endpoint.address {

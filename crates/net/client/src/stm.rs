@@ -20,7 +20,7 @@ use crate::keys::{compare_mod_revision, get, op, put};
 use crate::session::ranges;
 use crate::{Client, Error};
 
-/// What other clients may change during a transaction, from the strictest level to the weakest.
+/// The isolation level of a transaction, from the strictest to the weakest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Isolation {
     /// All reads are of one revision, and neither the keys that were read nor those that are written have
@@ -36,14 +36,15 @@ pub enum Isolation {
     ReadCommitted,
 }
 
-/// The keys, as one attempt of a transaction sees them.
+/// The view of the keys for one attempt of a transaction. It records reads and buffers writes.
 #[derive(Debug)]
 pub struct Stm {
     client: Client,
     isolation: Isolation,
     /// The keys that were read, with the revision of each read.
     reads: BTreeMap<Bytes, (Option<KeyValue>, i64)>,
-    /// Keys that were read in advance or by the failed commit of the previous attempt, and are not used yet.
+    /// Values that were read ahead, or returned by the failed commit of the previous attempt, and that this
+    /// attempt has not read yet.
     prefetched: BTreeMap<Bytes, (Option<KeyValue>, i64)>,
     writes: BTreeMap<Bytes, Write>,
     /// The revision of all reads, or 0 before the first one.
@@ -157,13 +158,13 @@ impl Stm {
         }
         let request = RangeRequest {
             revision: self.read_revision,
-            // If this returns an old value, the commit detects it.
+            // A serializable read may return a stale value, which the commit detects.
             serializable: self.read_revision != 0 || !self.isolation.is_serializable(),
             ..get(key.clone())
         };
         let response = match self.client.range(request.clone()).await {
-            // The member lags behind the one that served the first read. It serves a linearizable read when it
-            // has the revision.
+            // This member lags behind the one that served the first read. A linearizable read waits until the
+            // member has caught up.
             Err(error) if error.kind() == Some(ErrorKind::FutureRev) => {
                 let linearizable = RangeRequest { serializable: false, ..request };
                 self.client.range(linearizable).await?
@@ -190,7 +191,8 @@ impl Stm {
         Ok(())
     }
 
-    /// Stores the response of a transaction that has read `keys`. Its revision becomes that of all reads.
+    /// Stores the response of a transaction that has read `keys`. At the serializable levels, all later reads
+    /// use its revision.
     fn prefetch(&mut self, keys: Vec<Bytes>, response: TxnResponse) {
         let revision = response.header.unwrap_or_default().revision;
         let found = ranges(response).map(|range| (range.kvs.into_iter().next(), revision));
@@ -200,8 +202,8 @@ impl Stm {
         }
     }
 
-    /// Commits the writes if the isolation level permits it. Otherwise this returns the next attempt, which
-    /// already has the current values of the keys that were read.
+    /// Commits the writes and returns `None`, if the isolation level permits it. After a conflict, returns
+    /// the `Stm` for the next attempt, preloaded with the current values of the keys that were read.
     async fn commit(self) -> Result<Option<Stm>, Error> {
         let keys: Vec<Bytes> = self.reads.keys().cloned().collect();
         let txn = TxnRequest {

@@ -1,12 +1,13 @@
 //! Watches keys, across lost connections.
 //!
-//! All watchers of a client share one stream, which a task, the hub, manages. It stores the next revision
-//! that each watcher has to receive. After a lost connection, it creates the watchers again from there, at
-//! any member, so that no event is missed or repeated. If that revision has been compacted, the watcher ends
-//! with [`Error::Compacted`].
+//! All watchers of a client share one stream, which is managed by a task called the hub. The hub stores the
+//! next revision that each watcher has to receive. After a lost connection, it recreates each watcher from
+//! that revision, at any member, so that no event is missed or repeated. If the revision has been compacted,
+//! the watcher ends with [`Error::Compacted`].
 //!
-//! A watcher that does not read does not delay the others. When its queue is full, the hub cancels it on the
-//! server. When half of the queue has been read, the hub creates it again from its next revision.
+//! A watcher whose events are not read does not delay the others. When its queue is full, the hub cancels the
+//! watcher on the server. When half of the queue has been read, the hub recreates the watcher from its next
+//! revision.
 //!
 //! Watchers are created one at a time, because the server's response to a creation does not say which request
 //! it belongs to.
@@ -34,21 +35,23 @@ use crate::call::{Reopen, jittered, next_message};
 use crate::namespace::{AddPrefix, RemovePrefix};
 use crate::{Client, Error, next_or_close};
 
-/// Responses that a watcher has not read yet. With more, it is canceled on the server until half of them are
-/// read.
+/// The maximum number of unread responses for one watcher. Beyond it, the watcher is canceled on the server
+/// until half of them are read.
 const UNREAD_MAX: usize = 128;
-/// Requests that the hub has not accepted yet. Callers with further ones wait.
+/// The capacity of the hub's command queue. Callers wait while it is full.
 const COMMANDS_MAX: usize = 64;
-/// Requests that the connection has not accepted yet.
+/// The capacity of the queue of requests that wait to be sent on the stream.
 const REQUESTS_MAX: usize = 16;
-/// The wait after the first failure. It doubles with each further one, up to `PAUSE_MAX`.
+/// The wait before a stream is reopened after the first failure. It doubles with each further failure, up to
+/// `PAUSE_MAX`.
 const PAUSE: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// How many times in a row the token is renewed.
+/// After this many consecutive stream failures, the hub no longer retries with a renewed token.
 const RENEWALS_MAX: u32 = 3;
-/// Streams in a row that may end at a damaged change: some six seconds, in which a member is repaired or another one used.
+/// The maximum number of consecutive retries after `HistoryUnreadable`, which means that the member's stored
+/// history is damaged. They take about six seconds, in which the member may be repaired or another one used.
 const UNREADABLE_MAX: u32 = 12;
-/// After this long without such an end, the count begins again.
+/// The count of `HistoryUnreadable` errors is reset after this long without one.
 const UNREADABLE_FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
 
 const PATH: &str = "/etcdserverpb.Watch/Watch";
@@ -73,7 +76,7 @@ impl Watcher {
     }
 
     /// Waits for the next events. All events of one revision arrive together. A response without events is a
-    /// progress notification: the watcher has received everything up to its revision. `None` follows an
+    /// progress notification: the watcher has received everything up to its revision. Returns `None` after an
     /// error.
     pub async fn next(&mut self) -> Option<Event> {
         if self.is_over {
@@ -110,7 +113,7 @@ impl Client {
             let hub = self.hub();
             match hub.send(command).await {
                 Ok(()) => break hub,
-                // That hub has just ended, so the loop starts another.
+                // The hub task has just ended. The next iteration starts a new one.
                 Err(mpsc::error::SendError(unsent)) => command = unsent,
             }
         };
@@ -132,10 +135,12 @@ pub enum Command {
 
 /// The state of a watcher in the hub.
 pub struct WatcherState {
-    /// Creates the watcher again, from the first revision that it has not received.
+    /// The request that recreates the watcher. Its `start_revision` is kept at the first revision not yet
+    /// received.
     request: WatchCreateRequest,
     events: mpsc::Sender<Event>,
-    /// The slot for the final error. A slot that is merely left free would be taken by [`half_read`].
+    /// A reserved slot in `events` for the final error. It is held as a permit, because [`half_read`] would
+    /// take a slot that is merely left free.
     last_slot: Option<mpsc::OwnedPermit<Event>>,
     /// Reports the creation to the caller of [`Client::watch`].
     ready: Option<oneshot::Sender<Event>>,
@@ -194,8 +199,9 @@ struct Hub {
     drained: FuturesUnordered<BoxFuture<'static, u64>>,
     /// The number of consecutive streams that have failed.
     failures: u32,
-    /// The number of streams that have ended at a damaged change, and when the last one did. They create their watchers,
-    /// so `failures` does not count them.
+    /// The number of streams that have ended with `HistoryUnreadable`, and the time of the last one.
+    /// `failures` can't count them, because such a stream creates its watchers successfully, which resets
+    /// `failures`.
     unreadable: Option<(u32, Instant)>,
     reopen: Reopen,
 }
@@ -219,7 +225,8 @@ impl Hub {
     }
 
     async fn run(mut self) {
-        // The hub is started for a client that is about to send a request.
+        // The caller that started this hub is about to send a command. Wait for it, or the hub would end as
+        // idle.
         if let Some(command) = self.commands.recv().await {
             self.accept(command);
         }
@@ -335,7 +342,8 @@ impl Hub {
             return self.created(watch_id, response);
         }
         let Some(&id) = self.by_watch_id.get(&watch_id) else {
-            // The watch ID -1 stands for all watchers. Any other one is that of a canceled watcher.
+            // The watch ID -1 addresses all watchers. Any other unknown ID belongs to a canceled watcher and
+            // is ignored.
             if watch_id == -1 && !response.canceled {
                 self.progress(&response);
             }
@@ -406,9 +414,9 @@ impl Hub {
             };
             let next = &mut entry.request.start_revision;
             *next = (*next).max(revision(response) + 1);
-            // A watcher without room has enough events to read and does not need the notification.
+            // Skip the notification if the watcher's queue is full: it has enough events to read.
             if mem::take(&mut entry.wants_progress) && entry.has_room() {
-                // If the reader is gone, `dropped` reports it.
+                // Sending fails only if the reader is gone, which `self.dropped` handles.
                 let _ = entry.events.try_send(Ok(response.clone()));
             }
         }
@@ -430,7 +438,7 @@ impl Hub {
             if let Some(namespace) = &self.client.core.namespace {
                 response.remove_prefix(namespace);
             }
-            // If the reader is gone, `dropped` reports it.
+            // Sending fails only if the reader is gone, which `self.dropped` handles.
             let _ = entry.events.try_send(Ok(response));
             let next = &mut entry.request.start_revision;
             *next = (*next).max(seen + 1);
@@ -460,7 +468,8 @@ impl Hub {
                 self.unreadable = Some((count + 1, Instant::now()));
                 self.reopen.wait = pause(count);
             }
-            // Another connection exists already, or will soon.
+            // Reopen without a wait after the first lost connection: another one exists already, or will
+            // soon.
             Error::Lost { .. } if self.failures == 0 => {}
             error if error.is_transient() => self.reopen.wait = pause(self.failures),
             error => return self.end(error),
@@ -505,7 +514,7 @@ impl WatcherState {
 /// Waits until half of a full queue has been read.
 fn half_read(id: u64, events: mpsc::Sender<Event>) -> BoxFuture<'static, u64> {
     Box::pin(async move {
-        // If the reader is gone, `dropped` reports it.
+        // This fails only if the reader is gone, which `Hub::dropped` handles.
         let _ = events.reserve_many(UNREAD_MAX / 2).await;
         id
     })

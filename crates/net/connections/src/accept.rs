@@ -39,7 +39,7 @@ pub enum Port {
     Peer,
 }
 
-/// The accept loops of listeners that stop together.
+/// The accept loops of a group of listeners that are stopped together.
 pub struct Acceptors {
     runtimes: Arc<ConnectionRuntimes>,
     limits: Arc<Limits>,
@@ -49,7 +49,8 @@ pub struct Acceptors {
 }
 
 impl Acceptors {
-    /// Connections will run on `runtimes`. Those of [`Port::Client`] count their load in `client_loads`, if any.
+    /// Connections will run on `runtimes`. If `client_loads` is given, connections to [`Port::Client`] record
+    /// their load in it.
     pub fn new(runtimes: Arc<ConnectionRuntimes>, limits: Limits, client_loads: Option<ClientLoads>) -> Self {
         Acceptors { runtimes, limits: Arc::new(limits), stopping: watch::channel(false).0, client_loads }
     }
@@ -76,7 +77,7 @@ impl Acceptors {
         self.runtimes.spawn(acceptor.run(url, listener.socket));
     }
 
-    /// The signal that [`Acceptors::stop`] gives.
+    /// Returns a signal that fires when [`Acceptors::stop`] is called.
     pub fn stop_signal(&self) -> StopSignal {
         StopSignal(Some(self.stopping.subscribe()))
     }
@@ -130,7 +131,8 @@ impl Acceptor {
         let accepting = async {
             match &*socket {
                 BoundSocket::Tcp(socket) => {
-                    // The socket may have refused connections while the server waited.
+                    // Call `listen` again, because `BoundSocket::refuse` may have shut the socket down while
+                    // the server was waiting.
                     socket2::SockRef::from(socket).listen(BACKLOG)?;
                     self.accept_tcp(socket.try_clone()?).await
                 }
@@ -149,7 +151,7 @@ impl Acceptor {
     async fn accept_tcp(&mut self, listener: std::net::TcpListener) -> io::Result<()> {
         let listener = TcpListener::from_std(listener)?;
         while let Some(((stream, from), permit)) = self.accept_next(|| listener.accept()).await {
-            // The connection is closed when `stream` is dropped.
+            // If the address is at its limit, `continue` drops `stream`, which closes the connection.
             let Some(address_permit) = self.connection_limit.address_limit.acquire(from.ip()) else {
                 continue;
             };
@@ -196,8 +198,8 @@ impl Acceptor {
         }
     }
 
-    /// Serves a connection on the next runtime in turn. The socket is registered there, because it belongs to
-    /// the runtime that opens it.
+    /// Serves a connection on the next runtime, round-robin. `open` converts the socket on that runtime,
+    /// because a tokio socket is bound to the runtime that registers it.
     fn spawn_connection<T, S>(
         &self,
         permits: ConnectionPermits,
@@ -233,13 +235,15 @@ impl Acceptor {
             let Some(tls) = security.tls else {
                 return serve_connection(Box::new(socket), client(None), service, &limits, guard).await;
             };
-            // The handshake and the lookup are boxed, so that an open connection does not keep their memory.
+            // The handshake and address check futures are boxed, so that their memory is freed instead of
+            // staying in the connection's task.
             match Box::pin(negotiate(&tls, security.plain, socket, &limits)).await {
                 Ok(Ok(HttpSocket::Plain(socket))) => {
                     serve_connection(Box::new(socket), client(None), service, &limits, guard).await;
                 }
                 Ok(Ok(HttpSocket::Tls(socket, certificate))) => {
-                    // The check of the address has a timeout of its own, which names the DNS as the cause.
+                    // The address check runs outside the handshake timeout. It has its own timeout, whose
+                    // error names DNS as the cause.
                     if let Some(remote) = from.filter(|_| tls.checks_address)
                         && let Err(error) =
                             Box::pin(tls::check_address(&certificate, remote.ip(), Dns::system)).await
@@ -260,7 +264,8 @@ impl Acceptor {
             }
         };
         match port {
-            // Raft writes short messages to their streams itself.
+            // Peer connections are eager tasks, so that the raft thread can write short messages to their
+            // streams directly instead of waking the runtime.
             Port::Peer => self.runtimes.spawn(tasks::eager(Box::pin(connection))),
             _ => self.runtimes.spawn_connection(connection),
         }
@@ -273,7 +278,7 @@ enum HttpSocket<S> {
     Tls(Box<TlsStream<S>>, ClientCertificate),
 }
 
-/// Does the TLS handshake, unless the port `allows_plain` connections and the client begins without one.
+/// Does the TLS handshake. Skips it if `allows_plain` is set and the client starts in plaintext.
 async fn negotiate<S: Peek>(
     tls: &TlsAcceptor,
     allows_plain: bool,
@@ -290,7 +295,7 @@ async fn negotiate<S: Peek>(
     timeout(limits.handshake_timeout, handshake).await
 }
 
-/// Whether the connection begins with a TLS handshake. No HTTP request begins with the same byte.
+/// Whether the first byte is that of a TLS handshake record. No HTTP request begins with that byte.
 async fn begins_tls(socket: &impl Peek) -> io::Result<bool> {
     const HANDSHAKE: u8 = 22;
     Ok(socket.peek_byte().await? == Some(HANDSHAKE))

@@ -1,5 +1,5 @@
-//! Limits the connections from one address, so that it can't take all connections of a port. An IPv6 /64
-//! network counts as one address, because a client can usually use all of it.
+//! Limits the connections from one address, so that a single client can't use up a port's connection limit.
+//! An IPv6 /64 network counts as one address, because a client can usually use any address in it.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 
 use crate::client::network;
 
-/// One address leaves an eighth of the port's connections to others. It may be that of a load balancer with all clients
-/// behind it.
+/// One eighth of a port's connections is kept for other addresses. A single address may use all the rest,
+/// because it may be a load balancer with all clients behind it.
 const RESERVED_FRACTION: usize = 8;
 
 static CONNECTIONS: Limit = Limit::new(

@@ -17,16 +17,16 @@ pub struct Client {
     pub load: Option<Arc<ClientLoad>>,
 
     pub tls: Option<TlsClient>,
-    /// Whether the connection may be as idle before its first request as after one, as that of a client with a valid
-    /// certificate may.
+    /// Whether the connection may stay idle as long before its first request as between requests. This is
+    /// granted to clients with a valid certificate.
     pub may_stay_unused: bool,
 }
 
-/// The client's address, as an extension of its requests. Connections by Unix sockets have none.
+/// A request extension with the client's IP address. It is absent on Unix sockets.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientAddress(pub IpAddr);
 
-/// The client of a TLS connection, as an extension of its requests. Requests without TLS do not have it.
+/// A request extension that describes the client of a TLS connection. It is absent without TLS.
 #[derive(Clone, Debug)]
 pub struct TlsClient {
     /// The common name of the client's certificate. `None` without a certificate or a name.
@@ -35,7 +35,8 @@ pub struct TlsClient {
     pub selected_http2: bool,
 }
 
-/// The address without the part that a client can choose. All limits per address count by this.
+/// The key by which all per-address limits count: an IPv4 address as it is, or the /64 network of an IPv6
+/// address, since a client can choose the remaining bits.
 pub fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => {

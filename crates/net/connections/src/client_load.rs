@@ -1,4 +1,5 @@
-//! Counts the requests and bytes of each connection of a client, for operators.
+//! Counts the requests and bytes of each client connection, so that operators can see which clients cause
+//! load.
 //!
 //! Each connection has its own counters, so that connections don't wait for each other.
 
@@ -16,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::client::{ClientAddress, TlsClient};
 
-/// The load of one connection. It is also an extension of its requests.
+/// The request and byte counters of one connection. They are also attached to its requests as an extension.
 #[derive(Debug, Default)]
 pub struct ClientLoad {
     /// `None` for Unix sockets.
@@ -43,7 +44,7 @@ impl ClientLoad {
     pub fn set_user(&self, name: &Bytes) {
         let mut user = self.user.lock();
         if *user != name {
-            // A copy, because the name may be a part of a larger buffer.
+            // Copy the name, because it may be a slice that would keep a larger buffer alive.
             *user = Bytes::copy_from_slice(name);
         }
     }
@@ -52,7 +53,7 @@ impl ClientLoad {
         self.user.lock().clone()
     }
 
-    /// Returns the requests and bytes since the last call.
+    /// Returns the numbers of requests and bytes since the last call, and resets both counters.
     pub fn take(&self) -> (u64, u64) {
         (self.requests.swap(0, Relaxed), self.bytes.swap(0, Relaxed))
     }
@@ -74,11 +75,13 @@ impl ClientLoads {
         load
     }
 
-    /// Calls `visit` with each connection, the last time after it was closed. Returns the number of open ones.
+    /// Calls `visit` for each connection. A closed connection is visited one last time and then removed.
+    /// Returns the number of open connections.
     pub fn visit(&self, mut visit: impl FnMut(&ClientLoad)) -> usize {
         let mut loads = self.0.lock();
         loads.retain(|load| {
-            // Checked before the visit, so that nothing is counted after the last one.
+            // Check before visiting. Otherwise the connection could count more load and close after its final
+            // visit, and that load would be lost.
             let is_open = Arc::strong_count(load) > 1;
             visit(load);
             is_open

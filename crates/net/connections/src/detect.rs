@@ -23,12 +23,13 @@ pub async fn detect_http2(socket: &mut (impl AsyncRead + Unpin)) -> io::Result<(
     }
 }
 
-/// Reads the settings that follow the preface, and returns whether they have the [`OPERATOR_MARK`].
+/// Reads the SETTINGS frame that follows the preface, and returns whether it contains the [`OPERATOR_MARK`].
+/// The bytes are appended to `read`.
 pub async fn detect_operator(socket: &mut (impl AsyncRead + Unpin), read: &mut Vec<u8>) -> io::Result<bool> {
     const MAX_CONCURRENT_STREAMS: [u8; 2] = [0, 3];
     let mut head = [0; 9];
     socket.read_exact(&mut head).await?;
-    // The last byte of the frame's length suffices for the few settings of an operator's client.
+    // An operator's client sends only a few settings, so the low byte of the frame length is enough.
     let mut settings = vec![0; head[2].into()];
     socket.read_exact(&mut settings).await?;
     read.extend(head.iter().chain(&settings));
@@ -36,7 +37,7 @@ pub async fn detect_operator(socket: &mut (impl AsyncRead + Unpin), read: &mut V
     Ok(settings.chunks(mark.len()).any(|setting| setting == mark))
 }
 
-/// A socket whose first bytes were read before, and are returned again.
+/// A socket that first replays the bytes that protocol detection has already read.
 pub struct ReadAgain<S> {
     first: Vec<u8>,
     socket: S,

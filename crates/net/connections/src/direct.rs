@@ -1,6 +1,7 @@
-//! Direct calls: calls of the hot methods of etcd's API that skip tonic's server.
+//! Direct calls: a fast path for the most frequent methods of etcd's API, which bypasses tonic's server.
 //!
-//! An HTTP/2 connection passes the bytes of the request's message to the handler, and receives the bytes of the response.
+//! An HTTP/2 connection passes the bytes of the request's message to the handler, and receives the bytes of
+//! the response.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use crate::client::Client;
 use crate::client_load::ClientLoad;
 use crate::request_body::RequestBody;
 
-/// Length of the flag and the size before a gRPC message.
+/// The length of a gRPC message's prefix: the compression flag and the size.
 pub const PREFIX_BYTES: usize = 5;
 
 /// A call's metadata and extensions, without the message.
@@ -34,7 +35,7 @@ pub trait DirectCalls {
         client: &Client,
     ) -> Box<dyn CallProgress>;
 
-    /// Starts the handler of a call with one message.
+    /// Starts the handler of a unary call.
     fn call(
         &self,
         method: DirectMethod,
@@ -43,16 +44,16 @@ pub trait DirectCalls {
         client: Option<&Arc<ClientLoad>>,
     ) -> DirectCall;
 
-    /// Starts the handler of a call with a stream of messages.
+    /// Starts the handler of a streaming call.
     fn call_stream(&self, method: DirectMethod, head: CallHead, body: RequestBody) -> DirectCall;
 }
 
 /// Receives the events of a direct call. If it is dropped before the call has ended, the call was canceled.
 pub trait CallProgress: Send {
-    /// The only message of the client has arrived.
+    /// Reports that the request message of a unary call has arrived.
     fn received(&self, bytes: usize);
 
-    /// A message is on its way to the client.
+    /// Reports that a response message was queued for the client.
     fn sent(&self, bytes: usize);
 
     fn succeeded(&mut self);
@@ -60,7 +61,7 @@ pub trait CallProgress: Send {
     fn failed(&mut self, error: &Status);
 }
 
-/// The hot methods.
+/// The frequently used gRPC methods that are served as direct calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DirectMethod {
     Range,
@@ -97,8 +98,8 @@ impl DirectMethod {
         found.map_or("", |(_, path)| path)
     }
 
-    /// Whether the method belongs to service KV. Its handlers get the client's load as an argument, which costs less than an
-    /// extension.
+    /// Whether the method belongs to the KV service. KV handlers get the `ClientLoad` as an argument, which
+    /// is cheaper than a request extension.
     #[inline]
     pub fn is_for_keys(self) -> bool {
         matches!(
@@ -114,10 +115,11 @@ impl DirectMethod {
     }
 }
 
-/// A response with its prefix.
+/// An encoded response message, including its gRPC prefix.
 pub enum Message {
     Whole(Vec<u8>),
-    /// Bytes whose owner has to live until they are sent.
+    /// Bytes that are sent without a copy, because their owner, such as a memory reservation, must live until
+    /// they are sent.
     Held(Bytes),
     /// Parts that are encoded while they are sent, and their total length.
     Parts(BodyParts, usize),

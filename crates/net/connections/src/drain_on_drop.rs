@@ -57,7 +57,7 @@ impl Drop for DrainOnDrop {
         let Some(body) = self.0.take().filter(|body| !body.is_end_stream()) else {
             return;
         };
-        // An `Http2Connection` discards the rest itself, with the same limits.
+        // An `Http2Connection` discards the rest of the body itself, with the same limits.
         if matches!(body.body, NetworkBody::Http2(_)) {
             return;
         }

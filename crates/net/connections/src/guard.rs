@@ -8,10 +8,12 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use crate::address_limit::AddressPermit;
 
-/// Held by everything that uses a connection, including a websocket after the upgrade. It keeps the permits,
-/// lets the server wait for the connection when it stops, and knows when the client's certificate is revoked.
+/// Held by everything that uses a connection, including a websocket after the upgrade. The guard holds the
+/// connection's permits, makes a stopping server wait for the connection, and reports when the client's
+/// certificate is revoked.
 ///
-/// The default is for a connection that [`Acceptors`](crate::Acceptors) has not accepted, and that nothing closes.
+/// The default guard never requests a close. It is for connections that [`Acceptors`](crate::Acceptors) did
+/// not accept.
 #[derive(Clone, Default)]
 pub struct ConnectionGuard {
     pub(crate) _permits: Option<Arc<ConnectionPermits>>,
@@ -19,8 +21,8 @@ pub struct ConnectionGuard {
     pub(crate) revocations: Option<RevocationWatch>,
 }
 
-/// Signals that the server stops. The server waits for a short time until all clones are dropped. The default never
-/// signals.
+/// Signals that the server is stopping. The server then waits briefly for all clones to be dropped. The
+/// default value never signals.
 #[derive(Clone, Default)]
 pub struct StopSignal(pub(crate) Option<watch::Receiver<bool>>);
 
@@ -35,8 +37,8 @@ impl StopSignal {
     }
 }
 
-/// The permits of a connection. The permit for the address is declared first, so it is released first: the
-/// next connection that gets the other permit may come from the same address.
+/// The permits of a connection. The address permit is declared first so that it is dropped first: releasing
+/// the port's permit admits the next connection, which may come from the same address.
 pub(crate) struct ConnectionPermits {
     /// `None` for Unix sockets, which have no addresses.
     pub _address_permit: Option<AddressPermit>,

@@ -1,7 +1,7 @@
 //! Detects that an HTTP/1 client has closed its side of the connection while it waits for a response.
 //!
-//! This has two possible meanings: the client has no more requests but still reads, as `nc -N` does, or it is
-//! gone. In the first case it wants its response, so a request does not end for this reason alone. Only
+//! A half-close has two possible meanings: the client has no more requests but still reads, as `nc -N` does,
+//! or it is gone. In the first case it wants its response, so a half-close alone does not end a request. Only
 //! operations that make no sense without a client, such as a stream or waiting for a lock, end when
 //! [`HalfClose::happened`] returns. HTTP/2 does not need this, because clients reset their streams.
 
@@ -26,16 +26,16 @@ pub struct HalfClose(Arc<State>);
 
 #[derive(Default)]
 struct State {
-    /// Whether an operation waits for the client to close its side, so that the socket has to be checked while a
-    /// response is being made.
+    /// Whether an operation is waiting in `happened`. Only then is the socket checked for a half-close while
+    /// the response is produced.
     is_watched: AtomicBool,
     has_happened: AtomicBool,
     notify: Notify,
 }
 
 impl HalfClose {
-    /// Returns when the client has closed its side. Call it where the response is made, in the connection's
-    /// task.
+    /// Returns when the client has closed its side. Must be called from the code that produces the response,
+    /// in the connection's task.
     pub async fn happened(&self) {
         self.0.is_watched.store(true, SeqCst);
         loop {

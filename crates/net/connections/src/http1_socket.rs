@@ -23,8 +23,8 @@ impl<S: AsyncRead + Unpin> Http1Socket<S> {
         Http1Socket { socket: TimedSocket::new(socket, write_timeout), half_close, ahead: None }
     }
 
-    /// Checks whether the client has closed its side. While a response is being made, nothing else
-    /// reads from the socket.
+    /// Tries to read one byte to detect a half-close. This is needed because nothing else reads from the
+    /// socket while a response is being produced.
     fn look_ahead(&mut self, context: &mut Context<'_>) {
         if !self.half_close.is_watched() || self.ahead.is_some() || self.half_close.has_happened() {
             return;

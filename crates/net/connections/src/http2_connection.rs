@@ -1,8 +1,8 @@
 //! Serves an HTTP/2 connection: reads from the socket, polls the calls, and writes.
 //!
-//! The protocol is in crate [`http2`], and the calls are in [`calls`]. The connection's task polls all handlers itself,
-//! instead of a task for each. It writes after it has polled all calls that were woken, so the responses and events of
-//! all streams that are ready leave in one write.
+//! The protocol is in crate [`http2`], and the calls are in [`calls`]. The connection's task polls all
+//! handlers itself, instead of spawning a task for each. It writes only after polling all woken calls, so the
+//! responses and events of all ready streams go out in one write.
 
 mod calls;
 mod request;
@@ -34,18 +34,19 @@ use calls::Calls;
 /// Maximum size of a read. All connections of a thread share the buffer.
 const READ_BYTES: usize = 64 << 10;
 
-/// Slices of the output in one write.
+/// The maximum number of slices in one vectored write.
 const SLICES: usize = 128;
 
-/// How often a connection polls its calls and reads before it writes and lets other connections of the thread continue.
-/// Without this limit, responses could wait for as long as new requests arrive.
+/// The maximum number of rounds of reading and polling calls before a connection writes and yields to the
+/// thread's other connections. Without this limit, responses could wait for as long as new requests keep
+/// arriving.
 const ROUNDS_MAX: usize = 4;
 
-/// A connection keeps the memory for its calls this long after the last request. With a shorter time, one that has a
-/// few requests a second would wake its thread once more for each.
+/// How long a connection keeps the memory for its calls after the last request. With a shorter delay, a
+/// connection with a few requests per second would wake its thread after each one just to free memory.
 const SHRINK_DELAY: Duration = Duration::from_secs(2);
 
-/// Longer than any connection exists.
+/// A delay that stands for "never": longer than any connection lives.
 const FAR_FUTURE: Duration = Duration::from_secs(365 * 24 * 3600);
 
 thread_local! {
@@ -54,7 +55,7 @@ thread_local! {
 
 /// Why a connection has ended without a shutdown.
 enum Closed {
-    /// The socket is closed or broken, or the client does not read or has not returned a ping.
+    /// The socket is closed or broken, or the client has stopped reading or has not acknowledged a ping.
     Disconnected,
     /// The client has violated the protocol or a limit.
     Violation(ConnectionError),
@@ -84,15 +85,17 @@ pub struct Http2Connection<S> {
     /// Set by the first request.
     has_request: Arc<AtomicBool>,
     stall_check_interval: Duration,
-    /// Exists while responses wait for the client.
+    /// When to check for stalled responses next. Set only while responses are waiting for the client.
     next_stall_check: Option<Instant>,
-    /// Expires at the next ping, check for stalls, release of memory or deadline of a call.
+    /// Fires at the earliest of: the next ping, the next stall check, the release of idle memory, and a
+    /// call's deadline.
     timer: Pin<Box<Sleep>>,
     has_large_output: bool,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
-    /// `read` is what was read to detect the protocol. `has_request` becomes true with the first request.
+    /// `read` holds the bytes that protocol detection has consumed. `has_request` is set when the first
+    /// request arrives.
     pub fn new(
         socket: S,
         read: Vec<u8>,
@@ -134,7 +137,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
         }
     }
 
-    /// Announces to the client that it can send no more requests, and serves those that are on their way.
+    /// Shuts down gracefully: sends GOAWAY, and serves the requests that are already in flight.
     pub async fn shut_down(&mut self) {
         self.calls.http2.shut_down();
         self.serve().await;
@@ -164,7 +167,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
         .await;
     }
 
-    /// Continues on another thread if much has to be sent, until all of it is.
+    /// Requests a thread for large responses once the unsent output exceeds `INLINE_BYTES_MAX`. The
+    /// connection stays on that thread until all output is sent.
     fn choose_thread(&mut self) {
         let unsent = self.calls.http2.unsent_bytes();
         self.has_large_output = unsent as u64 > INLINE_BYTES_MAX || self.has_large_output && unsent > 0;
@@ -173,8 +177,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Closed>> {
         for _ in 0..ROUNDS_MAX {
-            // The connection reads first. Otherwise a fast stream of responses could fill the output each time, and its
-            // client could not cancel it.
+            // Read before polling the calls. Otherwise a fast response stream could fill the output in every
+            // round, and the client's cancellation would never be read.
             let is_full = self.calls.is_full();
             let has_read = !is_full && self.poll_read(context)?;
             let has_polled = self.poll_timer(context)? | self.calls.poll_woken() | self.calls.resume();
@@ -185,7 +189,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
             if written.is_ready() && self.calls.http2.refill_output() {
                 // A large response is sent in pieces. Between them, the thread serves its other connections.
                 if self.has_large_output {
-                    // Threads that wait for a core need not wait for the whole response either.
+                    // Also yield the core, so that other runnable threads don't wait for the whole response.
                     std::thread::yield_now();
                 }
                 let _ = pin!(yield_now()).poll(context);
@@ -194,7 +198,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
             if self.calls.http2.is_finished() {
                 return written.map(Ok);
             }
-            // If the output was full, there is now room for more requests and responses.
+            // Wait, unless the write has just emptied a full output. In that case loop again, since there is
+            // now room for more requests and responses.
             if written.is_pending() || !is_full {
                 self.calls.wake_later(context.waker());
                 return Poll::Pending;
@@ -253,8 +258,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
         Pin::new(&mut self.socket).poll_flush(context)
     }
 
-    /// Ends calls that have stalled or whose deadline has passed, frees memory, and sends pings. Returns whether the
-    /// timer has expired.
+    /// Ends calls that have stalled or whose deadline has passed, frees memory, and sends pings. Returns
+    /// whether the timer has expired.
     fn poll_timer(&mut self, context: &mut Context<'_>) -> Result<bool, Closed> {
         if self.next_stall_check.is_none() && self.calls.http2.has_waiting_responses() {
             self.next_stall_check = Some(Instant::now() + self.stall_check_interval);

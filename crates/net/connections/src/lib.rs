@@ -6,14 +6,15 @@
 //!                             request: passed to the service
 //! ```
 //!
-//! [`Acceptors`] runs all of this, for a member and for the gRPC proxy.
+//! [`Acceptors`] runs all of these stages, both for a member and for the gRPC proxy.
 //!
 //! A connection stays on its runtime. For small calls, this takes half the CPU time of a runtime that moves
 //! tasks between cores.
 //!
-//! Everything that a client can occupy is limited: the number of connections, in all and per address; the time until
-//! a connection is used, and for the head of a request; the time without progress of a request and of a response;
-//! HTTP/2 frames without content ([`http2::Budget`]); the size of headers. `docs/reference/limits.md` lists all limits.
+//! Every resource that a client can occupy is limited: the number of connections, in total and per address;
+//! the time until the first request, and for the head of a request; the time that a request or a response may
+//! make no progress; HTTP/2 frames without content ([`http2::Budget`]); the size of headers.
+//! `docs/reference/limits.md` lists all limits.
 
 // This crate does I/O, so it needs threads, clocks and sockets.
 #![allow(clippy::disallowed_methods)]

@@ -14,9 +14,10 @@ use crate::service::Service;
 /// Limits for connections.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Timeout for the first request of a client without a certificate. It can connect again when it has a request.
+    /// A connection without a client certificate is closed if its first request doesn't arrive within this
+    /// time. The client can reconnect when it has a request.
     pub first_request_timeout: Duration,
-    /// Whether every client is treated like one with a certificate until its first request.
+    /// Whether all clients are exempt from `first_request_timeout`, as clients with a certificate are.
     pub allows_unused_connections: bool,
     /// Timeout for a TLS handshake.
     pub handshake_timeout: Duration,
@@ -36,7 +37,7 @@ pub struct Limits {
     pub keepalive: Keepalive,
 }
 
-/// HTTP/2 pings. `None` stands for no pings, no timeout and no minimum.
+/// Settings for HTTP/2 keepalive pings. `None` disables the respective setting.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Keepalive {
     /// Idle time after which the server sends a ping.
@@ -47,7 +48,7 @@ pub struct Keepalive {
     pub ping_interval_min: Option<Duration>,
 }
 
-/// Maximum size of a request's headers. The largest header is a token.
+/// Maximum size of a request's headers. The largest header is the auth token.
 const HEADERS_BYTES_MAX: u32 = 64 << 10;
 
 /// Flow-control windows for the data that a client sends on one stream and on one connection. They hold a few
@@ -55,10 +56,12 @@ const HEADERS_BYTES_MAX: u32 = 64 << 10;
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
 
-/// hyper's default size for the buffer of an HTTP/1 connection. It limits the headers, and an idle connection keeps it.
+/// hyper's default size for the buffer of an HTTP/1 connection. It limits the headers, and an idle connection
+/// keeps it.
 const HTTP1_BUFFER_BYTES_MAX: u64 = 408 << 10;
 
-/// The number of HTTP/1 buffers that together are as large as the budget of waiting requests, if there is one.
+/// If request memory is bounded, an HTTP/1 connection's buffer is limited to the budget for waiting requests
+/// divided by this number.
 const HTTP1_BUFFERS: u64 = 256;
 
 pub(super) static CONNECTIONS: Limit = Limit::new(
@@ -94,10 +97,11 @@ pub(super) static REQUEST_MEMORY: Limit = Limit::new(
 pub(super) static MESSAGE: Limit =
     Limit::new("gRPC message", "have the client send smaller ones, or raise --max-request-bytes");
 
-/// Logs headers or trailers that refuse a gRPC message for its size, in the words of grpc-go or of tonic.
+/// Logs a reached limit if these response headers or trailers reject a gRPC message as too large. Both
+/// grpc-go's and tonic's error texts are recognized.
 pub(crate) fn log_oversized_message(response: &http::HeaderMap) {
     let texts = ["grpc: received message", "Error, decoded message length too large"];
-    // A success has no text, and its status need not be parsed.
+    // A successful response has no `grpc-message`, so check for that first to avoid parsing its status.
     if response.contains_key(tonic::Status::GRPC_MESSAGE)
         && let Some(status) = tonic::Status::from_header_map(response)
         && texts.iter().any(|text| status.message().starts_with(text))
@@ -143,8 +147,8 @@ impl Limits {
             .timer(TokioTimer::new())
             // A client may close its side after its last request and still read the response.
             .half_close(true)
-            // Names of headers are written as Go writes them. Scripts search for `Content-Type` in the output of
-            // curl.
+            // Names of headers are written as Go writes them. Scripts search for `Content-Type` in the output
+            // of curl.
             .title_case_headers(true)
             .header_read_timeout(self.request_head_timeout);
         if let Some(memory) = service.request_memory() {

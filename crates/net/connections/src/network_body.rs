@@ -26,24 +26,25 @@ pub struct Http2Body(Arc<Mutex<Received>>);
 
 #[derive(Default)]
 struct Received {
-    /// Data that the handler has not read. It is a single buffer, because a client may send it in frames of one
-    /// byte, and each buffer needs much more memory than that.
+    /// Data that the handler has not read. It is a single buffer, because a client may send it in frames of
+    /// one byte, and each buffer needs much more memory than that.
     data: BytesMut,
     is_end: bool,
     /// Whether the call has ended before the request was complete.
     is_broken: bool,
     /// Whether the handler has dropped the body.
     is_dropped: bool,
-    /// Bytes that were read, and are not in the client's flow-control window again.
+    /// Bytes that the handler has read, but that have not yet been returned to the client's flow-control
+    /// window.
     used: usize,
     /// The task that waits for data.
     reader: Option<Waker>,
-    /// The call that returns used bytes to the client's window. `None` after it has ended.
+    /// Wakes the call, so that it returns used bytes to the client's window. `None` after the call has ended.
     call: Option<Waker>,
 }
 
-/// The call is woken when the handler has read this many bytes, which are half of the smallest window. Fewer bytes can
-/// wait until the call is polled for another reason.
+/// The call is woken to update the window once the handler has read this many bytes, which is half of the
+/// smallest window. Smaller amounts can wait until the call is polled for another reason.
 const USED_BYTES_MIN: usize = UNCOUNTED_BYTES_MAX / 2;
 
 impl Received {
@@ -90,7 +91,8 @@ impl BodySender {
         std::mem::take(&mut self.0.lock().used)
     }
 
-    /// Ends the body. Returns the number of bytes that `take_used` has not returned, whether or not they are read.
+    /// Ends the body. Returns the number of received bytes, read or unread, that `take_used` has not yet
+    /// reported.
     pub fn close(self) -> usize {
         let received = self.0.lock();
         received.used + received.data.len()
@@ -135,7 +137,8 @@ impl Body for Http2Body {
             return Poll::Ready(None);
         }
         if received.is_broken {
-            // To tonic, a canceled stream of requests is a stream that has ended, and not an error of the client.
+            // Use `Cancelled`, because tonic treats it as the end of the request stream rather than as a
+            // client error.
             let canceled = Status::cancelled("the call has ended");
             return Poll::Ready(Some(Err(canceled.into())));
         }

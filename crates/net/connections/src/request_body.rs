@@ -1,7 +1,8 @@
 //! Ends a request whose client has stopped sending it.
 //!
-//! Only time without progress counts. A client with many large requests sends them in any order, so a request may get
-//! nothing for long although the link is busy. Therefore the requests of a connection count their progress together.
+//! Only time without progress counts. A client with many large requests sends them in any order, so one
+//! request may receive nothing for a long time although the link is busy. Therefore progress on any request
+//! of a connection counts for all of them.
 
 use std::error::Error;
 use std::net::IpAddr;
@@ -19,7 +20,7 @@ use tonic::Status;
 
 use crate::network_body::NetworkBody;
 
-/// The requests of a connection whose rest the server waits for.
+/// Tracks the combined progress of a connection's requests whose bodies are still arriving.
 #[derive(Clone)]
 pub struct Uploads {
     timeout: Duration,
@@ -37,7 +38,7 @@ impl Uploads {
         Uploads { timeout, progress: Arc::new(Mutex::new(progress)) }
     }
 
-    /// Counts data for which the server has waited.
+    /// Records that bytes have arrived for a request that the server was waiting for.
     pub fn received(&self, bytes: usize) {
         let mut progress = self.progress.lock();
         progress.bytes_since += bytes;
@@ -46,13 +47,14 @@ impl Uploads {
         }
     }
 
-    /// When a request for which the server waits since `began` has stalled, unless more data arrives.
+    /// The time at which a request that has been waiting since `began` counts as stalled, unless more data
+    /// arrives.
     pub fn deadline(&self, began: Instant) -> Instant {
         began.max(self.progress.lock().latest) + self.timeout
     }
 }
 
-/// Logs a stalled request, and returns its error. It was not executed, so a client may repeat it.
+/// Logs a stalled request, and returns its error. The request was not executed, so the client may retry it.
 pub fn stalled(client: Option<IpAddr>) -> Status {
     crate::limits::STALLED_REQUEST.reached(client);
     Status::deadline_exceeded("the rest of the request did not arrive in time")
@@ -61,10 +63,11 @@ pub fn stalled(client: Option<IpAddr>) -> Status {
 /// The body of a request. It ends with the error `stalled` if the client stops sending it.
 pub struct RequestBody {
     pub body: NetworkBody,
-    /// Whether the client may be silent for any time.
+    /// Whether the client may pause indefinitely, which disables the stall timeout.
     pub may_pause: bool,
     uploads: Uploads,
-    /// Since when the server waits for data, and the timer for the deadline. Most requests arrive whole.
+    /// When the server began to wait for data, and the timer for the deadline. Created lazily, because most
+    /// requests arrive whole.
     waiting: Option<(Instant, Pin<Box<Sleep>>)>,
 }
 

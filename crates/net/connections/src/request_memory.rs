@@ -1,13 +1,14 @@
 //! Bounds the memory of large requests, from their first bytes to their response.
 //!
-//! While a request arrives, only its bytes so far count, in a budget of their own. So a slow or silent client
-//! delays no other. When it is complete, or that budget is used up, it reserves its whole size at once, and
-//! waits in order of arrival if that is not free. Then it never waits for more, so partly read requests can't
-//! block each other.
+//! While a request is arriving, only the bytes received so far count, against a separate budget. A slow or
+//! silent client therefore delays no other client. When the request is complete, or that budget is exhausted,
+//! the request reserves its whole size at once, and waits in FIFO order if that much is not free. After that
+//! it never waits for more memory, so partly read requests can't block each other.
 //!
-//! Flow control stops the client of a waiting request: TCP's, or the window of its HTTP/2 stream, which is as small as
-//! [`UNCOUNTED_BYTES_MAX`] on ports with this bound. The bytes that arrive until then have a bound of their own. A request
-//! is refused if it exceeds that, or waits too long.
+//! Flow control stops the client of a waiting request: either TCP's, or the window of its HTTP/2 stream,
+//! which is only [`UNCOUNTED_BYTES_MAX`] on ports with this bound. The bytes that arrive before the client
+//! stops count against a third budget, for waiting requests. A request is refused if it exceeds that budget,
+//! or waits too long.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -21,16 +22,18 @@ use tonic::Status;
 use crate::direct::BoxFuture;
 use crate::limits::REQUEST_MEMORY;
 
-/// Requests up to this size never wait.
+/// Requests up to this size are not counted, and never wait for memory.
 pub const UNCOUNTED_BYTES_MAX: usize = 64 << 10;
 
-/// The most that all waiting requests hold, whatever their budget is. A connection's window has room for it.
+/// The cap on the total bytes that waiting requests hold, regardless of the configured budget. A connection's
+/// flow-control window is enlarged by this amount.
 pub(crate) const WAITING_BYTES_MAX: u32 = 32 << 20;
 
-/// The longest wait. A request whose client has stopped sending loses its memory earlier.
+/// How long a request may wait for memory. A request whose client has stopped sending releases its memory
+/// sooner than this.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The bytes that one permit stands for.
+/// The number of bytes per semaphore permit.
 const UNIT_BYTES: u64 = 1 << 10;
 
 pub struct RequestMemory {
@@ -43,8 +46,8 @@ pub struct RequestMemory {
 }
 
 impl RequestMemory {
-    /// Complete requests may take `bytes`, those that arrive as much again, and those that wait
-    /// `waiting_bytes`.
+    /// `bytes` is the budget for complete requests, and also the size of the separate budget for requests
+    /// that are still arriving. `waiting_bytes` is the budget for requests that wait for memory.
     pub fn new(bytes: u64, waiting_bytes: u64, refusal: Status) -> Self {
         RequestMemory {
             bytes,
@@ -56,7 +59,8 @@ impl RequestMemory {
         }
     }
 
-    /// A request that is larger than the memory takes all of it. Its bytes so far count until then.
+    /// Reserves memory for a whole request, waiting if necessary. A request larger than the budget takes the
+    /// whole budget. `_arrived` keeps the bytes received so far counted until this returns.
     async fn reserve(
         self: Arc<Self>,
         decoder: Decoder,
@@ -85,7 +89,7 @@ fn units(bytes: u64) -> u32 {
     u32::try_from(bytes.div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX)
 }
 
-/// The code that reads a request.
+/// The kind of code that decodes a request, which determines how much memory the request needs.
 #[derive(Clone, Copy)]
 pub enum Decoder {
     Direct,
@@ -94,7 +98,7 @@ pub enum Decoder {
 }
 
 impl Decoder {
-    /// The memory of a request relative to its size, with the buffers in which it is converted.
+    /// The memory that a request needs, as a multiple of its size, including the buffers for converting it.
     fn copies(self) -> u64 {
         match self {
             Decoder::Direct => 1,
@@ -103,7 +107,8 @@ impl Decoder {
         }
     }
 
-    /// The memory of a waiting request. A handler has read a window of it, and the client has sent the next one.
+    /// The memory that a waiting request holds. With tonic or JSON it is two stream windows: the handler has
+    /// read one, and the client has sent the next.
     fn waiting_bytes(self) -> usize {
         match self {
             Decoder::Direct => UNCOUNTED_BYTES_MAX,
@@ -112,7 +117,7 @@ impl Decoder {
     }
 }
 
-/// The memory of one request. Dropping it releases the memory, or ends the wait.
+/// One request's reservation in `RequestMemory`. Dropping it releases the memory, or cancels the wait.
 pub struct Share {
     memory: Arc<RequestMemory>,
     decoder: Decoder,
@@ -131,8 +136,8 @@ impl Share {
         Share { memory: Arc::clone(memory), decoder, state: Mutex::new(State::Arriving(None)) }
     }
 
-    /// Waits until more may be read of a request of at most `size` bytes, of which `arrived` take memory so
-    /// far.
+    /// Waits until more of a request may be read. `size` is the request's maximum size, and `arrived` is the
+    /// number of its bytes that take memory so far.
     pub fn poll_reserve(
         &self,
         context: &mut Context<'_>,

@@ -1,4 +1,5 @@
-//! Connection runtimes, each on its own thread: one per core, and some for connections that send a large response.
+//! The single-threaded runtimes that serve connections: one per core, plus some for connections that are
+//! sending a large response.
 
 use std::cell::Cell;
 use std::future::{Future, ready};
@@ -13,8 +14,8 @@ use std::thread::JoinHandle;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-/// Responses up to this size are read, encoded and sent on the connection's thread, if they are in memory. That takes a
-/// fraction of a millisecond, in which the other connections of the thread wait.
+/// Responses up to this size are read, encoded and sent on the connection's thread, if they are in memory.
+/// That takes a fraction of a millisecond, in which the other connections of the thread wait.
 pub const INLINE_BYTES_MAX: u64 = 512 << 10;
 
 /// Threads of a runtime for calls that may block, such as disk access. Further calls are queued.
@@ -25,8 +26,8 @@ thread_local! {
     static HAS_LARGE_OUTPUT: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Called by a connection while it is polled. A connection with a large response to send continues on another thread, so
-/// that those on its own don't wait until a core has copied all that to the socket.
+/// Called by a connection while it is polled. A connection with a large response moves to another thread, so
+/// that the other connections on its thread don't wait while the response is copied to the socket.
 pub fn set_large_output(has_large_output: bool) {
     HAS_LARGE_OUTPUT.set(has_large_output);
 }
@@ -34,7 +35,8 @@ pub fn set_large_output(has_large_output: bool) {
 /// The runtimes that serve connections. They end when this is dropped.
 pub struct ConnectionRuntimes {
     runtimes: Vec<ConnectionRuntime>,
-    /// Number of runtimes for all connections. The others are for large responses.
+    /// The number of runtimes, at the start of `runtimes`, over which connections are distributed. The rest
+    /// are for large responses.
     ordinary: usize,
     next: AtomicUsize,
 }
@@ -47,8 +49,8 @@ struct ConnectionRuntime {
 }
 
 impl ConnectionRuntimes {
-    /// Starts `ordinary` runtimes, but at least one, and further ones for large responses. A thread calls `on_idle`
-    /// before it waits for its sockets.
+    /// Starts `ordinary` runtimes, but at least one, and further ones for large responses. A thread calls
+    /// `on_idle` before it waits for its sockets.
     pub fn start(ordinary: usize, for_large_responses: usize, on_idle: fn()) -> io::Result<Self> {
         let ordinary = ordinary.max(1);
         let runtimes = (0..ordinary + for_large_responses)
@@ -57,7 +59,7 @@ impl ConnectionRuntimes {
         Ok(ConnectionRuntimes { runtimes, ordinary, next: AtomicUsize::new(0) })
     }
 
-    /// Serves all connections on the caller's runtime, which continues when this is dropped.
+    /// Serves all connections on the caller's runtime. Dropping the result does not stop that runtime.
     pub fn current() -> Self {
         let runtime = ConnectionRuntime { handle: Handle::current(), stop: None, thread: None };
         ConnectionRuntimes { runtimes: vec![runtime], ordinary: 1, next: AtomicUsize::new(0) }
@@ -72,12 +74,12 @@ impl ConnectionRuntimes {
         self.runtimes.len()
     }
 
-    /// `number` counts from 0.
+    /// The handle of the runtime with index `number`.
     pub fn handle(&self, number: usize) -> Handle {
         self.runtimes[number].handle.clone()
     }
 
-    /// Runs a task on one runtime. `number` counts from 0.
+    /// Runs a task on the runtime with index `number`.
     pub fn spawn_on(&self, number: usize, task: impl Future<Output = ()> + Send + 'static) {
         let handle = self.handle(number);
         handle.spawn(Task::new(task, &handle, &handle));
@@ -89,7 +91,8 @@ impl ConnectionRuntimes {
         self.spawn_on(turn % self.ordinary, task);
     }
 
-    /// Serves a connection on the next runtime in turn, and on another one while it has a large response to send.
+    /// Serves a connection on the next runtime in turn, and on another one while it has a large response to
+    /// send.
     pub fn spawn_connection(&self, connection: impl Future<Output = ()> + Send + 'static) {
         let turn = self.next.fetch_add(1, Relaxed);
         let ordinary = self.handle(turn % self.ordinary);
@@ -102,7 +105,7 @@ impl ConnectionRuntimes {
 }
 
 struct Task {
-    /// Behind a pointer, so that tokio's code for tasks is compiled for one type.
+    /// Boxed, so that tokio's task code is compiled for only one future type.
     future: Pin<Box<dyn Future<Output = ()> + Send>>,
     runtime: Handle,
     /// The runtime to which the task moves when `has_large_output` changes.
@@ -137,7 +140,8 @@ impl Future for Task {
         if has_large_output == self.has_large_output {
             return Poll::Pending;
         }
-        // The first poll on the other runtime registers the new task with all wakers.
+        // Move the future into a new task on the other runtime. Its first poll there registers the new task's
+        // waker with everything that the future waits for.
         let moved = Task {
             future: replace(&mut self.future, Box::pin(ready(()))),
             runtime: self.other_runtime.clone(),
@@ -169,7 +173,8 @@ impl ConnectionRuntime {
 impl Drop for ConnectionRuntime {
     fn drop(&mut self) {
         drop(self.stop.take());
-        // An accept loop can be the last owner, if a start fails. Its thread can't wait for itself.
+        // If startup fails, an accept loop can be the last owner, and then this runs on the runtime's own
+        // thread. A thread can't join itself.
         let is_other = |thread: &JoinHandle<()>| thread.thread().id() != std::thread::current().id();
         if let Some(thread) = self.thread.take().filter(is_other) {
             // If the thread has panicked, the panic has already been logged.

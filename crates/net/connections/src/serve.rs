@@ -30,8 +30,7 @@ use crate::request_body::{RequestBody, Uploads};
 use crate::service::{ResponseBody, ResponseFuture, Service};
 use crate::socket::AnySocket;
 
-/// The last part of the timeout for the first request, here a tenth, is left for closing the connection
-/// gracefully.
+/// The last tenth of the first-request timeout is reserved for closing the connection gracefully.
 const CLOSE_TIMEOUT_DIVISOR: u32 = 10;
 
 /// Serves one connection until it ends.
@@ -76,7 +75,8 @@ async fn serve(
         Err(_) => return log_unused(client.address),
     };
     if is_http2 {
-        // gRPC clients connect before they have a call, and may keep spare connections.
+        // Clients that may stay unused get no deadline at all, because gRPC clients connect before they have
+        // a call, and may keep spare connections.
         let deadline = Some(deadline).filter(|_| !may_stay_unused);
         let (address, has_request) = (client.address, Arc::default());
         let mut connection =
@@ -84,7 +84,8 @@ async fn serve(
         return serve_http2(&mut connection, address, &has_request, limits, guard, deadline).await;
     }
     if client.tls.as_ref().is_some_and(|tls| tls.selected_http2) {
-        // The client closes its side too, so there is nothing to do about an error.
+        // The TLS handshake selected HTTP/2, but the client sent something else, so close the connection. An
+        // error is ignored, since the client closes its side too.
         let _closed = socket.shutdown().await;
         return;
     }
@@ -97,7 +98,8 @@ async fn serve(
         half_close: HalfClose::default(),
     };
     let served = serve_http1(ReadAgain::new(read, socket), service, limits, deadline);
-    // Boxed, because it is many times as large as an idle HTTP/2 connection.
+    // Boxed, because the HTTP/1 future is many times larger than an idle HTTP/2 connection, whose task would
+    // otherwise be as large.
     Box::pin(served).await;
 }
 
@@ -137,7 +139,7 @@ async fn serve_http1(
     let mut connection = pin!(connection.with_upgrades());
     let close_timeout = limits.first_request_timeout / CLOSE_TIMEOUT_DIVISOR;
     let remaining_time = tokio::select! {
-        // Connections may end in any way. The client notices errors itself.
+        // Other connection errors are not logged, because the client notices them itself.
         ended = connection.as_mut() => {
             if ended.is_err_and(|error| error.is_parse_too_large()) {
                 crate::limits::HEADERS.reached(address.map(|address| address.0));
@@ -154,13 +156,14 @@ async fn serve_http1(
     let _ = timeout(remaining_time, connection).await;
 }
 
-/// Logs at level debug only, because healthy clients open spare connections, and connect again when they have a request.
+/// Logs at level debug only, because healthy clients open spare connections, and connect again when they have
+/// a request.
 fn log_unused(address: Option<ClientAddress>) {
     let address = address.map(|address| address.0.to_string());
     tracing::debug!("remote-addr" = address, "closed a connection that had no request in time");
 }
 
-/// Returns at the deadline for the first request, if there was none.
+/// Returns at `deadline` if no request has arrived by then. Otherwise it never returns.
 async fn no_request(has_request: &AtomicBool, address: Option<ClientAddress>, deadline: Option<Instant>) {
     if let Some(deadline) = deadline {
         sleep_until(deadline).await;
@@ -171,8 +174,8 @@ async fn no_request(has_request: &AtomicBool, address: Option<ClientAddress>, de
     pending().await
 }
 
-/// A connection whose certificate is revoked is closed at once, because responses in progress may contain data
-/// that the client may not read any more.
+/// Logs that a connection was closed because its certificate is revoked. It is closed at once rather than
+/// gracefully, because responses in progress may contain data that the client may no longer read.
 fn log_revoked(address: Option<ClientAddress>) {
     let from = address.map_or_else(|| "@".to_owned(), |address| address.0.to_string());
     tracing::info!("remote-addr" = from, "closed a connection: its certificate is revoked");

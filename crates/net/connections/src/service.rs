@@ -18,29 +18,33 @@ use crate::request_memory::RequestMemory;
 
 /// Handles the requests of one connection.
 pub trait Service: Send {
-    /// The service for another connection.
+    /// Creates the service for a new connection.
     fn for_connection(&self) -> Box<dyn Service>;
 
     /// Receives the address to which the client has connected. `None` for Unix sockets.
     fn set_local_address(&mut self, _address: Option<SocketAddr>) {}
 
-    /// If so, an HTTP/2 connection is closed without a byte, so that no gRPC client counts it as ready. Only
-    /// one with the [mark of an operator](grpc_encoding::OPERATOR_MARK) is served.
+    /// Whether the server is out of service. HTTP/2 connections are then closed without sending a byte, so
+    /// that no gRPC client considers them ready. Only connections with the
+    /// [mark of an operator](grpc_encoding::OPERATOR_MARK) are served.
     fn is_out_of_service(&self) -> bool {
         false
     }
 
-    /// Whether the client of a call at this path may be silent, and may leave responses unread, for any time.
+    /// Whether calls to this path are exempt from stall timeouts: the client may send nothing, and leave
+    /// responses unread, indefinitely.
     fn may_pause(&self, path: &str) -> bool;
 
     fn respond(&self, request: Request<RequestBody>) -> ResponseFuture;
 
-    /// The handlers of the hot gRPC methods. Without them, these calls go to [`respond`](Self::respond) too.
+    /// The fast-path handlers for the most frequent gRPC methods. If there are none, those calls go to
+    /// [`respond`](Self::respond) too.
     fn direct_calls(&self) -> Option<&dyn DirectCalls> {
         None
     }
 
-    /// The bound for large requests in progress, if there is one. With it, a connection buffers less of a request.
+    /// The memory budget for large requests in progress, if any. With a budget, a connection buffers less of
+    /// each request.
     fn request_memory(&self) -> Option<&Arc<RequestMemory>> {
         None
     }
@@ -50,7 +54,8 @@ pub type ResponseFuture = Pin<Box<dyn Future<Output = Response<ResponseBody>> + 
 
 pub struct ResponseBody {
     body: UnsyncBoxBody<Bytes, Status>,
-    /// Responses of gRPC have no date and no length, and their clients stop sending when they get one.
+    /// Whether this is a gRPC response. Those have no `date` or `content-length` header, and their clients
+    /// stop sending when they receive one.
     pub(crate) is_grpc: bool,
 }
 

@@ -1,14 +1,14 @@
-//! A slow network link for tests. Those of crate `server` include this file too.
+//! A simulated slow network link for tests. The tests of crate `server` include this file too.
 
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex, split};
 use tokio::time::sleep;
 
-/// Bits per second.
+/// The rate of a dial-up modem, in bits per second.
 pub const MODEM: usize = 56_000;
 
-/// The same connection over a link with this rate in both directions.
+/// Wraps `socket` in a link that is limited to `bits_per_sec` in each direction.
 pub fn slow(socket: DuplexStream, bits_per_sec: usize) -> DuplexStream {
     async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, bits_per_sec: usize) {
         let mut buffer = vec![0; bits_per_sec / 80];

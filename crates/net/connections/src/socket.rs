@@ -17,20 +17,22 @@ pub const BACKLOG: i32 = 4096;
 /// Time without data on a TCP connection after which the kernel probes whether the other side still exists.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 
-/// Data that waits in the kernel until a slow link or a slow client takes it. With the system's own limit of several
-/// megabytes, the server would see no progress for minutes, and short responses would wait as long.
+/// The limit for unsent data in the kernel's socket buffer (`TCP_NOTSENT_LOWAT`). With the default of several
+/// megabytes and a slow link or client, the server would see no progress for minutes, and short responses
+/// would be delayed as long.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 512 << 10;
 
-/// A connected socket of any kind, with or without TLS. Behind a pointer, so that the code that serves connections is
-/// compiled once.
+/// A connected socket of any kind, with or without TLS. It is boxed, so that the code that serves connections
+/// is compiled only once.
 pub type AnySocket = Box<dyn Connected>;
 
 pub trait Connected: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Connected for S {}
 
-/// Clones share the socket, which is closed with the last one.
+/// A listening socket with its TLS settings. Clones share the socket, which is closed when the last clone is
+/// dropped.
 #[derive(Clone)]
 pub struct Listener {
     pub socket: Arc<BoundSocket>,
@@ -41,7 +43,8 @@ pub struct Listener {
 #[derive(Clone, Default)]
 pub struct Security {
     pub plain: bool,
-    /// If connections without TLS are accepted too, the first byte of a connection decides.
+    /// `None` disables TLS. If `plain` is set too, a connection's first byte decides which of the two it
+    /// uses.
     pub tls: Option<TlsAcceptor>,
 }
 
@@ -72,7 +75,7 @@ pub struct UnixSocket {
 
 impl Drop for UnixSocket {
     fn drop(&mut self) {
-        // If the file stays, the next server removes it.
+        // If removal fails, the next server that binds this path removes the file.
         let _ = std::fs::remove_file(&self.path);
     }
 }
@@ -82,7 +85,8 @@ impl BoundSocket {
         if !address.ip().is_unspecified() {
             return listen(address, reuse_port);
         }
-        // All addresses of the machine, IPv4 and IPv6. If this fails, the machine may have no IPv6.
+        // For an unspecified address, listen on both IPv4 and IPv6. If that fails, the machine may lack IPv6,
+        // so fall back to IPv4.
         let all = SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), address.port());
         match listen(all, reuse_port) {
             Err(error) if address.is_ipv4() && error.kind() != io::ErrorKind::AddrInUse => {
@@ -92,7 +96,7 @@ impl BoundSocket {
         }
     }
 
-    /// Unlike [`bind_tcp`](Self::bind_tcp), this takes `0.0.0.0` for IPv4 alone.
+    /// Binds to `address` as given. Unlike in [`bind_tcp`](Self::bind_tcp), `0.0.0.0` means IPv4 only.
     pub fn bind_tcp_as_given(address: SocketAddr) -> io::Result<BoundSocket> {
         listen(address, false)
     }
@@ -108,7 +112,8 @@ impl BoundSocket {
                 Err(error) => return Err(error),
                 Ok(_) => return Err(io::ErrorKind::AddrInUse.into()),
             },
-            // For files that are no stale sockets, and if the metadata can't be read, `bind` returns the error.
+            // If the file is not a socket, or its metadata can't be read, leave it to `bind` to report any
+            // error.
             _ => {}
         }
         let listener = UnixListener::bind(&path)?;
@@ -116,8 +121,8 @@ impl BoundSocket {
         Ok(BoundSocket::Unix(UnixSocket { listener, path }))
     }
 
-    /// Has TCP connections refused until they are accepted again. The port stays bound. Only Linux can do that; elsewhere,
-    /// clients wait.
+    /// Makes the kernel refuse TCP connections until an accept loop calls `listen` again. The port stays
+    /// bound. This works only on Linux; elsewhere, clients wait instead.
     pub fn refuse(&self) {
         if let BoundSocket::Tcp(socket) = self {
             let _ = SockRef::from(socket).shutdown(Shutdown::Read);
@@ -144,7 +149,7 @@ fn listen(address: SocketAddr, reuse_port: bool) -> io::Result<BoundSocket> {
     socket.set_reuse_port(reuse_port)?;
     // Accepted sockets inherit these options.
     socket.set_tcp_nodelay(true)?;
-    // Some sandboxes lack this option.
+    // The error is ignored because some sandboxes lack this option.
     #[cfg(target_os = "linux")]
     let _ = socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(TCP_KEEPALIVE).with_interval(TCP_KEEPALIVE))?;

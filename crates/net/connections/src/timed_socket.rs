@@ -12,11 +12,11 @@ use tokio::time::{Sleep, sleep};
 static BLOCKED_SOCKET: Limit =
     Limit::new("a socket that accepts no data", "check the network, and whether the client hangs");
 
-/// A socket whose writes fail when it has accepted nothing for a time.
+/// A socket whose writes fail once it has accepted no data for `timeout`.
 pub struct TimedSocket<S> {
     socket: S,
     timeout: Duration,
-    /// Exists while the socket accepts no data.
+    /// Runs while a write is blocked; `None` otherwise.
     timer: Option<Pin<Box<Sleep>>>,
 }
 
@@ -25,7 +25,7 @@ impl<S> TimedSocket<S> {
         TimedSocket { socket, timeout, timer: None }
     }
 
-    /// Whether the last write has to wait.
+    /// Whether the last write could not proceed because the socket accepts no data.
     pub fn is_blocked(&self) -> bool {
         self.timer.is_some()
     }

@@ -1,4 +1,4 @@
-//! Lookups that block. They may also be called on a thread of a tokio runtime.
+//! Blocking name lookups. They are also safe to call on a thread of a tokio runtime.
 
 use std::io;
 use std::net::SocketAddr;

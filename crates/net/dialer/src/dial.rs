@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use crate::addresses;
 
-/// Time that an address is tried alone before the next one is tried too, as in Go.
+/// The delay before the next address is tried in parallel with the previous one, as in Go.
 const HEAD_START: Duration = Duration::from_millis(300);
 
 /// Connects to a host. If there is no response, this ends only with the timeout of the operating system.
@@ -50,7 +50,8 @@ async fn connect_one(from: Option<IpAddr>, to: SocketAddr) -> io::Result<TcpStre
     socket.connect(to).await
 }
 
-/// Alternates between the families, beginning with that of the first address. Each family keeps its order.
+/// Reorders addresses to alternate between IPv4 and IPv6, beginning with the family of the first one. The
+/// order within each family is kept.
 fn alternate(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let first_is_v4 = addresses.first().is_some_and(SocketAddr::is_ipv4);
     let (first, second): (Vec<_>, Vec<_>) =
@@ -65,9 +66,9 @@ fn alternate(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     mixed
 }
 
-/// Returns the result of the first attempt that succeeds, else the error of the first that failed, or `None`
-/// if there are no attempts. The next attempt starts when one fails. It also starts after `head_start`, and
-/// then both continue.
+/// Runs attempts with staggered starts. The next attempt starts when one fails, or after `head_start`, in
+/// which case both keep running. Returns the first success, else the first error, or `None` if there are no
+/// attempts.
 pub async fn race<T, E, A>(
     attempts: impl IntoIterator<Item = A>,
     head_start: Duration,

@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 use self::message::{Name, Record, RecordType};
 use crate::{NameError, Problem, order, parse_address, source_address};
 
-/// Top-level domains that the DNS does not have (RFC 6761, RFC 7686). They are not queried.
+/// Special-use top-level domains that do not exist in the DNS (RFC 6761, RFC 7686). They are not queried.
 const NOT_IN_DNS: [&str; 3] = ["invalid", "localhost", "onion"];
 
 /// The hosts file and the DNS settings for lookups.
@@ -21,7 +21,7 @@ const NOT_IN_DNS: [&str; 3] = ["invalid", "localhost", "onion"];
 pub struct Dns {
     /// The text of a hosts file. Each line has an address and its names.
     hosts: String,
-    /// Whether the hosts file is only for names that the DNS does not have.
+    /// Whether the DNS is queried first, with the hosts file only as a fallback.
     is_before_hosts: bool,
     /// The name servers, in the order in which they are queried.
     servers: Vec<SocketAddr>,
@@ -32,17 +32,18 @@ pub struct Dns {
     head_start: Duration,
     /// Whether all queries use TCP.
     uses_tcp: bool,
-    /// Whether a query for IPv4 waits for the end of that for IPv6. Some firewalls lose one of two.
+    /// Whether the A query is sent only after the AAAA query has finished. Some firewalls drop one of two
+    /// parallel queries.
     is_sequential: bool,
-    /// The search list, and the number of dots from which on a name is first tried without it.
+    /// The search domains. A name with at least `ndots` dots is first tried without them.
     search: Vec<String>,
     ndots: usize,
 }
 
-/// A server of a service, as one of its SRV records names it.
+/// The data of an SRV record, which names one server of a service.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Service {
-    /// Servers with the lowest number are used first.
+    /// Servers with the lowest priority value are used first.
     pub priority: u16,
     /// A host name without the dot at its end, or an address.
     pub host: String,
@@ -58,7 +59,7 @@ impl Dns {
             return Ok(vec![address]);
         }
         let mut found = self.in_hosts(host);
-        // Names below `localhost` stand for this machine too (RFC 6761).
+        // Subdomains of `localhost` also resolve to the loopback addresses (RFC 6761).
         if found.is_empty() && top_level_domain(host) == "localhost" {
             found = vec![Ipv6Addr::LOCALHOST.into(), Ipv4Addr::LOCALHOST.into()];
         } else if found.is_empty() || self.is_before_hosts && top_level_domain(host) != "localhost" {
@@ -68,7 +69,7 @@ impl Dns {
         Ok(found.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
     }
 
-    /// Returns the names of an address, without the dots at their ends.
+    /// Reverse lookup: returns the names of an address, without trailing dots.
     pub async fn names(&self, address: IpAddr) -> Result<Vec<String>, NameError> {
         let names: Vec<_> =
             self.entries().filter(|(ip, _)| *ip == address).map(|(_, name)| without_dot(name)).collect();
@@ -106,8 +107,8 @@ impl Dns {
             .collect()
     }
 
-    /// The addresses and names in the hosts file. It may be long, and is read for a single lookup, so it is
-    /// not made into a table.
+    /// Iterates over the (address, name) pairs of the hosts file. No table is built, because the file may be
+    /// long and is read for a single lookup.
     fn entries(&self) -> impl Iterator<Item = (IpAddr, &str)> {
         self.hosts.lines().flat_map(|line| {
             let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
@@ -127,8 +128,8 @@ impl Dns {
             .collect())
     }
 
-    /// Queries the records of a name. With a search list, these are the records of the first full name that
-    /// has any. There is at least one.
+    /// Queries the records of a name. The search list may expand it to several full names; the first that has
+    /// records wins. An `Ok` result is never empty.
     fn look_up<'a>(
         &'a self,
         name: &'a str,
@@ -141,7 +142,7 @@ impl Dns {
         let mut problem = Problem::NoSuchHost;
         let in_dns =
             self.full_names(name).filter(|full| !NOT_IN_DNS.contains(&top_level_domain(full).as_str()));
-        // A name that is invalid in the DNS has no records.
+        // Skip names that are not valid in the DNS, since they can't have records.
         for full in in_dns.filter_map(|full| Name::parse(&full)) {
             match self.records(&full, types).await {
                 Ok(records) => return Ok(records),
@@ -172,7 +173,7 @@ fn or_else<T>(in_dns: Result<Vec<T>, NameError>, in_hosts: Vec<T>) -> Result<Vec
     }
 }
 
-/// The name that has the PTR records of an address.
+/// Returns the name under which the PTR records of an address are looked up.
 fn reverse_name(address: IpAddr) -> String {
     match address {
         IpAddr::V4(v4) => {

@@ -1,19 +1,20 @@
-//! Name lookups and TCP connections, for everything that is connected to or listened on by name.
+//! Name lookups and TCP connections, for all code that connects to or listens on a host name.
 //!
 //! The C library is not used. It would load the modules that the machine's `nsswitch.conf` names, which a
 //! static binary can't do. etcd does not use it either: its binaries are built without cgo, and contain Go's
 //! own resolver. This crate works like that resolver: [`Dns`] reads `/etc/hosts` and `/etc/resolv.conf`, and
-//! queries the name servers that are listed there. `/etc/nsswitch.conf` says which comes first. The files are read
-//! for every name, which takes some microseconds. Changes therefore apply to the next connection, and there is no
-//! cache to invalidate.
+//! queries the name servers that are listed there. `/etc/nsswitch.conf` says which comes first. The files are
+//! read for every name, which takes some microseconds. Changes therefore apply to the next connection, and
+//! there is no cache to invalidate.
 //!
-//! The addresses of a host are sorted as in RFC 6724 (module `order`), with those last that this machine has
-//! no route to. Connections are attempted in this order, but alternate between IPv4 and IPv6, and each
-//! attempt has a head start on the next (RFC 8305). An address or a family whose packets are dropped
-//! therefore costs a fraction of a second, and not the whole timeout.
+//! The addresses of a host are sorted as in RFC 6724 (module `order`), with unroutable ones last. Connections
+//! are attempted in this order, but alternate between IPv4 and IPv6, and each attempt has a head start on the
+//! next (Happy Eyeballs, RFC 8305). An address or a family whose packets are dropped therefore costs a
+//! fraction of a second, and not the whole timeout.
 //!
-//! Deliberately missing: the other sources that `nsswitch.conf` may name (mDNS, LDAP, names of containers), since etcd
-//! lacks them too; a cache; and the options `rotate`, `trust-ad` and `no-reload` of `resolv.conf`, which change no result.
+//! Deliberately missing: the other sources that `nsswitch.conf` may name (mDNS, LDAP, names of containers),
+//! since etcd lacks them too; a cache; and the options `rotate`, `trust-ad` and `no-reload` of `resolv.conf`,
+//! which change no result.
 
 // This crate reads files of the system and uses the network.
 #![allow(clippy::disallowed_methods)]
@@ -76,7 +77,7 @@ pub async fn addresses(host: &str, port: u16) -> Result<Vec<SocketAddr>, NameErr
     }
 }
 
-/// Chooses the address to listen on: the first one of IPv4 if there is any, as in Go.
+/// Chooses the address to listen on: the first IPv4 address, as in Go, or else the first address.
 pub fn listen_address(addresses: &[SocketAddr]) -> Option<SocketAddr> {
     addresses.iter().find(|address| address.is_ipv4()).or(addresses.first()).copied()
 }
@@ -91,7 +92,7 @@ pub fn split_host_port(authority: &str) -> Option<(&str, u16)> {
     }
 }
 
-/// Parses a host that is an address.
+/// Parses a host that is a literal IP address, with optional brackets and zone. Returns `None` for a name.
 fn parse_address(host: &str, port: u16) -> Option<SocketAddr> {
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     match host.split_once('%') {
@@ -100,10 +101,11 @@ fn parse_address(host: &str, port: u16) -> Option<SocketAddr> {
     }
 }
 
-/// The index of a network interface, by its number or name. A link-local address needs it.
+/// Returns the index of the network interface that an IPv6 zone gives by number or name. Link-local addresses
+/// need it.
 fn interface_index(zone: &str) -> Option<u32> {
     let number = zone.parse().ok();
-    // Elsewhere, rustix can't look up the name.
+    // rustix can look up an interface by name only on Linux.
     #[cfg(target_os = "linux")]
     let number = number.or_else(|| {
         let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).ok()?;
@@ -115,12 +117,12 @@ fn interface_index(zone: &str) -> Option<u32> {
 /// The source address of packets to an address, or `None` if there is no route. Nothing is sent.
 fn source_address(to: IpAddr) -> Option<IpAddr> {
     let socket = UdpSocket::bind((any_address(to), 0)).ok()?;
-    // The port has no meaning here.
+    // Any port will do: connecting a UDP socket only selects a route.
     socket.connect((to, 9)).ok()?;
     Some(socket.local_addr().ok()?.ip())
 }
 
-/// The local address that leaves the choice to the operating system, in the family of a remote address.
+/// Returns the wildcard address (`0.0.0.0` or `::`) of the same family as `to`.
 fn any_address(to: IpAddr) -> IpAddr {
     match to {
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),

@@ -2,9 +2,9 @@
 //!
 //! Addresses that this machine has no route to come last. The others are compared by whether the source and
 //! the destination have the same scope and the same kind of network, and then by the precedence of each kind:
-//! IPv6 before IPv4, but IPv4 before private IPv6 networks. Equal addresses stay in the order of the
-//! response, by which name servers spread load. Go also sorts IPv6 addresses by their longest common prefix
-//! (rule 9), which is missing here.
+//! IPv6 before IPv4, but IPv4 before private IPv6 networks. Addresses of equal rank keep the order of the
+//! response, because name servers use that order to spread load. Go also sorts IPv6 addresses by their
+//! longest common prefix (rule 9), which is missing here.
 
 use std::cmp::Reverse;
 use std::net::IpAddr;
@@ -20,7 +20,7 @@ pub fn sort(addresses: &mut [IpAddr], source: impl Fn(IpAddr) -> Option<IpAddr>)
     }
 }
 
-/// The rank of an address by rules 2, 5, 6 and 8. The lowest is the best.
+/// Returns the sort key of an address, by rules 2, 5, 6 and 8 of RFC 6724, section 6. The lowest is the best.
 fn rank(to: IpAddr, from: IpAddr) -> (bool, bool, Reverse<u8>, Scope) {
     let ((precedence, label), (_, own)) = (policy(to), policy(from));
     let scope = scope(to);
@@ -44,7 +44,7 @@ fn scope(address: IpAddr) -> Scope {
     }
 }
 
-/// The precedence and the label of an address, from the table in section 2.1.
+/// Returns the precedence and the label of an address, from the policy table in RFC 6724, section 2.1.
 fn policy(address: IpAddr) -> (u8, u8) {
     let IpAddr::V6(v6) = address else {
         return (35, 4);

@@ -7,10 +7,10 @@
 //! * [`service`]: a registry in any other etcd cluster (`--discovery-endpoints`). The operator has written
 //!   the size of the new cluster there, under a token. Each member registers and waits for the others.
 //!
-//! IDs are computed only from peer URLs and the token, so members that receive the same URLs form the same
-//! cluster. A member that has data no longer uses discovery.
+//! Member and cluster IDs are computed only from the peer URLs and the token, so members that receive the
+//! same URLs form the same cluster. A member that has data no longer uses discovery.
 //!
-//! Source: etcd's `client/pkg/srv` and `server/etcdserver/api/v3discovery`. Deliberately missing: the first
+//! Source: etcd's `client/pkg/srv` and `server/etcdserver/api/v3discovery`. Deliberately missing: the old v2
 //! discovery service (`--discovery`), which etcd has removed too, and the SRV records of client ports, which
 //! only clients use.
 

@@ -5,8 +5,8 @@
 //! /_etcd/registry/<token>/members/<id>       a member: "name=url", or "name=url,name=url"
 //! ```
 //!
-//! Members count in the order in which their keys were created. When the cluster has its full size, further
-//! members are rejected. A member that registers again after a crash keeps its position.
+//! Members are admitted in the order in which their keys were created. When the cluster has its full size,
+//! further members are rejected. A member that registers again after a crash keeps its position.
 
 use types::MemberId;
 
@@ -62,7 +62,7 @@ pub fn parse_size(text: &[u8]) -> Option<usize> {
     usize::try_from(size).ok().filter(|size| *size > 0)
 }
 
-/// The registered members of a new cluster, by the create revision of their keys.
+/// The registered members of a new cluster, sorted by the create revision of their keys.
 #[derive(Clone, Debug)]
 pub struct Registry {
     size: usize,
@@ -70,22 +70,21 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// No members yet, of a cluster of this size.
+    /// Creates an empty registry for a cluster of `size` members.
     pub fn new(size: usize) -> Self {
         Self { size, entries: Vec::new() }
     }
 
-    /// The size of the cluster.
     pub fn size(&self) -> usize {
         self.size
     }
 
-    /// The number of registered members, which may be larger than the size.
+    /// The number of registered members, which may exceed the size of the cluster.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Adds a member at its position.
+    /// Inserts a member in the order of create revisions. Rejects a malformed value or a duplicate key.
     pub fn add(&mut self, entry: Entry) -> Result<(), Rejected> {
         if !entry.value.contains('=') {
             return Err(Rejected::Invalid);
@@ -108,12 +107,12 @@ impl Registry {
         self.cluster_members().len() == self.size
     }
 
-    /// Whether the cluster has its full size without the member that has this key.
+    /// Whether other members have already filled the cluster, so that the member with this key can't join.
     pub fn is_full_without(&self, key: &str) -> bool {
         self.is_complete() && self.cluster_members().iter().all(|entry| entry.key != key)
     }
 
-    /// The values of the cluster's members.
+    /// Returns the registered value (`name=url,...`) of each member of the cluster.
     pub fn members(&self) -> Vec<String> {
         self.cluster_members().iter().map(|entry| entry.value.clone()).collect()
     }

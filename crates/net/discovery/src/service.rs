@@ -25,9 +25,10 @@ use types::print::without_user;
 
 use crate::registry::{Entry, Registry, member_key, members_prefix, parse_size, size_key};
 
-/// Interval at which a waiting member checks that its endpoint is still connected.
+/// Interval at which a member that waits for its peers checks that it is still connected to the discovery
+/// service.
 const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The wait doubles with each consecutive failure, but no more often than this: up to 256 s.
+/// The retry wait doubles with each consecutive failure, at most this many times: up to 256 s.
 const DOUBLINGS_MAX: u32 = 8;
 
 /// The endpoints of the discovery service and the settings for connections to it.
@@ -37,9 +38,9 @@ pub struct Settings {
     pub endpoints: Vec<String>,
     /// The token under which the new cluster is registered.
     pub token: String,
-    /// The timeout of a connection.
+    /// The timeout for establishing a connection.
     pub dial_timeout: Duration,
-    /// The timeout of a request, without the time for the connection.
+    /// The timeout of a request, not counting the time to connect.
     pub request_timeout: Duration,
     /// Idle time after which a ping is sent.
     pub keepalive_interval: Option<Duration>,
@@ -91,8 +92,8 @@ pub enum JoinError {
 }
 
 /// Registers a member and waits until the cluster has its full size. `own` describes the member in the format
-/// of `--initial-cluster`. Returns the descriptions of all members as they have registered them, without a
-/// check.
+/// of `--initial-cluster`. Returns the descriptions of all members exactly as they were registered, without
+/// validating them.
 pub fn join<'a>(
     settings: &'a Settings,
     id: MemberId,
@@ -128,8 +129,8 @@ async fn join_service(settings: &Settings, id: MemberId, own: &str) -> Result<Ve
 struct Service<'a> {
     settings: &'a Settings,
     endpoints: Vec<Uri>,
-    /// Counts the endpoints that were tried. The next request goes to the one that responded last, or to the
-    /// one after an endpoint that failed.
+    /// Selects the endpoint for the next request, modulo the number of endpoints. It advances only after a
+    /// failure.
     endpoint_index: usize,
     /// The number of consecutive rounds over all endpoints that have failed.
     failures: u32,
@@ -146,7 +147,8 @@ impl<'a> Service<'a> {
     }
 
     async fn join(&mut self, key: &str, own: &str) -> Result<Vec<String>, JoinError> {
-        // This fails if the cluster is full, so that a member that is too late does not register.
+        // Read the registry first. This fails if the cluster is full, so that a member that is too late does
+        // not register.
         self.read_registry(key).await?;
         self.register(key, own).await?;
         loop {
@@ -163,7 +165,8 @@ impl<'a> Service<'a> {
         }
     }
 
-    /// Reads the registered members, and the revision of this read.
+    /// Returns the registered members and the revision at which they were read. Fails if the cluster is full
+    /// without the member that has `key`.
     async fn read_registry(&mut self, key: &str) -> Result<(Registry, i64), JoinError> {
         let token = &self.settings.token;
         let (size_key, prefix) = (size_key(token), members_prefix(token));
@@ -204,7 +207,8 @@ impl<'a> Service<'a> {
         Ok(())
     }
 
-    /// Waits until the cluster has its full size. The inner error is that of a watch that broke.
+    /// Watches the registry until the cluster has its full size. The inner error means that the watch broke
+    /// and can be retried; the outer one is permanent.
     async fn watch(&mut self, registry: &mut Registry, from: i64) -> Result<Result<(), Error>, JoinError> {
         if registry.is_complete() {
             return Ok(Ok(()));
@@ -217,12 +221,14 @@ impl<'a> Service<'a> {
                 start_revision: from,
                 ..WatchCreateRequest::default()
             };
-            // Without a leader, a member that is disconnected from the others would keep the watch open forever.
+            // Require a leader. Otherwise a member of the discovery service that is cut off from the others
+            // would keep the watch open forever.
             Ok((client.requiring_leader().watch(create).await?, client))
         };
         let (mut watcher, client) = self.call_with_retries("watch for members", open).await?;
         while !registry.is_complete() {
-            // The watcher would wait for its endpoint to return, while another one may serve.
+            // Check the connection periodically. The watcher alone would wait for its endpoint to come back,
+            // although another endpoint may be available.
             let next = match timeout(CONNECTION_CHECK_INTERVAL, watcher.next()).await {
                 Ok(events) => {
                     events.unwrap_or(Err(Error::Closed)).map(|events| add_members(registry, events))
@@ -241,7 +247,8 @@ impl<'a> Service<'a> {
         Ok(Ok(()))
     }
 
-    /// Makes a call at one endpoint after the other, until one responds.
+    /// Tries `call` at each endpoint in turn until it succeeds or fails permanently. Backs off after each
+    /// failed round.
     async fn call_with_retries<T>(
         &mut self,
         step: &str,

@@ -11,7 +11,7 @@
 //! SRV records do not contain the names of members. Until the members publish their names, they are known as
 //! `0`, `1`, ... to each other (each service counts from 0). A member recognizes its own record by the
 //! address: one of the addresses that it advertises must be an address of the record's host. The URL keeps
-//! the host name of the record, because IDs are computed from its text.
+//! the host name of the record, because member IDs are computed from the text of the URL.
 
 #[cfg(test)]
 mod tests;
@@ -24,7 +24,7 @@ use tasks::join_all;
 use thiserror::Error;
 use tracing::{info, warn};
 
-/// The records to look up, and the member that does.
+/// The SRV records to look up, and the identity of the member that looks them up.
 #[derive(Clone, Debug)]
 pub struct Query {
     /// The domain that has the records.
@@ -45,7 +45,7 @@ pub struct PeerUrl {
     pub port: u16,
 }
 
-/// The protocol between members. Each has a service of its own in the DNS.
+/// The scheme of a peer URL. Each scheme has its own SRV service name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scheme {
     Https,
@@ -58,10 +58,10 @@ pub enum SrvError {
     /// The member's own address can't be resolved.
     #[error("cannot resolve an advertised peer URL: {0}")]
     Advertised(NameError),
-    /// Neither service has a member.
+    /// Neither SRV service lists a usable member.
     #[error("{0}")]
     Nobody(String),
-    /// There are members, but none is the one that makes the query.
+    /// The records list members, but not the local one.
     #[error("cannot find local etcd member {0:?} in SRV records")]
     LocalNameMissing(String),
 }
@@ -141,7 +141,7 @@ async fn list(
             return Listed { problems: vec![problem], ..Listed::default() };
         }
     };
-    // The priority is the first field that is compared.
+    // This sorts by priority, which is the first field of `Service`.
     targets.sort_unstable();
     let resolved = targets.into_iter().map(|target| async {
         let addresses = dns.addresses(&target.host, target.port).await;
@@ -151,8 +151,9 @@ async fn list(
     name_members(scheme, service, &query.name, own, resolved)
 }
 
-/// Gives names to the targets of a service. A target is left out if it can't be resolved, or if it is the
-/// address of this member with the other scheme.
+/// Assigns member names to the targets of a service: `own_name` to this member, and numbers to the others. A
+/// target is left out if it can't be resolved, or if it is this member's address with a different scheme than
+/// advertised.
 fn name_members(
     scheme: Scheme,
     service: &str,
@@ -185,7 +186,7 @@ fn name_members(
     listed
 }
 
-/// The addresses of the member that makes the query, with the scheme of each.
+/// Resolves this member's advertised peer URLs, and maps each address to the scheme of its URL.
 async fn own_addresses(dns: &Dns, advertised: &[PeerUrl]) -> Result<HashMap<SocketAddr, Scheme>, SrvError> {
     let mut own = HashMap::new();
     for url in advertised {

@@ -6,7 +6,7 @@ mod unary;
 
 pub use unary::{Precheck, decode_request};
 
-/// What the handler of a call returns.
+/// The result of a gRPC handler.
 pub type Reply<T> = Result<tonic::Response<T>, tonic::Status>;
 
 include!("generated/all/services.rs");

@@ -1,7 +1,8 @@
 //! Serves all unary methods with one instance of tonic's server code.
 //!
-//! Tonic would compile it for the messages of each method, and there are some fifty methods. Here, requests are
-//! passed as bytes, and responses behind a pointer. The generated stubs call this module.
+//! Tonic would otherwise compile that code separately for each method's message types, and there are about
+//! fifty methods. Here, requests are passed as bytes and responses as trait objects. The generated stubs call
+//! this module.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -31,13 +32,14 @@ impl<M: Message> Encode for M {
 
 type AnyFuture = Pin<Box<dyn Future<Output = Result<Response<AnyResponse>, Status>> + Send>>;
 
-/// As an extension of a request, checks its message before it is decoded.
+/// A request extension that validates the encoded message before it is decoded.
 #[derive(Clone)]
 pub struct Precheck(pub Arc<dyn Fn(&[u8]) -> Check + Send + Sync>);
 
 type Check = Result<(), Status>;
 
-/// Decodes a request. Only transactions can nest too deeply for the decoder, and etcd counts their operations.
+/// Decodes a request. Only transactions can exceed the decoder's recursion limit. etcd counts nested
+/// operations, so that failure is reported with etcd's "too many operations" error.
 pub fn decode_request<M: Message + Default>(message: Bytes) -> Result<M, Status> {
     M::decode(message).map_err(|error| match error.to_string() {
         cause if cause.ends_with("recursion limit reached") => {
@@ -47,7 +49,7 @@ pub fn decode_request<M: Message + Default>(message: Bytes) -> Result<M, Status>
     })
 }
 
-/// A unary method of any type.
+/// A unary method with its message types erased.
 pub struct AnyMethod(Box<dyn FnMut(Request<Bytes>) -> AnyFuture + Send>);
 
 impl AnyMethod {

@@ -1,4 +1,5 @@
-//! A codec for messages that are already encoded, so that the code for calls is compiled once, not for each kind of call.
+//! A codec that passes messages as encoded bytes, so that tonic's call code is compiled once instead of once
+//! per message type.
 
 use bytes::{Buf, BufMut, Bytes};
 use tonic::Status;

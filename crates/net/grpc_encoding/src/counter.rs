@@ -1,7 +1,7 @@
 //! Counts the messages in a body.
 
-/// Finds the messages in a body. Each message is a flag, a big-endian length of four bytes, and that many
-/// bytes. HTTP/2 frames may split them anywhere.
+/// Counts the gRPC messages in a body as it streams by. Each message is a flag byte, a four-byte big-endian
+/// length, and that many bytes. HTTP/2 frames may split a message anywhere.
 #[derive(Default)]
 pub struct MessageCounter {
     /// Number of bytes of the prefix that have arrived.
@@ -14,14 +14,14 @@ pub struct MessageCounter {
 impl MessageCounter {
     const PREFIX: u8 = 5;
 
-    /// Reads a chunk. Returns the number of messages that end in it, and of the bytes in it that belong to
-    /// messages.
+    /// Reads a chunk. Returns the number of messages that end in the chunk, and the number of its bytes that
+    /// are message payload.
     #[inline]
     pub fn feed(&mut self, mut data: &[u8]) -> (u64, u64) {
         let (mut messages, mut bytes) = (0, 0);
         while let Some((first, rest)) = data.split_first() {
             if self.prefix < Self::PREFIX {
-                // The four bytes of the length shift out the flag.
+                // The flag byte is shifted in too, but the four length bytes push it out of the `u32`.
                 self.length = self.length << 8 | u32::from(*first);
                 self.prefix += 1;
                 data = rest;

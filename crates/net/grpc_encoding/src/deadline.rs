@@ -10,7 +10,7 @@ use http::HeaderMap;
 use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::Status;
 
-/// Length of the header's value: up to eight digits, and the unit.
+/// The valid lengths of a `grpc-timeout` value: one to eight digits, plus the unit.
 const TEXT_BYTES: std::ops::RangeInclusive<usize> = 2..=9;
 
 /// The deadline of a call. Its timer is created when the call first has to wait.
@@ -26,13 +26,14 @@ impl Clone for Deadline {
 }
 
 impl Deadline {
-    /// Reads the deadline from the headers of a request. If there are several, the last one counts.
+    /// Reads the deadline from a request's `grpc-timeout` header. If the header is repeated, the last value
+    /// wins.
     pub(crate) fn of(headers: &HeaderMap) -> Result<Option<Self>, String> {
         let mut timeout = None;
         for value in headers.get_all("grpc-timeout") {
             timeout = Some(parse(&String::from_utf8_lossy(value.as_bytes()))?);
         }
-        // A deadline later than the clock can represent is none.
+        // A deadline too far away for the clock to represent is treated as no deadline.
         let at = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         Ok(at.map(|at| Deadline { at, timer: None }))
     }
@@ -56,8 +57,8 @@ pub fn parse_timeout(value: &[u8]) -> Option<Duration> {
 /// The status of a call whose deadline has passed.
 pub fn exceeded() -> Status {
     let mut status = Status::deadline_exceeded("context deadline exceeded");
-    // A status with a source is a transport error. The server counts the others as invalid messages of the
-    // client.
+    // Set a source to mark this as a transport error. The server counts a status without a source as an
+    // invalid request from the client.
     status.set_source(Arc::new(io::Error::from(io::ErrorKind::TimedOut)));
     status
 }

@@ -18,7 +18,7 @@ pub fn compress(message: &[u8]) -> io::Result<Vec<u8>> {
 /// Why a message can't be decompressed.
 #[derive(Debug)]
 pub enum Problem {
-    /// The message is larger than the limit. What follows the limit is not decompressed.
+    /// The decompressed message exceeds the limit. Decompression stops at the limit.
     TooLarge,
     /// The message is not in gzip format, or damaged.
     Damaged(io::Error),

@@ -1,12 +1,12 @@
 //! Deadlines and compression of gRPC calls, and [a codec](EncodedCodec) that leaves messages encoded.
 //!
-//! Clients request the first two in the headers `grpc-timeout` and `grpc-encoding`. Tonic leaves deadlines to the
-//! server, and configures compression only for a whole service. This crate applies both to each call as
-//! grpc-go's servers do, with the same error messages:
+//! Clients request deadlines and compression in the headers `grpc-timeout` and `grpc-encoding`. Tonic leaves
+//! deadlines to the server, and configures compression only for a whole service. This crate applies both to
+//! each call as grpc-go's servers do, with the same error messages:
 //!
 //! * When the deadline passes, the handler is dropped, its streams end, and the response is
-//!   `DeadlineExceeded`. Most clients enforce the deadline themselves. This is for those that do not, or that
-//!   are gone.
+//!   `DeadlineExceeded`. Most clients enforce the deadline themselves, so this matters for clients that
+//!   don't, or that are gone.
 //! * A client may send messages compressed with `gzip`, and then receives compressed responses. The size
 //!   limit applies to a decompressed message, and decompression stops at that limit.
 
@@ -38,26 +38,26 @@ use response_body::ResponseBody;
 pub use deadline::{exceeded as deadline_exceeded, parse_timeout};
 pub use request_body::{RequestBody, Reserve};
 
-/// Marks the connection of an operator, which a member accepts even while it is out of service. The client
-/// sends it as HTTP/2's `SETTINGS_MAX_CONCURRENT_STREAMS`, which limits only pushed streams, so other servers
-/// ignore it.
+/// Marks a connection as an operator's, so that a member accepts it even while out of service. The client
+/// sends this value as HTTP/2's `SETTINGS_MAX_CONCURRENT_STREAMS`. From a client, that setting limits only
+/// server push, so other servers ignore it.
 pub const OPERATOR_MARK: u32 = u32::from_be_bytes(*b"KEEP");
 
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 const GZIP: &str = "gzip";
 const IDENTITY: &str = "identity";
 
-/// The handling of compressed messages.
+/// Selects how compressed request messages are handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
-    /// Decompress them for the handler, unless they are larger than this.
+    /// Decompress messages for the handler, and reject those larger than `message_bytes_max`.
     Decompress { message_bytes_max: usize },
-    /// Pass them on compressed, to a server that decompresses them.
+    /// Leave messages compressed, because they are forwarded to a server that decompresses them.
     PassThrough,
 }
 
-/// Runs the handler of a call with the deadline and the compression that the request's headers contain. Refuses a
-/// request whose method is not POST: proxies and clients repeat a GET freely, so it must change nothing.
+/// Runs a call's handler with the deadline and compression that the request's headers specify. Refuses any
+/// method but POST: proxies and clients retry a GET freely, so a GET must not change anything.
 pub fn serve<B, F>(
     mut request: Request<B>,
     encoding: Encoding,
@@ -135,7 +135,7 @@ where
         let Poll::Ready(Ok(response)) = Pin::new(response).poll(context) else {
             let has_passed = deadline.as_mut().is_some_and(|deadline| deadline.poll(context));
             return if has_passed {
-                // This drops the handler at once, and not only when the response has been sent.
+                // Replacing the state drops the handler now, rather than after the response has been sent.
                 self.0 = State::Refused(None);
                 Poll::Ready(Ok(deadline::exceeded().into_http()))
             } else {

@@ -14,23 +14,22 @@ use crate::request_body::Reserve;
 /// Length of a message's prefix: the flag and the length.
 pub const PREFIX_BYTES: usize = 5;
 
-/// Messages up to this size are converted on the connection's thread. Larger ones are converted on another
-/// thread, so that they do not delay other connections.
+/// Messages up to this size are compressed or decompressed on the connection's thread. Larger ones go to
+/// another thread, so that they do not delay other connections.
 pub const INLINE_BYTES_MAX: usize = 64 << 10;
 
-/// Direction of the conversion.
 #[derive(Clone, Copy)]
 enum Direction {
     Compress,
     Decompress { bytes_max: usize },
 }
 
-/// Converts the messages of one body.
+/// Compresses or decompresses ("converts") the messages of one body.
 pub struct Messages {
     direction: Direction,
     /// Received bytes that have not been converted.
     waiting: BytesMut,
-    /// Bytes still to come of a message that is not converted.
+    /// The remaining bytes of the current message, if it is passed through unchanged.
     unchanged_bytes: usize,
     /// Reserves the memory for decompressing a large message.
     pub reserve: Option<Reserve>,
@@ -41,12 +40,11 @@ pub struct Messages {
 }
 
 impl Messages {
-    /// Decompresses messages, up to this size.
+    /// Creates a converter that decompresses messages, and rejects those larger than `bytes_max`.
     pub fn decompressing(bytes_max: usize) -> Self {
         Self::new(Direction::Decompress { bytes_max })
     }
 
-    /// Compresses messages.
     pub fn compressing() -> Self {
         Self::new(Direction::Compress)
     }
@@ -146,7 +144,7 @@ impl Messages {
     fn framed(&self, message: &[u8]) -> Bytes {
         let mut framed = BytesMut::with_capacity(PREFIX_BYTES + message.len());
         framed.put_u8(matches!(self.direction, Direction::Compress).into());
-        // The length fitted into four bytes before compression, which adds hardly anything.
+        // The length fit in a `u32` before compression, and compression adds very little.
         framed.put_u32(u32::try_from(message.len()).unwrap_or(u32::MAX));
         framed.put_slice(message);
         framed.freeze()

@@ -12,7 +12,8 @@ use tonic::Status;
 use crate::deadline::{Deadline, exceeded};
 use crate::messages::{INLINE_BYTES_MAX, Messages, PREFIX_BYTES};
 
-/// Waits for the memory of a message, given the bytes that have arrived and its size.
+/// A callback that waits until memory is reserved for a message. Its arguments are the number of bytes
+/// received so far and the message's size.
 pub type Reserve = Arc<dyn Fn(&mut Context<'_>, usize, usize) -> Poll<Result<(), Status>> + Send + Sync>;
 
 /// A request body with its messages decompressed. When the deadline passes, it ends with an error, so that a
@@ -26,7 +27,7 @@ pub struct RequestBody<B> {
     memory: Option<Memory>,
 }
 
-/// Finds out whether the only message of a request is large.
+/// Detects whether the single message of a unary request is large enough to need a memory reservation.
 struct Memory {
     reserve: Reserve,
     message_bytes_max: usize,
@@ -41,7 +42,7 @@ impl Memory {
             && let Some(&[flag, a, b, c, d]) = data.first_chunk::<PREFIX_BYTES>()
         {
             let length = u32::from_be_bytes([a, b, c, d]) as usize;
-            // A compressed message can have any size.
+            // The decompressed size of a compressed message is unknown, so assume the maximum.
             let size = if flag == 0 { length } else { usize::MAX };
             self.needed = (length > INLINE_BYTES_MAX).then_some(size.min(self.message_bytes_max));
         }
@@ -59,7 +60,7 @@ impl<B> RequestBody<B> {
         RequestBody { body, deadline, decompression, last: None, memory: None }
     }
 
-    /// Makes a call with one message wait before it reads or decompresses a large one.
+    /// Makes a unary call reserve memory with `reserve` before it reads or decompresses a large message.
     pub fn wait_for_memory(&mut self, reserve: Reserve, message_bytes_max: usize) {
         if let Some(messages) = &mut self.decompression {
             messages.reserve = Some(reserve.clone());

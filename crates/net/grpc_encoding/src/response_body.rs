@@ -14,7 +14,7 @@ use crate::messages::Messages;
 
 /// A response body with its messages compressed. It ends when the deadline passes.
 pub struct ResponseBody {
-    /// `None` once the response has ended. This drops the original body, and so ends the handler's stream.
+    /// `None` once the response has ended. Dropping the original body ends the handler's stream.
     body: Option<Body>,
     deadline: Option<Deadline>,
     compression: Option<Messages>,
@@ -31,7 +31,7 @@ impl ResponseBody {
     fn end(&mut self, error: &Status) -> Frame<Bytes> {
         (self.body, self.compression) = (None, None);
         let mut trailers = HeaderMap::new();
-        // This fails only for a message that can't be a header's value.
+        // This fails only if the status message is not a valid header value.
         let _ = error.add_header(&mut trailers);
         Frame::trailers(trailers)
     }

@@ -37,23 +37,23 @@ pub struct Settings {
 
 const WINDOW_MAX: i64 = i32::MAX as i64;
 
-/// CONTINUATION frames of a header block. The largest valid block needs four.
+/// The maximum number of CONTINUATION frames in a header block. The largest valid block needs four.
 const CONTINUATIONS_MAX: u32 = 8;
 
-/// The response to header fields beyond the limit is an error. Fields beyond this multiple of the limit are an
-/// attack, a small block that refers to a large field many times, and end the connection.
+/// Headers above the size limit get an error response. Headers above this multiple of the limit close the
+/// connection, because they indicate an attack: a small block that refers to a large field many times.
 const ABUSIVE_HEADERS_FACTOR: usize = 4;
 
-/// Streams that are remembered after this side has reset them. The client may send frames on them until it
-/// receives the reset.
+/// The number of streams that are remembered after the server has reset them. The client may still send
+/// frames on such a stream until it receives the reset.
 const REMEMBERED_RESETS: usize = 1024;
 
-/// Maximum payload of a DATA frame, even if the client accepts larger ones, because no other stream can interrupt a
-/// frame.
+/// Maximum payload of a DATA frame, even if the client accepts larger ones, because no other stream can
+/// interrupt a frame.
 const SENT_PAYLOAD_MAX: usize = 64 << 10;
 
-/// A change of the initial window changes the window of every stream. For each group of this many streams, it
-/// counts as one more idle frame.
+/// Changing the initial window updates every stream, so that frame costs one more unit of the `Budget` for
+/// each group of this many streams.
 const STREAMS_PER_IDLE_FRAME: usize = 64;
 
 /// Payload of the ping that follows the announcement of a shutdown.
@@ -65,15 +65,16 @@ const KEEPALIVE_PING: [u8; 8] = [0; 8];
 pub enum Event<'a> {
     /// A request begins. The driver gives the stream a tag with [`Connection::set_tag`].
     Request { stream: StreamId, head: Arc<RequestHead>, is_end: bool },
-    /// A part of a request, maybe an empty one at its end. The driver calls [`Connection::release`] when it has
-    /// used the data.
+    /// A part of a request, maybe an empty one at its end. The driver calls [`Connection::release`] when it
+    /// has used the data.
     Data { stream: StreamId, tag: usize, data: &'a [u8], is_end: bool },
     /// The client has canceled the request, or has violated the protocol on its stream.
     Reset { tag: usize },
 }
 
 struct Stream {
-    /// The driver's number for the stream. `None` if the driver needs no more events of it.
+    /// The number by which the driver (the code that does the I/O) identifies the stream. `None` if the
+    /// driver wants no more events for it.
     tag: Option<usize>,
     /// Whether the client may still send.
     is_receiving: bool,
@@ -83,14 +84,14 @@ struct Stream {
     is_discarding: bool,
     send_window: i64,
     receive_window: i64,
-    /// Bytes that were used, but are not in the client's window again.
+    /// Bytes that the driver has consumed, but that no WINDOW_UPDATE has returned to the client yet.
     unreleased: u32,
     /// Bytes of the request that are still to come, by its content-length.
     expected: Option<u64>,
     pending: VecDeque<Pending>,
-    /// Whether the driver is notified when nothing is pending any more.
+    /// Whether to report the stream in `take_drained` once `pending` is empty.
     is_watched: bool,
-    /// `None` if the client may leave the response unread for any time.
+    /// Tracks whether the response has stalled. `None` if the client may leave it unread indefinitely.
     stall: Option<Stall>,
 }
 
@@ -98,9 +99,10 @@ struct Stream {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Shutdown {
     No,
-    /// The server has announced the shutdown. Streams that the client opens before it knows are served.
+    /// The first GOAWAY was sent. Streams that the client opens before it receives that frame are still
+    /// served.
     Announced,
-    /// The client knows the last stream that is served.
+    /// The final GOAWAY was sent, with the ID of the last stream that is served.
     Final(StreamId),
 }
 
@@ -132,22 +134,22 @@ pub struct Connection {
     send_window: i64,
     receive_window: i64,
     unreleased: u32,
-    /// From the client's settings.
+    /// The initial send window of each stream, from the client's SETTINGS.
     client_window: i64,
     /// The maximum payload that this side sends.
     client_payload_max: usize,
-    /// Streams that have data to send and wait for the connection's window or for the output.
+    /// Streams that have data to send, but wait for the connection's window or for room in the output.
     blocked: BTreeSet<StreamId>,
-    /// The last of them that could send.
+    /// The stream in `blocked` that was served last. The round-robin continues after it.
     last_unblocked: StreamId,
-    /// Data that is pending in all streams.
+    /// The total bytes of response data that are pending in all streams.
     pending_bytes: usize,
-    /// Data that was sent since the last check for stalled streams.
+    /// The bytes of response data sent since the last check for stalled streams.
     sent_bytes: usize,
     /// Tags of watched streams whose pending data has been sent.
     drained: Vec<usize>,
     shutdown: Shutdown,
-    /// Whether the client closes the connection after the present streams.
+    /// Whether the client has sent GOAWAY, so that the connection ends after the open streams.
     is_client_leaving: bool,
 }
 
@@ -183,8 +185,8 @@ impl Connection {
         }
     }
 
-    /// Takes frames from the beginning of `input`, and returns the first event. Returns `None` if it needs more
-    /// bytes. `now` is the time since any fixed moment.
+    /// Consumes frames from the start of `input` until one produces an event. Returns `None` if more bytes
+    /// are needed. `now` is the time since an arbitrary fixed instant.
     pub fn receive<'a>(
         &mut self,
         input: &mut &'a [u8],
@@ -259,7 +261,7 @@ impl Connection {
             kind::PUSH_PROMISE => {
                 return Err(ConnectionError::protocol("clients must not send PUSH_PROMISE"));
             }
-            // Extensions must be ignored.
+            // Frames of unknown types are extensions, and must be ignored.
             _ => self.budget.spend(self.now)?,
         }
         Ok(None)
@@ -290,7 +292,8 @@ impl Connection {
         let Some(mut block) = self.block.take() else {
             return Err(ConnectionError::protocol("unexpected CONTINUATION frame"));
         };
-        // A block without end would use ever more memory (CVE-2024-27316).
+        // Limit the CONTINUATION frames, since an endless header block would use unbounded memory
+        // (CVE-2024-27316).
         block.continuations += 1;
         if block.continuations > CONTINUATIONS_MAX {
             return Err(ConnectionError::new(ErrorCode::EnhanceYourCalm, "too_many_continuations"));
@@ -335,7 +338,8 @@ impl Connection {
         }
         self.last_stream = id;
         if self.is_beyond_shutdown(id) {
-            // The client knows that this stream is not served, and may send the request to another server.
+            // The final GOAWAY already excludes this stream, so the client knows that it can retry the
+            // request on another server.
             return Ok(None);
         }
         let Some(head) = fields.request else {
@@ -424,14 +428,15 @@ impl Connection {
             self.close_if_done(id);
         }
         let Some(tag) = tag else {
-            // The stream's window stays as it is, so the client can't continue without end.
+            // Refill only the connection's window, not the stream's, so that the client can't send discarded
+            // data forever.
             self.release(CONNECTION, data.len());
             return Ok(None);
         };
         Ok(Some(Event::Data { stream: id, tag, data, is_end }))
     }
 
-    /// Handles a part of a request on a stream that is closed. The client may not know that yet.
+    /// Handles DATA on a closed stream. The client may not know yet that the stream is closed.
     fn received_on_closed<'a>(&mut self, id: StreamId) -> Result<Option<Event<'a>>, ConnectionError> {
         if self.is_beyond_shutdown(id) || self.recent_resets.contains(&id) {
             Ok(None)
@@ -518,7 +523,8 @@ impl Connection {
                 return Err(ConnectionError::new(ErrorCode::FlowControl, "INITIAL_WINDOW_SIZE is too large"));
             }
         }
-        // Goes before any data that needs the new settings, because the client applies them when it receives this.
+        // Send the ACK before any data that relies on the new settings, because the client applies them when
+        // it receives the ACK.
         self.output.append(|out| out.extend_from_slice(&FrameHead::bytes(0, kind::SETTINGS, flag::ACK, 0)));
         if window == self.client_window { Ok(()) } else { self.set_client_window(window) }
     }
@@ -565,10 +571,10 @@ impl Connection {
     }
 }
 
-/// In place of a stream: the window of the connection only.
+/// The stream ID to pass to `release` to refill only the connection's window.
 const CONNECTION: StreamId = 0;
 
-/// Reports of the driver about requests.
+/// Methods with which the driver controls incoming requests.
 impl Connection {
     /// Sets the number that the events of a stream carry.
     pub fn set_tag(&mut self, id: StreamId, tag: usize) {
@@ -582,8 +588,8 @@ impl Connection {
         self.streams.get(&id).is_some_and(|stream| stream.is_receiving)
     }
 
-    /// Discards the rest of a request. There are no more events with the stream's tag. If the client is still sending
-    /// when the response has ended, the stream is reset without an error (RFC 9113, 8.1).
+    /// Discards the rest of a request. There are no more events with the stream's tag. If the client is still
+    /// sending when the response has ended, the stream is reset without an error (RFC 9113, 8.1).
     pub fn discard_rest(&mut self, id: StreamId) {
         if let Some(stream) = self.streams.get_mut(&id) {
             (stream.tag, stream.is_discarding) = (None, true);
@@ -616,12 +622,12 @@ impl Connection {
         }
     }
 
-    /// Like [`release`](Self::release), but only other streams can use the bytes.
+    /// Like [`release`](Self::release), but refills only the connection's window, not a stream's.
     pub fn release_connection(&mut self, bytes: usize) {
         self.release(CONNECTION, bytes);
     }
 
-    /// Lets the client send this many more bytes on a stream than its window allows.
+    /// Enlarges a stream's receive window by `bytes`, and sends the WINDOW_UPDATE immediately.
     pub fn widen(&mut self, id: StreamId, bytes: usize) {
         let increment = bytes.min(WINDOW_MAX as usize - self.settings.stream_window as usize) as u32;
         if let Some(stream) = self.streams.get_mut(&id).filter(|stream| stream.is_receiving)
@@ -692,7 +698,7 @@ impl Connection {
         self.streams.len() >= self.settings.streams_max as usize
     }
 
-    /// Sends a ping, which every client has to return.
+    /// Sends a keepalive PING, which every client must acknowledge.
     pub fn ping(&mut self) {
         self.write_ping(KEEPALIVE_PING);
     }
@@ -704,7 +710,7 @@ impl Connection {
         });
     }
 
-    /// Announces to the client that it can open no more streams. Requests that are on their way are still served.
+    /// Begins a graceful shutdown by sending GOAWAY. Requests that are already in flight are still served.
     pub fn shut_down(&mut self) {
         if self.shutdown == Shutdown::No {
             self.shutdown = Shutdown::Announced;
@@ -719,7 +725,7 @@ impl Connection {
         is_last && self.streams.is_empty()
     }
 
-    /// Sends the reason why the connection ends now.
+    /// Sends a GOAWAY with the error that ends the connection.
     pub fn fail(&mut self, error: ConnectionError) {
         self.write_goaway(self.last_stream, error.code, error.reason);
     }

@@ -50,7 +50,8 @@ pub enum ErrorCode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectionError {
     pub code: ErrorCode,
-    /// Sent to the client. Some clients react to it: after `too_many_pings`, gRPC clients ping less often.
+    /// The debug text for the GOAWAY frame. Some clients react to it: after `too_many_pings`, gRPC clients
+    /// ping less often.
     pub reason: &'static str,
 }
 
@@ -88,7 +89,7 @@ impl FrameHead {
         self.flags & flag != 0
     }
 
-    /// `length` is below 2^24.
+    /// Encodes a frame head. `length` must be below 2^24.
     pub fn bytes(length: usize, kind: u8, flags: u8, stream: u32) -> [u8; HEAD_BYTES] {
         let [_, a, b, c] = (length as u32).to_be_bytes();
         let [d, e, f, g] = stream.to_be_bytes();

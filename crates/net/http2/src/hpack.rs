@@ -13,7 +13,7 @@ pub struct Field {
     pub value: Bytes,
 }
 
-/// Size of a field without its texts, as the RFC defines it.
+/// The overhead that the RFC adds to the lengths of a field's name and value to compute its size.
 const FIELD_BYTES: usize = 32;
 
 impl Field {
@@ -110,7 +110,7 @@ pub struct Malformed;
 /// Decodes the header blocks of a connection, in the order in which they arrive.
 #[derive(Default)]
 pub struct Decoder {
-    /// The newest field first.
+    /// The dynamic table, newest field first.
     table: VecDeque<Field>,
     size: usize,
     /// Maximum size that the client has selected. `None` stands for [`TABLE_BYTES`].
@@ -118,7 +118,8 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// Decodes a whole block. `each` is called for every field in it. Returns whether the table may have changed.
+    /// Decodes a whole block. `each` is called for every field in it. Returns whether the table may have
+    /// changed.
     pub fn decode(&mut self, mut block: &[u8], mut each: impl FnMut(Field)) -> Result<bool, Malformed> {
         let (mut is_first, mut has_changed) = (true, false);
         while let Some(byte) = block.first() {
@@ -130,7 +131,7 @@ impl Decoder {
                     has_changed = true;
                     each(field);
                 }
-                // Sizes may only change before the first field.
+                // A dynamic table size update is allowed only before the first field.
                 0x20.. if is_first => {
                     let max = integer(&mut block, 5)?;
                     if max > TABLE_BYTES {
@@ -185,7 +186,7 @@ impl Decoder {
     }
 }
 
-/// A number that begins in the last `prefix` bits of a byte.
+/// Decodes an HPACK integer, which begins in the low `prefix` bits of the first byte.
 fn integer(block: &mut &[u8], prefix: u32) -> Result<usize, Malformed> {
     let (first, rest) = block.split_first().ok_or(Malformed)?;
     *block = rest;
@@ -194,7 +195,7 @@ fn integer(block: &mut &[u8], prefix: u32) -> Result<usize, Malformed> {
     if value < mask {
         return Ok(value);
     }
-    // Three more bytes are enough for everything that fits into a block.
+    // Three continuation bytes are enough for any length or index that can occur in a header block.
     for shift in [0, 7, 14] {
         let (byte, rest) = block.split_first().ok_or(Malformed)?;
         *block = rest;
@@ -218,21 +219,21 @@ fn string(block: &mut &[u8]) -> Result<Bytes, Malformed> {
     }
 }
 
-/// Encodes the headers of responses. Only fields with fixed texts are added to the client's dynamic table, so the table
-/// is never full.
+/// Encodes the headers of responses. Only constant fields are added to the client's dynamic table, so the
+/// table never fills up.
 #[derive(Debug, Default)]
 pub struct Encoder {
-    /// The newest field last.
+    /// The contents of the client's dynamic table, newest field last.
     table: Vec<(&'static str, &'static str)>,
     size: usize,
-    /// The client's limit. `None` until the client sets one.
+    /// The client's limit for the size of its dynamic table. `None` until the client sets one.
     max: Option<usize>,
     /// Whether the next block has to empty the client's table.
     is_reset: bool,
 }
 
 impl Encoder {
-    /// The client has changed the size of its table.
+    /// Applies a new table size from the client's SETTINGS. The next block empties the dynamic table.
     pub fn set_table_size(&mut self, max: usize) {
         (self.table, self.size) = (Vec::new(), 0);
         self.max = Some(max.min(TABLE_BYTES));
@@ -264,7 +265,7 @@ impl HeaderBlock<'_> {
         }
     }
 
-    /// Adds a field whose texts never change. From the second time on, it takes one byte.
+    /// Adds a field with a constant name and value. It enters the dynamic table, so later uses take one byte.
     pub fn fixed(&mut self, name: &'static str, value: &'static str) {
         let Encoder { table, size, max, .. } = &mut *self.encoder;
         if let Some(place) = table.iter().rposition(|known| *known == (name, value)) {
@@ -282,7 +283,7 @@ impl HeaderBlock<'_> {
         table.push((name, value));
     }
 
-    /// Adds any other field. The name must be in lower case.
+    /// Adds a field as a literal, without using the dynamic table. The name must be in lower case.
     pub fn field(&mut self, name: &[u8], value: &[u8]) {
         self.out.push(0);
         write_string(self.out, name);

@@ -1,11 +1,12 @@
 //! The Huffman code of HPACK (RFC 7541, appendix B).
 //!
-//! The code is canonical: codes of one length are consecutive numbers, in the order of their symbols. So the lengths
-//! alone determine it.
+//! The code is canonical: codes of one length are consecutive numbers, in the order of their symbols. So the
+//! lengths alone determine it.
 
 use std::sync::LazyLock;
 
-/// The length of each byte's code in bits. The last code is the end of the string, which only occurs as padding.
+/// The length in bits of each byte's code. The last entry is the end-of-string symbol (EOS), which occurs
+/// only as padding.
 const LENGTHS: [u8; 257] = [
     13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 30, 28, 28, 28,
     28, 28, 28, 28, 28, 28, 6, 10, 10, 12, 13, 6, 8, 11, 10, 10, 8, 11, 8, 6, 6, 6, 5, 5, 5, 6, 6, 6, 6, 6,
@@ -25,7 +26,8 @@ const END: u16 = 256;
 const SHORT_BITS: u32 = 8;
 
 struct Decoder {
-    /// Symbol and length of the code that begins with these bits. The length is 0 if the code is longer.
+    /// A lookup table, indexed by the next `SHORT_BITS` bits, of the symbol and its code length. The length
+    /// is 0 if the code is longer.
     short: [(u8, u8); 1 << SHORT_BITS],
     /// For each length, the first code and the index of its symbol in `symbols`.
     first: [(u32, usize); LENGTH_MAX + 2],

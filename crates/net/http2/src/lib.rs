@@ -5,25 +5,28 @@
 //!   response ──► Connection::{send_head, send_data, send_message, finish} ──► Output ──► the socket
 //! ```
 //!
-//! A driver reads from a socket and passes the bytes in. After it has handled all events, it writes what
-//! [`Connection::output`] contains, so everything that is ready on any stream leaves in one write. Time is an argument.
+//! The driver, which is the code that does the I/O, reads from a socket and passes the bytes in. After it has
+//! handled all events, it writes what [`Connection::output`] contains, so everything that is ready on any
+//! stream goes out in one write. The current time is passed in as an argument.
 //!
-//! Large responses wait in their streams, and take turns when the driver calls [`Connection::refill_output`]. Short ones
-//! go to the output at once, so they wait for no more than what is already there.
+//! Large responses wait in their streams, and take turns when the driver calls [`Connection::refill_output`].
+//! Short responses go to the output at once, so they wait only behind the bytes that are already in it.
 //!
 //! # Invariants
-//! * The data of a stream is sent in order, and never beyond the client's flow-control windows. Data that does not fit
-//!   waits in the stream, and is sent when a window opens.
-//! * Memory is bounded: header blocks, lists of headers, streams, windows and idle frames ([`FrameLimits`]) have
-//!   limits. A driver stops reading while [`Output`] is full.
-//! * A response that its client has stopped reading is reset alone ([`Connection::reset_stalled`]).
-//! * Every sequence of bytes leads to events, to the reset of a stream or to a [`ConnectionError`], never to a panic.
+//! * The data of a stream is sent in order, and never beyond the client's flow-control windows. Data that
+//!   does not fit waits in the stream, and is sent when a window opens.
+//! * Memory is bounded: header blocks, lists of headers, streams, windows and idle frames ([`FrameLimits`])
+//!   have limits. A driver stops reading while [`Output`] is full.
+//! * If a client stops reading a response, only that stream is reset ([`Connection::reset_stalled`]).
+//! * Every sequence of bytes leads to events, to the reset of a stream or to a [`ConnectionError`], never to
+//!   a panic.
 //! * A stream is open until both sides have ended it. If the driver does not need the rest of a request
 //!   ([`Connection::discard_rest`]), the stream ends with the response.
 //!
 //! # Sources
-//! RFC 9113 (HTTP/2) and RFC 7541 (HPACK). Deliberately missing: server push, priorities (obsolete, so they are parsed
-//! and ignored), the upgrade from HTTP/1.1, and Huffman coding of responses, whose headers are few and short.
+//! RFC 9113 (HTTP/2) and RFC 7541 (HPACK). Deliberately missing: server push, priorities (obsolete, so
+//! they are parsed and ignored), the upgrade from HTTP/1.1, and Huffman coding of responses, whose headers
+//! are few and short.
 
 mod connection;
 pub mod frame;
@@ -45,5 +48,5 @@ pub use stall::{PROGRESS_BYTES, STALL_CHECKS};
 /// The ID of a stream. Clients open streams with odd IDs, in ascending order.
 pub type StreamId = u32;
 
-/// The first bytes of a client.
+/// The connection preface: the first bytes that every HTTP/2 client sends.
 pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

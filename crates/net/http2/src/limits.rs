@@ -1,16 +1,17 @@
-//! The budget of a connection for idle frames. Connections that hyper serves have the same one.
+//! A connection's budget for "idle" frames, which carry no request content.
 //!
-//! Pings, settings, priorities, window updates, resets, empty data frames and requests that the server has to reset cost
-//! their sender nothing, and make the receiver work or respond. Each uses up a part of a budget. The budget refills with
-//! time and with each response frame, so a client that makes requests may ping and cancel calls freely. Window updates
-//! that return what the server has sent cost nothing, however small they are. A flood ends the connection
-//! (CVE-2019-9512 and similar ones; rapid reset, CVE-2023-44487).
+//! Pings, settings, priorities, window updates, resets, empty data frames and requests that the server has to
+//! reset cost their sender nothing, but make the receiver work or respond. Each is therefore charged to a
+//! budget. The budget refills with time and with each response frame, so a client that makes requests may
+//! ping and cancel calls freely. Window updates that only acknowledge data the server has sent are free,
+//! however small they are. A flood ends the connection (CVE-2019-9512 and similar ones; rapid reset,
+//! CVE-2023-44487).
 
 use std::time::Duration;
 
 use crate::frame::{ConnectionError, ErrorCode};
 
-/// Rate limit for idle frames.
+/// The rate limit for idle frames: those without request content, such as pings and resets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameLimits {
     /// Size of the budget. A client that cancels all of its calls sends one frame for each, and there may be
@@ -23,29 +24,32 @@ pub struct FrameLimits {
 }
 
 impl FrameLimits {
-    /// Limits that normal clients do not reach. Like etcd, the server limits pings only if a minimum time between them
-    /// is configured.
+    /// Limits that normal clients do not reach. Like etcd, the server limits pings only if a minimum time
+    /// between them is configured.
     pub fn usual(ping_interval_min: Option<Duration>) -> Self {
         FrameLimits { burst: 20_000, per_sec: 1_000, ping_interval_min }
     }
 }
 
-/// Number of pings that may come too early after a response frame, as in etcd.
+/// The number of pings that may violate `ping_interval_min` since the last response frame, as in etcd.
 const EARLY_PINGS_MAX: u32 = 2;
 
-/// Frames that each response frame adds to the budget. The client may widen two windows for it and send a ping.
+/// The budget that each response frame earns. The client may react to the frame with two window updates and a
+/// ping.
 const FRAMES_PER_RESPONSE: u32 = 3;
 
-/// Each byte of a response uses two windows: those of its stream and of the connection.
+/// Each response byte is charged to two flow-control windows: its stream's and the connection's.
 const WINDOWS: u64 = 2;
 
-/// The idle frames that a client may still send. `now` is the time since any fixed moment.
+/// Counts the idle frames, such as pings and resets, that a client may still send. In the methods, `now` is
+/// the time since an arbitrary fixed instant.
 #[derive(Debug)]
 pub struct Budget {
     limits: FrameLimits,
     left: u32,
     refilled: Duration,
-    /// Bytes that responses have taken from the client's windows, and that it has not returned.
+    /// Bytes that responses have consumed from the client's windows, and that no window update has returned
+    /// yet.
     unreturned: u64,
     last_ping: Option<Duration>,
     early_pings: u32,
@@ -110,8 +114,8 @@ impl Budget {
         }
     }
 
-    /// Records that a frame of a response was sent, with this much data. Clients may send a ping for each to measure
-    /// the round trip.
+    /// Records that a response frame with `data_bytes` of data was sent. This resets the ping limit, because
+    /// clients may ping after each frame to measure the round trip.
     pub fn responded(&mut self, data_bytes: usize) {
         self.unreturned += WINDOWS * data_bytes as u64;
         self.earn(FRAMES_PER_RESPONSE);

@@ -14,9 +14,9 @@ const KEPT_BYTES: usize = 4096;
 /// The bytes that a connection has to write, in order.
 #[derive(Default)]
 pub struct Output {
-    /// Everything except the chunks.
+    /// All output except the large `chunks`, which are not copied.
     buffer: Vec<u8>,
-    /// Number of bytes at the beginning of the buffer that are written.
+    /// The number of bytes at the start of `buffer` that have already been written to the socket.
     written: usize,
     /// Number of bytes in the buffer that follow the last chunk.
     after_chunks: usize,
@@ -75,7 +75,8 @@ impl Output {
         }
         self.written += count;
         self.after_chunks -= count;
-        // Moving the rest then costs no more than writing the beginning did.
+        // Compact the buffer only once half of it is written, so that moving the rest costs no more than
+        // writing the first half did.
         if self.written >= self.buffer.len() / 2 {
             self.buffer.drain(..std::mem::take(&mut self.written));
         }

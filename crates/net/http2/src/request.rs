@@ -21,11 +21,12 @@ pub struct RequestHead {
     pub is_too_large: bool,
 }
 
-/// Fields that describe a connection of HTTP/1.1.
+/// Connection-specific header fields of HTTP/1.1, which HTTP/2 forbids.
 const OF_CONNECTIONS: [&[u8]; 5] =
     [b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"];
 
-/// A longer header block is not kept for the next request. Blocks that repeat an earlier one mostly consist of indexes.
+/// The size limit for a header block that is cached for the next request. A block that repeats an earlier one
+/// is short, since it consists mostly of table indexes.
 const KEPT_BLOCK_BYTES_MAX: usize = 64;
 
 /// The content of a header block.
@@ -33,19 +34,20 @@ const KEPT_BLOCK_BYTES_MAX: usize = 64;
 pub struct Headers {
     /// Size of all fields, including those beyond the limit.
     pub size: usize,
-    /// Whether these may be the trailers of a request.
+    /// Whether the block is valid as the trailers of a request.
     pub are_trailers: bool,
-    /// `None` if it would be malformed.
+    /// The block as a request head. `None` if it is not a valid one.
     pub request: Option<Arc<RequestHead>>,
 }
 
-/// Decodes and checks the header blocks of a connection. Calls of one method often have the same block, so the last
-/// result is used again.
+/// Decodes and checks the header blocks of a connection. Calls of the same method often have identical
+/// blocks, so the last result is cached.
 #[derive(Default)]
 pub struct HeadersDecoder {
     hpack: Decoder,
     last_block: Vec<u8>,
-    /// `None` if the last block has changed the dynamic table, because the same bytes would now mean other fields.
+    /// The cached result for `last_block`. `None` if the last block changed the dynamic table, because the
+    /// same bytes would now decode to other fields.
     last: Option<Headers>,
 }
 
@@ -107,7 +109,8 @@ impl Collector {
                 return;
             }
         };
-        // Once each, with a value, and before all regular fields. Like etcd, the server accepts an empty authority.
+        // Each pseudo-header must appear at most once, have a value, and precede all regular fields. Like
+        // etcd, the server accepts an empty `:authority`.
         let is_valid = if field.name == ":authority" {
             !std::mem::replace(&mut self.has_authority, true)
         } else {
@@ -134,7 +137,8 @@ impl Collector {
     }
 }
 
-/// The value of `content-length`, if there is one. `None` if it is no number, or if there are different ones.
+/// Parses `content-length`. Returns `Some(None)` if it is absent, and `None` if it is not a number or has
+/// conflicting values.
 fn content_length(fields: &[Field]) -> Option<Option<u64>> {
     let mut length = None;
     for field in fields.iter().filter(|field| field.name == "content-length") {

@@ -1,12 +1,14 @@
-//! Tells a response that its client reads slowly from one that it has stopped reading.
+//! Distinguishes a client that reads a response slowly from one that has stopped reading.
 //!
-//! A response keeps memory until it is sent, so a client must not leave it waiting without end. But how long a response
-//! takes says nothing: it may be large, or share a slow link with many others. So only time without progress counts.
+//! A response holds memory until it is sent, so a client must not leave it unread forever. But the total
+//! duration is no criterion: a response may be large, or share a slow link with many others. So only time
+//! without progress counts.
 
-/// This many bytes count as progress. Otherwise a client could keep a response by taking a byte now and then.
+/// The minimum number of bytes that counts as progress. Otherwise a client could keep a response in memory by
+/// reading a byte now and then.
 pub const PROGRESS_BYTES: usize = 16 << 10;
 
-/// The checks into which a driver divides its timeout.
+/// The number of times that the driver checks for stalled responses per stall timeout.
 pub const STALL_CHECKS: u32 = 6;
 
 /// The state of a blocked response since its last progress.
@@ -17,7 +19,8 @@ pub struct Stall {
 }
 
 impl Stall {
-    /// Records that the client has taken bytes of the response, or of others whose turn came first.
+    /// Records that the client has accepted bytes of this response, or of other responses that were ahead of
+    /// it.
     pub fn advance(&mut self, bytes: usize) {
         self.bytes += bytes;
         if self.bytes >= PROGRESS_BYTES {
@@ -25,7 +28,8 @@ impl Stall {
         }
     }
 
-    /// Counts a check that finds the response waiting. Returns whether it has made no progress for a whole timeout.
+    /// Counts a check that finds the response waiting. Returns whether it has made no progress for a whole
+    /// timeout.
     pub fn check(&mut self) -> bool {
         self.checks += 1;
         self.checks > STALL_CHECKS

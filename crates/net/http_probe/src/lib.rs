@@ -1,6 +1,6 @@
-//! Single requests to a server, each on a connection of its own: an HTTP GET, or a look at its certificates.
+//! One-off requests to a server, each on a new connection: an HTTP GET, or fetching its TLS certificates.
 //!
-//! Only connecting has a timeout here. The caller limits the whole request.
+//! Only connecting has a timeout here. The caller must set a timeout for the whole request.
 
 use std::io;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// A longer body is an error. The metrics of a member take some hundred kilobytes.
+/// The limit for a response body; a longer one is an error. A member's metrics take a few hundred kilobytes.
 const BODY_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Debug, Error)]
@@ -33,7 +33,7 @@ pub enum Error {
 }
 
 pub struct Server {
-    /// A name, or an address without brackets.
+    /// A host name, or an IP address without brackets.
     pub host: String,
     pub port: u16,
     pub tls: Option<Tls>,
@@ -47,7 +47,6 @@ pub struct Tls {
 }
 
 impl Server {
-    /// Opens a TCP connection.
     pub async fn connect(&self) -> Result<TcpStream, Error> {
         let connect = async {
             let addresses = dialer::addresses(&self.host, self.port).await?;
@@ -59,7 +58,7 @@ impl Server {
         timeout(self.connect_timeout, connect).await.unwrap_or(Err(Error::Timeout))
     }
 
-    /// Requests a path by HTTP/1.1. `authorization` is the value of the header of that name.
+    /// Sends an HTTP/1.1 GET for `path`. `authorization` is the value of the `Authorization` header.
     pub fn get(
         &self,
         path: &str,
@@ -80,7 +79,8 @@ impl Server {
         })
     }
 
-    /// Connects, and returns the server's chain of certificates. It is empty without TLS, and if the handshake fails.
+    /// Connects, and returns the server's chain of certificates. It is empty without TLS, and if the
+    /// handshake fails.
     pub fn certificates(&self) -> BoxFuture<'_, Result<Vec<tls::Certificate>, Error>> {
         Box::pin(async move {
             let socket = self.connect().await?;
@@ -111,7 +111,8 @@ async fn exchange(
     request: Request<Empty<Bytes>>,
 ) -> Result<Response<String>, Error> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(socket)).await.map_err(other)?;
-    // The connection's errors also reach the sender. It is closed when the sender and the body are dropped.
+    // The result is dropped because connection errors also reach `sender`. The connection closes when
+    // `sender` and the response body are dropped.
     tasks::spawn(async move { drop(connection.await) });
     let (head, body) = sender.send_request(request).await.map_err(other)?.into_parts();
     let body = Limited::new(body, BODY_BYTES_MAX).collect().await.map_err(other)?;

@@ -1,6 +1,7 @@
-//! Sends requests with changes to a member that lacks them. Crate `state_transfer` defines their content.
+//! Sends a lagging member the changes that it lacks, instead of a whole database. Crate `state_transfer`
+//! defines the content of the requests.
 //!
-//! As for databases, a request and its response have no timeout.
+//! As with database transfers, these requests and their responses have no timeout.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -33,7 +34,8 @@ pub struct ChangesReceived {
 /// Why a request with changes had no effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangesError {
-    /// The receiver does not support such requests, or can't complete its state from changes.
+    /// The receiver needs a whole database: it does not support such requests, or can't complete its state
+    /// from changes.
     #[error("{0}")]
     NeedsDatabase(String),
     /// The same request may succeed later.
@@ -41,7 +43,7 @@ pub enum ChangesError {
     Failed(String),
 }
 
-/// Sends changes to one member. It counts as a snapshot in the metrics, as failed unless
+/// Sends changes to one member. The metrics count the transfer as a snapshot, and as a failed one unless
 /// [`finish`](Self::finish) is called.
 pub struct ChangesSender {
     peer: Arc<Peer>,
@@ -110,7 +112,7 @@ impl ChangesSender {
         result
     }
 
-    /// Reports that the receiver has everything.
+    /// Records in the metrics that the transfer has succeeded.
     pub fn finish(mut self) {
         self.tracker.end(SnapshotOutcome::Done(self.began.elapsed()));
     }

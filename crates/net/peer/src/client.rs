@@ -20,10 +20,12 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 
-/// Time after which an idle connection is closed. Members of etcd close one after 5 s. Probes and requests for the
-/// version come every 4 s, and so keep theirs.
+/// An idle connection is closed after this time. It is shorter than the 5 s after which etcd members close
+/// one, and longer than the 4 s interval of probes and version requests, so that those reuse their
+/// connections.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(4_600);
-/// The limit of idle connections to one member. More requests at a time than this would keep opening new ones.
+/// The limit of idle connections to one member. With more concurrent requests than this, new connections
+/// would be opened continually.
 pub const IDLE_CONNECTIONS_MAX: usize = 64;
 
 /// The settings for TCP keepalive, which are Go's: the kernel probes a connection after this much silence,
@@ -58,12 +60,12 @@ pub enum CallError {
 
 /// Sends requests to members by URL. Connections are reused. Cheap to clone.
 ///
-/// Works without a [`Transport`](crate::Transport): a joining member uses it to ask the cluster for its
-/// members.
+/// Works without a [`Transport`](crate::Transport): a joining member uses it to fetch the cluster's member
+/// list.
 #[derive(Clone)]
 pub struct Client(Arc<SendRequest>);
 
-/// Sends a request with hyper. It is behind a pointer, so that hyper's client is compiled only in this crate.
+/// Sends a request with hyper. It is a trait object, so that hyper's client is compiled only in this crate.
 type SendRequest = dyn Fn(Request<RequestBody>) -> ResponseFuture + Send + Sync;
 
 type ResponseFuture = BoxFuture<'static, Result<Response<Incoming>, legacy::Error>>;
@@ -86,8 +88,9 @@ impl Client {
         Self::of_hyper(client)
     }
 
-    /// A client for gRPC calls, which need HTTP/2. If it has a keepalive interval, it sends a ping after this time
-    /// without a message, and closes the connection if there is no response in time.
+    /// A client for gRPC calls, which need HTTP/2. If `keepalive_interval` is set, it sends a ping after that
+    /// long without a message, and closes the connection if the ping is not acknowledged within
+    /// `keepalive_timeout`.
     pub fn for_grpc(
         connector: Connector,
         keepalive_interval: Option<Duration>,
@@ -107,8 +110,8 @@ impl Client {
         Client(Arc::new(move |request| Box::pin(client.request(request))))
     }
 
-    /// Sends a request, whose URL is only a path, to the member at `base_url`. `timeout` is for everything
-    /// from connecting to the last byte of the response, whose body may have `body_limit` bytes.
+    /// Sends a request, whose URL is only a path, to the member at `base_url`. `timeout` covers everything
+    /// from connecting to the last byte of the response. The response body is limited to `body_limit` bytes.
     pub fn call<'a>(
         &'a self,
         base_url: &'a str,
@@ -128,7 +131,7 @@ impl Client {
             })?;
             Ok(Response::from_parts(head, body.to_bytes()))
         };
-        // An `async fn` would be compiled again in each crate that awaits it.
+        // Return a boxed future, because an `async fn` would be compiled again in each crate that awaits it.
         Box::pin(async move { tokio::time::timeout(timeout, work).await.unwrap_or(Err(CallError::TimedOut)) })
     }
 
@@ -173,7 +176,8 @@ fn classify(error: &(dyn Error + 'static)) -> CallError {
         }
         match cause.source() {
             Some(source) => cause = source,
-            // The innermost error is the cause. Those around it only say what it led to.
+            // Report the innermost error, which is the root cause. The outer errors only describe its
+            // consequences.
             None => {
                 let broken = cause.downcast_ref::<io::Error>();
                 return CallError::Broken(broken.map_or_else(|| cause.to_string(), tls::describe));

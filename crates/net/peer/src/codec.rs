@@ -9,24 +9,24 @@
 //!
 //! All numbers are big-endian. Frame `01` is for an append that continues the previous frame: its term and
 //! index follow from that frame, and its sender and receiver are the members at the ends of the stream.
-//! Therefore both ends of msgappv2 keep a state, which starts anew with each stream.
+//! Therefore both ends of msgappv2 keep state, which is reset for each new stream.
 //!
 //! In the message codec, a link heartbeat is a MsgHeartbeat in which `from` and `to` are 0. Decoders drop
 //! link heartbeats.
 //!
-//! Decoders accept bytes in pieces of any size. An announced length only determines how many bytes to wait
-//! for. Memory is allocated when bytes arrive.
+//! Decoders accept bytes in pieces of any size. A length prefix only determines how many bytes to wait for;
+//! memory is allocated as the bytes actually arrive.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message as _;
 use proto::raftpb::{Entry, Message, MessageType};
 use types::MemberId;
 
-/// The limit for a message, and for all entries of one append together. etcd has the same limit for each of
-/// them.
+/// The size limit for a message, and for all entries of one append together. etcd applies the same limit to
+/// each message and each entry.
 pub const MAX_MESSAGE_BYTES: u64 = 512 << 20;
-/// The limit for the number of entries in one append. Raft's largest append (1 MiB) can't contain as many,
-/// and this many empty entries don't fill the memory.
+/// The limit for the number of entries in one append. Raft's largest append (1 MiB) can't reach it, and this
+/// many empty entries can't exhaust memory.
 pub const MAX_ENTRIES: u64 = 1 << 20;
 
 const HEARTBEAT: u8 = 0;
@@ -36,9 +36,9 @@ const MESSAGE: u8 = 2;
 /// The two kinds of streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Codec {
-    /// Any message.
+    /// The stream that carries messages of any type.
     Message,
-    /// Only MsgApp.
+    /// The msgappv2 stream, which carries only MsgApp.
     MsgApp,
 }
 
@@ -128,7 +128,7 @@ impl Encoder {
     }
 }
 
-/// Appends the length of a message and the message.
+/// Appends a block: the message's length as 8 bytes, followed by the message.
 pub(crate) fn put_block(message: &impl prost::Message, out: &mut BytesMut) {
     let len = message.encoded_len();
     out.reserve(8 + len);
@@ -136,7 +136,8 @@ pub(crate) fn put_block(message: &impl prost::Message, out: &mut BytesMut) {
     message.encode_raw(out);
 }
 
-/// Bytes that have arrived, and the announced length of the next block.
+/// Splits received bytes into length-prefixed blocks. `announced` is the length of the next block, once its
+/// prefix has been read.
 #[derive(Debug, Default)]
 pub(crate) struct ReceiveBuffer {
     bytes: BytesMut,
@@ -156,7 +157,8 @@ impl ReceiveBuffer {
         (self.bytes.len() >= 8).then(|| self.bytes.get_u64())
     }
 
-    /// The next block, without its length, once it is complete.
+    /// Returns the next block without its length prefix, or `None` until it is complete. Fails if it is
+    /// longer than `limit`.
     pub fn block(&mut self, limit: u64) -> Result<Option<Bytes>, DecodeError> {
         if self.announced.is_none() {
             let Some(length) = self.number() else {
@@ -183,13 +185,15 @@ impl ReceiveBuffer {
 /// The position of a decoder within a frame of msgappv2.
 #[derive(Debug)]
 enum Frame {
-    /// Before the type of a frame. The message codec has no types, so it is always in `Message`.
+    /// Expecting a frame's type byte. The message codec has no type byte, so its decoder is always in state
+    /// `Message`.
     Start,
-    /// Before the number of entries.
+    /// Expecting the number of entries.
     Count,
-    /// Before an entry, or after the last one. The remaining entries may have `bytes_left` bytes together.
+    /// Expecting an entry, or the commit index after the last one. The remaining entries may total at most
+    /// `bytes_left` bytes.
     Entries { entries_left: u64, bytes_left: u64, entries: Vec<Entry> },
-    /// In a message.
+    /// Expecting a length-prefixed message.
     Message,
 }
 
@@ -296,7 +300,7 @@ impl Decoder {
         }
     }
 
-    /// The append of a frame that continues the previous one.
+    /// Reconstructs the MsgApp of an `ENTRIES` frame, taking its term and index from the previous frame.
     fn append(&mut self, entries: Vec<Entry>, commit: u64) -> Message {
         self.frame = Frame::Start;
         let Position { term, index } = self.position;

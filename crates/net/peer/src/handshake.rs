@@ -16,10 +16,10 @@ pub(crate) const RAFT_TO: &str = "x-raft-to";
 pub const SERVER_FROM: &str = "x-server-from";
 const MIN_CLUSTER_VERSION: &str = "x-min-cluster-version";
 const PEER_URLS: &str = "x-peerurls";
-/// Describes the lineage of the sender. Members in Go ignore it.
+/// The header that describes the sender's lineage. etcd members ignore it.
 pub const LINEAGE_HEADER: &str = "x-keelson-history";
 
-/// The oldest version that can be in a cluster with this one.
+/// The oldest version that may be in the same cluster as this member.
 const OLDEST: Version = Version(3, 0);
 const OLDEST_TEXT: &str = "3.0.0";
 /// The version of members that don't send one.
@@ -27,19 +27,20 @@ const UNVERSIONED: Version = Version(2, 0);
 
 pub(crate) const INCOMPATIBLE_VERSION: &str = "incompatible version";
 pub(crate) const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
-/// The text of status 412 for a member with another lineage.
+/// The body of the 412 response to a member whose lineage differs from this member's.
 pub const LINEAGE_MISMATCH: &str = "this member has another history";
 
-/// The limit for the URLs that are taken from a request.
+/// The maximum number of sender URLs that are read from a request's headers.
 const SENDER_URLS_MAX: usize = 16;
 
-/// A refusal is logged again after this time.
+/// The same refusal is logged at most once per this interval.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// The limit for refusals that are logged in this time. They contain text of the sender, so there could be any
-/// number of them.
+/// The maximum number of distinct refusals that are logged per `REFUSAL_LOG_INTERVAL`. Refusals are keyed by
+/// text that the sender controls, so their number is otherwise unbounded.
 const REFUSALS_MAX: usize = 32;
 
-/// The refusals that were logged recently. A member repeats a refused request many times in a second.
+/// The recently logged refusals, kept to suppress duplicates: a member retries a refused request many times
+/// per second.
 #[derive(Default)]
 pub(crate) struct LoggedRefusals(Mutex<HashMap<(String, &'static str), Instant>>);
 
@@ -87,7 +88,8 @@ pub(crate) fn request_headers(config: &Config) -> HeaderMap {
     headers
 }
 
-/// The headers of a request without the sender's URLs, so that its receiver does not connect to them.
+/// The request headers without the sender's URLs. Without URLs, the receiver does not try to connect to the
+/// sender.
 pub(crate) fn identity_headers(id: MemberId, cluster_id: ClusterId, version: &str) -> HeaderMap {
     let values = [
         (SERVER_FROM, id.to_string()),

@@ -18,21 +18,24 @@
 //!      └──► changes_sender:    POST /keelson/changes       requests ─►  serve ──► Incoming
 //! ```
 //!
-//! Appends have their own stream, with a codec that omits what follows from the previous frame ([`codec`]).
-//! An idle stream sends heartbeats. If nothing arrives for some seconds ([`Config::read_timeout`]), the
-//! reader closes the stream and connects again. A new stream replaces the older one of the same kind.
+//! Appends have their own stream, with a codec that omits fields that can be derived from the previous frame
+//! ([`codec`]). An idle stream sends heartbeats. If nothing arrives for some seconds
+//! ([`Config::read_timeout`]), the reader closes the stream and connects again. A new stream replaces the
+//! older one of the same kind.
 //!
 //! Callers never wait for the network. [`Transport::send`] puts messages into bounded queues. A message that
 //! doesn't fit is dropped and reported, which raft can handle. Raft's heartbeats have queues of their own, so
 //! that a busy member is not taken for a dead one.
 //!
-//! A member may be unknown to this one because it has just joined the cluster. Its stream requests are
-//! refused, but from then on messages for it are posted to the URLs that its requests contain.
+//! A member that has just joined the cluster may still be unknown to this member. Its stream requests are
+//! refused, but their headers contain its URLs, and from then on messages for it are sent to those URLs by
+//! POST.
 //!
 //! Members of Keelson also compare their lineages in each request and response: see [`Incoming::admits`].
 //!
 //! A refused connection means that the peer's host is up, but no process listens there. If that happens after
-//! all of a peer's streams have ended, [`Incoming::peer_lost`] is called. Silence never causes this.
+//! all of a peer's streams have ended, [`Incoming::peer_lost`] is called. A peer that is merely silent is
+//! never reported as lost.
 //!
 //! Source: etcd's `server/etcdserver/api/rafthttp` for the protocol. Deliberately missing: streams of
 //! versions before 3.0.
@@ -73,7 +76,7 @@ pub use serve::ResponseBody;
 pub use snapshot::snapshot_index;
 pub use transport::{MAX_REMOTES, Transport};
 
-/// The lower limit for the timeouts of streams. Several link heartbeats fit into it.
+/// The minimum read and write timeout of a stream. It spans several link heartbeats.
 pub const STREAM_TIMEOUT: Duration = Duration::from_secs(5);
 /// An idle stream sends a heartbeat at this interval: three times within the shortest timeout.
 pub const LINK_HEARTBEAT: Duration = Duration::from_millis(5000 / 3);
@@ -84,13 +87,13 @@ pub struct Config {
     pub id: MemberId,
     /// Requests of members of other clusters are refused.
     pub cluster_id: ClusterId,
-    /// The URLs at which other members reach this one. Its requests contain them.
+    /// The URLs at which other members reach this member. They are sent in the headers of its requests.
     pub peer_urls: Vec<String>,
     /// This member's version, such as `3.7.1`.
     pub version: &'static str,
-    /// For connections to `https` URLs.
+    /// The TLS client for connections to `https` URLs.
     pub tls: Option<tls::Client>,
-    /// The timeout for connecting. etcd's is the election timeout and one second.
+    /// The timeout for connecting. etcd uses the election timeout plus one second.
     pub connect_timeout: Duration,
     /// The local address for outgoing connections; `None` leaves the choice to the system.
     pub source_ip: Option<IpAddr>,
@@ -112,16 +115,17 @@ pub struct Refused;
 ///
 /// The methods are never called from within [`Transport::send`].
 pub trait Incoming: Send + Sync + 'static {
-    /// A message for this member. Its sender has not been removed from the cluster.
+    /// Delivers a message for this member. The transport has checked that its sender was not removed from the
+    /// cluster.
     fn message(&self, message: Message) -> Result<(), Refused>;
     /// The path for the database that comes with this MsgSnap. Its directory has to exist.
     fn snapshot_path(&self, message: &Message) -> PathBuf;
-    /// Inspects a database that has arrived, before it is renamed to its path. Returns the MsgSnap with which
-    /// to accept it, or why it is rejected. This method may wait for the disk.
+    /// Inspects a received database before it is renamed to its final path. Returns the MsgSnap to deliver
+    /// with it, or the reason for rejecting it. This method may wait for the disk.
     fn inspect(&self, message: Message, _database: &Path) -> Result<Message, String> {
         Ok(message)
     }
-    /// The database has arrived at its path. It is complete and durable.
+    /// Reports that the database of a MsgSnap is complete and durable at its final path.
     fn snapshot_received(&self, message: Message, database: PathBuf) -> Result<(), Refused>;
     /// Handles a request of a member that sends changes instead of a database. This method may wait for the
     /// disk.
@@ -132,61 +136,63 @@ pub trait Incoming: Send + Sync + 'static {
     fn lineage(&self) -> Option<HeaderValue> {
         None
     }
-    /// Whether this member may exchange messages with one that has sent a request or a response. `lineage` is its
-    /// [`LINEAGE_HEADER`].
+    /// Whether this member may exchange messages with the member that sent a request or a response. `lineage`
+    /// is the value of that member's [`LINEAGE_HEADER`].
     fn admits(&self, _id: MemberId, _urls: Vec<String>, _lineage: Option<&HeaderValue>) -> bool {
         true
     }
     /// A request was refused because its sender has another cluster ID. The arguments are those of
     /// [`admits`](Self::admits).
     fn other_cluster(&self, _id: MemberId, _urls: Vec<String>, _lineage: Option<&HeaderValue>) {}
-    /// Whether that member was removed from the cluster.
+    /// Whether member `id` was removed from the cluster.
     fn is_removed(&self, id: MemberId) -> bool;
-    /// A message to that member was lost.
+    /// Reports that a message to member `id` was lost.
     fn unreachable(&self, id: MemberId);
-    /// Whether the database of [`Transport::send_snapshot`] has arrived.
+    /// Reports whether the database that was sent with [`Transport::send_snapshot`] has arrived.
     fn snapshot_sent(&self, to: MemberId, arrived: bool);
-    /// Another member reports that this one was removed from the cluster.
+    /// Called when another member responds that this member was removed from the cluster.
     fn removed_from_cluster(&self);
-    /// That member's process has ended: all its streams have ended, and its host refuses new connections.
+    /// Reports that the process of member `id` has ended: all its streams have ended, and its host refuses
+    /// new connections.
     fn peer_lost(&self, id: MemberId);
 }
 
 /// Creates the metrics of each peer.
 pub trait Metrics: Send + Sync + 'static {
-    /// The metrics of one peer. All members that are not peers share those for `None`.
+    /// Returns the metrics of one peer. `None` selects the metrics that are shared by all members that are
+    /// not known peers.
     fn peer(&self, id: Option<MemberId>) -> Arc<dyn PeerMetrics>;
 }
 
 pub trait PeerMetrics: Send + Sync + 'static {
     fn sent(&self, bytes: usize);
     fn received(&self, bytes: usize);
-    /// A message to it was lost.
+    /// A message to the peer was lost.
     fn send_failed(&self);
-    /// A message from it was lost.
+    /// A message from the peer was lost.
     fn receive_failed(&self);
-    /// The first of its streams was opened.
+    /// The first stream from the peer was opened.
     fn connected(&self);
-    /// The last of its streams has ended.
+    /// The last stream from the peer has ended.
     fn disconnected(&self);
-    /// The response to a request to it took this long.
+    /// Records the round-trip time of a request to the peer.
     fn round_trip(&self, took: Duration);
     fn snapshot_send_began(&self);
     fn snapshot_send_ended(&self, outcome: SnapshotOutcome);
     fn snapshot_receive_began(&self);
     fn snapshot_receive_ended(&self, outcome: SnapshotOutcome);
-    /// Its request to send a database was refused.
+    /// The peer's request to send a database was refused.
     fn snapshot_request_failed(&self);
-    /// Part of a database from it was synced.
+    /// Records the duration of one sync of a database that is being received from the peer.
     fn database_synced(&self, took: Duration);
-    /// A database from it was saved, from its first byte to the final name.
+    /// Records how long it took to save a database from the peer, from its first byte to the rename.
     fn database_saved(&self, took: Duration);
 }
 
 /// The outcome of a database transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotOutcome {
-    /// It arrived after this time.
+    /// The transfer succeeded, and took this long.
     Done(Duration),
     Failed,
 }

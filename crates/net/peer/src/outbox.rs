@@ -21,25 +21,26 @@ use crate::LINK_HEARTBEAT;
 use crate::codec::{Codec, Encoder};
 use crate::peer::Peer;
 
-/// The limit for messages that wait for a stream; etcd's number. It is enough for the responses of a busy
-/// follower in a second.
+/// The maximum number of messages queued for a stream, the same as in etcd. It holds one second of a busy
+/// follower's responses.
 pub const QUEUE_MESSAGES: usize = 4096;
 /// The limit for the size of the waiting messages together. It is many times what raft has in flight on a
 /// working connection. A single message may be larger.
 pub const QUEUE_BYTES: usize = 256 << 20;
-/// The limit for waiting raft heartbeats. They are small, and each one replaces those before it.
+/// The maximum number of queued raft heartbeats. They are small, and each one makes the earlier ones
+/// obsolete.
 pub const URGENT_MESSAGES: usize = 256;
 /// When a write has reached this size, it is sent, so that a long queue doesn't become one large buffer.
 const WRITE_BYTES: usize = 1 << 20;
 
-/// Whether a message must not wait for others.
+/// Whether a message is a raft heartbeat or its response, which must not wait behind other messages.
 pub(crate) fn is_urgent(message: &Message) -> bool {
     matches!(message.r#type(), MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResp)
 }
 
 /// The outcome of sending a message.
 pub(crate) enum Pushed {
-    /// It is in the queue. If there is a waker, the caller has to wake the stream with it.
+    /// The message was queued. If there is a waker, the caller must use it to wake the stream.
     Queued(Option<Waker>),
     /// The queue is full, so the message was dropped.
     Full,
@@ -51,15 +52,15 @@ pub(crate) enum Pushed {
 pub(crate) struct Outbox(Mutex<State>);
 
 struct State {
-    /// The number of the latest stream. Older ones must not write any more.
+    /// The sequence number of the latest stream. Streams with a lower number must no longer write.
     stream: u64,
     attached: bool,
     urgent: Queue,
     queue: Queue,
     waker: Option<Waker>,
-    /// When the stream last asked for messages.
+    /// When the stream last polled for messages.
     last_poll: Instant,
-    /// If messages wait and the stream doesn't ask for this long, it is closed.
+    /// The stream is closed if messages are queued and it has not polled for this long.
     write_timeout: Duration,
 }
 

@@ -22,18 +22,18 @@ use crate::handshake::{self, CLUSTER_ID, LINEAGE_HEADER};
 use crate::outbox::{Outbox, Pushed, is_urgent};
 use crate::{Config, Incoming, PeerMetrics};
 
-/// The number of messages that are posted to one peer at the same time; etcd's number.
+/// The maximum number of concurrent POST requests with messages to one peer, the same as in etcd.
 const POSTS_MAX: usize = 4;
-/// The limit for messages that are being posted or wait for it, in each queue; etcd's number. Messages are
-/// posted only while there is no stream, which is a short time.
+/// The maximum number of messages per queue that are waiting for a POST or are in one, the same as in etcd.
+/// Messages are sent by POST only during the short time in which there is no stream.
 const POST_QUEUE_MESSAGES: usize = 64;
-/// The timeout for a post: long enough for a large message on a slow connection, and short enough that a
-/// silent host doesn't block the queue.
+/// The timeout for sending a message by POST: long enough for a large message on a slow connection, and short
+/// enough that a silent host doesn't block the queue.
 const POST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The limit for the response to a post, which is one line.
+/// The size limit for the response to a POST, which is one line.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
-/// The limit for different errors that are logged while a peer can't be reached: several for each of its
-/// URLs. Some errors contain text from the peer, so there could be any number of them.
+/// The maximum number of distinct errors that are logged while a peer is unreachable, which allows several
+/// for each of its URLs. Some errors contain text from the peer, so their number is otherwise unbounded.
 const LOGGED_ERRORS_MAX: usize = 32;
 
 /// State that all peers share.
@@ -48,7 +48,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// The headers for a request that is sent now.
+    /// The common request headers, plus this member's current lineage.
     pub fn headers(&self) -> HeaderMap {
         let mut headers = self.request_headers.clone();
         self.add_lineage(&mut headers);
@@ -61,7 +61,8 @@ impl Shared {
         }
     }
 
-    /// Reports lost messages in a task, since the caller may hold locks that the receiver needs.
+    /// Calls `Incoming::unreachable` from a separate task, since the caller may hold locks that the callback
+    /// needs.
     pub fn report_unreachable(self: &Arc<Self>, id: MemberId) {
         let shared = Arc::clone(self);
         tasks::spawn_on(&self.handle, async move { shared.incoming.unreachable(id) });
@@ -74,7 +75,7 @@ struct Urls {
     current: usize,
 }
 
-/// The streams from a peer that are open.
+/// Tracks the open streams from a peer.
 #[derive(Default)]
 struct Activity {
     streams: usize,
@@ -83,7 +84,7 @@ struct Activity {
     was_connected: bool,
 }
 
-/// Limits for messages that are posted because there is no stream.
+/// Limits the messages that are sent by POST because no stream is open.
 struct PostQueue {
     /// One permit for each message, from its creation to the response.
     message_permits: Arc<Semaphore>,
@@ -141,7 +142,7 @@ impl Peer {
         })
     }
 
-    /// Runs a task that ends with the peer.
+    /// Spawns a task that is canceled when the peer is stopped.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         let stopped = self.stopped();
         tasks::spawn_on(&self.shared.handle, async move {
@@ -156,7 +157,7 @@ impl Peer {
     pub fn stopped(&self) -> impl Future<Output = ()> + Send + 'static {
         let mut stopped = self.stopped.subscribe();
         async move {
-            // An error means that the peer is gone.
+            // An error means that the `Peer` was dropped, which counts as stopped.
             let _ = stopped.wait_for(|stopped| *stopped).await;
         }
     }
@@ -205,7 +206,8 @@ impl Peer {
         }
     }
 
-    /// Ends the readers' wait before they connect. A reader that is connecting now skips its next wait.
+    /// Makes the readers reconnect without waiting out their retry delay. A reader that is connecting right
+    /// now skips its next delay.
     pub fn connect_now(&self) {
         self.connect_requests.iter().for_each(Notify::notify_one);
     }
@@ -266,7 +268,8 @@ impl Peer {
         }
     }
 
-    /// Has to be called when all URLs of the peer refuse connections.
+    /// Must be called when all URLs of the peer refuse connections. Reports the peer as lost if it was
+    /// connected before and has no open stream now.
     pub fn report_refused(&self) {
         let mut activity = self.activity.lock();
         let lost = activity.streams == 0 && std::mem::take(&mut activity.was_connected);
@@ -393,7 +396,8 @@ impl Peer {
         let text = text.trim_end();
         match response.status() {
             StatusCode::NO_CONTENT => Ok(()),
-            // Members of etcd use this status also for a message that is for another member.
+            // Check the text, because etcd members also respond with 403 to a message that is addressed to
+            // another member.
             StatusCode::FORBIDDEN if text.contains("removed") => {
                 self.shared.incoming.removed_from_cluster();
                 Err("this member was removed from the cluster".into())
@@ -420,7 +424,7 @@ impl Peer {
         }
     }
 
-    /// Reports in a task whether a snapshot has arrived.
+    /// Calls `Incoming::snapshot_sent` from a separate task.
     pub fn report_snapshot(&self, arrived: bool) {
         let (shared, id) = (self.shared.clone(), self.id);
         tasks::spawn_on(&self.shared.handle, async move { shared.incoming.snapshot_sent(id, arrived) });
@@ -436,7 +440,7 @@ impl Drop for Connected {
     }
 }
 
-/// So that functions that return a `String` for `Peer::log_once` can use `?`.
+/// Allows `?` on a `CallError` in functions that return their error as a `String` for `Peer::log_once`.
 impl From<CallError> for String {
     fn from(error: CallError) -> Self {
         error.to_string()

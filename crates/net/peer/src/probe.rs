@@ -11,11 +11,12 @@ use crate::STREAM_TIMEOUT;
 use crate::client::CallError;
 use crate::peer::Peer;
 
-/// The interval is shorter than the time for which members of etcd keep an idle connection.
+/// The interval between probes. It is shorter than the idle timeout of etcd members, so that the connection
+/// is reused.
 const INTERVAL: Duration = Duration::from_secs(4);
-/// The limit for a response.
+/// The size limit for a probe's response.
 const RESPONSE_BYTES_MAX: usize = 4 << 10;
-/// A larger difference between the clocks causes a warning.
+/// A warning is logged if the peer's clock differs from the local clock by more than this.
 const DRIFT: Duration = Duration::from_secs(1);
 
 /// Runs until the peer is removed.
@@ -35,7 +36,7 @@ pub(crate) async fn probe(peer: Arc<Peer>) {
     }
 }
 
-/// The peer's time, if the response contains it.
+/// Sends a probe. Returns the peer's current time, if the response contains it.
 async fn request_time(peer: &Peer, url: &str) -> Result<Option<Timestamp>, CallError> {
     let mut request = Request::new(Bytes::new());
     *request.uri_mut() = http::Uri::from_static("/raft/probing");

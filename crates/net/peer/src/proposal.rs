@@ -1,7 +1,7 @@
 //! Proposes a membership change without being in the raft group.
 //!
-//! Any member forwards a proposal to the leader, regardless of the sender. A server that has lost its data uses this:
-//! it can't take part in raft, but the cluster can replace it.
+//! Any member forwards a proposal to the leader, regardless of the sender. A server that has lost its data
+//! relies on this: it can't take part in raft, but it can propose its own replacement.
 
 use std::time::Duration;
 
@@ -20,7 +20,8 @@ const RESPONSE_BYTES_MAX: usize = 4 << 10;
 /// The sender of proposals, which is not a member of the cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Proposer {
-    /// An ID that the cluster has never removed, because members ignore messages of removed ones.
+    /// The sender's ID. It must be one that the cluster has never removed, because members ignore messages
+    /// from removed IDs.
     pub id: MemberId,
     pub cluster_id: ClusterId,
     /// The version of this server.
@@ -32,7 +33,7 @@ impl Proposer {
     /// message, not whether the change is made.
     ///
     /// # Errors
-    /// If the member does not accept the message. Members of etcd wait for a leader first.
+    /// Fails if the member does not accept the message. etcd members wait for a leader before they accept it.
     pub async fn propose(
         &self,
         client: &Client,

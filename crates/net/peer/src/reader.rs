@@ -18,10 +18,10 @@ use crate::serve::{self, Rejection};
 
 /// The limit for the text of an error response, which is one line.
 const ERROR_TEXT_BYTES_MAX: usize = 64 << 10;
-/// The waits between attempts to connect, by the number of failures. After one failure the wait is still
-/// short: if the peer's process has ended, this has to be detected quickly so that another member can take
-/// over. The longest wait is short too, so that a peer that has lost its data hears of its cluster before it
-/// bootstraps another.
+/// The delays between connection attempts, indexed by the number of failures. The delay after one failure is
+/// still short, because a dead peer must be detected quickly so that another member can take over. The
+/// longest delay is short too, so that a peer that has lost its data is contacted by its cluster before it
+/// bootstraps a new one.
 const RETRY_DELAYS: [Duration; 4] = [
     Duration::from_millis(10),
     Duration::from_millis(10),
@@ -61,8 +61,8 @@ pub(crate) async fn read(peer: Arc<Peer>, codec: Codec) {
     }
 }
 
-/// Returns when `connect_now` ends the wait. There is a minimum wait, so that two members that close each
-/// other's connections don't connect in a busy loop.
+/// Returns when `connect_now` is called, but only after a minimum delay, so that two members that close each
+/// other's connections don't reconnect in a busy loop.
 async fn early_retry(peer: &Peer, codec: Codec, failed: usize) {
     sleep(RETRY_DELAYS[failed.min(1)]).await;
     peer.connect_requested(codec).await;
@@ -88,7 +88,7 @@ async fn open_stream(peer: &Arc<Peer>, codec: Codec, url: &str) -> Result<Incomi
         .await
         .map_err(|_| CallError::TimedOut)??;
     let (head, body) = response.into_parts();
-    // Only a member of the same cluster sends the header.
+    // A response has the lineage header only if the peer belongs to the same cluster.
     if let lineage @ Some(_) = head.headers.get(LINEAGE_HEADER)
         && !shared.incoming.admits(peer.id, peer.urls(), lineage)
     {

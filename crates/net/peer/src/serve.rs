@@ -33,7 +33,8 @@ pub(crate) const MESSAGE_STREAM: &str = "/raft/stream/message/";
 pub(crate) const MSGAPP_STREAM: &str = "/raft/stream/msgapp/";
 const STREAMS: &str = "/raft/stream/";
 
-/// The limit for the MsgSnap before a database; etcd's number. It contains the membership, but no data.
+/// The size limit for the MsgSnap that precedes a database, the same as in etcd. That message contains the
+/// membership, but no key-value data.
 const SNAPSHOT_MESSAGE_BYTES: u64 = 64 << 20;
 
 /// The body of a response: a few bytes, or a stream.
@@ -44,13 +45,13 @@ type HttpResponse = Response<ResponseBody>;
 /// Why a message is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rejection {
-    /// Its sender was removed from the cluster.
+    /// The sender was removed from the cluster.
     Removed,
-    /// It is for another member.
+    /// The message is addressed to another member.
     Mismatch,
-    /// It is a MsgSnap, which has to come with a database.
+    /// The message is a MsgSnap without a database, or a database came with another type of message.
     NoDatabase,
-    /// It can't be accepted now.
+    /// The message can't be accepted now.
     Refused,
 }
 
@@ -77,9 +78,9 @@ impl Rejection {
                 let json = format!("{{\"message\":\"{text}\"}}");
                 response(StatusCode::FORBIDDEN, "application/json", json)
             }
-            // etcd uses status 403 for this. But a member of etcd that receives 403 assumes that it was
-            // removed from the cluster, and ends, although it may only have used an address that now belongs
-            // to another member.
+            // etcd responds with 403 here, but Keelson uses 412. An etcd member that receives 403 assumes
+            // that it was removed from the cluster and exits, although it may only have used an address that
+            // now belongs to another member.
             Rejection::Mismatch => error_response(StatusCode::PRECONDITION_FAILED, text),
             Rejection::NoDatabase => error_response(StatusCode::BAD_REQUEST, text),
             Rejection::Refused => {
@@ -329,7 +330,8 @@ impl Transport {
     }
 }
 
-/// Counts a database that is being received. Unless `end` is called, it is counted as failed.
+/// Records the receipt of a database in the metrics. If it is dropped without a call to `end`, the transfer
+/// counts as failed.
 struct ReceiveTracker(Option<Arc<dyn PeerMetrics>>);
 
 impl ReceiveTracker {
@@ -365,7 +367,8 @@ async fn read<B: Body<Data = Bytes>>(body: B, read_timeout: Duration) -> Option<
     None
 }
 
-/// Reads the message before a database. Also returns those bytes of the database that have arrived with it.
+/// Reads the MsgSnap that precedes a database. Also returns the first bytes of the database, if they arrived
+/// with it.
 async fn read_envelope<B>(body: &mut B, read_timeout: Duration) -> Result<(Message, Bytes), String>
 where
     B: Body<Data = Bytes> + Unpin,

@@ -33,7 +33,7 @@ const PORTIONS: usize = 16;
 
 /// The body of a request that sends a database.
 struct Database {
-    /// The message, until it was sent.
+    /// The encoded MsgSnap that precedes the database. `None` once it has been sent.
     envelope: Option<Bytes>,
     body: mpsc::Receiver<Bytes>,
     /// Bytes of the database that have not been sent.
@@ -112,8 +112,8 @@ pub(crate) async fn send(peer: Arc<Peer>, message: Message, len: u64, body: mpsc
     peer.shared.incoming.snapshot_sent(peer.id, result.is_ok());
 }
 
-/// Counts a snapshot that is being sent. Unless `end` is called, for example because the peer was removed, it
-/// is counted as failed.
+/// Records the sending of a snapshot in the metrics. If it is dropped without a call to `end`, for example
+/// because the peer was removed, the transfer counts as failed.
 pub(crate) struct SendTracker(Option<Arc<Peer>>);
 
 impl SendTracker {
@@ -181,14 +181,14 @@ pub(crate) struct Receiver {
     pub metrics: Arc<dyn PeerMetrics>,
 }
 
-/// Numbers the temporary files of this process.
+/// A counter that makes the names of this process's temporary files unique.
 static FILES: AtomicU64 = AtomicU64::new(0);
 
 impl Receiver {
-    /// Receives the database that comes with `message`. `first` is the part of it that has already arrived.
+    /// Receives the database that comes with `message`. `first` holds the bytes that have already arrived.
     /// The file gets its final name only after it is complete, durable and accepted by [`Incoming::inspect`].
-    /// Returns the message with which to accept it, its path and its length. In all other cases no file is
-    /// left, even if this future is dropped.
+    /// Returns the MsgSnap to deliver, the file's path and its length. Otherwise no file is left behind, even
+    /// if this future is dropped.
     pub async fn save<B>(
         self,
         message: Message,
@@ -234,7 +234,7 @@ impl Receiver {
                 Ok((message, path, len))
             });
         if written.is_err() {
-            // There may be no file yet. If it can't be removed, the next start does so.
+            // Ignore errors: the file may not exist yet, and a leftover file is removed at the next start.
             let _ = self.disk.remove(&temporary);
         }
         written.map_err(disk::error_at(&announced))

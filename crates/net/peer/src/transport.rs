@@ -17,12 +17,13 @@ use crate::codec::Codec;
 use crate::peer::{Peer, Shared};
 use crate::{Config, Incoming, Metrics, PeerMetrics, handshake, probe, reader, snapshot};
 
-/// Messages with entries up to this size in all are written to their sockets by the thread that sends them, which is
-/// quicker than waking the runtime.
+/// If the entries in a batch of messages total at most this many bytes, the sending thread writes the
+/// messages to their sockets itself, which is quicker than waking the runtime.
 const EAGER_BYTES_MAX: usize = 64 << 10;
 
-/// The limit for unknown members whose URLs are remembered. Fewer members join at the same time. Beyond the
-/// limit one of them is forgotten, and learned again from its next request.
+/// The maximum number of unknown members whose URLs are remembered. It exceeds the number of members that
+/// join at the same time. At the limit one entry is evicted, and is learned again from that member's next
+/// request.
 pub const MAX_REMOTES: usize = 64;
 
 /// Sends messages to other members and receives theirs. See the documentation of the crate.
@@ -164,8 +165,9 @@ impl Transport {
         self.shared.client.call(base_url, request, timeout, body_limit).await
     }
 
-    /// Tells a member of another cluster that this one expects a peer at its URL: see [`Incoming::other_cluster`]. The
-    /// request has no message, and is refused.
+    /// Notifies the member at `url`, which belongs to another cluster, that this member expects a peer there:
+    /// see [`Incoming::other_cluster`]. Only the headers matter: the request carries no message, and is
+    /// refused.
     pub async fn introduce(&self, url: &str, timeout: Duration) {
         let mut request = Request::new(Bytes::new());
         *request.method_mut() = http::Method::POST;

@@ -6,8 +6,9 @@
 //! the reverse lookup is possible. A stolen certificate is therefore useless on another host, as far as DNS
 //! can be trusted.
 //!
-//! The lookups run at the same time, and the first match decides. So names that the DNS is slow for, such as those
-//! outside of a cluster without a route to its upstream server, delay no member.
+//! The lookups run concurrently, and the first match decides. A name that resolves slowly therefore doesn't
+//! delay a member's connection. Names outside a cluster are slow if its DNS has no route to the upstream
+//! server.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -24,7 +25,8 @@ use crate::certificate::Certificate;
 /// Timeout for all lookups of a check.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Lookups of a check that run at the same time. Each needs sockets, and a certificate may have hundreds of names.
+/// The limit on concurrent lookups per check. Each lookup needs sockets, and a certificate may have hundreds
+/// of names.
 const LOOKUPS_MAX: usize = 32;
 
 /// Why a certificate is not accepted from a client's address.
@@ -46,7 +48,7 @@ pub enum AddressError {
         /// The client's address.
         address: IpAddr,
     },
-    /// No host name is known to belong to the client's address, but the DNS has failed for some.
+    /// No host name matched the client's address, but some DNS lookups failed, so the result is uncertain.
     #[error("tls: \"{address}\" does not match any of DNSNames {names:?} ({cause})")]
     Lookup {
         /// The host names in the certificate.
@@ -58,8 +60,8 @@ pub enum AddressError {
     },
 }
 
-/// Checks that the client's certificate is valid for `address`, from which it connects. `dns` is called only if
-/// lookups are needed.
+/// Checks that the client's certificate is valid for `address`, from which it connects. `dns` is called only
+/// if lookups are needed.
 pub async fn check_address(
     presented: &ClientCertificate,
     address: IpAddr,
@@ -88,7 +90,7 @@ pub async fn check_address(
     Err(AddressError::Lookup { names, address, cause })
 }
 
-/// Whether the address belongs to one of the names. Fails if it is not known to, and a lookup has failed.
+/// Whether DNS links `address` to one of `names`. Returns an error if nothing matched and a lookup failed.
 fn belongs_to_any<'a>(
     dns: &'a Dns,
     address: IpAddr,

@@ -1,7 +1,7 @@
-//! An X.509 certificate, with the fields that decide whether an authority may sign it.
+//! A parsed X.509 certificate, with the fields that chain verification needs.
 //!
-//! x509-parser parses it. Certificates that x509-parser accepts but Go's `crypto/x509` rejects are rejected
-//! here as well, most of them by [`strict_der`]: members that run etcd can't read them.
+//! Parsing is done by x509-parser. Certificates that x509-parser accepts but Go's `crypto/x509` rejects are
+//! rejected here as well (most of them by [`strict_der`]), because members that run etcd can't read them.
 
 use rustls::DistinguishedName;
 use rustls::pki_types::CertificateDer;
@@ -19,7 +19,7 @@ use crate::strict_der::{self, Malformed};
 /// An empty DER sequence.
 const EMPTY_SEQUENCE: &[u8] = &[0x30, 0];
 
-/// The nine flags of a key's usage that are defined.
+/// A mask of the nine defined bits of the keyUsage extension.
 const KEY_USAGES: u16 = 0x1ff;
 
 #[derive(Clone, Debug)]
@@ -35,9 +35,9 @@ pub struct Certificate {
     pub issuer: Vec<u8>,
     /// The last common name of the subject.
     pub common_name: Option<String>,
-    /// The first second at which it is valid, counted from 1970.
+    /// The first second at which the certificate is valid, as Unix time.
     pub not_before: i64,
-    /// The last second at which it is valid.
+    /// The last second at which the certificate is valid, as Unix time.
     pub not_after: i64,
     pub key: PublicKey,
     /// The part of the certificate that the signature covers.
@@ -46,20 +46,20 @@ pub struct Certificate {
     pub algorithm: Vec<u8>,
     pub signature: Vec<u8>,
     pub names: Names,
-    /// Whether it belongs to an authority; `None` if it doesn't say.
+    /// The CA flag of the basicConstraints extension; `None` if the extension is absent.
     pub is_authority: Option<bool>,
-    /// The maximum number of authorities between this one and the end of the chain.
+    /// The maximum number of intermediate authorities between this certificate and the leaf certificate.
     pub path_length: Option<u32>,
     /// Whether its key may sign certificates.
     pub may_sign: bool,
-    /// The permitted uses; `None` means everything.
+    /// The permitted uses (extendedKeyUsage); `None` permits all uses.
     pub purposes: Option<Purposes>,
-    /// The permitted names of the certificates below this authority.
+    /// Restricts the names in the certificates below this authority (nameConstraints).
     pub constraints: Option<Constraints>,
     pub policies: Policies,
-    /// Identifies its key.
+    /// The subjectKeyIdentifier, which identifies this certificate's key.
     pub key_id: Option<Vec<u8>>,
-    /// Identifies the key that signed it.
+    /// The authorityKeyIdentifier, which identifies the key that signed this certificate.
     pub issuer_key_id: Option<Vec<u8>>,
     /// Whether it has a critical extension that is not supported.
     pub has_unhandled_extension: bool,
@@ -69,7 +69,7 @@ pub struct Certificate {
 pub struct PublicKey {
     /// The whole SubjectPublicKeyInfo, as DER.
     pub info: Vec<u8>,
-    /// The kind of key: the content of an AlgorithmIdentifier.
+    /// The key's algorithm: the content of an AlgorithmIdentifier.
     pub algorithm: Vec<u8>,
     /// The key without its algorithm.
     pub bits: Vec<u8>,
@@ -184,7 +184,8 @@ impl Certificate {
             _ if extension.critical && extension.oid == oid::OID_PKIX_AUTHORITY_INFO_ACCESS => {
                 return Err(Malformed);
             }
-            // It says where revocation lists can be downloaded, which is not done.
+            // This extension says where to download revocation lists. Keelson never downloads them, so it is
+            // accepted and ignored.
             _ if extension.oid == oid::OID_X509_EXT_CRL_DISTRIBUTION_POINTS => {}
             ParsedExtension::ParseError { .. } if is_essential(&extension.oid) => return Err(Malformed),
             _ => is_supported = false,
@@ -193,8 +194,8 @@ impl Certificate {
         Ok(())
     }
 
-    /// Whether it may sign other certificates, provided that it is trusted. Certificates before version 3
-    /// can't say that they belong to an authority, so they count as such.
+    /// Whether this certificate may sign others, provided that it is trusted. Certificates before version 3
+    /// have no CA flag, so they count as authorities.
     pub fn can_sign_certificates(&self) -> bool {
         self.may_sign && self.is_authority.unwrap_or(self.version < 3)
     }
@@ -244,8 +245,8 @@ pub fn serial_number(raw: &[u8]) -> Vec<u8> {
     raw[zeros..].to_vec()
 }
 
-/// The last common name, if there are several. If it can't be decoded, the certificate is rejected, since the
-/// name could be mistaken for another one.
+/// Returns the subject's common name, or the last one if there are several. A name that can't be decoded
+/// makes the certificate malformed, since it could be mistaken for another name.
 fn common_name(subject: &X509Name<'_>) -> Result<Option<String>, Malformed> {
     subject.iter_common_name().last().map(|name| decode_text(name.attr_value()).ok_or(Malformed)).transpose()
 }
@@ -271,8 +272,8 @@ fn decode_text(value: &Any<'_>) -> Option<String> {
     }
 }
 
-/// The content of a nested DER element. `places` are the positions that lead to it, from the outermost
-/// element inwards.
+/// Returns the content of a nested DER element. `places` holds the index of the child to descend into at each
+/// level, outermost first.
 fn nested_element<'a>(der: &'a [u8], places: &[usize]) -> Option<&'a [u8]> {
     let (_, outer) = Any::from_der(der).ok()?;
     let mut inner = outer.data;

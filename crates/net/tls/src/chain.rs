@@ -1,19 +1,19 @@
 //! Certificate chains: signatures that lead from the presented certificate to a trusted one.
 //!
 //! The rules are those of Go's `crypto/x509`, which etcd uses and for which existing certificates were made.
-//! Webpki, which comes with rustls, is made for the web and rejects many of them: those of X.509 version 1,
-//! those of members that are marked as authorities, and those with keys of 1024 bits. It also accepts every
-//! trusted certificate as an authority, whatever the certificate says. Therefore the search for a chain is
-//! implemented here. Parsing and cryptography are done by libraries.
+//! Webpki, which comes with rustls, is made for the web and rejects many of these certificates: X.509 version
+//! 1, member certificates that are marked as authorities, and 1024-bit keys. Webpki also accepts every
+//! trusted certificate as an authority, regardless of its CA flag. Therefore chain building is implemented
+//! here. Parsing and cryptography are done by libraries.
 //!
 //! The rules for each certificate above the presented one:
-//! * It says that it belongs to an authority. Only trusted certificates of version 1 or 2, which can't say
-//!   so, need not.
+//! * It has the CA flag. Only trusted certificates of version 1 or 2, which can't carry that flag, are
+//!   exempt.
 //! * Its key may sign certificates, it is valid now, and no more authorities are below it than it allows.
 //! * Its restrictions of purposes, names and policies apply to all certificates below it.
 //!
 //! A presented certificate that is itself trusted needs no issuer. Trust alone doesn't make it an authority:
-//! it can't sign other certificates unless it says so.
+//! to sign other certificates, it must meet the rules above.
 //!
 //! `tests/tls/chains.rs` compares the results with Go's.
 
@@ -29,16 +29,16 @@ use crate::names::Names;
 use crate::policies;
 use crate::signature::{self, BadSignature};
 
-/// Limit for the signatures that are checked for one certificate. Chains are short, so a client that needs
-/// more is only trying to keep the server busy. Its certificate is rejected.
+/// The maximum number of signatures that are checked to verify one certificate. Real chains are short, so a
+/// client that needs more is only trying to keep the server busy, and its certificate is rejected.
 const SIGNATURES_MAX: u32 = 100;
 
 /// The purpose for which a certificate is presented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose<'a> {
-    /// A client connects with it.
+    /// The certificate authenticates a client.
     Client,
-    /// A server that clients reach by this host name or address identifies itself with it.
+    /// The certificate authenticates a server that is reached by this host name or address.
     Server(&'a str),
 }
 
@@ -66,17 +66,17 @@ pub enum CertificateRefusal {
         /// The common name, which old certificates have instead of host names.
         common_name: Option<String>,
     },
-    /// No chain leads to a trusted authority. If there was an authority with the issuer's name, this says why
-    /// it was rejected.
+    /// No chain leads to a trusted authority. If an authority had the issuer's name, the `Candidate` says why
+    /// that authority was rejected.
     #[error("x509: certificate signed by unknown authority{}", .0.as_ref().map(Candidate::to_string).unwrap_or_default())]
     UnknownAuthority(Option<Candidate>),
-    /// It, or an authority above it, is not valid for this purpose.
+    /// The certificate, or an authority above it, is not valid for the required purpose (client or server).
     #[error("x509: certificate specifies an incompatible key usage")]
     Purpose,
-    /// It has a name that an authority above it must not sign.
+    /// The certificate has a name that violates the name constraints of an authority above it.
     #[error("x509: a root or intermediate certificate is not authorized to sign for this name: {0}")]
     Name(String),
-    /// An authority demands a policy for the whole chain, and there is none.
+    /// An authority requires a certificate policy that applies to the whole chain, and no policy does.
     #[error("x509: no valid chains built: candidate chains with invalid policies")]
     Policy,
 }
@@ -128,19 +128,20 @@ impl fmt::Display for Candidate {
 /// Why a certificate is not accepted as the issuer of another.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
-    /// It doesn't belong to an authority.
+    /// The candidate issuer is not an authority.
     #[error("x509: invalid signature: parent certificate cannot sign this kind of certificate")]
     NoAuthority,
-    /// Its X.509 version can't say that it belongs to an authority. That is accepted only if it is trusted.
+    /// The candidate issuer has no CA flag because its X.509 version is below 3. Such an issuer is accepted
+    /// only if it is trusted directly.
     #[error("x509: certificate is not authorized to sign other certificates")]
     OldVersion,
-    /// The signature was not made by its key, or can't be checked.
+    /// The signature was not made by the candidate issuer's key, or can't be checked.
     #[error(transparent)]
     Signature(#[from] BadSignature),
-    /// More authorities are below it than it allows.
+    /// The chain violates the candidate issuer's path length constraint.
     #[error("x509: too many intermediates for path length constraint")]
     PathLength,
-    /// It is not valid now, or has a critical extension that is not supported.
+    /// The candidate issuer is not valid now, or has an unsupported critical extension.
     #[error(transparent)]
     Invalid(Box<CertificateRefusal>),
 }
@@ -297,8 +298,8 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Sorts candidates: the one with the key ID that the signed certificate names comes first. So only one
-/// signature has to be checked if many authorities in a bundle have the same name.
+/// The sort key for candidate issuers: the candidate whose key ID the signed certificate names comes first.
+/// Then only one signature has to be checked, even if many authorities in a bundle have the same name.
 fn key_distance(candidate: &Certificate, signed: &Certificate) -> u8 {
     match (&candidate.key_id, &signed.issuer_key_id) {
         (known, wanted) if known == wanted => 0,

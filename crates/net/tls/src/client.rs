@@ -25,7 +25,7 @@ pub struct Client(Arc<Reloading<Loaded>>);
 
 struct Loaded {
     config: Arc<ClientConfig>,
-    /// The same as in `config`.
+    /// A copy of the verifier in `config`, from which `connect` derives a verifier for a specific host.
     verifier: ServerVerifier,
 }
 
@@ -52,8 +52,9 @@ impl Client {
         let loaded = self.0.current().await;
         let (config, name) = match ServerName::try_from(host.to_owned()) {
             Ok(name) => (loaded.config.clone(), name),
-            // rustls does not send a name like `etcd.1`, which the DNS and certificates may have. For an address it
-            // sends no name, and the verifier gets the host in another way.
+            // rustls rejects a name like `etcd.1`, although DNS and certificates allow it. Give rustls a
+            // placeholder IP address, for which it sends no SNI, and pass the real host to the verifier
+            // directly.
             Err(_) => {
                 let mut config = ClientConfig::clone(&loaded.config);
                 config.dangerous().set_certificate_verifier(Arc::new(ServerVerifier {

@@ -36,7 +36,7 @@ impl std::error::Error for Refused {
 
 /// Stores the reason for [`with_reason`], which runs the handshake.
 pub fn store_reason(refusal: CertificateRefusal) {
-    // This fails if the handshake runs without `with_reason`. Then the reason is not needed.
+    // This fails if the handshake runs outside `with_reason`, in which case nothing would read the reason.
     let _ = REFUSAL.try_with(|noted| noted.replace(Some(refusal)));
 }
 
@@ -60,7 +60,7 @@ pub fn cause(error: &io::Error) -> Option<&Error> {
     }
 }
 
-/// The text for a connection's error.
+/// Formats a connection's error, in Go's wording for the common TLS failures.
 pub fn describe(error: &io::Error) -> String {
     if let Some(refused) = error.get_ref().and_then(|inner| inner.downcast_ref::<Refused>()) {
         return refused.to_string();
@@ -68,7 +68,7 @@ pub fn describe(error: &io::Error) -> String {
     match cause(error) {
         Some(Error::AlertReceived(alert)) => format!("remote error: tls: {}", alert_text(*alert)),
         Some(Error::NoCertificatesPresented) => "tls: client didn't provide a certificate".into(),
-        // Only the check for allowed names returns this error, which doesn't contain the names.
+        // Only the check for allowed names returns this variant, which carries no list of names.
         Some(Error::InvalidCertificate(CertificateError::NotValidForName)) => {
             "client certificate authentication failed".into()
         }
@@ -87,7 +87,7 @@ pub fn describe(error: &io::Error) -> String {
     }
 }
 
-/// A flaw of a certificate that no other trusted authority cures.
+/// A defect of a certificate that trusting a different authority would not fix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flaw {
     KeyUsage,
@@ -96,7 +96,7 @@ pub enum Flaw {
 }
 
 impl Flaw {
-    /// Reads a text of [`describe`], for callers that get no more than that.
+    /// Recognizes a flaw in an error text from [`describe`], for callers that have only the text.
     pub fn from_description(text: &str) -> Option<Self> {
         let texts = [
             (Flaw::KeyUsage, CertificateRefusal::Purpose.to_string()),

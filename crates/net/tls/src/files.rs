@@ -18,17 +18,17 @@ use crate::keys::signing_key;
 use crate::pem::{self, PartKind, PemParts, quoted};
 use crate::{Identity, TlsError};
 
-/// Explains permission errors. A process that has given up some of its rights can't read all files that its
-/// user can read.
+/// A hint that is appended to permission errors. It is needed because a process that has dropped privileges
+/// can't read all files that its user can read.
 static PERMISSION_HINT: OnceLock<&str> = OnceLock::new();
 
 /// Sets the text that is added to permission errors from now on.
 pub fn set_permission_hint(hint: &'static str) {
-    // If it is called again, the first text stays.
+    // If this function is called again, the first hint stays.
     let _ = PERMISSION_HINT.set(hint);
 }
 
-/// The contents of some files at one time. For files that could not be read it has the reason.
+/// The contents of a set of files, read together. A file that could not be read has its error text instead.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Contents(BTreeMap<PathBuf, Result<Vec<u8>, String>>);
 
@@ -52,8 +52,9 @@ impl Contents {
         }
     }
 
-    /// Fails if a part of a file is cut off or damaged, as it can be while the file is written. Parts that were
-    /// damaged already in the contents in use are no reason to reject the others.
+    /// Fails if a part of a file is cut off or damaged, as happens while the file is being written. Damage
+    /// that is already in `used`, the contents currently in use, is tolerated so that it doesn't block the
+    /// intact parts.
     pub fn check_complete(&self, used: &Contents) -> Result<(), TlsError> {
         for file in self.0.keys() {
             let parts = self.parts_of(file)?;
@@ -64,7 +65,7 @@ impl Contents {
         Ok(())
     }
 
-    /// Replaces the contents of these files by those in use. Returns whether that changes any.
+    /// Reverts `files` to their contents in `used`. Returns whether any of them changed.
     pub fn restore(&mut self, files: &[&Path], used: &Contents) -> bool {
         let mut has_changed = false;
         for file in files {
@@ -142,8 +143,8 @@ impl Contents {
         Ok(certificates)
     }
 
-    /// The serial numbers on all revocation lists in a file. Every list has to be readable: certificates on
-    /// an unreadable one would be accepted.
+    /// The serial numbers on all revocation lists in a file. Every list must be readable, because skipping
+    /// one would accept the certificates that it revokes.
     pub fn revoked(&self, file: &Path) -> Result<BTreeSet<Vec<u8>>, TlsError> {
         let parts = self.parts_of(file)?;
         let no_list = |cause: String| TlsError::NoRevocations { file: file.to_owned(), cause };

@@ -1,7 +1,7 @@
 //! Host names: for which hosts a certificate is valid, and for which ones an authority may sign certificates.
 //!
 //! The rules are those of Go's `crypto/x509`, which allows more characters in host names than the standards
-//! do: names with underscores are common where etcd runs.
+//! do. Names with underscores are common in etcd deployments.
 
 use std::net::IpAddr;
 
@@ -53,7 +53,8 @@ pub struct Constraints {
     excluded: Subtrees,
 }
 
-/// Domains and networks. An empty list doesn't restrict names of its kind.
+/// The permitted or the excluded names of a name constraint. An empty list doesn't restrict names of its
+/// kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Subtrees {
     hosts: Vec<String>,
@@ -63,7 +64,7 @@ struct Subtrees {
 }
 
 impl Constraints {
-    /// Also returns whether all constraints are supported.
+    /// Parses the extension. The returned flag says whether all of its constraints are of supported kinds.
     pub fn read(constraints: &NameConstraints<'_>) -> Result<(Self, bool), Malformed> {
         let (permitted, excluded) = (&constraints.permitted_subtrees, &constraints.excluded_subtrees);
         if permitted.is_none() && excluded.is_none() {
@@ -83,7 +84,7 @@ impl Constraints {
         for host in &names.hosts {
             self.check_syntax("dnsName", host, host)?;
             let permits = |subtrees: &Subtrees| holds(&subtrees.hosts, |subtree| ends_with(host, subtree));
-            // A wildcard is also excluded if only one of the hosts it stands for is.
+            // A wildcard name is also excluded if any single host that it matches is excluded.
             let is_excluded = self.excluded.hosts.iter().any(|subtree| covers(host, subtree));
             self.check_name("DNS name", host, permits)?;
             if is_excluded {
@@ -116,7 +117,7 @@ impl Constraints {
         if is_domain(host) { Ok(()) } else { Err(format!("cannot parse {kind} {name:?}")) }
     }
 
-    /// Checks that a name is in a permitted tree, if there are any, and in no excluded one.
+    /// Checks that a name is in a permitted subtree, if there are any, and in no excluded subtree.
     fn check_name(
         &self,
         kind: &str,
@@ -137,7 +138,7 @@ fn excluded(kind: &str, name: &str) -> String {
     format!("{kind} {name:?} is excluded by a constraint")
 }
 
-/// Whether one of the trees contains the name; `None` if there are no trees.
+/// Whether one of the subtrees satisfies `is_in`; `None` if there are no subtrees.
 fn holds<T>(subtrees: &[T], is_in: impl Fn(&T) -> bool) -> Option<bool> {
     (!subtrees.is_empty()).then(|| subtrees.iter().any(is_in))
 }
@@ -192,7 +193,7 @@ fn contains((first, length): &(IpAddr, u32), address: &IpAddr) -> bool {
     first.is_ipv4() == address.is_ipv4() && differs.leading_zeros() >= *length
 }
 
-/// The bits of an address, beginning at the highest bit of the result.
+/// The bits of an address, left-aligned in a `u128`.
 fn bits(address: &IpAddr) -> u128 {
     match address {
         IpAddr::V4(address) => u128::from(address.to_bits()) << 96,

@@ -33,11 +33,11 @@ pub struct NewCertificate<'a> {
     subject: (DnType, &'a str),
     /// Host names and addresses; addresses may be in brackets.
     hosts: &'a [String],
-    /// The seconds since 1970 at which it is valid.
+    /// The validity period, in seconds since 1970.
     validity: Range<i64>,
     is_authority: bool,
     usage: &'static [KeyUsagePurpose],
-    /// The only purpose, if it is restricted.
+    /// The only extended key usage; `None` leaves the usage unrestricted.
     purpose: Option<ExtendedKeyUsagePurpose>,
 }
 
@@ -54,7 +54,7 @@ impl<'a> NewCertificate<'a> {
         }
     }
 
-    /// A certificate for servers that are also clients.
+    /// A member's certificate, valid for both server and client authentication.
     pub fn member(name: &'a str, hosts: &'a [String], validity: Range<i64>) -> Self {
         NewCertificate {
             subject: (DnType::CommonName, name),
@@ -66,7 +66,7 @@ impl<'a> NewCertificate<'a> {
         }
     }
 
-    /// The certificate that etcd creates for a server without one.
+    /// A self-signed server certificate like the one that etcd creates for `--auto-tls`.
     pub(crate) fn self_signed(organization: &'a str, hosts: &'a [String], validity: Range<i64>) -> Self {
         NewCertificate {
             subject: (DnType::OrganizationName, organization),
@@ -78,7 +78,8 @@ impl<'a> NewCertificate<'a> {
         }
     }
 
-    /// Creates a key, and signs the certificate with the issuer's key. Without an issuer it signs itself.
+    /// Generates a key pair and a certificate for it, signed by `issuer`, or self-signed if `issuer` is
+    /// `None`.
     pub fn issue(&self, issuer: Option<&IssuedCertificate>) -> Result<IssuedCertificate, IssueError> {
         let (params, key) = (self.params()?, KeyPair::generate()?);
         let certificate = match issuer {
@@ -100,7 +101,8 @@ impl<'a> NewCertificate<'a> {
         params.not_after = time(self.validity.end)?.to_datetime();
         params.key_usages = self.usage.to_vec();
         params.extended_key_usages = self.purpose.iter().cloned().collect();
-        // Strict clients, such as Python 3.13, require both key IDs. `NoCa` would leave out the subject's.
+        // Strict clients, such as Python 3.13, require both the authority and the subject key ID.
+        // `ExplicitNoCa` is used below because `NoCa` would omit the subject key ID.
         params.use_authority_key_identifier_extension = true;
         params.is_ca =
             if self.is_authority { IsCa::Ca(BasicConstraints::Unconstrained) } else { IsCa::ExplicitNoCa };

@@ -1,4 +1,4 @@
-//! Loads private keys for handshakes, and names the kind of those that can't be used.
+//! Loads private keys for handshakes. If a key can't be used, the error names its type.
 
 use std::sync::Arc;
 
@@ -32,7 +32,8 @@ pub fn signing_key(
 /// rsaEncryption, the identifier of ordinary RSA keys.
 const RSA: Oid<'static> = oid!(1.2.840.113549.1.1.1);
 
-/// Kinds of keys that people create but that TLS doesn't support, or not in certificates.
+/// The OIDs and names of key types that users may create, but that TLS doesn't support at all or not in
+/// certificates.
 const UNSUPPORTED_KINDS: &[(&str, &str)] = &[
     ("1.2.840.113549.1.1.10", "RSA-PSS"),
     ("1.2.840.113549.1.3.1", "Diffie-Hellman"),
@@ -48,7 +49,7 @@ const UNSUPPORTED_KINDS: &[(&str, &str)] = &[
     ("1.3.36.3.3.2.8.1.1.13", "ECDSA over brainpoolP512r1"),
 ];
 
-/// The kind of an RSA key, from the elements of its PKCS#1 form.
+/// Describes an RSA key by its size, given the elements of its PKCS#1 form.
 fn rsa_kind(parts: &[Any<'_>]) -> Option<String> {
     let modulus = parts.get(1)?.data;
     let bits = modulus.iter().skip_while(|byte| **byte == 0).count() * 8;

@@ -1,21 +1,21 @@
 //! TLS for clients and members: configuration, handshakes and the checks of certificates.
 //!
-//! [`Settings`] hold what the flags configure for one kind of port. They make a [`Server`], which accepts
-//! connections, and a [`Client`], which opens them. Both use rustls with aws-lc-rs, which supports the P-521
-//! keys that etcd generates.
+//! [`Settings`] hold what the flags configure for one kind of port. From them are built a [`Server`], which
+//! accepts connections, and a [`Client`], which opens them. Both use rustls with aws-lc-rs, which supports
+//! the P-521 keys that etcd generates.
 //!
 //! **Files are read again for every handshake**, so certificates, keys, authorities and revocation lists can
-//! be replaced without a restart. If a file is incomplete, or a key doesn't have its certificate yet, a warning
-//! is logged and its last good content stays in use (module `reload`). The authorities that the operating system
-//! trusts are read once per process, as in Go.
+//! be replaced without a restart. If a file is incomplete, or a key doesn't have its certificate yet, a
+//! warning is logged and its last good content stays in use (module `reload`). The authorities that the
+//! operating system trusts are read once per process, as in Go.
 //!
 //! **Sessions are never resumed.** Every connection presents its certificate again, so that a revocation or a
-//! changed authority takes effect with the next connection. [`RevocationWatch`] reports when a certificate that
-//! was presented on an open connection is revoked.
+//! changed authority takes effect with the next connection. [`RevocationWatch`] reports when a certificate
+//! that was presented on an open connection is revoked.
 //!
-//! Beside the chain of signatures (module `chain`), etcd's own rules are checked: names of which a
-//! certificate must have one, revoked serial numbers (both in `verify`) and, between members, whether the
-//! certificate contains the address that the connection comes from (`address`).
+//! Besides the chain of signatures (module `chain`), etcd's own rules are checked: the list of allowed names,
+//! revoked serial numbers (both in `verify`) and, between members, whether the certificate contains the
+//! address that the connection comes from (`address`).
 //!
 //! Deliberately missing: TLS 1.0 and 1.1, and cipher suites without forward secrecy.
 
@@ -78,35 +78,35 @@ pub struct Identity {
     pub key: PathBuf,
 }
 
-/// The trusted certificates of the other end.
+/// Selects which certificates of the other end are trusted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Trust {
-    /// Those signed by an authority in this file. A server's certificate must also be valid for the host that
-    /// the client connects to.
+    /// Trust certificates signed by an authority in this file. A server's certificate must also be valid for
+    /// the host that the client connects to.
     Authorities(PathBuf),
-    /// The same, with the authorities that the operating system trusts.
+    /// Like `Authorities`, but with the authorities that the operating system trusts.
     #[default]
     System,
-    /// Those of all servers: the connection is encrypted, but the server is not authenticated. For clients'
-    /// certificates this means the same as `System`.
+    /// Trust any server certificate: the connection is encrypted, but the server is not authenticated. Client
+    /// certificates are verified as with `System`.
     Anyone,
 }
 
-/// The names of which a certificate must have one, in addition to a trusted signature.
+/// An allowlist of names. A certificate must have one of them, in addition to a trusted signature.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Allowed {
     #[default]
     Any,
-    /// One of these must be its common name.
+    /// The certificate's common name must be one of these.
     CommonNames(Vec<String>),
-    /// It must be valid for one of these host names or addresses.
+    /// The certificate must be valid for one of these host names or addresses.
     Hostnames(Vec<String>),
 }
 
 /// The TLS configuration, as the flags set it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
-    /// The certificate of a server, which is required for one. Clients present it too unless
+    /// The certificate that a server presents; servers require it. Clients present it too, unless
     /// `client_identity` is set.
     pub identity: Option<Identity>,
     /// The certificate that clients present instead of `identity`.
@@ -121,7 +121,7 @@ pub struct Settings {
     pub protocols: Protocols,
 }
 
-/// The format in which etcd logs these settings.
+/// Formats the settings as etcd logs them.
 impl fmt::Display for Settings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = |path: Option<&PathBuf>| path.map_or(String::new(), |path| path.display().to_string());
@@ -144,13 +144,13 @@ impl fmt::Display for Settings {
     }
 }
 
-/// Why TLS can't be configured. Errors about a file name it.
+/// Why TLS can't be configured. Errors that concern a file include its path.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum TlsError {
-    /// Only one of the two files is given.
+    /// A certificate file is given without a key file, or the reverse.
     #[error("KeyFile and CertFile must both be present[key: {}, cert: {}]", .0.key.display(), .0.cert.display())]
     HalfIdentity(Identity),
-    /// Only one of the client's two files is given.
+    /// A client certificate file is given without a client key file, or the reverse.
     #[error(
         "ClientKeyFile and ClientCertFile must both be present or both absent: key: {}, cert: {}",
         .0.key.display(), .0.cert.display()
@@ -163,7 +163,7 @@ pub enum TlsError {
     Missing {
         what: &'static str,
         file: PathBuf,
-        /// The actual content of the file.
+        /// Describes what the file contains instead.
         cause: String,
     },
     /// The file's content can't be used.
@@ -190,7 +190,7 @@ pub enum TlsError {
 }
 
 impl TlsError {
-    /// The files that have to change before they can be used.
+    /// The files that caused this error.
     fn files(&self) -> Vec<&Path> {
         match self {
             TlsError::HalfIdentity(identity)

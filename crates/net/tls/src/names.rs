@@ -9,7 +9,7 @@ use crate::strict_der::Malformed;
 /// The names in a certificate's subjectAltName extension.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Names {
-    /// They may begin with `*.`.
+    /// DNS names, which may begin with the wildcard `*.`.
     pub hosts: Vec<String>,
     pub addresses: Vec<IpAddr>,
     pub emails: Vec<String>,

@@ -7,7 +7,7 @@
 //!
 //! Two rules keep this safe. A part counts only if its bytes are one complete DER element, so damaged data is
 //! never taken for something else. And if the text still has its line ends, a block has to begin on its own
-//! line, as in Go: an authority that was commented out stays disabled.
+//! line, as in Go, so that a CA certificate that was commented out stays disabled.
 //!
 //! **Errors never contain a file's content**, since it may be a key. [`PemParts::explain`] says what kind of
 //! file it is.
@@ -28,7 +28,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
         .with_decode_allow_trailing_bits(true),
 );
 
-/// The kinds of parts that files have.
+/// The type of one part of a file, that is, of a PEM block or a DER element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PartKind {
     /// An X.509 certificate.
@@ -37,7 +37,7 @@ pub enum PartKind {
     PrivateKey,
     /// A public key: SubjectPublicKeyInfo.
     PublicKey,
-    /// A public key of RSA alone: PKCS#1.
+    /// An RSA public key in PKCS#1 form.
     RsaPublicKey,
     /// A list of revoked certificates.
     RevocationList,
@@ -49,7 +49,7 @@ pub enum PartKind {
     EncryptedKey,
     /// A private key of a kind that TLS does not use.
     DsaKey,
-    /// A request for a certificate.
+    /// A certificate signing request.
     Request,
     /// A container of keys and certificates (`.p12`, `.pfx`).
     Pkcs12,
@@ -78,7 +78,7 @@ pub enum PartKind {
 #[derive(Clone, PartialEq, Eq)]
 pub struct Part {
     pub kind: PartKind,
-    /// Empty if the part can't be used.
+    /// The part's DER bytes. Empty if the part can't be used.
     pub der: Vec<u8>,
 }
 
@@ -139,7 +139,7 @@ impl PemParts {
         !self.parts.iter().any(|part| matches!(part.kind, PartKind::CutOff | PartKind::Damaged))
     }
 
-    /// Whether no more parts are cut off, and no more are damaged, than in `other`.
+    /// Whether this file has at most as many cut-off parts, and at most as many damaged parts, as `other`.
     pub fn is_as_whole_as(&self, other: &PemParts) -> bool {
         let mut kinds = [PartKind::CutOff, PartKind::Damaged].into_iter();
         kinds.all(|kind| self.of(kind).count() <= other.of(kind).count())
@@ -172,8 +172,8 @@ impl PemParts {
     }
 }
 
-/// What a file contains instead of what is wanted, and a command that helps. `FILE` stands for the file's
-/// path in it.
+/// Returns a description of what a file contains instead of the wanted kind, and advice for fixing that. In
+/// the advice, `FILE` is a placeholder for the file's path.
 fn explanation(found: PartKind, wanted: PartKind) -> (&'static str, &'static str) {
     match (found, wanted) {
         (PartKind::EncryptedKey, _) => (
@@ -264,7 +264,7 @@ pub fn quoted(file: &Path) -> String {
     if file.chars().all(is_plain) { file } else { format!("'{}'", file.replace('\'', r"'\''")) }
 }
 
-/// Reads a DER part at the beginning. Returns it and the rest.
+/// Splits one DER part off the start of `content`. Returns the part and the remaining bytes.
 fn split_der(content: &[u8]) -> Option<(Part, &[u8])> {
     // An editor or `echo` may have added a line end after the previous part.
     let content = match content {
@@ -309,8 +309,9 @@ fn foreign_format(content: &[u8], text: &str) -> Option<PartKind> {
     }
 }
 
-/// The text without what editors, shells and other formats have added. PEM blocks contain neither backslashes
-/// nor percent signs, so these always belong to an escape sequence.
+/// Decodes the file as text, and undoes the escapes and substitutions that editors, shells and other formats
+/// introduce. PEM blocks contain neither backslashes nor percent signs, so these always start an escape
+/// sequence.
 fn plain_text(content: &[u8]) -> String {
     let text = types::text::decode_lossy(content);
     let mut plain = String::with_capacity(text.len());
@@ -326,7 +327,7 @@ fn plain_text(content: &[u8]) -> String {
                 None => plain.push('%'),
             },
             '\r' => plain.push('\n'),
-            // Word processors replace hyphens by these.
+            // Word processors replace hyphens with these dashes.
             '\u{2010}' | '\u{2011}' | '\u{2212}' => plain.push('-'),
             '\u{2012}' | '\u{2013}' => plain.push_str("--"),
             '\u{2014}' | '\u{2015}' => plain.push_str("---"),
@@ -388,9 +389,9 @@ struct Marker<'a> {
     label: &'a str,
 }
 
-/// All labels are shorter.
+/// An upper bound for the length of a PEM label.
 const LABEL_BYTES_MAX: usize = 64;
-/// The number of hyphens on either side of a label. One may be missing.
+/// The number of hyphens on either side of a label. The parser tolerates one missing hyphen.
 const DASHES: usize = 5;
 
 /// Finds the next marker with `word`, which is `BEGIN ` or `END `.
@@ -439,8 +440,9 @@ fn blocks(text: &str) -> Vec<Part> {
     parts
 }
 
-/// Whether a block is meant to be used, judging by the text before it: the block begins on its own line, or
-/// after the name of a setting. If line ends are lost, only the sign of a comment can rule a block out.
+/// Whether a PEM block is in use rather than commented out, judging by the text before it. The block must
+/// begin on its own line or after the name of a setting. If the block has lost its line ends, only a
+/// preceding `#` disables it.
 fn is_active_block(before: &str, inner: &str) -> bool {
     let is_folded = !inner.contains('\n');
     let line = before.rsplit('\n').next().unwrap_or_default();

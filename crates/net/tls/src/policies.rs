@@ -1,9 +1,9 @@
 //! Certificate policies (RFC 5280, section 6.1, as simplified by RFC 9618).
 //!
-//! Keelson never requires a particular policy. One rule remains: an authority may demand that some policy
-//! applies to the whole chain (`requireExplicitPolicy`), and then a chain without one is rejected. For this
-//! it is enough to know the policies that apply to the last certificate. The standard's graph of all levels
-//! is needed only to report which policies they are.
+//! Keelson never requires a particular policy, so only one rule matters: an authority may require that some
+//! policy applies to the whole chain (`requireExplicitPolicy`), and then a chain without one is rejected. To
+//! check that, it is enough to track the policies that apply to the most recently processed certificate. The
+//! standard's full policy graph is needed only to report which policies apply.
 
 use x509_parser::extensions::ParsedExtension;
 
@@ -76,8 +76,8 @@ impl ActivePolicy {
     }
 }
 
-/// Checks the policies of a chain, which begins with the presented certificate and ends with a trusted one. With the
-/// policies of each certificate comes whether its issuer and subject are the same.
+/// Checks the policies of a chain, which begins with the presented certificate and ends with a trusted one.
+/// Each element holds a certificate's policies and whether it is self-issued (its issuer equals its subject).
 pub fn are_valid(chain: &[(&Policies, bool)]) -> bool {
     let count = chain.len().saturating_sub(1);
     let Some((last, _)) = chain[..count].first() else {
@@ -110,7 +110,8 @@ pub fn are_valid(chain: &[(&Policies, bool)]) -> bool {
     !is_demanded || !held.is_empty()
 }
 
-/// Those of the policies that apply to the next certificate as well.
+/// Returns the policies that remain valid after the next certificate, whose policy extensions are `policies`.
+/// `counts_any` says whether `anyPolicy` in that certificate is honored.
 fn next(held: &[ActivePolicy], policies: &Policies, counts_any: bool) -> Vec<ActivePolicy> {
     let holds_any = held.iter().any(|held| held.name == ANY_POLICY);
     let holds = |name: &Oid| holds_any || held.iter().any(|held| held.next.contains(name));

@@ -36,7 +36,7 @@ pub struct Suite(CipherSuite);
 pub enum SuiteError {
     #[error("unexpected TLS cipher suite {0:?}")]
     Unknown(String),
-    /// Go supports all of the list although they are insecure. They are not supported here.
+    /// Every listed suite is insecure. Go supports these suites, but Keelson doesn't.
     #[error(
         "all TLS cipher suites of the list are insecure and not supported; add one with ECDHE and GCM or CHACHA20, \
          such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
@@ -44,7 +44,8 @@ pub enum SuiteError {
     AllUnsafe,
 }
 
-/// Cipher suites of TLS 1.3, which are always allowed. A list with no others disables TLS 1.2.
+/// Cipher suites of TLS 1.3, which are always allowed. A configured list that names only these disables TLS
+/// 1.2.
 const TLS13_NAMES: [(&str, CipherSuite); 3] = [
     ("TLS_AES_128_GCM_SHA256", CipherSuite::TLS13_AES_128_GCM_SHA256),
     ("TLS_AES_256_GCM_SHA384", CipherSuite::TLS13_AES_256_GCM_SHA384),
@@ -76,7 +77,8 @@ impl Suite {
         self.0.as_str().unwrap_or_default()
     }
 
-    /// Finds the cipher suites of a list, without the insecure ones. One must be left, because an empty list allows all.
+    /// Parses a list of cipher suite names, skipping the insecure ones. Fails if that skips every name,
+    /// because an empty list would allow all suites.
     pub fn parse_list(names: &[String]) -> Result<Vec<Self>, SuiteError> {
         let safe = names.iter().filter(|name| !UNSAFE_NAMES.contains(&name.as_str()));
         let suites = safe.map(|name| Suite::parse(name)).collect::<Result<Vec<_>, _>>()?;
@@ -96,7 +98,8 @@ impl Suite {
         }
     }
 
-    /// Finds a cipher suite by its name. For two of them the old names, without `_SHA256`, are accepted too.
+    /// Finds a cipher suite by its name. The two ChaCha20 suites are also accepted under their old names,
+    /// without `_SHA256`.
     fn parse(name: &str) -> Result<Self, SuiteError> {
         let whole = match name {
             "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305" | "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305" => {
@@ -122,12 +125,12 @@ impl Protocols {
             suite.tls13().is_some() || self.suites.is_empty() || self.suites.contains(&Suite(suite.suite()))
         };
         provider.cipher_suites.retain(allowed);
-        // Go prefers this suite too. AES-256, which rustls would offer first, has 14 rounds instead of 10.
+        // Prefer AES-128, as Go does. AES-256, which rustls would offer first, takes 14 rounds instead of 10.
         provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
         Arc::new(provider)
     }
 
-    /// The allowed versions for which a cipher suite is allowed.
+    /// The allowed TLS versions that have at least one allowed cipher suite.
     pub(crate) fn versions(&self) -> Vec<&'static SupportedProtocolVersion> {
         let suites = self.provider().cipher_suites.clone();
         let mut versions = vec![];

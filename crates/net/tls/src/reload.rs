@@ -1,12 +1,13 @@
-//! A value that is made from files, and made again when they change.
+//! A value that is built from files, and rebuilt when they change.
 //!
-//! The files are read before each use and compared with the contents that were read before, so a change can't
-//! be hidden by a clock or a file's time. If a file has changed, the value is made again from all of them. A
-//! file that can't be used, because it is half written or a key was replaced before its certificate, counts
-//! with its last good content until it changes again. So it doesn't prevent the use of other new files.
+//! The files are read before each use and compared with their previous contents, so detecting a change
+//! doesn't depend on clocks or modification times. If a file has changed, the value is rebuilt from all of
+//! them. A file may be unusable, because it is half written or because a key was replaced before its
+//! certificate. Its last good content is then used until the file changes again, so that changes to the other
+//! files still take effect.
 //!
-//! One kind of incomplete file can't be detected: a list of authorities that was cut between two of them.
-//! Replace such a list by renaming a new file.
+//! One kind of incomplete file can't be detected: a CA bundle that is cut off between two certificates.
+//! Replace a bundle atomically, by renaming a new file over it.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -30,14 +31,14 @@ pub struct Reloading<T> {
 }
 
 struct LastContents {
-    /// Those that were read last, whether they could be used or not.
+    /// The contents that were read last, whether or not they were usable.
     read: Contents,
-    /// Those that the newest value was made from.
+    /// The contents from which the newest value was built.
     used: Contents,
 }
 
 impl<T: Send + Sync + 'static> Reloading<T> {
-    /// Makes the first value, for which the files have to be usable.
+    /// Builds the first value. Fails if the files are not usable.
     pub fn new(files: BTreeSet<PathBuf>, make: Make<T>) -> Result<Self, TlsError> {
         let contents = Contents::read(&files);
         let newest = Arc::new(make(&contents)?);
@@ -64,8 +65,8 @@ impl<T: Send + Sync + 'static> Reloading<T> {
         self.last()
     }
 
-    /// Makes a value from new contents, with those in use for files that can't be used. Returns it with the
-    /// contents it was made from, or nothing if that leaves no change.
+    /// Builds a value from `contents`, falling back to `used` for each file that is unusable. Returns the
+    /// value and the contents it was built from, or `None` if no usable change remains.
     fn make_from_usable(&self, mut contents: Contents, used: &Contents) -> Option<(T, Contents)> {
         while contents != *used {
             let made = contents.check_complete(used).and_then(|()| (self.make)(&contents));
@@ -89,7 +90,7 @@ impl<T: Send + Sync + 'static> Reloading<T> {
         self.newest.borrow().clone()
     }
 
-    /// Receives every new value, regardless of which use has read the files.
+    /// Returns a receiver for every new value, regardless of which caller triggered the reload.
     pub fn subscribe(&self) -> watch::Receiver<Arc<T>> {
         self.newest.subscribe()
     }

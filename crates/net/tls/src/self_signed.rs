@@ -1,8 +1,8 @@
 //! Self-signed certificates (`--auto-tls`, `--peer-auto-tls`). The certificate and its key are kept in two
 //! files for later starts.
 //!
-//! The directory may have been created by etcd. Its keys are P-521, while ours are P-256, which more TLS
-//! libraries support. Either server accepts both.
+//! The directory may have been created by etcd. etcd generates P-521 keys, while Keelson generates P-256
+//! keys, which more TLS libraries support. Both etcd and Keelson accept either kind.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -15,8 +15,8 @@ use crate::{Identity, IssueError, NewCertificate};
 
 /// A year as etcd counts it, in seconds.
 const YEAR: i64 = 365 * 24 * 3600;
-/// Longer validity is shortened to this: nobody needs more, and certificates can't contain dates after the
-/// year 9999.
+/// The validity is capped at this many years. No longer validity is needed, and certificates can't contain
+/// dates after the year 9999.
 const YEARS_MAX: u64 = 1000;
 
 /// Why a self-signed certificate can't be created.
@@ -41,7 +41,8 @@ pub fn self_signed(dir: &Path, hosts: &[String], years: u64) -> Result<Identity,
         return Err(SelfSignedError::Validity);
     }
     let identity = Identity { cert: dir.join("cert.pem"), key: dir.join("key.pem") };
-    // After a power loss, etcd and releases up to 0.4.0 may have left empty files.
+    // Treat an empty file as missing: etcd, and Keelson up to 0.4.0, may leave empty files after a power
+    // loss.
     let has_content = |file: &Path| file.metadata().is_ok_and(|found| found.len() > 0);
     if has_content(&identity.cert) && has_content(&identity.key) {
         return Ok(identity);

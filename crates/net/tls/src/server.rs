@@ -22,8 +22,9 @@ use crate::reload::Reloading;
 use crate::verify::{ClientVerifier, common_name, serials};
 use crate::{Alpn, Identity, Settings, TlsError, Trust};
 
-/// Bytes that are encrypted for one write to the socket: a little more than half of an HTTP/2 connection's output. With
-/// the 64 KiB of rustls, each write would exceed the largest TCP packet by a few bytes, and take a second one for them.
+/// The most bytes that are encrypted for one socket write: a little more than half of an HTTP/2 connection's
+/// output buffer. With rustls's default of 64 KiB, each write would exceed the largest TCP packet by a few
+/// bytes and need a second packet.
 const WRITE_BYTES_MAX: usize = 132 << 10;
 
 /// Accepts TLS connections. Cheap to clone.
@@ -111,8 +112,8 @@ impl Server {
         RevocationWatch { loaded: self.loaded.subscribe(), serials: Arc::new(serials(presented)) }
     }
 
-    /// Reads the files at an interval, so that revocations also reach open connections when there are no
-    /// handshakes. Returns at once if no revocation list is configured, otherwise never.
+    /// Rereads the files periodically, so that revocations reach open connections even when there are no
+    /// handshakes. Returns at once if no revocation list is configured, and otherwise never returns.
     pub async fn watch_revocations(&self, every: Duration) {
         if !self.has_revocation_list {
             return;

@@ -1,7 +1,7 @@
 //! Verifies signatures.
 //!
-//! aws-lc-rs does the work, with the algorithms that rustls has for it. Only RSA keys of less than 2048 bits,
-//! which it no longer supports, are handled by `small_rsa`.
+//! aws-lc-rs does the work, through the algorithms that rustls provides. Only RSA keys of less than 2048
+//! bits, which aws-lc-rs no longer supports, are handled by `small_rsa`.
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
@@ -14,18 +14,18 @@ use crate::small_rsa::SmallRsa;
 /// Why a certificate's signature is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadSignature {
-    /// It was made by another key, or for other content.
+    /// The signature was made by another key, or for other content.
     #[error("x509: invalid signature")]
     Wrong,
-    /// Its algorithm has been broken.
+    /// The signature algorithm is cryptographically broken.
     #[error("x509: cannot verify signature: insecure algorithm {0}")]
     Insecure(&'static str),
-    /// Its algorithm is unknown, or is not one for this kind of key.
+    /// The signature algorithm is unknown, or doesn't match the key's type.
     #[error("x509: cannot verify signature: algorithm unimplemented")]
     Unknown,
 }
 
-/// Insecure signature algorithms: the name, and how the object identifier begins.
+/// Insecure signature algorithms, as pairs of a name and a prefix of the encoded object identifier.
 const INSECURE: [(&str, &[u8]); 4] = [
     ("MD5-RSA", &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x04]),
     ("SHA1-RSA", &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x05]),
@@ -33,7 +33,7 @@ const INSECURE: [(&str, &[u8]); 4] = [
     ("DSA-SHA1", &[0x2a, 0x86, 0x48, 0xce, 0x38, 0x04, 0x03]),
 ];
 
-/// The signature algorithms for small RSA keys, as certificates and as TLS identify them.
+/// The signature algorithms for small RSA keys, as pairs of the X.509 identifier and the TLS scheme.
 const RSA: [(AlgorithmIdentifier, SignatureScheme); 6] = [
     (alg_id::RSA_PKCS1_SHA256, SignatureScheme::RSA_PKCS1_SHA256),
     (alg_id::RSA_PKCS1_SHA384, SignatureScheme::RSA_PKCS1_SHA384),
@@ -96,7 +96,7 @@ pub fn check_tls12(
     valid(is_good)
 }
 
-/// The same for TLS 1.3, which allows fewer algorithms.
+/// Checks the signature in a TLS 1.3 handshake. TLS 1.3 allows fewer algorithms than TLS 1.2.
 pub fn check_tls13(
     key: &PublicKey,
     message: &[u8],

@@ -1,8 +1,8 @@
 //! RSA keys of 1024 to 2047 bits.
 //!
-//! They are weak, and aws-lc-rs supports them only for verifying old signatures. Members and clients of etcd
-//! still use them, and a cluster can't replace its certificates before Keelson's members have joined it. The
-//! crate `rsa` is used for these keys only.
+//! These keys are weak, and aws-lc-rs supports them only for verifying legacy signatures. They are supported
+//! here because etcd members and clients still use them, and a cluster can't replace its certificates before
+//! Keelson's members have joined it. The crate `rsa` is used for these keys only.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ const SCHEMES: [SignatureScheme; 6] = [
 pub struct SmallRsa(rsa::PublicKey);
 
 impl SmallRsa {
-    /// Parses a PKCS#1 key. Returns `None` for other sizes.
+    /// Parses a PKCS#1 public key. Returns `None` if its size is outside `BITS`.
     pub fn read(der: &[u8]) -> Option<Self> {
         let key = rsa::PublicKey::from_pkcs1_der(der).ok()?;
         is_small(&key).then_some(SmallRsa(key))
@@ -60,12 +60,12 @@ fn is_small(key: &impl PublicKeyParts) -> bool {
 #[derive(Clone, Debug)]
 pub struct SmallRsaKey {
     key: Arc<rsa::PrivateKey>,
-    /// SubjectPublicKeyInfo.
+    /// The public key, as a DER-encoded SubjectPublicKeyInfo.
     public: Arc<[u8]>,
 }
 
 impl SmallRsaKey {
-    /// Returns `None` for other sizes, and for keys that are not RSA.
+    /// Parses a private key. Returns `None` unless it is an RSA key with a size in `BITS`.
     pub fn read(der: &PrivateKeyDer<'_>) -> Option<Self> {
         let key = match der {
             PrivateKeyDer::Pkcs1(key) => rsa::PrivateKey::from_pkcs1_der(key.secret_pkcs1_der()).ok()?,

@@ -1,8 +1,9 @@
 //! Rejects the damaged certificates that x509-parser would accept.
 //!
-//! x509-parser is lenient. It ignores the class of a tag and accepts numbers with needless bytes. It also ends a list
-//! at the first element that it can't read, so it could drop a common name or an excluded subtree. Go rejects such
-//! certificates. This module checks the form of the elements, which the library splits. It extracts no values.
+//! x509-parser is lenient. It ignores the class of a tag and accepts integers that are not minimally encoded.
+//! It also ends a list at the first element that it can't read, so it could drop a common name or an excluded
+//! subtree. Go rejects such certificates. This module uses the library to split the DER into elements and
+//! checks their structure. It extracts no values.
 
 use x509_parser::asn1_rs::{Any, FromDer, Oid};
 use x509_parser::extensions::X509Extension;
@@ -15,13 +16,13 @@ use Form::{End, Fields, List, NonEmptyList, Optional, Value};
 #[error("x509: malformed certificate")]
 pub struct Malformed;
 
-/// The required form of an element. The numbers are tag bytes.
+/// The required structure of a DER element. Each `u8` is a tag byte.
 enum Form {
-    /// Its tag and content pass this test.
+    /// An element whose tag and content pass this test.
     Value(fn(u8, &[u8]) -> bool),
-    /// It begins with these elements. Go ignores further ones.
+    /// An element whose content begins with these fields. Further fields are ignored, as in Go.
     Fields(u8, &'static [Form]),
-    /// All its elements have this form.
+    /// An element whose children all have this form.
     List(u8, &'static Form),
     NonEmptyList(u8, &'static Form),
     /// A field that is present if the next element has this tag.
@@ -43,7 +44,8 @@ const OBJECT: Form = Value(|tag, content| tag == 0x06 && is_object(content) && h
 const LARGE_OBJECT: Form = Value(|tag, content| tag == 0x06 && is_object(content));
 const UNCHECKED_OBJECT: Form = Value(|tag, _| tag == 0x06);
 const TIME: Form = Value(|tag, content| matches!(tag, 0x17 | 0x18) && !content.contains(&b'.'));
-/// It has a context-specific tag. An email, host, URI or address is not constructed: Go would not take it for one.
+/// A GeneralName, which must have a context-specific tag. An email, host, URI or address must not use the
+/// constructed encoding, because Go would not recognize it as such a name.
 const GENERAL_NAME: Form = Value(|tag, _| tag & 0xc0 == 0x80 && !matches!(tag, 0xa1 | 0xa2 | 0xa6 | 0xa7));
 
 const ALGORITHM: Form = Fields(SEQUENCE, &[OBJECT]);
@@ -73,7 +75,7 @@ const BASIC_CONSTRAINTS: Form = Fields(SEQUENCE, &[Optional(0x01, &BOOLEAN), Opt
 const POLICY_CONSTRAINTS: Form =
     Fields(SEQUENCE, &[Optional(0x80, &TAGGED_INTEGER), Optional(0x81, &TAGGED_INTEGER)]);
 
-/// The extensions whose values are used.
+/// The required form of each extension whose value this crate uses.
 static EXTENSIONS: [(Oid<'static>, Form); 11] = [
     (oid::OID_X509_EXT_BASIC_CONSTRAINTS, BASIC_CONSTRAINTS),
     (oid::OID_X509_EXT_KEY_USAGE, BITS),
@@ -91,18 +93,18 @@ static EXTENSIONS: [(Oid<'static>, Form); 11] = [
     (oid::OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER, Fields(SEQUENCE, &[Optional(0x80, &ANY)])),
 ];
 
-/// Checks everything but the values of extensions.
+/// Whether a certificate is well formed. The values of extensions are checked separately, by `is_extension`.
 pub fn is_certificate(der: &[u8]) -> bool {
     CERTIFICATE.skip(der).is_some()
 }
 
-/// Checks the value of an extension.
+/// Whether an extension's value is well formed. Extensions that are not in `EXTENSIONS` always pass.
 pub fn is_extension(extension: &X509Extension<'_>) -> bool {
     EXTENSIONS.iter().all(|(name, form)| *name != extension.oid || form.skip(extension.value).is_some())
 }
 
 impl Form {
-    /// The DER after the first element, if that has this form.
+    /// If the first element of `der` has this form, returns the bytes that follow it.
     fn skip<'a>(&self, der: &'a [u8]) -> Option<&'a [u8]> {
         match self {
             Optional(tag, _) if der.first() != Some(tag) => return Some(der),
@@ -128,7 +130,8 @@ impl Form {
     }
 }
 
-/// The tag and content of the first element, and what follows it. The tag has one byte, and the length its shortest form.
+/// Splits off the first element, and returns its tag, its content and the remaining bytes. Returns `None`
+/// unless the tag is a single byte and the length is minimally encoded.
 fn split_first(der: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (rest, element) = Any::from_der(der).ok()?;
     let length = element.data.len();
@@ -137,12 +140,12 @@ fn split_first(der: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     is_shortest.then_some((der[0], element.data, rest))
 }
 
-/// Whether an integer has its shortest form.
+/// Whether an INTEGER is minimally encoded.
 fn is_integer(content: &[u8]) -> bool {
     !matches!(content, [] | [0, 0..=0x7f, ..] | [0xff, 0x80..=0xff, ..])
 }
 
-/// Whether the bits that complete the last byte are zero.
+/// Whether a BIT STRING is valid DER: the unused bits of its last byte must be zero.
 fn are_bits(content: &[u8]) -> bool {
     match *content {
         [0, ..] => true,
@@ -151,17 +154,17 @@ fn are_bits(content: &[u8]) -> bool {
     }
 }
 
-/// The numbers of an object identifier. The last byte of each is below 128.
+/// Splits an encoded object identifier into its components. Each ends with a byte below 128.
 fn numbers(name: &[u8]) -> impl Iterator<Item = &[u8]> {
     name.split_inclusive(|byte| *byte < 0x80)
 }
 
-/// Whether an object identifier is complete, and no number has leading zeros.
+/// Whether an object identifier is complete, and no component has leading zeros.
 fn is_object(name: &[u8]) -> bool {
     name.last().is_some_and(|last| *last < 0x80) && numbers(name).all(|number| number[0] != 0x80)
 }
 
-/// Whether the numbers of an object identifier have at most 31 bits.
+/// Whether every component of an object identifier fits in 31 bits.
 fn has_small_numbers(name: &[u8]) -> bool {
     numbers(name).all(|number| number.len() < 5 || number.len() == 5 && number[0] & 0x7f < 8)
 }

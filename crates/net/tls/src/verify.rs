@@ -56,7 +56,8 @@ fn read(
     Ok((read(first)?, others))
 }
 
-/// Stores the reason for the error text, and converts it to the error for which rustls sends the right alert.
+/// Stores `refusal` for the handshake's error text, and converts it to the error for which rustls sends the
+/// right alert.
 fn rustls_error(refusal: CertificateRefusal, now: UnixTime, host: Option<&ServerName<'_>>) -> Error {
     let time = |time: i64| UnixTime::since_unix_epoch(std::time::Duration::from_secs(time.max(0) as u64));
     let error = match &refusal {
@@ -84,8 +85,8 @@ fn rustls_error(refusal: CertificateRefusal, now: UnixTime, host: Option<&Server
     error.into()
 }
 
-/// The methods that both verifiers need. A handshake's signature proves that the other end has the key of its
-/// certificate.
+/// Defines the handshake signature methods that the client and server verifiers share. That signature proves
+/// that the other end has the private key of its certificate.
 macro_rules! verify_handshake_signatures {
     () => {
         verify_handshake_signatures!(verify_tls12_signature, check_tls12);
@@ -163,17 +164,19 @@ impl ClientCertVerifier for ClientVerifier {
 /// The rule for accepting servers' certificates.
 #[derive(Clone, Debug)]
 pub enum ServerTrust {
-    /// All, but the server must have the certificate's key.
+    /// Accept any certificate. The server must still prove that it has the certificate's private key.
     Anyone,
-    /// Those that one of these authorities has signed. There may be none, for example in a container image
-    /// without a file of authorities: connections without TLS still work there.
+    /// Accept certificates signed by one of these authorities. The set may be empty, for example in a
+    /// container image without a CA bundle. That is not an error, so that connections without TLS still work
+    /// there.
     Authorities(Arc<Authorities>),
 }
 
 /// Verifies the certificates of servers.
 #[derive(Clone, Debug)]
 pub struct ServerVerifier {
-    /// The host that certificates must be valid for, if it is not the name that rustls knows.
+    /// The host that the certificate must be valid for. Set only if rustls rejected the host name and was
+    /// given a placeholder instead.
     pub host: Option<String>,
     pub trust: ServerTrust,
     pub allowed: Allowed,

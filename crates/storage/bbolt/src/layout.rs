@@ -4,7 +4,7 @@
 pub const PAGE_SIZE: usize = 4096;
 
 pub(crate) const PAGE_HEADER: usize = 16;
-/// Leaf and branch elements have the same size.
+/// Size of an element header, which is the same in leaf and branch pages.
 pub(crate) const ELEMENT: usize = 16;
 /// Size of a bucket's value in its parent: root page and sequence.
 pub(crate) const BUCKET_VALUE: usize = 16;
@@ -31,7 +31,7 @@ pub(crate) fn page_header(out: &mut Vec<u8>, id: u64, kind: PageKind, count: u16
     out.extend_from_slice(&overflow.to_le_bytes());
 }
 
-/// Size of the label at the end of a meta page.
+/// Size of the label, a number that Keelson stores in the unused end of each meta page.
 pub(crate) const LABEL: usize = 8;
 
 /// Returns a meta page. The two metas of a file differ only in their page number and transaction ID.

@@ -17,7 +17,7 @@ use crate::layout::{
 
 /// The page sizes that bbolt may use.
 const PAGE_SIZES: std::ops::RangeInclusive<u64> = 1024..=16 << 20;
-/// Size of a meta after the page header, including its checksum.
+/// Size of the fields of a meta page after the page header, including their checksum.
 const META: usize = 64;
 /// Limit for the depth of a tree. No tree that fits on a disk is deeper, because every branch has at least
 /// two children.
@@ -42,11 +42,11 @@ pub struct Reader {
     file: Arc<dyn File>,
     page_size: u64,
     root: u64,
-    /// Page numbers from here on are not valid.
+    /// Page numbers at or above this value are invalid.
     high_water: u64,
 }
 
-/// A page with its overflow pages. It is checked to be large enough for its elements.
+/// A page with its overflow pages. `parse` has checked that it is large enough for its element headers.
 struct Page {
     id: u64,
     kind: PageKind,
@@ -61,7 +61,7 @@ struct Element {
 }
 
 impl Reader {
-    /// Opens a file, and uses the newer one of its valid metas.
+    /// Opens a file, using the newest of its valid meta pages.
     pub fn open(file: Arc<dyn File>) -> Result<Self, ReadError> {
         let first = read(&*file, 0, PAGE_HEADER + META)?;
         let second_at = iter::successors(Some(*PAGE_SIZES.start()), |size| Some(size * 2))
@@ -75,8 +75,8 @@ impl Reader {
         Ok(Reader { file, page_size: newest.page_size, root: newest.root, high_water: newest.high_water })
     }
 
-    /// The label that the file was written with. `None` if bbolt has changed the file since, because each of its commits
-    /// overwrites one of the two metas.
+    /// Returns the label that `Writer::set_label` stored in both meta pages. `None` if there is none, or if
+    /// bbolt has changed the file since: each of its commits overwrites one of the two meta pages.
     pub fn label(&self) -> Result<Option<u64>, ReadError> {
         let label = |page| {
             read(&*self.file, page * self.page_size - LABEL as u64, LABEL).map(|bytes| u64_at(&bytes, 0))
@@ -176,7 +176,8 @@ impl Page {
         u64_at(&self.bytes, PAGE_HEADER + number * ELEMENT + 8)
     }
 
-    /// Returns the number of elements before the first one whose key `is_past` accepts.
+    /// Returns the index of the first element whose key satisfies `is_past`, or the number of elements if
+    /// none does.
     fn count_until(&self, is_past: impl Fn(&[u8]) -> bool) -> Result<usize, ReadError> {
         for number in 0..self.count {
             let at = PAGE_HEADER + number * ELEMENT;

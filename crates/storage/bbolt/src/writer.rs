@@ -17,8 +17,8 @@
 //! Buckets must be in byte order of their names, and keys in byte order within their bucket. Exactly the
 //! planned elements must be written; `finish` checks that the pages match the plan.
 //!
-//! Each level of a bucket's tree has one open page. When that is full, it is written and becomes an element of the level
-//! above. So neither memory nor the time of a call grows with the size of the file.
+//! Each level of a bucket's tree has one open page. When that is full, it is written and becomes an element
+//! of the level above. So neither memory nor the time of a call grows with the size of the file.
 
 use std::mem;
 
@@ -68,7 +68,7 @@ impl FileLayout {
         levels[level].add(key, value);
     }
 
-    /// Counts the open page of a level, and adds it to the level above.
+    /// Finishes the open page of a level: adds its size to the total, and its first key to the level above.
     fn close(&mut self, levels: &mut Vec<Fill>, level: usize) {
         let page = mem::take(&mut levels[level]);
         self.data_pages += page.pages();
@@ -90,7 +90,8 @@ impl FileLayout {
     }
 }
 
-/// The used space of an open page. The plan and the writer both use it, so they start new pages at the same elements.
+/// The used space of an open page. The plan and the writer both use it, so they start new pages at the same
+/// elements.
 #[derive(Default)]
 struct Fill {
     count: usize,
@@ -100,8 +101,9 @@ struct Fill {
 }
 
 impl Fill {
-    /// Whether the page ends before this element. Leaves are level 0. A leaf gets at least one element, even if that needs
-    /// overflow pages. A branch gets two: if each had one child, there would never be a single root.
+    /// Whether the page must be closed before an element with these sizes is added. Leaves are level 0. A
+    /// leaf gets at least one element, even if that needs overflow pages. A branch gets at least two: if each
+    /// had one child, the levels would never narrow to a single root.
     fn is_full(&self, level: usize, key: usize, value: usize) -> bool {
         let least = if level == 0 { 1 } else { 2 };
         self.count >= least && PAGE_HEADER + self.bytes + ELEMENT + key + value > PAGE_SIZE
@@ -115,7 +117,7 @@ impl Fill {
         self.bytes += ELEMENT + key + value;
     }
 
-    /// The number of pages that it takes, including overflow.
+    /// The number of file pages that this page occupies, including overflow pages.
     fn pages(&self) -> u64 {
         (PAGE_HEADER + self.bytes).div_ceil(PAGE_SIZE) as u64
     }
@@ -153,7 +155,8 @@ impl Writer {
         Writer { plan, label: 0, next_page: FIRST_DATA_PAGE, bucket: None, levels: vec![Page::default()] }
     }
 
-    /// Marks the file with a number other than 0, where bbolt reads nothing: see [`Reader::label`](crate::Reader::label).
+    /// Sets a non-zero label, which is stored in a part of the meta pages that bbolt ignores: see
+    /// [`Reader::label`](crate::Reader::label).
     pub fn set_label(&mut self, label: u64) {
         self.label = label;
     }
@@ -163,7 +166,8 @@ impl Writer {
         self.plan.file_len()
     }
 
-    /// Writes the metas and the freelist. That list is empty, but without one etcd would scan the file when it opens it.
+    /// Writes the meta pages and the freelist. The freelist is empty, but without one etcd would scan the
+    /// whole file when it opens it.
     pub fn begin(&mut self, out: &mut Vec<u8>) {
         let (root, high_water) = (self.plan.root_leaf(), self.plan.high_water());
         for id in 0..META_PAGES {
@@ -197,7 +201,8 @@ impl Writer {
         self.end_bucket(out);
         assert_eq!(self.next_page, self.plan.root_leaf(), "the number of written pages matches the plan");
         for (name, root) in mem::take(&mut self.plan.roots) {
-            // The root page, and a sequence of 0.
+            // A bucket's value is its root page number followed by its sequence number, here 0, as two
+            // little-endian `u64`s.
             let value: [u8; BUCKET_VALUE] = u128::from(root).to_le_bytes();
             self.levels[0].push(BUCKET_FLAG, name.as_bytes(), &value, BUCKET_VALUE as u64);
         }

@@ -3,8 +3,8 @@
 use rustix::io::Errno;
 
 /// `f_type` of the file systems on which a write with `RWF_DSYNC` is durable, because they or the kernel's
-/// generic code sync it. FUSE with direct I/O and 9P do not: they write such data to their server without
-/// telling it to sync. On file systems that are not in this list, a separate sync follows each write, which
+/// generic code sync it. FUSE with direct I/O and 9P do not: they send such data to their server without
+/// requesting a sync. On file systems that are not in this list, a separate sync follows each write, which
 /// costs one more call.
 const SYNCING_WRITES: [u64; 6] = [
     0xef53,      // ext2, ext3, ext4
@@ -24,7 +24,8 @@ pub(crate) fn is_unsupported(error: Errno) -> bool {
 
 /// Whether a write with `RWF_DSYNC` is durable on a file system of this `f_type`.
 pub(crate) fn makes_writes_durable(fs_type: u64) -> bool {
-    // The kernel's type is signed, and has 32 bits on some machines.
+    // Compare only the low 32 bits: the kernel's `f_type` is signed and 32 bits wide on some machines, so it
+    // may be sign-extended.
     SYNCING_WRITES.contains(&(fs_type & 0xffff_ffff))
 }
 

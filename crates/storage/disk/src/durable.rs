@@ -1,8 +1,8 @@
 //! Makes files, directories and their names durable.
 //!
-//! Every file that has to survive a power loss gets its name from [`publish`], or is listed by a manifest
-//! that does. A test in `testing/xtask/tests/layers` fails for code that creates or renames files in another
-//! way.
+//! Every file that has to survive a power loss is renamed into place by [`publish`], or is listed by a
+//! manifest that is. A test in `testing/xtask/tests/layers` fails for code that creates or renames files in
+//! another way.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -10,7 +10,7 @@ use std::path::Path;
 
 use crate::{Disk, File, missing_dirs, parent, with_suffix};
 
-/// Bytes that [`write_again`] has in memory.
+/// Size of the chunks in which [`write_again`] reads and writes.
 const PIECE_BYTES: u64 = 256 << 10;
 
 /// What a rename does if the new name is taken.
@@ -22,14 +22,14 @@ pub enum IfTaken {
     Fail,
 }
 
-/// Syncs the complete `file` at `from`, and renames it durably. After a crash, `to` is unchanged or has all
-/// of it.
+/// Syncs `file`, which is fully written at path `from`, and durably renames it to `to`. After a crash, `to`
+/// is either unchanged or the complete new file.
 pub fn publish(disk: &dyn Disk, file: &dyn File, from: &Path, to: &Path, taken: IfTaken) -> io::Result<()> {
     file.sync_data()?;
     rename(disk, from, to, taken)
 }
 
-/// Renames a file or directory whose content is durable, and syncs both names.
+/// Renames a file or directory whose content is already durable, and syncs the source and target directories.
 pub fn rename(disk: &dyn Disk, from: &Path, to: &Path, taken: IfTaken) -> io::Result<()> {
     disk.rename(from, to, taken)?;
     disk.sync_dir(parent(to))?;
@@ -39,7 +39,8 @@ pub fn rename(disk: &dyn Disk, from: &Path, to: &Path, taken: IfTaken) -> io::Re
     Ok(())
 }
 
-/// Publishes `parts` as the content of a file. Uses `<path>.tmp`, which is overwritten if it exists.
+/// Atomically and durably replaces the content of a file with `parts`. Uses `<path>.tmp`, which is
+/// overwritten if it exists.
 pub fn replace_file(disk: &dyn Disk, path: &Path, parts: &[IoSlice<'_>]) -> io::Result<()> {
     let tmp = with_suffix(path, ".tmp");
     let file = disk.create(&tmp)?;
@@ -51,7 +52,8 @@ pub fn replace_file(disk: &dyn Disk, path: &Path, parts: &[IoSlice<'_>]) -> io::
 pub fn create_dir(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let missing = missing_dirs(disk, dir)?;
     disk.create_dir_all(dir)?;
-    // A process that was killed may have created it. A parent that this user cannot read cannot be synced.
+    // Sync the parent even if `dir` existed: a killed process may have created it without syncing. A parent
+    // that this user cannot read cannot be synced, so that error is ignored.
     let made = missing.iter().map(AsRef::as_ref).chain(missing.is_empty().then_some(dir));
     for synced in made.map(|made| disk.sync_dir(parent(made))) {
         match synced {
@@ -62,8 +64,9 @@ pub fn create_dir(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes a range durable that an earlier process has written. A sync alone would skip what a failed one has
-/// left in the cache. The cache may drop that at any time, so the caller has to check the range afterwards.
+/// Makes a range that an earlier process wrote durable, by writing it again and syncing. A sync alone would
+/// skip pages that a failed sync left in the page cache. The kernel may evict those pages at any time, so the
+/// caller has to verify the range afterwards.
 pub fn write_again(file: &dyn File, range: Range<u64>) -> io::Result<()> {
     for at in range.clone().step_by(PIECE_BYTES as usize) {
         let piece = file.read_to_vec_at(PIECE_BYTES.min(range.end - at) as usize, at)?;

@@ -2,9 +2,9 @@
 //!
 //! Code that stores a member's data never opens files itself. It gets a [`Disk`], so that the same code runs
 //! on the machine's file system ([`RealDisk`]) and on a simulated one that can lose power (crate `sim_disk`).
-//! The interface has only what a log-structured store needs: reads and writes at an offset, one call that syncs
-//! the bytes of a file, and one that syncs the names in a directory. There are no streams, no seek position
-//! and no memory mapping.
+//! The interface has only what a log-structured store needs: reads and writes at an offset, one call that
+//! syncs the bytes of a file, and one that syncs the names in a directory. There are no streams, no seek
+//! position and no memory mapping.
 //!
 //! Callers may rely on the following and nothing more. The simulated disk breaks code that relies on more.
 //! * Bytes are durable after [`File::sync_data`], or if they were written by [`File::write_synced_at`]. The
@@ -13,8 +13,8 @@
 //!   does not make its name durable.
 //! * Until then any part of what was written may survive a crash, in units of whole [`SECTOR`]s.
 //! * After a failed sync the state of the bytes that it covered is unknown, and a second sync that succeeds
-//!   does not save them. The caller must stop. The next process may still read them, and has to
-//!   [`write_again`].
+//!   does not make them durable. The caller must stop. The next process may still read them from the page
+//!   cache, and has to call [`write_again`].
 
 mod capabilities;
 mod durable;
@@ -63,9 +63,10 @@ pub trait Disk: Send + Sync {
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
     /// Creates a directory and its missing parents. An existing directory is not an error.
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
-    /// Whether a file or directory exists. A missing permission to find out is an error, not `false`.
+    /// Whether a file or directory exists. If permission to check is denied, the result is an error, not
+    /// `false`.
     fn exists(&self, path: &Path) -> io::Result<bool>;
-    /// Returns what a path leads to. Links are followed.
+    /// Returns the inode of a path, following symbolic links.
     fn inode(&self, path: &Path) -> io::Result<Inode>;
     /// Renames a file or directory atomically.
     fn rename(&self, from: &Path, to: &Path, taken: IfTaken) -> io::Result<()>;
@@ -75,8 +76,8 @@ pub trait Disk: Send + Sync {
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()>;
     /// Makes the current names in a directory durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
-    /// The space that is left for files in a directory; `u64::MAX` if it is unlimited or unknown. Only an estimate:
-    /// other processes write too, and a privileged user may have more.
+    /// The space that is left for files in a directory; `u64::MAX` if it is unlimited or unknown. Only an
+    /// estimate: other processes write too, and a privileged user may have more.
     fn free_bytes(&self, dir: &Path) -> u64;
 }
 
@@ -109,7 +110,7 @@ pub trait File: Send + Sync {
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
-    /// Whether a directory has the file, perhaps under another name.
+    /// Whether the file is still linked in some directory, possibly under another name.
     fn has_name(&self) -> io::Result<bool>;
     /// Truncates the file, or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;

@@ -1,14 +1,17 @@
-//! A disk that changes no names once one of its directories was exchanged.
+//! A disk that refuses to create, rename or remove files once one of its directories has been swapped for
+//! another.
 //!
-//! A process writes to its open files, but creates, renames and removes them by path. If an operator mounts a volume
-//! over a directory, or moves another directory into its place, these paths lead to other files with the same names.
+//! A process writes to its open files, but creates, renames and removes them by path. If an operator mounts a
+//! volume over a directory, or moves another directory into its place, these paths lead to other files with
+//! the same names.
 //!
-//! A directory can also be exchanged between the check of its inode and the next system call. So the check is repeated after
-//! a file is opened, and callers use [`IfTaken::Fail`] unless they mean to replace a file.
-//! The removal of an obsolete file and the replacement of a manifest or checkpoint follow the check at once, but are not
+//! A directory can also be swapped between the check of its inode and the next system call. So the check is
+//! repeated after a file is opened, and callers use [`IfTaken::Fail`] unless they mean to replace a file.
+//! Removing an obsolete file and replacing a manifest or checkpoint happen right after the check, but are not
 //! atomic with it.
 //!
-//! A call that fails after an exchange reports the exchange. Its own error would make a healthy file look missing.
+//! If a call fails after a swap, the swap is reported instead of the call's own error, which would make a
+//! healthy file look missing.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -19,7 +22,8 @@ use parking_lot::Mutex;
 
 use crate::{Disk, File, IfTaken, Inode, error_at};
 
-/// Forwards everything to another disk, as long as the pinned paths lead to the directories that they led to.
+/// Forwards all calls to another disk, as long as each pinned path still refers to the directory that it did
+/// when it was pinned.
 pub struct Pinned {
     disk: Arc<dyn Disk>,
     pins: Mutex<BTreeMap<PathBuf, Inode>>,
@@ -30,7 +34,8 @@ impl Pinned {
         Pinned { disk, pins: Mutex::default() }
     }
 
-    /// Pins a directory if it exists. A file in it must stay open, or the file system may give its inode to another one.
+    /// Pins a directory if it exists, by remembering its inode. The caller must keep a file in it open, or
+    /// the file system may reuse the inode for another directory.
     pub fn pin(&self, dir: &Path) -> io::Result<()> {
         match self.disk.inode(dir) {
             Ok(inode) => {
@@ -42,7 +47,7 @@ impl Pinned {
         Ok(())
     }
 
-    /// Allows that a directory is replaced.
+    /// Stops checking `dir`, so that it may be replaced.
     pub fn unpin(&self, dir: &Path) {
         self.pins.lock().remove(dir);
     }
@@ -66,12 +71,13 @@ impl Pinned {
         Ok(())
     }
 
-    /// Replaces an error by that of [`check`](Self::check), if that fails.
+    /// If `result` is an error and [`check`](Self::check) fails too, returns the check's error, which names
+    /// the real cause.
     fn explain<T>(&self, result: io::Result<T>) -> io::Result<T> {
         result.or_else(|error| self.check().and(Err(error)))
     }
 
-    /// Makes a call that changes names.
+    /// Checks the pinned directories, then runs a call that creates, renames or removes something.
     fn change<T>(&self, call: impl FnOnce(&dyn Disk) -> io::Result<T>) -> io::Result<T> {
         self.check()?;
         self.explain(call(&*self.disk))

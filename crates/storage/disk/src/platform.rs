@@ -45,7 +45,8 @@ mod calls {
     }
 }
 
-/// Callers fall back to simpler calls after `OPNOTSUPP`.
+/// On macOS, calls without an equivalent return `OPNOTSUPP`, which makes the callers fall back to simpler
+/// ones.
 #[cfg(target_os = "macos")]
 mod calls {
     use std::fs::File;
@@ -66,7 +67,7 @@ mod calls {
         Ok(retry_on_intr(|| rustix::fs::fcntl_fullfsync(file))?)
     }
 
-    /// The `fallocate` of rustix would truncate a longer file here.
+    /// Not supported, because rustix's `fallocate` would truncate a longer file on macOS.
     pub(crate) fn allocate(_: &File, _: u64) -> Result<(), Errno> {
         Err(Errno::OPNOTSUPP)
     }

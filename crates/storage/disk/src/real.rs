@@ -84,7 +84,8 @@ impl Disk for RealDisk {
             return fs::rename(from, to);
         }
         match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
-            // As on NFS.
+            // Some file systems, such as NFS, lack `RENAME_NOREPLACE`. Check first instead, which is not
+            // atomic.
             Err(error) if is_unsupported(error) => {
                 if self.exists(to)? {
                     Err(io::ErrorKind::AlreadyExists.into())
@@ -137,7 +138,8 @@ impl RealFile {
         RealFile { file, syncs_writes, is_locked: false.into() }
     }
 
-    /// Like etcd, uses `flock` only where the other kind is missing. On NFS, a file cannot have both.
+    /// Takes or releases the file's lock. Like etcd, uses `flock` only where open file description locks are
+    /// not supported. On NFS, a file cannot have both kinds.
     fn set_lock(&self, is_locked: bool) -> Result<(), Errno> {
         retry_on_intr(|| match platform::set_lock(&self.file, is_locked) {
             Err(error) if !is_unsupported(error) => Err(error),
@@ -147,7 +149,7 @@ impl RealFile {
         })
     }
 
-    /// Writes with one basic system call per part.
+    /// Fallback for systems without `pwritev`: writes each part with its own `pwrite`.
     fn write_each_part(&self, parts: &[IoSlice<'_>], mut offset: u64) -> io::Result<()> {
         for part in parts {
             self.file.write_all_at(part, offset)?;
@@ -158,8 +160,8 @@ impl RealFile {
 }
 
 impl Drop for RealFile {
-    /// Closing alone does not release the lock while a child process that is being started has a copy of the
-    /// descriptor.
+    /// Unlocks explicitly. Closing alone does not release the lock while a child process that is being
+    /// started has a copy of the descriptor.
     fn drop(&mut self) {
         if *self.is_locked.get_mut() {
             let _ = self.set_lock(false);
@@ -189,7 +191,7 @@ impl File for RealFile {
                 break;
             }
         }
-        // The capacity may be larger.
+        // The vector's capacity may exceed `len`, so the read may have returned too much.
         bytes.truncate(len);
         Ok(bytes)
     }
@@ -406,7 +408,7 @@ mod tests {
         assert!(RealDisk.open_writable(&path).unwrap().try_lock().unwrap());
     }
 
-    /// Releases up to 0.4.0 take a record lock, which also conflicts with ours within one process.
+    /// Releases up to 0.4.0 take a record lock, which also conflicts with the current lock in one process.
     #[test]
     #[cfg(target_os = "linux")]
     fn lock_and_the_record_lock_of_older_releases_exclude_each_other() {

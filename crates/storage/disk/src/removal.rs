@@ -1,9 +1,10 @@
 //! Frees the space of removed files without delaying other syncs.
 //!
-//! A file system frees a whole file in one transaction, for which every sync of the machine waits, also that of the
-//! raft log. If it is mounted with the option `discard`, the disk also has to discard the blocks first, which takes
-//! half a millisecond per megabyte on a virtual one. So a large file loses its name at once, but its space slice by
-//! slice. If the process ends before that, the file system frees the rest.
+//! A file system frees a whole file in one transaction, and every sync on the machine waits for it, including
+//! that of the raft log. If it is mounted with the option `discard`, the disk also has to discard the blocks
+//! first, which takes half a millisecond per megabyte on a virtual disk. So a large file is unlinked at once
+//! but kept open, and is then truncated slice by slice. If the process ends before that, the file system
+//! frees the rest.
 
 use std::io;
 use std::path::Path;
@@ -13,15 +14,15 @@ use parking_lot::Mutex;
 
 use crate::{Disk, File};
 
-/// Files without a name that still occupy space.
+/// Files that are unlinked but still occupy space.
 #[derive(Default)]
 pub struct RemovedFiles(Mutex<Vec<RemovedFile>>);
 
 struct RemovedFile {
     file: Arc<dyn File>,
-    /// The handle through which others read the file.
+    /// The handle that readers share. The file is not truncated while other clones of it exist.
     read_handle: Option<Arc<dyn File>>,
-    /// The length when it was removed.
+    /// The file's length when it was removed.
     len: u64,
 }
 
@@ -37,8 +38,8 @@ impl RemovedFile {
 }
 
 impl RemovedFiles {
-    /// Removes a file. Its space is freed by [`free_slice`](Self::free_slice), and only when no reader has a clone of
-    /// `read_handle` any more.
+    /// Removes a file. Its space is freed by [`free_slice`](Self::free_slice), and only when no reader has a
+    /// clone of `read_handle` any more.
     pub fn remove(
         &self,
         disk: &dyn Disk,
@@ -47,7 +48,7 @@ impl RemovedFiles {
     ) -> io::Result<()> {
         let file = disk.open_writable(path);
         disk.remove(path)?;
-        // Without a handle, the file system has freed all of it.
+        // If the file could not be opened, it can't be freed gradually, and that is left to the file system.
         if let Ok(file) = file {
             let file = RemovedFile::new(file, read_handle.cloned());
             self.0.lock().push(file);
@@ -61,7 +62,7 @@ impl RemovedFiles {
         files.iter().filter(|file| file.has_readers()).map(|file| file.len).sum()
     }
 
-    /// Frees up to `bytes` of a file that has no readers. Returns whether there was one.
+    /// Frees up to `bytes` of a file that has no readers. Returns whether there was such a file.
     pub fn free_slice(&self, bytes: u64) -> bool {
         let mut files = self.0.lock();
         let Some(unused) = files.iter().position(|file| !file.has_readers()) else {
@@ -77,10 +78,10 @@ impl RemovedFiles {
     }
 }
 
-/// Truncates the file by `bytes`. Returns false instead if closing it is all that is left to do.
+/// Shortens the file by `bytes`. Returns false, without truncating, if the file should just be closed.
 fn shorten(file: &dyn File, bytes: u64) -> io::Result<bool> {
     let rest = file.len()?.saturating_sub(bytes);
-    // A backup may consist of hard links to the files.
+    // Never truncate a file that still has a name: a backup may consist of hard links to the files.
     if rest == 0 || file.has_name()? {
         return Ok(false);
     }

@@ -1,4 +1,5 @@
-//! Makes all disks of this process slow. `etcd demo` shows with it how a cluster reacts, and a server never sets it.
+//! Adds an artificial delay to every sync of this process. `etcd demo` uses it to show how a cluster reacts
+//! to a slow disk; a server never sets it.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::thread;
@@ -11,7 +12,7 @@ pub fn set_sync_delay_ms(delay_ms: u32) {
     DELAY_MS.store(delay_ms, Relaxed);
 }
 
-/// Waits after a sync.
+/// Sleeps for the configured delay. Called after each sync.
 #[expect(clippy::disallowed_methods, reason = "a slow disk lets the thread sleep, too")]
 pub(crate) fn wait() {
     match DELAY_MS.load(Relaxed) {

@@ -1,11 +1,12 @@
 //! Compression of single records with a dictionary per segment.
 //!
-//! Values in a store resemble each other more than themselves, so a dictionary of some records makes even small
-//! ones much smaller. Each record is compressed by itself: reading one key decompresses nothing else.
+//! Values in a store repeat content across records more than within one, so a dictionary of sample records
+//! shrinks even small values a lot. Each record is compressed separately: reading one key decompresses
+//! nothing else.
 //!
-//! LZ4 is used because it decompresses fastest. It makes generated pods of 3.2 kB 6 times smaller, and decompresses
-//! one in 0.9 µs; zstd makes them 10 times smaller, but needs 2 to 3 µs. Small values shrink less, because a record's
-//! header is not compressed.
+//! LZ4 is used because it decompresses fastest. It makes generated pods of 3.2 kB 6 times smaller, and
+//! decompresses one in 0.9 µs; zstd makes them 10 times smaller, but needs 2 to 3 µs. Small values shrink
+//! less, because a record's header is not compressed.
 
 use bytes::{Bytes, BytesMut};
 use lz4_flex::block::decompress_into_with_dict;
@@ -14,14 +15,15 @@ use types::Revision;
 
 use crate::lz4::Compressor;
 
-/// Most bytes of a dictionary. LZ4 finds what is at most 64 KiB back, so the start of a larger one would be out
-/// of reach at the end of a record. Each compressed segment keeps its dictionary in memory.
+/// Maximum size of a dictionary. An LZ4 match reaches at most 64 KiB back, so the start of a larger
+/// dictionary would be out of reach at the end of a record. Each compressed segment keeps its dictionary in
+/// memory.
 pub(crate) const DICTIONARY_MAX: usize = 48 << 10;
 
-/// A dictionary has about this many records, so small records get a small one.
+/// A dictionary is built from about this many records, so small records get a small dictionary.
 const DICTIONARY_RECORDS: usize = 32;
 
-/// A dictionary has at most this part of the bytes that are compressed with it.
+/// A dictionary's size is at most the size of the data to compress divided by this number.
 const DICTIONARY_PART: u64 = 16;
 
 /// Number of records that are compressed to find out whether compression is worthwhile.
@@ -30,21 +32,21 @@ const TRIALS: usize = 32;
 /// Number of records to read for [`choose_dictionary`].
 pub(crate) const SAMPLES: usize = DICTIONARY_RECORDS + TRIALS;
 
-/// Most bytes of the samples, in addition to one record.
+/// Limit on the total size of the samples. The last sample may exceed it.
 pub(crate) const SAMPLE_BYTES: usize = 4 << 20;
 
-/// No block of LZ4 is larger than this many times its compressed size.
+/// An LZ4 block expands by at most this factor when it is decompressed.
 const EXPANSION_MAX: usize = 255;
 
-/// A record as it is in a file, and the `KeyValue` that it contains.
+/// A record read from a segment, with its decompressed `KeyValue`.
 pub(crate) struct StoredRecord<'a> {
     pub kv: Bytes,
-    /// Header and body, unless the record is compressed.
+    /// The stored header and body, so that they can be copied unchanged. `None` for a compressed record.
     pub plain: Option<&'a [u8]>,
 }
 
 impl StoredRecord<'_> {
-    /// Appends the record as it is stored in a segment with this compressor, or in one that is not compressed.
+    /// Appends the record to `out`, compressed if there is a `compressor` and compression makes it smaller.
     pub fn encode(
         &self,
         out: &mut BytesMut,
@@ -61,8 +63,8 @@ impl StoredRecord<'_> {
     }
 }
 
-/// Returns the body as it was before compression. It takes its memory from `room`, if that is large enough, so that
-/// many records need only one allocation.
+/// Decompresses the body of a record. The output is split off `room` if that is large enough, so that many
+/// records share one allocation.
 pub(crate) fn decompress(body: &[u8], dictionary: &[u8], room: &mut BytesMut) -> Result<Bytes, &'static str> {
     const UNKNOWN: &str = "the record cannot be decompressed";
     let (length, block) = body.split_first_chunk::<4>().ok_or(UNKNOWN)?;
@@ -77,11 +79,12 @@ pub(crate) fn decompress(body: &[u8], dictionary: &[u8], room: &mut BytesMut) ->
     }
 }
 
-/// Returns a dictionary for `bytes` of records like these samples, or an empty one if compression would save less
-/// than a quarter.
+/// Builds a dictionary from `samples`, for compressing `bytes` bytes of similar records. Returns an empty
+/// dictionary if compression would save less than a quarter.
 pub(crate) fn choose_dictionary(samples: &[Bytes], bytes: u64) -> Vec<u8> {
     let len_max = DICTIONARY_MAX.min(usize::try_from(bytes / DICTIONARY_PART).unwrap_or(DICTIONARY_MAX));
-    // Every other record, so that the trials are with records that the dictionary does not have.
+    // Build the dictionary from even-numbered samples, so that the odd-numbered ones can test it on unseen
+    // data.
     let all: usize = samples.iter().step_by(2).map(Bytes::len).sum();
     let mut dictionary = vec![];
     for sample in samples.iter().step_by(2 * all.div_ceil(len_max.max(1)).max(1)) {

@@ -1,18 +1,18 @@
-//! Tells when background work has to give way to a full disk.
+//! Detects a nearly full disk, on which optional background work must stop.
 //!
-//! A member stops if its raft log cannot be written, so the last [`Options::disk_reserve`](crate::Options) bytes are
-//! not used for work that is optional. Rewriting goes on, because it frees more than it takes.
+//! A member stops if its raft log cannot be written, so the last [`Options::disk_reserve`](crate::Options)
+//! bytes are not used for work that is optional. Rewriting goes on, because it frees more than it takes.
 
 use crate::Store;
 
 impl Store {
-    /// Whether less than the reserve is free.
+    /// Whether the free disk space is below `Options::disk_reserve`.
     pub fn is_disk_nearly_full(&self) -> bool {
         self.is_below_reserve(self.free_bytes())
     }
 
-    /// Whether snapshots should be dropped: the disk is nearly full, and the replaced segments that they keep take more
-    /// space than is left.
+    /// Whether snapshots should be dropped to free space: the disk is nearly full, and the replaced segments
+    /// that snapshots keep open are larger than the remaining free space.
     pub fn needs_space_of_snapshots(&self) -> bool {
         let kept = self.removed.bytes_in_use();
         kept > 0 && self.free_bytes() < kept.min(self.options.disk_reserve)

@@ -23,7 +23,7 @@ impl DiskError {
     }
 }
 
-/// File content that is not what was written.
+/// Describes corruption in a file: where it is and what is wrong.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
     pub file: PathBuf,
@@ -101,8 +101,8 @@ pub enum SyncError {
 }
 
 impl SyncError {
-    /// Classifies the error of an operation that nothing relies on yet: if the disk is full, it can be tried
-    /// again.
+    /// Classifies the error of an operation that is safe to repeat: a full disk is retryable, and any other
+    /// error is fatal.
     pub(crate) fn retryable(error: DiskError) -> Self {
         match error.source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => SyncError::NoSpace(error),
@@ -112,7 +112,7 @@ impl SyncError {
 }
 
 /// Why segments were not rewritten, or an index checkpoint not written. After any error but
-/// [`Sync`](RewriteError::Sync) the store is unchanged and works.
+/// [`Sync`](RewriteError::Sync) the store is unchanged and still usable.
 #[derive(Debug, thiserror::Error)]
 pub enum RewriteError {
     #[error(transparent)]
@@ -120,13 +120,13 @@ pub enum RewriteError {
     /// The new file could not be written, for instance because the disk is full. It was removed.
     #[error("cannot write a new file for the store: {0}")]
     Disk(#[from] DiskError),
-    /// A segment is damaged. The next steps rewrite the others.
+    /// A segment is damaged. Later steps skip it and rewrite the other segments.
     #[error(transparent)]
     Damaged(#[from] ReadError),
 }
 
 /// Why the store's content was not replaced. After any error but [`SyncError::Disk`] the store is unchanged
-/// and works.
+/// and still usable.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     /// The new files could not be written, or could not be read back. They were removed.
@@ -137,7 +137,7 @@ pub enum LoadError {
     /// The store has a longer history than the new content, so the content cannot replace it.
     #[error("the new content ends at revision {revision}, but the store is already at {current}")]
     Older { revision: i64, current: i64 },
-    /// A change that belongs to the new content is neither in it nor in the store.
+    /// A change that is listed as live was not received and is not in the store either.
     #[error("the change at revision {0} is missing")]
     Missing(Revision),
 }

@@ -1,18 +1,18 @@
 //! Adds the newer part of another member's history to the store.
 //!
-//! The history up to a revision is equal on all members, except for what compactions have dropped. So the
-//! store keeps its segments and adds new ones with the later changes. It cannot know which of its changes a
-//! compaction has dropped meanwhile, because their tombstones may be gone too. Therefore it needs a list of
-//! all live changes, and writes a dead checkpoint with the others. The small tables are replaced by a state
-//! checkpoint at the end of the new segments.
+//! The history up to a revision is equal on all members, except for changes that compactions have dropped. So
+//! the store keeps its segments and adds new ones with the later changes. The store cannot work out which of
+//! its own changes the other member has compacted meanwhile, because the tombstones may be gone too. It
+//! therefore needs the list of all live changes, and records the rest in a dead checkpoint. The small tables
+//! are replaced by a state checkpoint at the end of the new segments.
 //!
-//! The kept segments are not read or opened again: the new key index is a copy of the current one without the dropped
-//! changes. So the disk's work depends only on what is added. Older readers share the files' handles with the new
-//! content, which tells rewriting not to truncate a file under them.
+//! The kept segments are not read or opened again: the new key index is a copy of the current one without the
+//! dropped changes. So disk I/O depends only on the amount of added data. Older readers share their file
+//! handles with the new content, so rewriting sees that a file is still in use and does not truncate it.
 //!
-//! As in a [`Load`], nothing changes until a manifest with all of this replaces the current one. Until then no
-//! segment is rewritten, because the new manifest names the current ones. There is no index checkpoint
-//! afterwards: it may have keys that were deleted.
+//! As in a [`Load`], nothing changes until the new manifest replaces the current one. Until then no segment
+//! is rewritten, because the new manifest lists the current segments. The index checkpoint is discarded,
+//! because it may contain keys that have been deleted.
 
 use mvcc::{Batch, Cursor, IndexBuilder, KeyIndex, Mvcc};
 use proto::storepb::Commit;
@@ -26,17 +26,18 @@ use crate::segment::Segment;
 use crate::writer::state_file;
 use crate::{Store, Tables};
 
-/// Number of keys that are copied while the index is locked once: some 50 µs.
+/// Number of keys copied per acquisition of the index lock, which takes about 50 µs.
 const KEYS_PER_LOCK: usize = 250;
 
-/// A longer history that is being written. If it is dropped before it is adopted, its files are removed.
+/// An extension of the store's history that is being written. If it is dropped before it is adopted, its
+/// files are removed.
 pub struct Extension<'a> {
     load: Load<'a>,
     /// Copies of the store's own segments, in revision order.
     kept: Vec<Segment>,
-    /// The last revision in them.
+    /// The last revision in `kept`.
     revision: i64,
-    /// The compact revision that the last rewrite of them relied on.
+    /// The compact revision that the last rewrite of the kept segments relied on.
     rewritten_at: i64,
 }
 
@@ -76,8 +77,9 @@ impl<'a> Extension<'a> {
         self.load.push_change(rev, tombstone, kv)
     }
 
-    /// Completes the history as of `commit`, with these tables. Makes it durable and reads the new part back. `live`:
-    /// the revisions of all changes that belong to it, in ascending order. `mvcc` must belong to this store.
+    /// Ends the new history with `commit` and `tables`, makes it durable, and reads the added part back.
+    /// `live` lists the revisions of all live changes, old and new, in ascending order. `mvcc` must belong to
+    /// this store.
     pub fn finish(
         mut self,
         mvcc: &Mvcc,
@@ -115,8 +117,8 @@ impl<'a> Extension<'a> {
         })
     }
 
-    /// Marks the changes in the kept segments that are not live. Returns those that were not marked before, in
-    /// ascending order.
+    /// Marks every change in the kept segments that is not in `live` as dead. Returns the newly marked
+    /// revisions in ascending order.
     fn mark_dropped(&self, live: impl IntoIterator<Item = Revision>) -> Result<Vec<Revision>, LoadError> {
         let kept = live.into_iter().take_while(|rev| rev.main <= self.revision);
         let mut kept = kept.peekable();
@@ -139,12 +141,12 @@ impl<'a> Extension<'a> {
     }
 }
 
-/// Copies the key index up to a main revision, without the changes in `dropped`, which is sorted.
+/// Copies the key index up to main revision `upto`, without the changes in `dropped`, which is sorted.
 fn index_without(mvcc: &Mvcc, upto: i64, dropped: &[Revision]) -> KeyIndex {
     let (mut index, mut cursor, mut whole_key) = (IndexBuilder::default(), Cursor::default(), vec![]);
     while !cursor.is_done() {
         mvcc.export_keys(upto, &mut cursor, KEYS_PER_LOCK, |key, changes| {
-            // A compaction drops the oldest changes of a key.
+            // A compaction drops the oldest changes of a key, so the dropped ones form a prefix.
             let first = changes.partition_point(|change| dropped.binary_search(&change.rev).is_ok());
             whole_key.clear();
             key.write_to(&mut whole_key);

@@ -17,17 +17,17 @@ use crate::state::StorePosition;
 /// The file that names all segments and checkpoints of the store.
 pub(crate) const MANIFEST: &str = "MANIFEST";
 
-/// The next manifest, before it replaces the current one.
+/// Temporary name of a new manifest, until it is renamed to replace the current one.
 pub(crate) const MANIFEST_NEXT: &str = "MANIFEST.tmp";
 
-/// The file that is locked while the store is open. The manifest would not do, because a new file replaces
-/// it.
+/// The file that is locked while the store is open. The manifest can't be the lock file, because each update
+/// replaces it with a new file.
 pub(crate) const LOCK: &str = "LOCK";
 
 /// The format version of files without compressed records.
 pub(crate) const PLAIN_VERSION: u32 = 1;
 
-/// The format version of compressed segments, and of a store that has some.
+/// The format version of compressed segments, and of a manifest that lists any.
 pub(crate) const COMPRESSED_VERSION: u32 = 2;
 
 /// The newest format version that this binary reads.
@@ -42,7 +42,7 @@ pub(crate) struct Manifest {
     /// In revision order. The last one is open for appending, the others are sealed.
     #[prost(message, repeated, tag = "1")]
     pub segments: Vec<ManifestSegment>,
-    /// Above the ID of every file ever created.
+    /// The next file ID to assign. It is greater than all IDs used so far.
     #[prost(uint64, tag = "2")]
     pub next_id: u64,
     /// File name of the state checkpoint; empty: none yet.
@@ -54,13 +54,14 @@ pub(crate) struct Manifest {
     /// The compact revision that the last rewrite relied on; 0: nothing was rewritten yet.
     #[prost(int64, tag = "5")]
     pub rewritten_at: i64,
-    /// The oldest format version whose readers know all files in the directory.
+    /// The lowest format version that a binary must support to read all files of the store.
     #[prost(uint32, tag = "6")]
     pub version: u32,
     /// File name of the index checkpoint; empty: none yet.
     #[prost(string, tag = "7")]
     pub index_checkpoint: String,
-    /// The segments have all changes after this main revision, even dead ones. Older releases leave it out.
+    /// The segments still contain every change after this main revision, even the dead ones. Older releases
+    /// don't write this field.
     #[prost(int64, optional, tag = "8")]
     pub complete_after: Option<i64>,
 }
@@ -70,7 +71,7 @@ pub(crate) struct Manifest {
 pub(crate) struct ManifestSegment {
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// Lower bound of the revisions inside.
+    /// Lower bound of the main revisions in the segment.
     #[prost(int64, tag = "2")]
     pub first_revision: i64,
     /// Number of valid bytes in the file once it is sealed; 0: it is open.
@@ -162,7 +163,8 @@ impl Manifest {
         Ok(Some(manifest))
     }
 
-    /// Makes the names of the files that this manifest lists durable, and writes it next to the current one.
+    /// Syncs the directory, so that the files that this manifest lists survive a crash, and writes the
+    /// manifest under its temporary name.
     pub fn stage(&self, disk: &dyn Disk, dir: &Path) -> Result<Arc<dyn File>, DiskError> {
         disk.sync_dir(dir).map_err(DiskError::at("syncing", dir))?;
         let path = dir.join(MANIFEST_NEXT);
@@ -182,7 +184,8 @@ impl Manifest {
             .map_err(DiskError::at("replacing", &path))
     }
 
-    /// Sets the version to the oldest one that suffices, so that older releases can open the store if possible.
+    /// Sets the lowest format version that covers all segments, so that older releases can open the store if
+    /// possible.
     pub fn set_version(&mut self) {
         self.version = if self.segments.iter().any(|segment| segment.is_compressed) {
             COMPRESSED_VERSION
@@ -222,7 +225,8 @@ pub(crate) fn checkpoint_name(kind: &str, revision: i64, id: u64) -> String {
     format!("{kind}-{revision:016x}-{id:08x}.ckpt")
 }
 
-/// Whether this is a file of the store, which may be removed if the manifest does not name it.
+/// Whether `name` has the extension of a store file. Such a file may be removed if the manifest does not list
+/// it.
 pub(crate) fn is_store_file(name: &str) -> bool {
     [".seg", ".ckpt", ".tmp"].iter().any(|ending| name.ends_with(ending))
 }
@@ -262,12 +266,12 @@ pub(crate) fn write_message(disk: &dyn Disk, path: &Path, message: &impl Message
     replace().map_err(DiskError::at("writing", path))
 }
 
-/// The length of the message that follows.
+/// Reads the message length from a frame header.
 pub(crate) fn frame_length(head: &[u8; FRAME_LEN]) -> u32 {
     u32::from_le_bytes([head[4], head[5], head[6], head[7]])
 }
 
-/// Whether the checksum before a message matches.
+/// Whether the checksum in the frame header `head` matches the length and `body`.
 pub(crate) fn check_frame(head: &[u8; FRAME_LEN], body: &[u8]) -> bool {
     let crc = crc32c::crc32c_append(crc32c::crc32c(&head[4..]), body);
     head[..4] == crc.to_le_bytes()
@@ -281,8 +285,8 @@ pub(crate) fn frame(message: &impl Message) -> io::Result<[Vec<u8>; 2]> {
     Ok([[crc.to_le_bytes(), field].concat(), body])
 }
 
-/// Returns the checksum and length that precede a message with this length and checksum of its own.
-/// Combining checksums is slow, so this is for messages that are too large to be kept in memory.
+/// Returns the frame header for a message, given only the message's length and checksum. Combining checksums
+/// is slow, so this is for messages that are too large to be kept in memory.
 pub(crate) fn frame_head(length: usize, crc: u32) -> io::Result<Vec<u8>> {
     let field = length_field(length)?;
     let crc = crc32c::crc32c_combine(crc32c::crc32c(&field), crc, length);

@@ -1,7 +1,8 @@
-//! Keeps what an archive has not received yet.
+//! Retains the changes that the archive (the continuous backup) has not received yet.
 //!
-//! A compaction only marks changes as dead. They stay in their segments until these are rewritten, so a hold on the
-//! rewriting keeps them without a copy, also across restarts. The manifest says after which revision none is missing.
+//! A compaction only marks changes as dead, and they stay in their segments until those are rewritten. A
+//! *hold* postpones the rewriting, which retains the changes without copying them, even across restarts.
+//! `Manifest::complete_after` records the revision after which no change has been dropped.
 //!
 //! The segments have no index of table changes, so the latest ones are kept in memory.
 
@@ -15,30 +16,30 @@ use types::Index;
 use crate::Store;
 use crate::segment::Segment;
 
-/// Memory for table changes. Beyond it, the oldest ones are forgotten.
+/// Memory limit for retained table changes. Above it, the oldest ones are discarded.
 const ROW_BYTES_MAX: usize = 16 << 20;
 
 /// A change of a small table, with its place in the history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeldRow {
-    /// The last entry of its batch.
+    /// Raft index of the last entry in the batch that made this change.
     pub index: Index,
-    /// It follows the changes of this main revision.
+    /// The table change comes after the key changes of this main revision.
     pub revision: i64,
     pub change: TableChange,
 }
 
 pub(crate) struct Hold {
     revision: i64,
-    /// All table changes after this entry are in `rows`.
+    /// All table changes after this raft index are in `rows`.
     index: Index,
     rows: VecDeque<HeldRow>,
     row_bytes: usize,
 }
 
 impl Store {
-    /// From now on, rewriting drops no change after `revision`, and the table changes after the entry at `index` are kept.
-    /// The first call must not run at the same time as [`append`](Self::append).
+    /// From now on, rewriting drops no change after `revision`, and the table changes after the entry at
+    /// `index` are kept. The first call must not run at the same time as [`append`](Self::append).
     pub fn hold(&self, revision: i64, index: Index) {
         let appended = self.state.read().appended.applied_index;
         let mut hold = self.hold.lock();
@@ -52,7 +53,8 @@ impl Store {
         hold.forget_rows(index.min(appended));
     }
 
-    /// The table changes after the entry at `index`. `None` if some are not kept.
+    /// Returns the table changes after the raft entry at `index`, or `None` if some of them are no longer
+    /// retained.
     pub fn rows_after(&self, index: Index) -> Option<Vec<HeldRow>> {
         let hold = self.hold.lock();
         let hold = hold.as_ref().filter(|hold| hold.index <= index)?;
@@ -80,7 +82,8 @@ impl Segment {
 }
 
 impl Hold {
-    /// Copies the table changes of a batch, so that they do not keep it in memory.
+    /// Retains the table changes of `batch`. They are copied, so that they do not keep the whole batch in
+    /// memory.
     pub(crate) fn add_rows(&mut self, batch: &SealedBatch) {
         let mut offset = 0;
         while let Ok(frame) = Frame::decode(&batch.bytes[offset..]) {

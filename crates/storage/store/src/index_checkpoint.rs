@@ -1,7 +1,9 @@
-//! The file format of index checkpoints: the key index as of one revision, and where the changes are.
+//! The file format of index checkpoints, which store the key index as of one revision and the position of
+//! each change in its segment.
 //!
 //! `docs/formats/store.md` describes it. The file is written and read in parts of bounded size, so neither
-//! needs memory for a second index. `index_schedule` decides when it is written, and `index_writer` writes it.
+//! needs memory for a second index. `index_schedule` decides when it is written, and `index_writer` writes
+//! it.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -17,7 +19,7 @@ use types::Revision;
 use crate::error::{Damage, DiskError, OpenError};
 use crate::files::{FRAME_LEN, check_frame, frame_length};
 
-/// Number of parts that are read ahead of the index.
+/// Number of parts that the reading thread may be ahead of the thread that fills the index.
 const READ_AHEAD: usize = 4;
 
 /// One part of the file. Exactly one field is set.
@@ -32,8 +34,8 @@ pub(crate) struct IndexPart {
     pub end: Option<IndexEnd>,
 }
 
-/// The positions of the changes in one segment. [`RevisionIndex`](crate::revision_index::RevisionIndex) has the same
-/// arrays.
+/// The positions of the changes in one segment. [`RevisionIndex`](crate::revision_index::RevisionIndex) has
+/// the same arrays.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct SegmentChanges {
     #[prost(uint64, tag = "1")]
@@ -72,14 +74,14 @@ pub(crate) struct SegmentChanges {
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Base {
-    /// Number of the first change that this applies to.
+    /// Position in the segment of the first change whose main revision is stored relative to `main`.
     #[prost(uint64, tag = "1")]
     pub from: u64,
     #[prost(int64, tag = "2")]
     pub main: i64,
 }
 
-/// The last part.
+/// The last part of a checkpoint file.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct IndexEnd {
     /// The checkpoint has all changes up to this main revision.
@@ -139,8 +141,8 @@ impl KeysPart {
     }
 }
 
-/// Adds the keys of a part to an index. Returns their number, or `None` if they are not in the format and order in
-/// which [`KeysPart`] writes them.
+/// Adds the keys of a part to an index. Returns their number, or `None` if they are not in the format and
+/// order in which [`KeysPart`] writes them.
 fn restore_keys(mut part: &[u8], index: &mut IndexBuilder) -> Option<u64> {
     let number = |part: &mut &[u8]| decode_varint(part).ok();
     let (mut key, mut changes) = (vec![], vec![]);
@@ -198,7 +200,8 @@ pub(crate) struct IndexCheckpoint {
 }
 
 impl IndexCheckpoint {
-    /// Reads a checkpoint. One thread reads and checks the parts, the other fills the index.
+    /// Reads a checkpoint. A second thread reads and checks the parts while the calling thread fills the
+    /// index.
     pub fn load(disk: &dyn Disk, path: &Path) -> Result<IndexCheckpoint, OpenError> {
         std::thread::scope(|scope| {
             let (give, take) = sync_channel(READ_AHEAD);

@@ -1,10 +1,11 @@
-//! Decides when an index checkpoint is written, and when one is given up.
+//! Decides when to write an index checkpoint and when to discard one.
 //!
-//! A checkpoint shortens the start, but takes space: its own, and that of the later tombstones, which rewriting has to
-//! keep for it. When that is much, a new checkpoint replaces it. If the disk has no room for one, the store does without.
+//! A checkpoint speeds up startup but costs disk space: its own size, plus all later tombstones, which
+//! rewriting must keep as long as the checkpoint exists. When that cost grows large, a new checkpoint
+//! replaces the old one. If the disk has no room for a new one, the store runs without a checkpoint.
 //!
-//! A checkpoint is written at the pace of background work, and a stop does not wait for it. So a start right after a
-//! bulk load reads more segments than usual.
+//! A checkpoint is written at the pace of background work, and shutdown does not wait for it. So a restart
+//! right after a bulk load reads more segments than usual.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,7 +20,8 @@ pub(crate) enum IndexAction {
     Discard,
 }
 
-/// The bytes of dead tombstones that are kept for the index checkpoint. Counting them takes a while.
+/// The size of the dead tombstones that are kept for the index checkpoint. It is cached because counting is
+/// slow.
 #[derive(Clone, Copy)]
 pub(crate) struct KeptTombstones {
     /// [`Writer::tombstones_kept_after`] and [`Store::dead_marks`] at the time of the count.
@@ -31,7 +33,8 @@ impl Writer {
     pub fn next_index_action(&mut self, store: &Store) -> Result<IndexAction, SyncError> {
         let kept = self.kept_tombstone_bytes(store)?;
         let (bytes, negligible) = (self.index_coverage.bytes, store.options.segment_bytes_min);
-        // A change takes less space in a checkpoint than in its record, so most of these changes are gone.
+        // A change takes less space in a checkpoint than in its record. So a checkpoint this large consists
+        // mostly of changes that no longer exist.
         let is_oversized = bytes > negligible + 2 * store.plain_bytes();
         let frees_space = is_oversized || kept >= negligible;
         // A new checkpoint is worth its cost if it frees about as much as it takes.
@@ -58,7 +61,7 @@ impl Writer {
         if let Some(kept) = self.kept_tombstones.filter(|kept| kept.as_of == as_of) {
             return Ok(kept.bytes);
         }
-        // Some may not be in a segment yet.
+        // Sync first, because some tombstones may still be in memory only, and the count covers segments.
         self.sync(store)?;
         let (sealed, open) = {
             let state = store.state.read();
@@ -70,13 +73,15 @@ impl Writer {
         Ok(bytes)
     }
 
-    /// The size of a checkpoint is not known in advance. Each attempt that fails doubles the estimate, so there are few.
+    /// Whether a new checkpoint would leave the disk reserve free. Its size is not known in advance, so each
+    /// failed attempt doubles the estimate, which keeps the number of attempts small.
     fn has_room_for_checkpoint(&self, store: &Store) -> bool {
         let estimate = self.index_coverage.bytes.max(2 * self.abandoned_index_bytes);
         !store.is_below_reserve(store.free_bytes().saturating_sub(estimate))
     }
 
-    /// Number of bytes in segments that a start would have to read.
+    /// Number of bytes in segments that a restart would have to read, because the index checkpoint does not
+    /// cover them.
     fn unread_bytes(&self, store: &Store) -> u64 {
         let state = store.state.read();
         let sealed = state.sealed.iter();
@@ -84,8 +89,8 @@ impl Writer {
         unread.map(|segment| segment.len).sum::<u64>() + state.open.len
     }
 
-    /// There is a new checkpoint only after at least as many bytes of segments, so checkpoints at most double
-    /// the bytes written.
+    /// Bytes of uncovered segments that make a new checkpoint due. This is at least the size of the current
+    /// checkpoint, so checkpoints at most double the bytes written.
     fn index_checkpoint_interval(&self, store: &Store) -> u64 {
         if self.index_coverage.is_unusable() {
             0

@@ -1,13 +1,13 @@
-//! Writes index checkpoints, in steps between which the store is used as always.
+//! Writes index checkpoints incrementally, while the store stays in normal use.
 //!
-//! First the keys are written, as of the revision at which the job began. The index is locked only for a few
-//! hundred keys at a time, so compactions may drop changes between two steps. That does no harm: a start
-//! compacts the index as far as the last durable commit says. Then come the positions of the changes in each
-//! sealed segment that has no later ones, and which of them are dead. In the end, the manifest names the new
-//! file instead of the old one.
+//! First the keys are written, as of the revision at which the job began. The index is locked for only a few
+//! hundred keys at a time, so compactions may drop changes between two steps. That is harmless, because
+//! recovery compacts the index to the compact revision of the last durable commit. Next, for each sealed
+//! segment without changes after the job's revision, the positions and dead bits of its changes are written.
+//! Finally the manifest is switched from the old checkpoint file to the new one.
 //!
-//! A start adds the later changes to the checkpoint, so rewriting must not drop those that matter: see
-//! [`Writer::tombstones_kept_after`].
+//! Recovery replays the later changes on top of the checkpoint, so rewriting must not drop the later
+//! tombstones: see [`Writer::tombstones_kept_after`].
 
 use std::collections::HashSet;
 use std::io::IoSlice;
@@ -25,32 +25,35 @@ use crate::index_checkpoint::{IndexEnd, IndexPart, KeysPart};
 use crate::index_schedule::IndexAction;
 use crate::writer::{Edit, Writer, remove_leftover};
 
-/// Number of keys that are written while the index is locked once, between two pauses: some 50 µs.
+/// Number of keys written per acquisition of the index lock, between two pauses. This takes about 50 µs.
 const KEYS_PER_LOCK: usize = 250;
 
-/// Size at which a part with keys is written.
+/// A part with keys is written out once it reaches this size.
 const PART_BYTES: usize = 64 << 10;
 
-/// A longer part is synced while it is written. Otherwise, the raft log would wait for all of it.
+/// A large part is synced every this many bytes. Otherwise a sync of the raft log would have to wait until
+/// the whole part is on disk.
 const UNSYNCED_BYTES_MAX: usize = 128 << 10;
 
-/// The part of the store that the current checkpoint describes, so that a start does not read it.
+/// The part of the store that the current index checkpoint describes, and that recovery therefore does not
+/// read.
 pub(crate) struct IndexCoverage {
-    /// The main revision up to which it has all changes.
+    /// The checkpoint has all changes up to this main revision.
     pub revision: i64,
     /// Size of the checkpoint.
     pub bytes: u64,
-    /// IDs of the segments that it describes. Some may no longer exist.
+    /// IDs of the segments that the checkpoint describes. Some may no longer exist.
     pub segments: HashSet<u64>,
 }
 
 impl IndexCoverage {
-    /// There is no checkpoint.
+    /// The coverage of a store without an index checkpoint.
     pub fn none() -> IndexCoverage {
         IndexCoverage { revision: i64::MAX, bytes: 0, segments: HashSet::new() }
     }
 
-    /// There is a checkpoint that is wrong or could not be read. A later start might use it.
+    /// The coverage of a checkpoint that is wrong or could not be read. Unlike a missing checkpoint, it might
+    /// still be used by a later restart.
     pub fn unusable() -> IndexCoverage {
         IndexCoverage { revision: 0, ..IndexCoverage::none() }
     }
@@ -79,9 +82,10 @@ pub(crate) struct IndexJob {
 }
 
 impl Store {
-    /// Continues to write an index checkpoint, if one is due, and writes about `budget` bytes. Returns
-    /// whether there is more to write. Calls `pause` often, while the index is not locked. Abandons the checkpoint if
-    /// the disk is nearly full. A step that ends may leave tombstones for [`rewrite_step`](Self::rewrite_step) to drop.
+    /// If an index checkpoint is due or in progress, writes about `budget` bytes of it. Returns whether there
+    /// is more to write. Calls `pause` often, while the index is not locked. Abandons the checkpoint if the
+    /// disk is nearly full. After the last step, [`rewrite_step`](Self::rewrite_step) may be able to drop
+    /// more tombstones.
     ///
     /// `mvcc` must belong to this store. All changes that compaction steps have dropped from its index must
     /// have been passed to [`mark_dead`](Self::mark_dead) before.
@@ -120,15 +124,16 @@ impl Writer {
         let name = job.name.clone();
         let result = self.continue_checkpoint(store, mvcc, budget, pause, job);
         match &result {
-            // The new manifest may be in effect despite the error, and name the file.
+            // Keep the file after a disk error: the new manifest, which lists it, may have taken effect
+            // anyway.
             Err(RewriteError::Sync(SyncError::Disk(_))) | Ok(_) => {}
             Err(_) => remove_leftover(store, &name),
         }
         result
     }
 
-    /// Continues without an index checkpoint, so that rewriting may drop all dead tombstones. Until there is a new one, a
-    /// start reads every segment.
+    /// Discards the index checkpoint, so that rewriting may drop all dead tombstones. Until a new checkpoint
+    /// is written, a restart reads every segment.
     pub fn discard_index_checkpoint(&mut self, store: &Store) -> Result<(), SyncError> {
         self.abandon_index_job(store);
         let mut manifest = self.manifest.clone();
@@ -145,8 +150,8 @@ impl Writer {
         }
     }
 
-    /// Tombstones after this main revision must stay in the files, even if they are dead. Otherwise a start from
-    /// an index checkpoint that has the key, but not its deletion, would bring the key back.
+    /// Tombstones after this main revision must stay in the files, even if they are dead. Otherwise a start
+    /// from an index checkpoint that has the key, but not its deletion, would bring the key back.
     pub fn tombstones_kept_after(&self) -> i64 {
         let job = self.index_job.as_ref().map_or(i64::MAX, |job| job.revision);
         self.index_coverage.revision.min(job)
@@ -202,7 +207,8 @@ impl Writer {
         self.sync(store)?;
         let mut manifest = self.manifest.clone();
         manifest.index_checkpoint = job.name;
-        // A start does not read table records in the segments that the index checkpoint describes.
+        // Write a state checkpoint too, because recovery skips the segments that the index checkpoint
+        // describes, including their table records.
         let state = Some(store.state.read().end());
         let edit = Edit { manifest, state, dead: None };
         let staged = self.stage(store, edit)?;
@@ -231,7 +237,7 @@ impl IndexJob {
         self.write([part.into_part()], pause)
     }
 
-    /// Writes where the changes of the next segment are. Returns false if there is no other one.
+    /// Writes the positions of the changes in the next sealed segment. Returns false if no segment is left.
     fn write_segment(&mut self, store: &Store, pause: &dyn Fn()) -> Result<bool, DiskError> {
         let sealed = Arc::clone(&store.state.read().sealed);
         let next = sealed.iter().find(|segment| {

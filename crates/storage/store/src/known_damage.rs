@@ -1,6 +1,7 @@
 //! The damage that was found in one segment file, and the changes that were restored for it.
 //!
-//! It belongs to the file, so it is shared with snapshots, and it is gone when the file has been replaced.
+//! This state is attached to the open file, so snapshots share it, and it disappears when the file is
+//! replaced.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,8 +13,8 @@ use types::Revision;
 #[derive(Default)]
 pub(crate) struct KnownDamage {
     is_found: AtomicBool,
-    /// The `KeyValue`s that readers get in place of damaged records. They take at most as much memory as the segment
-    /// would without compression.
+    /// The `KeyValue`s that readers get in place of damaged records. They take at most as much memory as the
+    /// segment would without compression.
     restored: RwLock<BTreeMap<Revision, Bytes>>,
     /// Whether all live changes can be read again, and the segment waits for its rewrite.
     is_rewrite_due: AtomicBool,
@@ -44,7 +45,8 @@ impl KnownDamage {
         self.is_rewrite_due.load(Ordering::Relaxed)
     }
 
-    /// Returns whether a rewrite was requested. If it fails, it has to be requested again.
+    /// Clears the rewrite request and returns whether it was set. If the rewrite fails, it has to be
+    /// requested again.
     pub fn take_rewrite_request(&self) -> bool {
         self.is_rewrite_due.swap(false, Ordering::Relaxed)
     }

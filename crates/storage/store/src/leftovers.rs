@@ -1,7 +1,7 @@
 //! Finds the segments in a store's directory that may belong to another store.
 //!
-//! If a data directory is copied over a used one, the copy's manifest replaces the old one, and the old segments with
-//! other names stay. They may have the only copy of their changes.
+//! If a data directory is copied over one that was in use, the copy's manifest replaces the old one, but old
+//! segments with different names remain. They may hold the only copy of their changes.
 
 use std::path::{Path, PathBuf};
 
@@ -11,8 +11,9 @@ use crate::error::DiskError;
 use crate::files::{Manifest, parse_segment_name};
 use crate::segment::SEGMENT_HEADER;
 
-/// The segments with records that the manifest does not list, except the output of an unfinished rewrite. The IDs of two
-/// stores can't be compared, so this includes the rare segment that a crash has left just after it was replaced.
+/// Returns the non-empty segments that the manifest does not list, except the output of an unfinished
+/// rewrite. File IDs of two stores can't be compared, so the result also includes the rare segment that this
+/// store had replaced but not yet removed when it crashed.
 pub(crate) fn unlisted_segments(
     disk: &dyn Disk,
     dir: &Path,
@@ -30,11 +31,13 @@ pub(crate) fn unlisted_segments(
         }
         if may_be_rewrite(manifest, first, id) { rewrites.push(path) } else { others.push(path) }
     }
-    // Beside other segments, a rewrite may be one of another store. It comes first, so that it is never left alone.
+    // If there are other unlisted segments, what looks like a rewrite may belong to another store too. List
+    // such files first: if only they were left after a partial cleanup, they would no longer be reported.
     Ok(if others.is_empty() { others } else { [rewrites, others].concat() })
 }
 
-/// Whether a segment is newer than a sealed one that begins with the same revision.
+/// Whether a segment could be the output of a rewrite: it has the same first revision as a listed sealed
+/// segment, and a higher ID.
 fn may_be_rewrite(manifest: &Manifest, first: i64, id: u64) -> bool {
     let mut sealed = manifest.segments.iter().filter(|listed| !listed.is_open());
     sealed.any(|listed| listed.first_revision == first && listed.id < id)

@@ -34,8 +34,8 @@
 //! step of syncing or rewriting. The state lock may be taken while the writer lock is held, never the other
 //! way round. Readers take only the state lock, for a binary search or to clone an `Arc`.
 //!
-//! Deliberately missing: background threads. The server calls the steps, in the order of [`Maintenance`]. Only recovery uses a second thread,
-//! which reads files ahead of the index.
+//! Deliberately missing: background threads. The server calls the steps, in the order of [`Maintenance`].
+//! Only recovery uses a second thread, which reads files ahead of the index.
 
 mod compression;
 mod disk_space;

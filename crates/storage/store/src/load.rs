@@ -1,13 +1,13 @@
 //! Replaces the whole content of the store by that of another member.
 //!
 //! New segments are written next to the current ones and read back as in recovery. Then the manifest is
-//! replaced, so that a crash leaves either the old content or the new one, and what is in memory is replaced
+//! replaced, so that a crash leaves either the old content or the new, and the in-memory state is replaced
 //! too. Until then readers, syncing and rewriting continue with the old content. A reader that is active
-//! during the replacement continues with the files that it has open. This takes as much memory as a restart,
-//! and that of one batch.
+//! during the replacement continues with the files that it has open. A load needs as much memory as a
+//! restart, plus one batch.
 //!
-//! Changes are compressed as they are written. Otherwise the new content could take several times the disk space and the
-//! quota that it takes on the other member.
+//! Changes are compressed as they are written. Otherwise the new content could take several times the disk
+//! space and the quota that it takes on the other member.
 
 use std::io::IoSlice;
 use std::sync::atomic::Ordering;
@@ -30,7 +30,8 @@ use crate::verify::Verification;
 use crate::writer::remove_leftover;
 use crate::{Store, Tables};
 
-/// Fewest changes in a batch of [`Load::push_change`]: one for a dictionary, and one to try it with.
+/// Minimum number of changes in a batch of [`Load::push_change`]: one to build a dictionary from, and one to
+/// test the dictionary on.
 const BATCH_CHANGES_MIN: usize = 2;
 
 /// New content that is being written. If it is dropped before [`Loaded::adopt`], its files are removed.
@@ -44,7 +45,7 @@ pub struct Load<'a> {
     size: u64,
     /// Revision of the last batch.
     revision: i64,
-    /// Changes that are not written yet, and the revision of the last one.
+    /// The changes that are not written yet. `last` is the revision of the newest one.
     pending: Batch,
     last: Revision,
 }
@@ -53,7 +54,8 @@ pub struct Load<'a> {
 pub(crate) struct NewFiles<'a> {
     pub store: &'a Store,
     names: Vec<String>,
-    /// Locked, so that the key index is not corrected while it is copied or replaced.
+    /// Held to block verification, which could otherwise correct the key index while it is being copied or
+    /// replaced.
     verification: MutexGuard<'a, Verification>,
 }
 
@@ -65,7 +67,8 @@ impl Drop for NewFiles<'_> {
 }
 
 impl NewFiles<'_> {
-    /// Returns the name for a new checkpoint of this kind.
+    /// Returns a name for a new checkpoint of this kind, and registers the file for removal if the load is
+    /// dropped.
     pub fn checkpoint(&mut self, kind: &str, revision: i64) -> Result<String, LoadError> {
         let id = self.store.writer()?.manifest.new_id();
         let name = checkpoint_name(kind, revision, id);
@@ -114,7 +117,7 @@ impl Store {
 }
 
 impl Load<'_> {
-    /// Writes a change, together with others. Revisions must ascend.
+    /// Adds a change, which is buffered and written in a batch with others. Revisions must ascend.
     pub fn push_change(&mut self, rev: Revision, tombstone: bool, kv: &[u8]) -> Result<(), LoadError> {
         let is_full = self.pending.len() as u64 >= self.files.store.options.segment_bytes_min
             && self.pending.count() >= BATCH_CHANGES_MIN;
@@ -130,7 +133,7 @@ impl Load<'_> {
         if self.pending.is_empty() {
             return Ok(());
         }
-        // Only the last commit of the store counts, so this one needs no applied index.
+        // Recovery uses only the store's last commit, so this intermediate commit needs no applied index.
         let batch =
             self.pending.seal(Commit { revision: self.last.main, compact_revision: -1, ..Commit::default() });
         if self.is_segment_full() {
@@ -158,11 +161,12 @@ impl Load<'_> {
         choose_dictionary(&samples, store.segment_target_of(self.size))
     }
 
-    /// Writes a batch after all changes so far. Batches must be in revision order, and no transaction may span
-    /// two of them.
+    /// Writes a batch after all changes so far. Batches must be in revision order, and no transaction may
+    /// span two of them.
     pub fn push(&mut self, batch: &SealedBatch) -> Result<(), LoadError> {
         self.flush()?;
-        // Compressed segments have no table records and commits.
+        // Compressed segments can't hold table records or commits, so the batch needs an uncompressed
+        // segment.
         if self.compressor.is_some() || self.is_segment_full() {
             self.seal(vec![])?;
         }
@@ -217,7 +221,8 @@ impl<'a> Load<'a> {
         Ok(Loaded { files, manifest, found, kept_revision: None })
     }
 
-    /// Makes everything durable. Returns the files, the entries of the segments, and where the last one ends.
+    /// Makes everything durable. Returns the new files, the manifest entries of the segments, and the end
+    /// position of the last segment.
     pub(crate) fn into_segments(
         self,
     ) -> Result<(NewFiles<'a>, Vec<ManifestSegment>, StorePosition), LoadError> {

@@ -1,37 +1,37 @@
-//! Compresses many inputs into blocks of LZ4, all with the same dictionary.
+//! An LZ4 block compressor for many inputs that share one dictionary.
 //!
-//! The dictionary is hashed once. Crate `lz4_flex`, which decompresses these blocks, would hash it again for each input,
-//! and that takes several times longer than to compress a small one.
+//! The dictionary is hashed once. Crate `lz4_flex`, which decompresses these blocks, would hash it again for
+//! each input, and that takes several times longer than compressing a small input.
 
 use std::mem;
 
-/// Most bytes between a position and the match that is found for it.
+/// Maximum distance from a position back to its match.
 const DISTANCE_MAX: usize = u16::MAX as usize;
 /// A match has at least this many bytes.
 const MATCH_MIN: usize = 4;
 /// A shorter match saves hardly any space, and takes longer to decompress than its literals.
 const MATCH_WORTHWHILE: usize = 8;
-/// The last bytes of a block are always literals.
+/// The LZ4 format requires this many bytes at the end of a block to be literals.
 const LAST_LITERALS: usize = 5;
-/// No match begins in the last bytes of a block.
+/// The LZ4 format allows no match to begin within this many bytes of the end of a block.
 const LAST_WITHOUT_MATCH: usize = 12;
-/// Lengths up to this one, exclusive, fit into the first byte of a sequence.
+/// Lengths below this value fit into the token, the first byte of a sequence. Longer ones need extra bytes.
 const LONG: usize = 15;
 
 const HASH_BITS: u32 = 12;
-/// Only some positions of the dictionary are hashed, as in LZ4's own implementation. Matches are extended to both sides,
-/// so this hardly makes them shorter.
+/// Only some positions of the dictionary are hashed, as in LZ4's own implementation. Matches are extended to
+/// both sides, so this hardly makes them shorter.
 const DICTIONARY_STEP: usize = 3;
-/// The search skips one more byte after each `1 << SKIP_BITS` positions without a match, so that little time is lost with
-/// data that does not compress.
+/// The search skips one more byte after each `1 << SKIP_BITS` positions without a match, so that little time
+/// is lost with data that does not compress.
 const SKIP_BITS: u32 = 5;
 
 pub(crate) struct Compressor {
     dictionary: Vec<u8>,
-    /// The last position in the dictionary by hash.
+    /// Maps a hash to the last position in the dictionary that has this hash.
     in_dictionary: Vec<u16>,
-    /// The last position in the input by hash. Positions are counted on from one input to the next, so that those of
-    /// earlier inputs are recognized, and the table does not have to be cleared.
+    /// Maps a hash to the last position in the input that has this hash. Positions keep increasing from one
+    /// input to the next, so stale entries can be recognized and the table does not have to be cleared.
     in_input: Vec<u32>,
     input_start: u32,
     input_end: u32,
@@ -39,7 +39,7 @@ pub(crate) struct Compressor {
 }
 
 struct Match {
-    /// Where it begins in the input.
+    /// Offset of the match in the input.
     at: usize,
     len: usize,
     distance: u16,
@@ -64,7 +64,7 @@ impl Compressor {
         }
     }
 
-    /// Returns the block of an input of less than 4 GiB.
+    /// Compresses `input`, which must be smaller than 4 GiB, into one LZ4 block.
     pub fn compress(&mut self, input: &[u8]) -> &[u8] {
         self.count_on(input.len() as u32);
         self.block.clear();
@@ -118,7 +118,7 @@ impl Compressor {
         None
     }
 
-    /// Appends literals and the match after them. Only the last sequence of a block has none.
+    /// Appends a sequence: literals and the match after them. Only the last sequence of a block has no match.
     fn push_sequence(&mut self, literals: &[u8], found: Option<&Match>) {
         let match_len = found.map_or(0, |found| found.len - MATCH_MIN);
         let first = literals.len().min(LONG) << 4 | match_len.min(LONG);
@@ -150,7 +150,7 @@ fn hash_at(bytes: &[u8], at: usize) -> Option<usize> {
     Some(((word << 24).wrapping_mul(PRIME) >> (64 - HASH_BITS)) as usize)
 }
 
-/// Returns how many bytes at the beginning are the same.
+/// Returns the length of the common prefix of `a` and `b`.
 fn common_len(a: &[u8], b: &[u8]) -> usize {
     let mut len = 0;
     while let (Some(a), Some(b)) = (a[len..].first_chunk(), b[len..].first_chunk()) {

@@ -1,7 +1,7 @@
-//! The order and the times of a store's background steps: index checkpoints, rewriting and verification.
+//! Schedules a store's background steps: index checkpoints, rewriting and verification.
 //!
-//! Writing and verification each have their own schedule. While clients write, there may always be something to compress,
-//! so verification cannot wait until writing is finished.
+//! Writing and verification each have their own schedule. While clients write, there may always be something
+//! to compress, so verification cannot wait until writing is finished.
 
 use std::time::Duration;
 
@@ -9,22 +9,24 @@ use mvcc::{Mvcc, ReadError};
 
 use crate::{RewriteError, Rewriting, Store};
 
-/// Pause between two steps of compression while no client writes. A step writes only a fraction of what it copies.
+/// Pause between two compression steps while no client writes. A step writes only a fraction of the bytes
+/// that it reads.
 const COMPRESSION_PAUSE: Duration = Duration::from_micros(2_500);
-/// While clients write, compression pauses for this many times as long as a step has taken. A step sleeps for two
-/// thirds of its time, so compression takes about a hundredth of a core.
+/// While clients write, compression pauses for this many times as long as a step has taken. A step sleeps for
+/// two thirds of its time, so compression takes about a hundredth of a core.
 const COMPRESSION_PAUSE_FACTOR: u32 = 35;
-/// Pause between two steps that verify segments. It limits background reads to some 50 MB/s, or 12 MB/s in small steps.
+/// Pause between two steps that verify segments. It limits background reads to some 50 MB/s, or 12 MB/s in
+/// small steps.
 const VERIFY_PAUSE: Duration = Duration::from_millis(5);
 
-/// The pauses while there is nothing to do.
+/// How long maintenance waits when it has nothing to do.
 #[derive(Clone, Copy, Debug)]
 pub struct Intervals {
-    /// Between two searches for segments to rewrite.
+    /// Time between two searches for segments to rewrite.
     pub rewriting: Duration,
-    /// The same while removed files still have readers, so that their space is freed soon.
+    /// Replaces `rewriting` while removed files still have readers, so that their space is freed soon.
     pub removed_files: Duration,
-    /// Between two verifications of all segments.
+    /// Time between two verifications of all segments.
     pub verification: Duration,
 }
 
@@ -45,7 +47,7 @@ pub struct Pace {
     pub step_bytes: u64,
     /// Pause between two steps that write.
     pub step_pause: Duration,
-    /// Whether space is short. Then rewriting does not give way to clients.
+    /// Whether space is running out. If so, rewriting does not pause in favor of client requests.
     pub is_urgent: bool,
 }
 
@@ -53,7 +55,7 @@ pub struct Pace {
 pub trait Worker {
     /// The time since [`Maintenance::new`].
     fn now(&self) -> Duration;
-    /// Called often during a step. May sleep, to leave the core to others.
+    /// Called often during a step. May sleep, to yield the CPU to other threads.
     fn pause(&self);
 }
 
@@ -63,7 +65,7 @@ pub struct Findings {
     pub failed_write: Option<RewriteError>,
     /// Damage that the verification has found.
     pub damage: Option<ReadError>,
-    /// Number of keys whose version in the index was wrong, and is right now.
+    /// Number of keys whose wrong version in the index was corrected.
     pub corrected_keys: u64,
 }
 
@@ -71,9 +73,10 @@ pub struct Maintenance {
     intervals: Intervals,
     write_at: Duration,
     verify_at: Duration,
-    /// Whether a verification is in progress. The first one checks what the start has not read.
+    /// Whether a verification is in progress. The first verification checks the segments that recovery
+    /// skipped.
     is_verifying: bool,
-    /// The revision at the last step of writing.
+    /// The store's revision at the previous write step, to detect whether clients are writing.
     last_revision: i64,
 }
 
@@ -93,7 +96,8 @@ impl Maintenance {
         self.write_at.min(self.verify_at)
     }
 
-    /// Makes a step of writing due, because there may be new work, as after a compaction.
+    /// Schedules a write step immediately. Call this when there may be new work, for example after a
+    /// compaction.
     pub fn wake(&mut self) {
         self.write_at = Duration::ZERO;
     }
@@ -106,7 +110,7 @@ impl Maintenance {
             let pause = match written {
                 Ok(Some(pause)) => pause,
                 Ok(None) if store.removed_files().bytes_in_use() > 0 => self.intervals.removed_files,
-                // The next step leaves the damaged segment out.
+                // Retry soon: the next step skips the damaged segment.
                 Err(RewriteError::Damaged(_)) => VERIFY_PAUSE,
                 Ok(None) | Err(_) => self.intervals.rewriting,
             };
@@ -127,8 +131,8 @@ impl Maintenance {
         findings
     }
 
-    /// Writes a part of an index checkpoint and of a segment. Returns the pause before the next step, or `None` if there
-    /// is no more to write.
+    /// Runs one index checkpoint step and one rewrite step. Returns the pause before the next call, or `None`
+    /// if there is no more to write.
     fn write(
         &mut self,
         store: &Store,
@@ -136,7 +140,8 @@ impl Maintenance {
         pace: Pace,
         worker: &dyn Worker,
     ) -> Result<Option<Duration>, RewriteError> {
-        // First, because this may free tombstones for rewriting. An error of one step does not prevent the other.
+        // Checkpoint first, because that may let rewriting drop more tombstones. An error in one step does
+        // not prevent the other.
         let checkpointed = store.checkpoint_step(mvcc, pace.step_bytes, &|| worker.pause());
         let pause_unless_urgent = || {
             if !pace.is_urgent {
@@ -160,7 +165,7 @@ impl Maintenance {
     }
 }
 
-/// The pause after a step of compression that has taken this long.
+/// Returns the pause after a compression step that lasted `took`.
 fn compression_pause(pace: Pace, took: Duration, has_writes: bool) -> Duration {
     match has_writes {
         _ if pace.is_urgent => pace.step_pause,

@@ -1,13 +1,14 @@
 //! Ascending offsets in a file, in four bytes each.
 //!
-//! A segment is sealed at 64 MiB, but a batch is never divided, and one deletion of many keys can take more than 4 GiB.
-//! So the upper bits are stored apart, as the positions at which they increase.
+//! A segment is sealed at 64 MiB, but a batch is never split, and one deletion of many keys can take more
+//! than 4 GiB. So the upper bits are stored separately, as the array indexes at which they increase.
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Offsets {
     /// The lower 32 bits of each offset.
     pub low: Vec<u32>,
-    /// For each multiple of 4 GiB, the position of the first offset at or after it. Nearly always empty.
+    /// For each multiple of 4 GiB, the index in `low` of the first offset at or after it. Nearly always
+    /// empty.
     pub wraps: Vec<u64>,
 }
 
@@ -24,7 +25,7 @@ impl Offsets {
         Some(high << 32 | u64::from(*self.low.get(i)?))
     }
 
-    /// The first offset above this one.
+    /// Returns the first offset that is greater than `offset`.
     #[inline]
     pub fn first_above(&self, offset: u64) -> Option<u64> {
         let position = |high: usize| self.wraps.get(high).map_or(self.low.len(), |wrap| *wrap as usize);
@@ -33,7 +34,7 @@ impl Offsets {
         self.get(from + self.low[from..position(high)].partition_point(|low| *low <= offset as u32))
     }
 
-    /// Whether the offsets ascend strictly, for those that were read from a file.
+    /// Whether the offsets ascend strictly. Used to validate offsets that were read from a file.
     pub fn is_valid(&self) -> bool {
         self.wraps.is_sorted()
             && self.wraps.last().is_none_or(|last| *last < self.low.len() as u64)

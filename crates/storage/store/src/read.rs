@@ -12,16 +12,18 @@ use crate::segment::{RecordLocation, Segment, read_records};
 use crate::state::segment_of;
 use crate::tail::next_revision;
 
-/// Revisions looked up while the state is locked once. This takes some 20 µs, which is the longest that an
-/// append waits.
+/// Number of revisions looked up per acquisition of the state lock. This takes about 20 µs, which is the
+/// longest that an append waits.
 const LOOKUP_CHUNK: usize = 128;
 
-/// Most bytes of values that one call with [`Wait::No`] reads from files. More would take long even from the page cache.
+/// Maximum bytes of values that one call with [`Wait::No`] reads from files. More would take too long even
+/// from the page cache.
 const QUICK_READ_BYTES_MAX: u64 = 512 << 10;
 
 impl Values for Store {
     fn get_many(&self, revs: &[Revision], wait: Wait, out: &mut Vec<Bytes>) -> Result<(), ReadError> {
-        // Before the lookup, so that nothing of a store that is replaced meanwhile gets into the new one's cache.
+        // Get the cache before the lookup: if the store's content is replaced meanwhile, old values must not
+        // end up in the new cache.
         let cache = Arc::clone(&self.state.read().read_cache);
         let mut missing = self.find_in_memory(revs, out);
         if missing.is_empty() {
@@ -72,14 +74,16 @@ impl Values for Store {
 }
 
 impl Store {
-    /// Appends the changes to `out`. Those that are not in memory stay empty, and are returned with their index in `out`.
+    /// Appends the `KeyValue` of each revision to `out`. A revision that is not in memory gets an empty
+    /// placeholder, and is returned with its index in `out`.
     pub(crate) fn find_in_memory(&self, revs: &[Revision], out: &mut Vec<Bytes>) -> Vec<(Revision, usize)> {
         out.reserve(revs.len());
         let mut missing = Vec::new();
         for revs in revs.chunks(LOOKUP_CHUNK) {
             let state = self.state.read();
             let cache = state.read_cache.read();
-            // Cloning is an atomic operation, which makes the processor wait. Without one, the lookups overlap.
+            // Look up first and clone afterwards. Cloning is an atomic operation that stalls the CPU, which
+            // would keep the lookups from overlapping.
             let find =
                 |rev: &Revision| state.tail.find(*rev).map(|change| &change.kv).or_else(|| cache.get(*rev));
             let found: Vec<_> = revs.iter().map(find).collect();
@@ -97,10 +101,10 @@ impl Store {
         missing
     }
 
-    /// Calls `visit` with the segment of each change and its number there.
+    /// Calls `visit` with the segment of each change and the change's index in that segment.
     ///
-    /// A reader fixes its revision before it looks for changes. So each one that is not in memory is in the segments
-    /// from then on, unless a compaction above that revision has dropped it.
+    /// A reader fixes its revision before it looks for changes. So a change that was not in memory is in a
+    /// segment and stays in one, unless a compaction above that revision has dropped it.
     fn find_in_segments(
         &self,
         missing: &[(Revision, usize)],
@@ -116,7 +120,8 @@ impl Store {
                 };
                 Some((segment, segment.revisions.find(rev)?))
             };
-            // Keys that were written together are often read together, and need no search.
+            // Keys that were written together are often read together, so try the next change before
+            // searching.
             let mut next: Option<(&Segment, usize)> = None;
             for &(rev, _) in missing {
                 let guess = next.filter(|(segment, i)| segment.revisions.is_at(*i, rev));

@@ -1,9 +1,10 @@
-//! Changes that were read from files lately. Overwritten keys lie scattered over the files, and each would take a
-//! system call and a checksum again.
+//! Caches changes that were recently read from files. Overwritten keys are scattered over the files, so
+//! without the cache each would cost a system call and a checksum on every read.
 //!
-//! The revision of a change selects a small set, in which it replaces the one that was added first. So there is no list
-//! of uses, and a hit changes nothing. A change is added only when it is read a second time soon after the first. So a
-//! list of many keys, whole or in pages, neither pays for copies nor replaces the changes that others read often.
+//! The cache is set-associative: a change's revision selects a small set, whose oldest entry it replaces. So
+//! there is no LRU list, and a hit writes nothing. A change is admitted only when it is read twice within a
+//! short time. So a large range scan, whole or paginated, neither pays for copies nor evicts the changes that
+//! other clients read often.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -11,27 +12,30 @@ use bytes::Bytes;
 use parking_lot::{RwLock, RwLockReadGuard};
 use types::{Arena, Revision};
 
-/// Number of changes, at most.
+/// Maximum number of cached changes.
 const SLOTS: usize = 1 << 14;
 
-/// Changes in a set. With one, some 60 keys of a list of 1000 would replace each other in every read.
+/// Number of changes per set. With only one, about 60 keys of a 1000-key range would evict each other on
+/// every read.
 const WAYS: usize = 4;
 
-/// Distance between the sets of one transaction's changes: the number of sets divided by the golden ratio. That spreads
-/// them evenly, and leaves the sets between them to the next transactions.
+/// Distance between the sets of consecutive changes in one transaction: the number of sets divided by the
+/// golden ratio. This spreads the changes evenly, and leaves the sets between them to the next transactions.
 const SUB_STRIDE: usize = 2531;
 
-/// Larger changes are not kept. Reading them costs little more than copying them.
+/// Changes above this size are not cached. Reading them costs little more than copying them.
 const KV_BYTES_MAX: usize = 1 << 10;
 
-/// A change keeps the memory of those that were added with it. So the cache is emptied after this many bytes.
+/// The cache is cleared after this many bytes were added. Entries share arena blocks, so one entry can keep
+/// the memory of evicted ones alive.
 const ADDED_BYTES_MAX: usize = 12 << 20;
 
 const SETS: usize = SLOTS / WAYS;
 
 pub(crate) struct ReadCache {
     content: RwLock<Content>,
-    /// For each set, the [`Tags`] of the changes most recently read from files. A race may lose an update, which is harmless.
+    /// For each set, the [`Tags`] of the changes most recently read from files. A race may lose an update,
+    /// which is harmless.
     candidates: Vec<AtomicU64>,
 }
 
@@ -49,7 +53,7 @@ impl Default for ReadCache {
 struct Tags(u64);
 
 impl Tags {
-    /// Never 0, which marks an empty slot.
+    /// Returns the tag of `rev`. It is never 0, which marks an empty slot.
     fn of(rev: Revision) -> u16 {
         const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
         let number = (rev.main as u64).wrapping_add(u64::from(rev.sub) << 40);
@@ -65,7 +69,7 @@ impl Tags {
     }
 }
 
-/// Locks the cache for many lookups.
+/// Holds the cache's read lock across many lookups.
 pub(crate) struct CacheReader<'a>(RwLockReadGuard<'a, Content>);
 
 struct Content {
@@ -73,12 +77,13 @@ struct Content {
     sets: Vec<Set>,
     /// The tags of each set's changes, so that a miss does not have to load the set.
     tags: Vec<Tags>,
-    /// Changes that were read together are likely to be read together again.
+    /// Stores the cached values side by side, because changes that were read together are likely to be read
+    /// together again.
     arena: Arena,
     added_bytes: usize,
 }
 
-/// The change that was added last comes first.
+/// The entries of one set, newest first.
 type Set = [(Revision, Bytes); WAYS];
 
 impl Default for Content {
@@ -97,7 +102,7 @@ impl ReadCache {
         CacheReader(self.content.read())
     }
 
-    /// Reports a change that was read from a file, and keeps it if that happened shortly before too.
+    /// Notes that a change was read from a file, and caches it if it was also read shortly before.
     pub fn offer(&self, rev: Revision, kv: &[u8]) {
         if kv.len() > KV_BYTES_MAX {
             return;
@@ -111,7 +116,8 @@ impl ReadCache {
         }
     }
 
-    /// Keeps a copy, because `kv` may be a small part of a large buffer. It does not wait for readers.
+    /// Caches a copy of `kv`, which may be a small part of a large buffer. Does nothing if the cache is
+    /// locked, to avoid waiting for readers.
     fn insert(&self, rev: Revision, kv: &[u8]) {
         if let Some(mut content) = self.content.try_write() {
             if content.added_bytes >= ADDED_BYTES_MAX {
@@ -130,7 +136,7 @@ impl ReadCache {
 }
 
 impl CacheReader<'_> {
-    /// Returns the `KeyValue` of the change at `rev`, if it is here.
+    /// Returns the `KeyValue` of the change at `rev`, if it is cached.
     pub fn get(&self, rev: Revision) -> Option<&Bytes> {
         if !self.0.tags[set_of(rev)].may_contain(rev) {
             return None;

@@ -1,17 +1,17 @@
 //! Opens a store, and recovers it after a crash.
 //!
-//! The manifest names the files; other files of the store in the directory are leftovers. The index checkpoint
-//! describes most segments. The others are read from first to last, each record is checked, and the key index
-//! is completed (`replay`). Without the checkpoint, or if it is damaged, all segments are read. Only the last
-//! segment can end in the middle of a batch, because the others were synced before the manifest listed them
-//! as sealed. Everything after its last complete batch is cut off, and raft replays it. Nothing is written
-//! before all of this has succeeded.
+//! The manifest lists the store's files; unlisted store files in the directory are leftovers. The index
+//! checkpoint describes most segments. The remaining segments are read from first to last, each record is
+//! checked, and the key index is completed (`replay`). Without the checkpoint, or if it is damaged, all
+//! segments are read. Only the last segment can end in the middle of a batch, because the others were synced
+//! before the manifest listed them as sealed. Everything after its last complete batch is cut off, and raft
+//! replays it. Nothing is written before all of this has succeeded.
 //!
-//! Recovery need not know whether the data after the last complete batch is torn or damaged: either the raft log
-//! still has those entries, or the member refuses the store.
+//! Recovery need not know whether the data after the last complete batch is torn or damaged: either the raft
+//! log still has those entries, or the member refuses the store.
 //!
-//! What can be read need not be on the disk: the last process may have ended before a sync, or because one
-//! failed. So the batches that its last sync may have covered are written again.
+//! Readable data may exist only in the page cache: the previous process may have exited before a sync, or
+//! because a sync failed. So recovery writes the batches that the last sync may have covered again.
 
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
@@ -52,7 +52,7 @@ pub struct Recovered {
     pub tables: Tables,
     /// Set if the end of a segment was cut off.
     pub cut: Option<Cut>,
-    /// Why the index checkpoint could not be used, if there is one. All segments were read instead.
+    /// Set if an index checkpoint exists but could not be used. All segments were read instead.
     pub unusable_checkpoint: Option<OpenError>,
 }
 
@@ -85,8 +85,8 @@ impl Store {
         files.start(disk, dir, options, manifest, Some(lock)).open()
     }
 
-    /// The first half of [`open`](Self::open), which changes nothing: locks the store, reads it and checks it.
-    /// Returns `None` if there is none.
+    /// The read-only first half of [`open`](Self::open): locks the store, reads it and checks it. Returns
+    /// `None` if there is no store.
     pub fn read(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -101,8 +101,8 @@ impl Store {
         Ok(Some(files.start(disk, dir.to_owned(), options, manifest, lock)))
     }
 
-    /// Returns the last complete batch of a store that nothing writes to, even if it is locked. Returns `None` if
-    /// there is no store.
+    /// Returns the commit of the last complete batch, or `None` if there is no store. Ignores the directory
+    /// lock, so nothing may write to the store meanwhile.
     pub fn last_commit(disk: &dyn Disk, dir: &Path) -> Result<Option<Commit>, OpenError> {
         let read = |manifest| Ok(StoreFiles::read(disk, dir, &manifest)?.commit);
         load_manifest(disk, dir)?.map(read).transpose()
@@ -132,7 +132,8 @@ impl Store {
 /// The commit and the tables that can still be read from a damaged store.
 pub struct IntactPart {
     pub commit: Commit,
-    /// The tables of the state checkpoint, and its applied index, which is 0 if there is none.
+    /// The tables of the state checkpoint. `tables_index` is its applied index, or 0 if there is no
+    /// checkpoint.
     pub tables: Tables,
     pub tables_index: u64,
 }
@@ -143,7 +144,7 @@ pub struct UnopenedStore {
     recovered: Recovered,
     /// The end of the last complete batch, and a description of the bytes after it.
     end: Damage,
-    /// Length of the open segment's file, and of the part that is known to be durable.
+    /// Length of the open segment's file. The first `synced_len` bytes are known to be durable.
     file_len: u64,
     synced_len: u64,
 }
@@ -163,8 +164,8 @@ impl UnopenedStore {
         OpenError::Gap { damage: self.end.clone(), replay_from }
     }
 
-    /// The segments in this directory that may be of another store, or of a load that a crash has interrupted.
-    /// [`open`](Self::open) would remove them.
+    /// Returns the segments that the manifest does not list. They may belong to another store, or to a load
+    /// that a crash interrupted. [`open`](Self::open) would remove them.
     pub fn unlisted_segments(&self) -> Result<Vec<PathBuf>, OpenError> {
         let manifest = &self.store.writer.lock().manifest;
         Ok(unlisted_segments(&*self.store.disk, &self.store.dir, manifest)?)
@@ -173,11 +174,12 @@ impl UnopenedStore {
     /// Cuts off what follows the last complete batch, makes the rest durable, and removes leftovers.
     pub fn open(mut self) -> Result<(Arc<Store>, Recovered), OpenError> {
         let (disk, dir) = (&*self.store.disk, &self.store.dir);
-        // A copy of a store may lack the file.
+        // `read` took no lock if the lock file was missing, as it may be in a copy of a store.
         if self.store.lock.get().is_none() {
             let _ = self.store.lock.set(lock(disk, dir)?);
         }
-        // A crash could still bring back the previous manifest, which may list the leftovers.
+        // Make the manifest durable before removing leftovers. Otherwise a crash could bring back the
+        // previous manifest, which may list them.
         disk.sync_dir(dir).map_err(DiskError::at("syncing", dir))?;
         self.recovered.cut = self.settle_end()?;
         let manifest = self.store.writer.lock().manifest.clone();
@@ -229,8 +231,8 @@ fn load_manifest(disk: &dyn Disk, dir: &Path) -> Result<Option<Manifest>, OpenEr
     if let Some(manifest) = Manifest::load(disk, dir)? {
         return Ok(Some(manifest));
     }
-    // A crash in `create` leaves at most a segment without records. If there is more, an existing store has lost its
-    // manifest.
+    // A crash in `create` leaves at most a segment without records. If there is more, an existing store has
+    // lost its manifest.
     for name in names.iter().filter(|name| is_store_file(name) && *name != MANIFEST_NEXT) {
         let path = dir.join(name);
         let len = disk.open(&path).and_then(|file| file.len()).map_err(DiskError::at("opening", &path))?;
@@ -256,7 +258,7 @@ fn create(disk: &dyn Disk, dir: &Path) -> Result<Manifest, OpenError> {
     Ok(manifest)
 }
 
-/// The content of the files.
+/// The result of reading and checking the store's files.
 pub(crate) struct StoreFiles {
     sealed: Vec<Segment>,
     open: Segment,
@@ -269,18 +271,18 @@ pub(crate) struct StoreFiles {
     tables: Tables,
     index: KeyIndex,
     checkpoint: Option<StorePosition>,
-    /// Size of the state checkpoint, and number of bytes in segments after it.
+    /// Size of the state checkpoint. The next field counts the segment bytes written after it.
     checkpoint_bytes: u64,
     bytes_since_checkpoint: u64,
     index_coverage: IndexCoverage,
     unusable_checkpoint: Option<OpenError>,
 }
 
-/// The older part of a store, which is in memory already.
+/// The older part of a store that is being extended. It is already in memory and is not read again.
 #[derive(Default)]
 pub(crate) struct KeptContent {
     pub segments: Vec<Segment>,
-    /// Has the live changes of the segments.
+    /// The key index of the live changes in `segments`.
     pub index: KeyIndex,
 }
 
@@ -344,13 +346,15 @@ impl StoreFiles {
                 Ordering::Greater => 0,
             },
             dead: dead.remove(&manifest.segments[number].id).unwrap_or_default(),
-            // Table records after the state checkpoint have to be read.
+            // Read the segments from the state checkpoint on even if the index checkpoint describes them,
+            // because their table records are needed.
             changes: changes.remove(&manifest.segments[number].id).filter(|_| number < start),
         };
         let limits: Vec<Limits> = (0..segments.len()).map(limits).collect();
         let bytes_since_checkpoint = limits.iter().map(Limits::bytes_after_checkpoint).sum();
 
-        // Just after a seal the open segment has no commit, and the state checkpoint may be older than the last rewrite.
+        // Just after a seal the open segment has no commit, and the state checkpoint may be older than the
+        // last rewrite. So fall back to the compact revision of that rewrite.
         let compacted = end.commit.as_ref().map_or(manifest.rewritten_at, |commit| commit.compact_revision);
         let mut replay = Replay::new(state, compacted, index, indexed).map_err(damaged)?;
         replay.segments = kept.segments;
@@ -378,7 +382,7 @@ impl StoreFiles {
         })
     }
 
-    /// Creates the store.
+    /// Builds the in-memory `Store` from what was read, without changing any file.
     fn start(
         mut self,
         disk: Arc<dyn Disk>,
@@ -416,7 +420,7 @@ impl StoreFiles {
         UnopenedStore { store, recovered, end, file_len, synced_len }
     }
 
-    /// Returns what a store with these files has in memory.
+    /// Converts what was read into the in-memory state of a store.
     pub fn into_parts(self, manifest: Manifest) -> StoreParts {
         let StoreFiles { sealed, open, commit, tables, index, .. } = self;
         let all = || sealed.iter().chain([&open]);
@@ -451,7 +455,7 @@ impl StoreFiles {
     }
 }
 
-/// What an open store has in memory.
+/// The in-memory state of an open store.
 pub(crate) struct StoreParts {
     pub state: StoreState,
     pub writer: Writer,

@@ -1,12 +1,14 @@
 //! Repairs a damaged segment of an open store with copies of its changes from other members.
 //!
-//! The position, revision and length of every change are in memory, so damage costs only the records that it has hit.
-//! A [`Repair`] finds the live ones among them, and verifies the copies that it is offered. Readers get an accepted copy
-//! at once, from memory. When none is missing, the segment is rewritten like any other. That also drops what no other
-//! member could provide: dead changes, table records, commits, the dictionary and the header.
+//! The position, revision and length of every change are in memory, so damage affects only the records that
+//! it hit. A [`Repair`] finds the live ones among them, and verifies the copies that other members offer. An
+//! accepted copy is served to readers at once, from memory. When no change is missing any more, the segment
+//! is rewritten like any other. The rewrite also gets rid of damaged parts that no other member could
+//! provide: dead changes, table records, commits, the dictionary and the header.
 //!
-//! No file is changed in place, and a repair holds no lock between its calls. So compactions, rewrites and installations
-//! may go on, and it can be dropped at any time. After a crash the segment is either replaced or as damaged as before.
+//! No file is changed in place, and a repair holds no lock between its calls. So compactions, rewrites and
+//! snapshot installations may go on, and the repair can be dropped at any time. After a crash the segment is
+//! either replaced or as damaged as before.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -24,23 +26,23 @@ use crate::rewrite::STEP_BYTES;
 use crate::segment::{RecordLocation, Segment, read_records};
 use crate::{ChangeSize, Rewriting, Store};
 
-/// Ends the name of a damaged segment that was replaced.
+/// File name suffix of a damaged segment that is kept after it was replaced.
 const SET_ASIDE: &str = ".set-aside.damaged";
 
-/// Number of damaged segments that are kept. Further ones are removed, so that a failing disk does not fill up as well.
-/// The store has all their live changes.
+/// Number of damaged segments that are kept. Further ones are removed, so that a failing disk does not fill
+/// up as well. The store has all their live changes.
 const SET_ASIDE_MAX: usize = 8;
 
 /// Number of records that are checked together. Only if that fails are they read one by one.
 const CHECKED_TOGETHER: usize = 256;
 
-/// Number of keys that are visited while the index is locked once: some 50 µs.
+/// Number of keys visited per acquisition of the index lock, which takes about 50 µs.
 const KEYS_PER_LOCK: usize = 250;
 
 /// The repair of one segment.
 pub struct Repair {
     segment: Arc<Segment>,
-    /// The live changes that cannot be read, with their numbers in the segment.
+    /// The live changes that cannot be read, each with its index in the segment.
     missing: BTreeMap<Revision, usize>,
     /// The main revision of the last dead tombstone that cannot be read.
     last_dead_tombstone: Option<i64>,
@@ -50,7 +52,7 @@ pub struct Repair {
 #[derive(Clone, Debug, Default)]
 pub struct Copies {
     pub kvs: BTreeMap<Revision, Bytes>,
-    /// Whether that member is known to have the same history.
+    /// Whether the offering member is known to have the same history as this store.
     pub is_same_lineage: bool,
 }
 
@@ -64,7 +66,8 @@ pub struct LostChange {
 }
 
 impl Store {
-    /// Whether a read, a snapshot, a rewrite or the verification has found damage in a segment that is still in use.
+    /// Whether a read, a snapshot, a rewrite or the verification has found damage in a segment that is still
+    /// in use.
     pub fn has_known_damage(&self) -> bool {
         !self.damaged_files().is_empty()
     }
@@ -77,8 +80,8 @@ impl Store {
         damaged.map(|file| file.path.clone()).collect()
     }
 
-    /// Reads one of the [`damaged_files`](Self::damaged_files), and restores the changes that are still in memory. Returns
-    /// `None` if it was replaced meanwhile.
+    /// Finds the unreadable changes in one of the [`damaged_files`](Self::damaged_files), and restores those
+    /// that are still in memory. Returns `None` if the file was replaced meanwhile.
     pub fn begin_repair(&self, path: &Path) -> Option<Repair> {
         let segment = {
             let state = self.state.read();
@@ -128,10 +131,12 @@ impl Repair {
         self.missing.iter().map(size).collect()
     }
 
-    /// Restores the missing changes for which a copy is verified. Returns their number. `mvcc` must belong to the store.
+    /// Restores the missing changes for which a copy is verified. Returns their number. `mvcc` must belong to
+    /// the store.
     ///
-    /// A copy is accepted from any member if the remains of the record prove it. If there is no such copy, one is accepted
-    /// if all members of the same history that have the change agree on it, and it fits the key index.
+    /// A copy is accepted from any member if it matches the checksum or the body that is left of the damaged
+    /// record. Failing that, a copy is accepted if it is consistent with the key index and all members with
+    /// the same history that have the change agree on it.
     pub fn restore(&mut self, mvcc: &Mvcc, offered: &[Copies]) -> usize {
         let dictionary = &self.segment.file.dictionary;
         let mut compressor = (!dictionary.is_empty()).then(|| Compressor::new(dictionary));
@@ -152,7 +157,8 @@ impl Repair {
         before - self.missing.len()
     }
 
-    /// The keys of the missing changes, in key order. Visits the whole index of `mvcc`, which must belong to the store.
+    /// The keys of the missing changes, in key order. Visits the whole index of `mvcc`, which must belong to
+    /// the store.
     pub fn lost(&self, mvcc: &Mvcc) -> Vec<LostChange> {
         let (mut lost, mut cursor) = (vec![], Cursor::default());
         while !cursor.is_done() {
@@ -173,10 +179,11 @@ impl Repair {
         lost
     }
 
-    /// Replaces the segment by an intact one. Returns false if it is still in use: changes are missing, the disk has
-    /// no room, or an installation needs it.
+    /// Replaces the segment by an intact one. Returns false if the damaged segment is still in use because
+    /// changes are missing, the disk has no room, or a snapshot installation needs it.
     pub fn finish(&self, store: &Store) -> Result<bool, RewriteError> {
-        // A rewrite that fails would take the last free bytes from the raft log for a moment.
+        // Don't start a rewrite that may not fit: until it failed, it would take the last free bytes from the
+        // raft log.
         if !self.missing.is_empty() || store.free_bytes() / 2 < self.segment.live_bytes() {
             return Ok(false);
         }
@@ -185,7 +192,8 @@ impl Repair {
             if writer.keeps_segments {
                 return Ok(());
             }
-            // Other members may have dropped such a tombstone, and only the index checkpoint needs it.
+            // Only the index checkpoint needs an unreadable dead tombstone, and other members may have
+            // dropped theirs. So discard the checkpoint instead of fetching the tombstone.
             if self.last_dead_tombstone > Some(writer.tombstones_kept_after()) {
                 writer.discard_index_checkpoint(store)?;
             }
@@ -195,7 +203,8 @@ impl Repair {
             file.damage.request_rewrite();
             Ok(())
         })?;
-        // Another job may come first, and another thread may do some of the steps.
+        // Step until the segment is replaced. Another rewrite job may have to finish first, and another
+        // thread may run some of the steps.
         let is_in_use = || store.damaged_files().contains(&file.path);
         while is_in_use() && (file.damage.is_rewrite_due() || store.writer()?.job.is_some()) {
             if store.rewrite_step(STEP_BYTES, &|| {})? == Rewriting::Idle {
@@ -216,7 +225,8 @@ fn unreadable(segment: &Segment, numbers: &[usize]) -> Vec<usize> {
     suspects.flatten().copied().filter(|i| !is_intact(&[*i])).collect()
 }
 
-/// Whether the record of `kv` has the checksum or the body of the damaged one.
+/// Whether `kv`, encoded as a record, reproduces the checksum or the body of the damaged record at
+/// `location`.
 fn is_proven(location: &RecordLocation, kv: &Bytes, compressor: Option<&mut Compressor>) -> bool {
     const CRC_LEN: usize = 4;
     let mut remains = vec![0; (location.bytes.end - location.bytes.start) as usize];
@@ -229,14 +239,15 @@ fn is_proven(location: &RecordLocation, kv: &Bytes, compressor: Option<&mut Comp
         && (record[..CRC_LEN] == remains[..CRC_LEN] || record[HEADER_LEN..] == remains[HEADER_LEN..])
 }
 
-/// The copy that members of the same history offer, unless they differ.
+/// Returns the copy of `rev` offered by members with the same history, or `None` if their copies differ.
 fn agreed_copy(offered: &[Copies], rev: Revision) -> Option<&Bytes> {
     let trusted = offered.iter().filter(|copies| copies.is_same_lineage);
     let mut kvs = trusted.filter_map(|copies| copies.kvs.get(&rev));
     kvs.next().filter(|first| kvs.all(|kv| kv == *first))
 }
 
-/// Whether `kv` has everything that the store knows of the change in memory.
+/// Whether `kv` matches what the store knows about the change in memory: length, revision, key, and whether
+/// it has a lease.
 fn fits_index(mvcc: &Mvcc, location: &RecordLocation, kv: &[u8]) -> bool {
     let mod_rev = if location.tombstone { 0 } else { location.rev.main };
     kv.len() == location.kv_len as usize

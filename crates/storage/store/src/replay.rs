@@ -1,4 +1,4 @@
-//! Rebuilds what the store has in memory from its segments.
+//! Rebuilds the store's in-memory state from its segments.
 //!
 //! Two threads share the work, one segment at a time: the first reads, checks and sorts the changes, the
 //! second adds them to the key index. The changes are sorted by key, so that consecutive inserts are close
@@ -36,16 +36,16 @@ const UNKNOWN_COMMIT: &str = "the commit record has an unknown format";
 /// The end of the last complete batch in the open segment.
 pub(crate) struct LastBatchEnd {
     pub offset: u64,
-    /// The beginning of the first batch that may have been written together with that one. What precedes it
-    /// is durable.
+    /// Offset of the first batch that may have been written in the same sync as the last batch. Everything
+    /// before this offset is durable.
     pub synced: u64,
-    /// The commit of that batch, if there is one.
+    /// The commit of the last complete batch, if there is one.
     pub commit: Option<Commit>,
-    /// Why what follows is not a complete batch.
+    /// Why the bytes after `offset` are not a complete batch.
     pub why: String,
 }
 
-/// Reads the records in a range of the open segment, which begins with a batch.
+/// Finds the last complete batch in `range` of the open segment. The range must begin at a batch boundary.
 pub(crate) fn find_last_batch(open: &Arc<SegmentFile>, range: Range<u64>) -> Result<LastBatchEnd, OpenError> {
     let mut scanner = Scanner::new(Arc::clone(open), range.start, range.end);
     let (mut offset, mut commit, mut starts) = (range.start, None, VecDeque::new());
@@ -62,7 +62,7 @@ pub(crate) fn find_last_batch(open: &Arc<SegmentFile>, range: Range<u64>) -> Res
             }
             Scanned::Record { .. } => {}
             Scanned::End => break "the file ends".into(),
-            // Its checksum is correct, so this is not a torn write: a newer version wrote it.
+            // The record's checksum is correct, so this is not a torn write: a newer version wrote it.
             Scanned::Broken(at, why @ DecodeError::Unknown) => {
                 return Err(Damage::new(&open.path, at, why).into());
             }
@@ -94,7 +94,7 @@ impl Limits {
     }
 }
 
-/// What the store has in memory, as of the segments read so far.
+/// The store's in-memory state, as of the segments read so far.
 pub(crate) struct Replay {
     pub segments: Vec<Segment>,
     pub index: KeyIndex,
@@ -106,14 +106,14 @@ pub(crate) struct Replay {
     pub unread: HashSet<u64>,
     /// The revision to which the index is compacted while it is filled.
     compacted: i64,
-    /// Changes that are not in the index because of that.
+    /// Changes that are left out of the index because they are compacted.
     dropped: Vec<Revision>,
 }
 
 impl Replay {
-    /// Starts with the state checkpoint, if there is one, and with an index that has all changes up to main
-    /// revision `indexed`. `compacted`: a compact revision of the store, such that the segments have all later changes.
-    /// The index counts versions from there.
+    /// Starts from the state checkpoint, if there is one, and from an `index` that has all changes up to main
+    /// revision `indexed`. `compacted` is a compact revision of the store, and the segments must have all
+    /// changes after it, because the index counts key versions from there.
     pub fn new(
         state: Option<StateFile>,
         compacted: i64,
@@ -179,8 +179,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Compacts the index and counts live bytes as of the last commit. `rewritten_at`: the compact revision
-    /// that the last rewrite relied on. An error says what the open segment has lost.
+    /// Compacts the index and counts live bytes as of the last commit. `rewritten_at` is the compact revision
+    /// that the last rewrite relied on. An error describes the data that is missing from the open segment.
     pub fn finish(&mut self, rewritten_at: i64) -> Result<(), &'static str> {
         let Commit { revision, compact_revision, .. } = self.commit;
         let last = self.segments.iter().filter_map(|segment| segment.revisions.last()).next_back();
@@ -218,7 +218,7 @@ fn follows(commit: &Commit, before: &Commit) -> bool {
 
 /// A change of a key.
 struct KeyChange {
-    /// The first 8 bytes after the prefix that all keys share. Most comparisons need only these.
+    /// The first 8 bytes of the key after the prefix that all keys share. Most comparisons need only these.
     head: u64,
     /// Where the key is in [`SegmentContents::keys`].
     key: Range<usize>,
@@ -255,7 +255,7 @@ impl SegmentContents {
         }
     }
 
-    /// Takes what the index checkpoint says about the segment, or else reads it.
+    /// Restores the segment from the index checkpoint if possible, and otherwise reads its file.
     fn get(mut segment: Segment, mut limits: Limits) -> Result<SegmentContents, OpenError> {
         let changes = limits.changes.take();
         if !changes.is_some_and(|changes| segment.restore(changes, limits.end)) {
@@ -335,7 +335,8 @@ impl SegmentContents {
                 });
                 if limits.dead.contains(number) {
                     self.segment.mark_dead_at(number);
-                    // The index checkpoint may have the key that a dead tombstone has deleted.
+                    // Skip dead puts, but replay dead tombstones: the index checkpoint may still contain the
+                    // deleted key.
                     if !tombstone {
                         return Ok(());
                     }

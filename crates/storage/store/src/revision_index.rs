@@ -8,9 +8,9 @@
 //! gaps                           [198]                     where records other than changes begin
 //! ```
 //!
-//! A change ends where the next one starts, unless there is a gap with table and commit records. A change
-//! takes 8 bytes of memory and a batch 4. The lengths are exact, so reads fetch only the record, and the
-//! number of live bytes is exact too.
+//! A record ends where the next change starts, unless a gap with table and commit records comes first. Each
+//! change takes 8 bytes of memory, and each batch 4 more. The lengths are exact, so reads fetch only the
+//! record, and the number of live bytes is exact too.
 
 use std::ops::Range;
 
@@ -75,8 +75,8 @@ pub(crate) struct NewChange {
 /// The changes of one segment, in revision order.
 #[derive(Clone, Debug)]
 pub(crate) struct RevisionIndex {
-    /// What to add to `mains`, and from which change on. There is more than one only if the revisions in a
-    /// segment are more than 32 bits apart.
+    /// Pairs of a change's index and the base to add to `mains` from that change on. There is more than one
+    /// pair only if the revisions in a segment differ by more than fits in 32 bits.
     bases: Vec<(usize, i64)>,
     mains: Vec<u32>,
     subs: Vec<u32>,
@@ -106,7 +106,7 @@ impl RevisionIndex {
     }
 
     /// Restores what [`changes`](Self::changes) returned, for a segment whose records are between `start` and
-    /// `end`. Returns `None` if the searches in this array could not rely on it.
+    /// `end`. Returns `None` if the data violates an invariant that lookups rely on.
     pub fn restore(changes: SegmentChanges, start: u64, end: u64) -> Option<RevisionIndex> {
         let SegmentChanges { bases, mains, subs, starts, gaps, lengths, tombstones, with_lease, .. } =
             changes;
@@ -160,7 +160,8 @@ impl RevisionIndex {
         live.map(|i| self.record_len(i)).sum()
     }
 
-    /// The arrays, for an index checkpoint, in pieces of this many changes that have to be merged.
+    /// Exports the arrays for an index checkpoint, in pieces of `piece_len` changes. The reader has to merge
+    /// the pieces.
     pub fn changes(&self, piece_len: usize) -> impl Iterator<Item = SegmentChanges> {
         let base = |(from, main): &(usize, i64)| Base { from: *from as u64, main: *main };
         let first = SegmentChanges {
@@ -244,7 +245,7 @@ impl RevisionIndex {
         self.tombstones.contains(i)
     }
 
-    /// The numbers of the tombstones.
+    /// The indexes of the changes that are tombstones.
     pub fn tombstones(&self) -> impl Iterator<Item = usize> {
         self.tombstones.iter()
     }
@@ -271,7 +272,8 @@ impl RevisionIndex {
         self.lengths.get(i).copied().unwrap_or_else(stored)
     }
 
-    /// Bytes that all records would have without compression; at most that many if there are gaps.
+    /// Total size of the records without compression. If there are gaps, the result may include them and is
+    /// an upper bound.
     pub fn plain_bytes(&self) -> u64 {
         match (self.starts.get(0), self.lengths.len()) {
             (None, _) => 0,
@@ -282,7 +284,7 @@ impl RevisionIndex {
         }
     }
 
-    /// Returns the number of the first change at or after `rev`.
+    /// Returns the index of the first change at or after `rev`.
     pub fn seek(&self, rev: Revision) -> usize {
         let over = self.bases.partition_point(|(_, base)| *base <= rev.main);
         let Some(&(low, base)) = over.checked_sub(1).and_then(|i| self.bases.get(i)) else {
@@ -302,12 +304,12 @@ impl RevisionIndex {
     /// estimate is good.
     fn guess(&self, main: i64, low: usize, high: usize) -> usize {
         let (first, last) = (i64::from(self.mains[low]), i64::from(self.mains[high - 1]));
-        // Both factors fit in 32 bits.
+        // Both factors fit in 32 bits, so the product can't overflow.
         let part = (main - first).clamp(0, last - first) as u64 * (high - low - 1) as u64;
         low + (part / (last - first).max(1) as u64) as usize
     }
 
-    /// Returns the number of the change at exactly `rev`.
+    /// Returns the index of the change at exactly `rev`.
     pub fn find(&self, rev: Revision) -> Option<usize> {
         let i = self.seek(rev);
         self.is_at(i, rev).then_some(i)

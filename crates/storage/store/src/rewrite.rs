@@ -12,16 +12,17 @@
 //!
 //! Recovery knows that a put is dead if it finds a later change of the key. But if a tombstone is dropped
 //! while an older put of the key remains, in an older segment that is not worth rewriting, recovery would
-//! bring the deleted key back. So a job that drops tombstones writes a *dead checkpoint* with the bits of all
-//! segments. They are taken at one moment, so a checkpoint that marks a tombstone also marks the puts before
-//! it.
+//! bring the deleted key back. So a job that drops tombstones writes a *dead checkpoint* with the dead bits
+//! of all segments. The bits are captured atomically, so a checkpoint that marks a tombstone also marks the
+//! puts before it.
 //!
-//! When no segment has many dead records, those that are not compressed yet are rewritten for that reason
-//! alone. Their output gets a dictionary if samples of the records show that this saves enough. Other jobs
-//! only keep records compressed: where many have died, the rest may soon die, too.
+//! When no segment has many dead records, uncompressed segments are rewritten just to compress them. The
+//! output gets a dictionary if samples of the records show that this saves enough. A job that frees dead
+//! records compresses its output only if its input was compressed: where many records have died, the rest may
+//! soon die too.
 //!
-//! A job that cannot read a live record fails. Later jobs leave that segment out, so the others are still freed. Once it
-//! is [repaired](crate::Repair), it comes first.
+//! A job that cannot read a live record fails. Later jobs skip that segment, so the others are still freed.
+//! Once the segment is [repaired](crate::Repair), it is rewritten before all others.
 //!
 //! The commit of a compaction is synced before rewritten segments replace those that it affected. Otherwise a
 //! crash could leave a store that is not compacted yet, but lacks records that it still needs.
@@ -52,7 +53,8 @@ use crate::writer::{Edit, Writer, remove_leftover};
 /// Bytes of records that are copied with one write, between two pauses: some 100 µs.
 const COPY_BYTES: u64 = 64 << 10;
 
-/// The same for the records before compression, so that a step does not need much memory.
+/// Limit on the uncompressed size of the records copied with one write, so that a step does not need much
+/// memory.
 const PLAIN_COPY_BYTES: u64 = 8 << 20;
 
 /// Changes that are visited between two pauses, including the dead ones that are skipped.
@@ -61,9 +63,10 @@ const COPY_CHANGES: usize = 8192;
 /// Bytes that a step of [`Store::rewrite_all`] copies before it unlocks the files for a sync.
 pub(crate) const STEP_BYTES: u64 = 4 << 20;
 
-/// Bytes of replaced files that a step frees for each byte of its budget. Disk usage falls until all of them are freed.
+/// Bytes of replaced files that a step frees for each byte of its budget. Steps free more than they copy, so
+/// disk usage falls until all replaced files are gone.
 const FREED_PER_COPIED: u64 = 4;
-/// Minimum for a step with a small budget.
+/// Minimum number of bytes that a step frees, however small its budget is.
 const FREED_BYTES_MIN: u64 = 64 << 10;
 
 /// The result of [`Store::rewrite_step`].
@@ -88,7 +91,8 @@ pub(crate) struct Job {
     output: Segment,
     /// `None` if the output is not compressed.
     compressor: Option<Compressor>,
-    /// Live bytes of the inputs that are not copied yet; too many if some died just before the job began.
+    /// Live bytes of the inputs that are not copied yet. This is an overestimate if records died just before
+    /// the job began.
     rest: u64,
     drops_tombstones: bool,
     /// The main revision of the last change that was not copied.
@@ -106,12 +110,14 @@ struct Input {
 }
 
 impl Store {
-    /// Continues rewriting, and copies about `budget` bytes. Calls `pause` often, while no lock is held that requests need.
+    /// Continues rewriting, and copies about `budget` bytes. Calls `pause` often, while no lock is held that
+    /// requests need.
     pub fn rewrite_step(&self, budget: u64, pause: &dyn Fn()) -> Result<Rewriting, RewriteError> {
         self.rewrite(budget, RewritePolicy::HalfDead, pause)
     }
 
-    /// The files that were replaced. Each step of rewriting frees a slice of them, and the caller may free more.
+    /// The replaced files whose space is not freed yet. Each rewrite step frees some of it, and the caller
+    /// may free more.
     pub fn removed_files(&self) -> &RemovedFiles {
         &self.removed
     }
@@ -123,7 +129,7 @@ impl Store {
     /// at the beginning. The first number never decreases and reaches the total at the end, even if another
     /// caller has copied some of the bytes.
     ///
-    /// Damage is returned after all other segments are rewritten.
+    /// If a segment is damaged, all other segments are rewritten before the error is returned.
     pub fn rewrite_all(&self, mut report: impl FnMut(u64, u64)) -> Result<(), RewriteError> {
         let (policy, total) = self.write(|writer| {
             writer.sync(self)?;
@@ -185,7 +191,7 @@ impl Writer {
         if self.keeps_segments {
             return Ok(Rewriting::Idle);
         }
-        // The disk has filled up since the job began. A smaller one may fit.
+        // Abandon the job if the disk has filled up since it began. A job with fewer segments may still fit.
         if let Some(job) = self.job.take_if(|job| job.inputs.len() > 1 && job.rest > store.free_bytes()) {
             store.state.write().rewriting = None;
             remove_leftover(store, &job.output_name());
@@ -220,7 +226,8 @@ impl Writer {
             store.state.write().rewriting = None;
         }
         match &result {
-            // The new manifest may be in effect despite the error, and name the file.
+            // Keep the file after a disk error: the new manifest, which lists it, may have taken effect
+            // anyway.
             Err(RewriteError::Sync(SyncError::Disk(_))) | Ok(_) => {}
             Err(_) => remove_leftover(store, &name),
         }
@@ -254,7 +261,8 @@ impl Writer {
             _ => None,
         };
         let is_planned = planned.is_some();
-        // The store has shrunk since the last write. If no other follows, no sync seals this segment.
+        // The open segment is mostly dead, and counts as full because the store has shrunk since the last
+        // write. Seal it here, because only a further write would make a sync seal it.
         if !is_planned && open_len >= target && open_live < open_len / 2 {
             self.seal(store)?;
             return Ok(Begun::Sealed);
@@ -281,7 +289,7 @@ impl Writer {
         }
         let compressor = (!dictionary.is_empty()).then(|| Compressor::new(&dictionary));
         let output = Segment::create_with(&*store.disk, &store.dir, first, id, dictionary)?;
-        // From here on, records that die are noted, so the bits can be copied now.
+        // Start recording the changes that die before copying the dead bits, so that none is missed.
         store.state.write().rewriting = Some(DroppedDuringRewrite { mains: first..next_first, dead: vec![] });
         let tombstones_kept_after = self.tombstones_kept_after();
         let input = |segment: &Arc<Segment>| Input {
@@ -304,7 +312,8 @@ impl Writer {
     }
 
     fn extents(&self, sealed: &[Arc<Segment>], store: &Store) -> Vec<Extent> {
-        // An archive that needs earlier changes has a gap anyway.
+        // Don't hold segments up to `complete_after`: an archive that still needs such changes has a gap
+        // anyway.
         let held_after = store.held_after().max(self.manifest.complete_after.unwrap_or(0));
         let tombstones_kept_after = self.tombstones_kept_after();
         let extent = |segment: &Arc<Segment>| {
@@ -357,8 +366,8 @@ impl Writer {
         });
         let dead =
             dead.filter(|segments: &Vec<_>| !segments.is_empty()).map(|segments| DeadFile { segments });
-        // The compactions that made these records dead are appended by now, and must be durable first. See
-        // the module's documentation.
+        // The compactions that made these records dead have been appended. Sync them before the records
+        // disappear, as the module's documentation explains.
         self.sync(store)?;
         let (end, compacted) = {
             let state = store.state.read();
@@ -466,7 +475,7 @@ impl Job {
 /// The result of looking for segments to rewrite.
 enum Begun {
     Job(Box<Job>),
-    /// Segments were not compressed yet, but that would save too little.
+    /// The segments were candidates for compression, but it would save too little.
     Incompressible,
     /// The open segment was sealed, so that the next job can rewrite it.
     Sealed,

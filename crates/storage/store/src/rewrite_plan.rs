@@ -1,31 +1,31 @@
-//! Decides which segments to rewrite: those with many dead records, several small ones, and those that are not
-//! compressed yet.
+//! Decides which segments to rewrite: those with many dead records, several small ones, and those that are
+//! not compressed yet.
 
 use std::collections::HashSet;
 use std::ops::Range;
 
 use crate::segment::Extent;
 
-/// Most bytes that merged segments may have without compression. If compression is turned off, the records must fit
-/// into a segment of less than 4 GiB again, the largest that older releases read.
+/// Maximum uncompressed size of the segments that are merged into one. If compression is turned off later,
+/// the records must fit into a segment of less than 4 GiB again, the largest that older releases read.
 const PLAIN_BYTES_MAX: u64 = 1 << 30;
 
-/// Segments are compressed together if they have at most this many times the bytes of a full one: the output is
-/// then about as large as a full one.
+/// One compression job takes input of up to this many times the target segment size, so that its output is
+/// about the size of a full segment.
 pub(crate) const COMPRESSED_TOGETHER: u64 = 4;
 
 /// This many adjacent small segments are merged even if all their records are live, so that the number of
-/// files grows only with the logarithm of the bytes ever written. Segments are small if they have less than a
-/// full one divided by this number.
+/// files grows only with the logarithm of the bytes ever written. A segment counts as small below the target
+/// segment size divided by this number.
 const MERGE_RUN: usize = 8;
 
 /// When a segment is worth rewriting.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RewritePolicy {
-    /// If half of it is dead: copying then costs no more than it frees.
+    /// Rewrite a segment if more than half of it is dead: copying then costs no more than it frees.
     HalfDead,
-    /// If more than a few bytes are dead. Only segments with an ID below this count, so that the rewriting
-    /// ends.
+    /// Rewrite a segment if more than a few of its bytes are dead. Only segments with an ID below
+    /// `created_before` qualify, so that the rewriting terminates.
     Thorough { created_before: u64 },
 }
 
@@ -67,8 +67,8 @@ pub(crate) fn plan(segments: &[Extent], target: u64, policy: RewritePolicy) -> O
     first_worthwhile(segments, target, policy).or_else(|| first_merge(segments, target, policy))
 }
 
-/// Like [`plan`], for a disk that is nearly full. Each job frees space for the next one, so they start with the single
-/// segment that has the least to copy.
+/// Like [`plan`], for a disk that is nearly full. Each job frees space for the next one, so they start with
+/// the single segment that has the least to copy.
 pub(crate) fn plan_for_full_disk(
     segments: &[Extent],
     target: u64,
@@ -77,7 +77,8 @@ pub(crate) fn plan_for_full_disk(
 ) -> Option<Range<usize>> {
     let worthwhile = (0..segments.len()).filter(|i| policy.wants(&segments[*i]));
     match worthwhile.min_by_key(|i| segments[*i].live) {
-        // It is tried even if it does not seem to fit: the file system may have reserved blocks for this user.
+        // Try this segment even if it does not seem to fit: the file system may have reserved blocks for this
+        // user.
         Some(cheapest) => Some(cheapest..cheapest + 1),
         None => first_merge(segments, target, policy)
             .filter(|run| live_bytes(&segments[run.clone()]) <= free_bytes / 2),
@@ -96,15 +97,15 @@ fn first_worthwhile(segments: &[Extent], target: u64, policy: RewritePolicy) -> 
     Some(start..run.end.max(start + 1))
 }
 
-/// Returns the first adjacent small segments that are enough to merge.
+/// Returns the first run of adjacent small segments that is long enough to merge.
 fn first_merge(segments: &[Extent], target: u64, policy: RewritePolicy) -> Option<Range<usize>> {
     let mut runs =
         (0..segments.len()).map(|start| longest_run(segments, start, target, |one| one.is_mergeable(target)));
     runs.find(|run| run.len() >= policy.merge_run())
 }
 
-/// Returns the first adjacent segments that are not compressed and not known to be incompressible, and that take at
-/// most half of the free space.
+/// Returns the first adjacent segments that are not compressed and not known to be incompressible, and that
+/// take at most half of the free space.
 pub(crate) fn first_compressible(
     segments: &[Extent],
     target: u64,
@@ -139,7 +140,7 @@ fn longest_run(
     start..start + segments[start..].iter().take_while(fits).count()
 }
 
-/// The output of a job that copies this many bytes.
+/// Predicts the output segment of a job that copies `live` bytes. `None` if there is nothing to copy.
 pub(crate) fn rewritten(live: u64) -> Option<Extent> {
     (live > 0).then_some(Extent {
         id: u64::MAX,
@@ -152,17 +153,18 @@ pub(crate) fn rewritten(live: u64) -> Option<Extent> {
     })
 }
 
-/// Returns how many bytes are copied if plans are executed until there are none.
+/// Returns the total bytes that rewriting would copy until no segment qualifies any more.
 ///
-/// All segments that are worth rewriting come first, then all merges, both in revision order: the output of a
-/// job is never the beginning of the next one of its kind.
+/// The simulation first rewrites all worthwhile segments and then does all merges, both in revision order.
+/// One pass each is enough, because a job's output never begins the next job of the same kind.
 pub(crate) fn bytes_to_copy(segments: &[Extent], target: u64, policy: RewritePolicy) -> u64 {
     let (copied, left) = copy_each(segments, |rest| first_worthwhile(rest, target, policy));
     let (merged, _) = copy_each(&left, |rest| first_merge(rest, target, policy));
     copied + merged
 }
 
-/// Returns the bytes copied by all jobs of one kind, and the segments after them.
+/// Simulates all jobs that `next` selects. Returns the bytes that they copy and the resulting list of
+/// segments.
 fn copy_each(mut rest: &[Extent], next: impl Fn(&[Extent]) -> Option<Range<usize>>) -> (u64, Vec<Extent>) {
     let (mut bytes, mut left) = (0, vec![]);
     while let Some(Range { start, end }) = next(rest) {

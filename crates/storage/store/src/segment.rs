@@ -38,7 +38,7 @@ const READ_MAX: u64 = 1 << 20;
 pub(crate) struct SegmentFile {
     pub path: PathBuf,
     pub file: Arc<dyn File>,
-    /// For the compressed records. Empty: the segment is not compressed.
+    /// The dictionary of the compressed records. Empty if the segment is not compressed.
     pub dictionary: Vec<u8>,
     pub damage: KnownDamage,
 }
@@ -62,7 +62,7 @@ impl SegmentFile {
 /// A segment, and where its changes are. Once it is sealed, only `liveness` still changes.
 pub(crate) struct Segment {
     pub id: u64,
-    /// Lower bound of the revisions inside.
+    /// Lower bound of the main revisions in the segment.
     pub first: i64,
     pub file: Arc<SegmentFile>,
     /// Bytes written and synced.
@@ -92,9 +92,10 @@ pub(crate) struct Extent {
     /// Bytes that all changes would have without compression.
     pub plain: u64,
     pub is_compressed: bool,
-    /// Whether the segment has to be rewritten because the store must not have compressed ones.
+    /// Whether the segment has to be rewritten because it is compressed and compression is now turned off.
     pub is_outdated: bool,
-    /// Whether the segment cannot be rewritten, because it is held or a live record cannot be read.
+    /// Whether the segment cannot be rewritten, because an archive still needs its changes or a live record
+    /// cannot be read.
     pub is_skipped: bool,
 }
 
@@ -171,7 +172,7 @@ impl Segment {
         }
     }
 
-    /// Reads the header again.
+    /// Reads the header from the file again and returns whether it is as expected.
     pub fn has_intact_header(&self) -> bool {
         let mut found = [0; SEGMENT_HEADER as usize];
         self.file.file.read_exact_at(&mut found, 0).is_ok()
@@ -239,8 +240,8 @@ impl Segment {
         (!bits.is_empty()).then(|| DeadChanges { segment_id: self.id, bits: bits.to_vec() })
     }
 
-    /// The positions of the changes and the dead ones among them, for an index checkpoint, in short pieces that have to
-    /// be merged.
+    /// Exports the positions and dead bits of the changes for an index checkpoint, in short pieces. The
+    /// reader has to merge the pieces.
     pub fn changes(&self) -> impl Iterator<Item = SegmentChanges> {
         let liveness = self.liveness.lock();
         let first = SegmentChanges {
@@ -253,7 +254,7 @@ impl Segment {
     }
 
     /// Restores what [`changes`](Self::changes) returned, for a sealed segment of `len` bytes. Returns false,
-    /// and changes nothing, if it can't be right.
+    /// and changes nothing, if the data is inconsistent.
     pub fn restore(&mut self, mut changes: SegmentChanges, len: u64) -> bool {
         let dead = BitSet::from_words(std::mem::take(&mut changes.dead));
         let live_bytes = changes.live_bytes;
@@ -271,12 +272,13 @@ impl Segment {
         segment_name(self.first, self.id)
     }
 
-    /// Whether the `i`th change is a tombstone after this main revision. Then it must stay in the files.
+    /// Whether the `i`th change is a tombstone after main revision `tombstones_after`. The index checkpoint
+    /// needs such a tombstone even if it is dead.
     pub fn is_kept(&self, i: usize, tombstones_after: i64) -> bool {
         self.revisions.tombstone(i) && self.revisions.revision(i).main > tombstones_after
     }
 
-    /// Bytes of the dead tombstones after this main revision.
+    /// Bytes of the dead tombstones after main revision `tombstones_after`.
     pub fn kept_tombstone_bytes(&self, tombstones_after: i64) -> u64 {
         if self.revisions.last().is_none_or(|last| last.main <= tombstones_after) {
             return 0;
@@ -287,9 +289,11 @@ impl Segment {
         kept.map(|i| self.revisions.record_len(i)).sum()
     }
 
-    /// The size of the segment if tombstones after this main revision must be kept.
+    /// Returns the sizes of the segment. Dead tombstones after main revision `tombstones_after` count as
+    /// live, because rewriting keeps them.
     pub fn extent(&self, tombstones_after: i64) -> Extent {
-        // In this order, a tombstone that dies in between is not counted twice.
+        // Count the dead tombstones before the live bytes, so that a tombstone that dies in between is not
+        // counted twice.
         let live = self.kept_tombstone_bytes(tombstones_after) + self.live_bytes();
         Extent {
             id: self.id,
@@ -366,14 +370,15 @@ pub(crate) struct RecordLocation {
     pub has_lease: bool,
 }
 
-/// Reads records, given in revision order, with as few calls as possible. Verifies each record, and calls
-/// `take` with its number and content. Damage is noted in its file, and is no error if the change was restored.
+/// Reads records, given in revision order, with as few system calls as possible. Verifies each record, and
+/// calls `take` with its index and content. A damaged record marks its file as damaged, and causes an error
+/// unless a repair has restored the change.
 pub(crate) fn read_records(
     locations: &[RecordLocation],
     wait: Wait,
     mut take: impl FnMut(usize, StoredRecord<'_>),
 ) -> Result<(), ReadError> {
-    // After a failed read of the file, each record is read separately.
+    // If a read of several records fails, they are retried one by one, up to `single_until`.
     let (mut next, mut single_until) = (0, 0);
     while next < locations.len() {
         let run = if next < single_until { next..next + 1 } else { next..next + run_len(&locations[next..]) };
@@ -394,7 +399,8 @@ pub(crate) fn read_records(
         let decompressed_len =
             if is_compressed { locations[run.clone()].iter().map(|it| it.kv_len as usize).sum() } else { 0 };
         let mut room = BytesMut::zeroed(decompressed_len);
-        // A response keeps its records until a client has read it. They must not keep much else in memory.
+        // A response keeps its records alive until the client has read it. If they fill only a small part of
+        // the buffer, copy them, so that they don't keep the whole buffer in memory.
         let used: u64 = locations[run.clone()].iter().map(|it| it.bytes.end - it.bytes.start).sum();
         let is_sparse = !is_compressed && end - base > used + used / 2;
         for i in run.clone() {
@@ -464,14 +470,15 @@ impl RecordLocation {
         self.file.damaged(self.bytes.start, what)
     }
 
-    /// The copy that takes the place of this record after a read has failed, or else the error.
+    /// After a failed read, returns the copy of this record that a repair has restored, or `error` if there
+    /// is none.
     #[cold]
     fn restored(&self, error: ReadError) -> Result<StoredRecord<'static>, ReadError> {
         let kv = self.file.damage.restored(self.rev).ok_or(error)?;
         Ok(StoredRecord { kv, plain: None })
     }
 
-    /// Converts a record that was read from here.
+    /// Builds the `Change` for a record that was read from this location.
     pub fn change(&self, record: StoredRecord<'_>) -> Change {
         Change { rev: self.rev, tombstone: self.tombstone, kv: record.kv, offset: self.bytes.start }
     }
@@ -521,7 +528,7 @@ impl Scanner {
         self.fill(left.min(HEADER_LEN as u64))?;
         if let Some(header) = self.rest().first_chunk::<HEADER_LEN>() {
             let length = u32::from_le_bytes([header[4], header[5], header[6], header[7]]);
-            // A length that reaches past the end is damaged, and must not enlarge the window.
+            // Cap the read at the end of the range, so that a damaged length can't enlarge the window.
             self.fill(left.min(HEADER_LEN as u64 + u64::from(length)))?;
         }
         let at = self.at;

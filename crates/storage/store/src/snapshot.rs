@@ -1,9 +1,9 @@
 //! The whole store as of one commit, without a copy of the data.
 //!
-//! A snapshot keeps the segments by `Arc` and, for each, which changes were dead when it was taken.
-//! Appending, compacting and rewriting continue and do not affect it: they create new files. A snapshot takes
-//! one bit of memory per change, the positions of the changes in the open segment, the unsynced batches and
-//! the small tables.
+//! A snapshot holds an `Arc` of each segment and a copy of its dead bits. Appending, compacting and rewriting
+//! continue and do not affect the snapshot, because they never overwrite records. Its memory use is one bit
+//! per change, plus the positions of the changes in the open segment, the unsynced batches and the small
+//! tables.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -92,12 +92,13 @@ impl Store {
 }
 
 impl Snapshot {
-    /// Has `pause` called after each short step while changes or their sizes are read. No lock is held then.
+    /// Makes the snapshot call `pause` at short intervals while changes or their sizes are read. No lock is
+    /// held during the call.
     pub fn with_pauses(self, pause: impl Fn() + Send + Sync + 'static) -> Self {
         Snapshot { pause: Box::new(pause), ..self }
     }
 
-    /// The commit it was taken at.
+    /// The commit at which the snapshot was taken.
     pub fn commit(&self) -> &Commit {
         &self.commit
     }
@@ -161,7 +162,8 @@ impl Snapshot {
         }
     }
 
-    /// All changes from a revision on, including those that a compaction has dropped. `None` if some of them are gone.
+    /// Returns all changes from `from` on, including those that a compaction has marked dead. Returns `None`
+    /// if some of them are no longer in the segments.
     pub fn all_changes_from(&self, from: Revision) -> Option<Changes<'_>> {
         (from.main > self.complete_after).then(|| Changes { with_dead: true, ..self.changes_from(from) })
     }
@@ -179,7 +181,7 @@ pub struct Changes<'a> {
     with_dead: bool,
     segment: usize,
     change: usize,
-    /// Changes that are not synced are left out before this revision.
+    /// Unsynced changes before this revision are skipped.
     tail_from: Revision,
     ready: VecDeque<Change>,
     failed: bool,

@@ -12,14 +12,14 @@ use crate::revision_index::NewChange;
 use crate::segment::{Segment, SegmentFile};
 use crate::tail::Tail;
 
-/// All batches of one sync begin within this many bytes. That limits what a start has to write again.
+/// All batches of one sync begin within this many bytes. This limits how much recovery has to write again.
 pub(crate) const SYNC_BYTES: u64 = 4 << 20;
 
 pub(crate) struct StoreState {
     /// In revision order. The list is replaced as a whole, so a reader can continue with the one it has
     /// cloned.
     pub sealed: Arc<Vec<Arc<Segment>>>,
-    /// The segment being written. It has only what is synced.
+    /// The segment being written. It includes only synced batches.
     pub open: Segment,
     pub tail: Tail,
     pub read_cache: Arc<ReadCache>,
@@ -64,13 +64,13 @@ impl StoreState {
         self.sealed.iter().map(|segment| &**segment).chain([&self.open])
     }
 
-    /// The end of what is synced.
+    /// The position just after the last synced batch.
     pub fn end(&self) -> StorePosition {
         StorePosition { segment_id: self.open.id, offset: self.open.len }
     }
 
-    /// Returns the batches that the open segment gets next. With the last of them it may exceed `target`
-    /// bytes. Returns `None` if everything is written.
+    /// Returns the next batches to write to the open segment. The last of them may take the segment beyond
+    /// `target` bytes. Returns `None` if everything is written.
     pub fn next_write(&self, target: u64) -> Option<PendingWrite> {
         let mut end = self.open.len;
         let mut batches = vec![];

@@ -23,7 +23,7 @@ use crate::writer::Writer;
 /// disk with 100 MB/s writes this much in half a second or so; a higher limit would only take more memory.
 pub const UNSYNCED_BYTES_MAX: u64 = 64 << 20;
 
-/// Number of revisions that are marked as dead while the state is locked once.
+/// Number of revisions marked as dead per acquisition of the state lock.
 const MARK_CHUNK: usize = 256;
 
 /// The small tables: etcd's buckets other than `key`. A table without rows may be missing.
@@ -36,17 +36,18 @@ pub struct Options {
     pub segment_bytes_min: u64,
     /// Size at which a segment is sealed once the store is [`SEGMENTS`] times as large.
     pub segment_bytes_max: u64,
-    /// Number of bytes that a start may have to read from segments before an index checkpoint is worth
-    /// writing.
+    /// An index checkpoint is written only once a restart would have to read at least this many bytes of
+    /// segments.
     pub index_checkpoint_min: u64,
-    /// Whether sealed segments are compressed in the background. If not, those that are compressed are rewritten
-    /// without compression, so that older releases can open the store.
+    /// Whether sealed segments are compressed in the background. If not, those that are compressed are
+    /// rewritten without compression, so that older releases can open the store.
     pub compression: bool,
     /// Memory for batches that are already synced, so that reading recent changes needs no file access. Older
     /// changes are read from the files, usually from the page cache.
     pub tail_bytes: u64,
-    /// With less free space the disk is nearly full: no index checkpoint is written, and rewriting takes as little space
-    /// as it can. The default has room for a segment of the raft log, the unsynced batches and a rewritten segment.
+    /// With less free space than this, the disk counts as nearly full: no index checkpoint is written, and
+    /// rewriting takes as little space as it can. The default has room for a segment of the raft log, the
+    /// unsynced batches and a rewritten segment.
     pub disk_reserve: u64,
 }
 
@@ -93,9 +94,11 @@ pub struct Store {
     /// Bytes of all segments and unsynced batches. `live` counts only the live records.
     pub(crate) size: AtomicU64,
     pub(crate) live: AtomicU64,
-    /// Number of calls of [`mark_dead`](Self::mark_dead) that have ended.
+    /// Number of completed calls of [`mark_dead`](Self::mark_dead). A change invalidates the cached size of
+    /// the kept tombstones.
     pub(crate) dead_marks: AtomicU64,
-    /// Segments that begin before this revision are compressed, or are not going to be.
+    /// Segments that begin before this revision have been considered for compression: each is either
+    /// compressed or was skipped.
     pub(crate) examined_before: AtomicI64,
     /// Cloned by each snapshot, so that the reference count is the number of snapshots plus one.
     pub(crate) snapshots: Arc<()>,
@@ -105,8 +108,8 @@ pub struct Store {
 }
 
 impl Store {
-    /// Takes over a batch, in memory only. When this returns, the batch can be read. It is durable after the
-    /// next [`sync_step`](Self::sync_step). One thread appends all batches, in order.
+    /// Appends a batch in memory only. When this returns, the batch can be read. It is durable after the next
+    /// [`sync_step`](Self::sync_step). One thread appends all batches, in order.
     pub fn append(&self, batch: SealedBatch) -> Backlog {
         let live: u64 = batch.changes.iter().map(|change| u64::from(change.len())).sum();
         self.size.fetch_add(batch.bytes.len() as u64, Ordering::Relaxed);
@@ -180,7 +183,7 @@ impl Store {
         sealed.sum::<u64>() + state.open.plain_bytes
     }
 
-    /// Bytes of the segments that begin up to this revision, and still wait for their compression.
+    /// Bytes of the segments that begin at or before `revision` and are still waiting to be compressed.
     pub fn uncompressed_bytes(&self, revision: i64) -> u64 {
         if !self.options.compression {
             return 0;
@@ -193,7 +196,8 @@ impl Store {
                 waiting += segment.len;
             }
         }
-        // A sync may lag, and a busy one seals late.
+        // Count the unsealed data too once it exceeds a full segment: syncing may lag behind, and under heavy
+        // load it seals late.
         if state.open.first <= revision && unsealed > self.segment_target() {
             waiting += unsealed;
         }
@@ -219,8 +223,8 @@ impl Store {
         assert_eq!(self.live.load(Ordering::Relaxed), live);
     }
 
-    /// Removes a file that the store no longer uses. Readers may still have its handle. If this fails, the next start
-    /// removes the file.
+    /// Removes a file that the store no longer uses. Readers may still have its handle. If this fails, the
+    /// next start removes the file.
     pub(crate) fn remove_gradually(&self, name: &str, read_handle: Option<&Arc<dyn File>>) {
         let _ = self.removed.remove(&*self.disk, &self.dir.join(name), read_handle);
     }

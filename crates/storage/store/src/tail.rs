@@ -20,7 +20,7 @@ use types::Revision;
 #[derive(Default)]
 pub(crate) struct Tail {
     batches: VecDeque<Recent>,
-    /// Older changes are no longer in memory.
+    /// Changes before this revision are no longer in memory.
     dropped_before: Revision,
     /// How many batches, from the front, are synced.
     synced: usize,
@@ -39,8 +39,8 @@ struct Recent {
 }
 
 impl Recent {
-    /// The position of a change if all transactions of the batch are as large as the last one. That is common, and a
-    /// search would wait for memory at each of its steps.
+    /// Guesses the index of `rev` in the batch, assuming that all transactions have as many changes as the
+    /// last one. That is common, and it avoids a binary search with a cache miss at each step.
     fn guess(&self, rev: Revision) -> usize {
         let changes_of_txn = self.last.sub as usize + 1;
         let txns_from_end = (self.last.main - rev.main) as usize + 1;
@@ -105,7 +105,8 @@ impl Tail {
         if rev < self.dropped_before {
             return None;
         }
-        // Comparing single numbers needs no branches, which a search would mispredict.
+        // Compare revisions as single integers: that needs no branches, which a binary search would
+        // mispredict.
         let number = |rev: Revision| i128::from(rev.main) << 32 | i128::from(rev.sub);
         let at = self.batches.partition_point(|recent| number(recent.last) < number(rev));
         let recent = self.batches.get(at)?;

@@ -1,11 +1,11 @@
-//! Checks what the last start took from an index checkpoint.
+//! Verifies, in the background, the segments that recovery skipped because of an index checkpoint.
 //!
-//! A start that uses an index checkpoint reads only the newest segments. Damage in the others is found when a
-//! record is read, which may be years later. So they are read once in the background after each start, and the server has
-//! all segments read again from time to time.
+//! A start that uses an index checkpoint reads only the newest segments. Damage in the others would only be
+//! found when a record is read, which may be years later. So they are read once in the background after each
+//! start, and the server verifies all segments again from time to time.
 //!
-//! The versions in the key index are compared with the records, too. Older releases could count them wrongly after a
-//! crash, and each checkpoint passes them on to the next.
+//! The versions in the key index are compared with the records, too. Older releases could count them wrongly
+//! after a crash, and each checkpoint passes them on to the next.
 
 use std::sync::Arc;
 
@@ -25,17 +25,17 @@ use crate::state::{StoreState, segment_of};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Verified {
     pub has_more: bool,
-    /// Number of keys whose version in the index was wrong, and is right now.
+    /// Number of keys whose wrong version in the index was corrected.
     pub corrected_keys: u64,
 }
 
-/// The remaining segments.
+/// The progress of a verification: the segments that remain to be checked.
 #[derive(Default)]
 pub(crate) struct Verification {
-    /// IDs and first revisions of the segments, the next one last.
+    /// IDs and first revisions of the remaining segments, in reverse order.
     segments: Vec<(u64, i64)>,
     current: Option<Current>,
-    /// ID of the last segment that was begun.
+    /// ID of the segment whose check began last, so that the output of a merge is not checked twice.
     begun: Option<u64>,
 }
 
@@ -60,7 +60,8 @@ impl Verification {
         }
     }
 
-    /// Returns the next segment, or the one that it was rewritten to unless that was checked.
+    /// Returns the next segment to check. If that segment was rewritten meanwhile, returns its replacement,
+    /// or `None` if the replacement was already checked.
     fn next_segment(&mut self, state: &StoreState) -> Option<Arc<Segment>> {
         let (id, first) = self.segments.pop()?;
         if id == state.open.id {
@@ -73,7 +74,8 @@ impl Verification {
 }
 
 impl Store {
-    /// Has the next calls of [`verify_step`](Self::verify_step) check all segments. Waits for a load that is in progress.
+    /// Makes the following calls of [`verify_step`](Self::verify_step) check all segments. Waits for a load
+    /// that is in progress.
     pub fn verify_all(&self) {
         let mut verification = self.verification.lock();
         let state = self.state.read();
@@ -81,12 +83,12 @@ impl Store {
         *verification = Verification { segments: segments.collect(), ..Verification::default() };
     }
 
-    /// Checks about `budget` bytes of the segments that the index checkpoint covered when the store was opened. `mvcc`
-    /// must belong to this store. Damage is reported once, with file and offset; the next call continues with the next
-    /// segment.
+    /// Checks about `budget` bytes of the segments that the index checkpoint covered when the store was
+    /// opened. `mvcc` must belong to this store. Damage is reported once, with file and offset; the next call
+    /// continues with the next segment.
     pub fn verify_step(&self, mvcc: &Mvcc, budget: u64) -> Result<Verified, ReadError> {
         let mut verified = Verified { has_more: true, corrected_keys: 0 };
-        // A load has the lock until it ends.
+        // A load holds this lock until it ends, so skip the step instead of waiting.
         let Some(mut verification) = self.verification.try_lock() else {
             return Ok(verified);
         };
@@ -156,7 +158,7 @@ impl Current {
     }
 }
 
-/// Compares the index with the record of a put. Returns whether the index was wrong.
+/// Corrects the key index if it disagrees with the record of a put. Returns whether the index was wrong.
 fn correct_index(mvcc: &Mvcc, put: Frame<'_>, dictionary: &[u8]) -> Result<bool, &'static str> {
     let decompressed =
         put.is_compressed.then(|| decompress(put.body, dictionary, &mut BytesMut::new())).transpose()?;

@@ -22,12 +22,12 @@ use crate::segment::{Segment, SegmentFile};
 use crate::state::{PendingWrite, StorePosition};
 use crate::{Store, Tables};
 
-/// Sealing takes a dozen disk operations, and a small store that grows quickly would do it in nearly every sync. So a
-/// sync of at least `BUSY_SYNC_BYTES` seals no segment below `BUSY_SEGMENT_BYTES`.
+/// Sealing takes a dozen disk operations, and a small store that grows quickly would do it in nearly every
+/// sync. So a sync of at least `BUSY_SYNC_BYTES` seals no segment below `BUSY_SEGMENT_BYTES`.
 const BUSY_SYNC_BYTES: u64 = 256 << 10;
 const BUSY_SEGMENT_BYTES: u64 = 8 << 20;
 
-/// What has to be known about the files to continue writing.
+/// The state of the store's files. It is protected by the writer lock.
 pub(crate) struct Writer {
     /// The current manifest.
     pub manifest: Manifest,
@@ -36,7 +36,7 @@ pub(crate) struct Writer {
     pub tables: Arc<Tables>,
     /// The end of the records that the state checkpoint includes, if there is a checkpoint.
     pub checkpoint: Option<StorePosition>,
-    /// Size of the state checkpoint, and number of bytes written to segments since.
+    /// Size of the state checkpoint. The next field counts the bytes written to segments since then.
     pub checkpoint_bytes: u64,
     pub bytes_since_checkpoint: u64,
     pub index_coverage: IndexCoverage,
@@ -44,7 +44,7 @@ pub(crate) struct Writer {
     /// IDs of segments that are not compressed because it would save too little.
     pub incompressible: HashSet<u64>,
     /// IDs of segments in which a job could not read a live record, and their live bytes at that time. Such a
-    /// segment is tried again when more of it has died, because the damaged record may be among that.
+    /// segment is retried once more of its records have died, because the damaged record may be one of them.
     pub damaged: HashMap<u64, u64>,
     /// The rewrite that is in progress.
     pub job: Option<Job>,
@@ -52,7 +52,8 @@ pub(crate) struct Writer {
     pub index_job: Option<IndexJob>,
     /// Size of the last index checkpoint that was abandoned for lack of space; 0 after a complete one.
     pub abandoned_index_bytes: u64,
-    /// Whether no segment may be rewritten, because new content that is being written needs the current ones.
+    /// Set while an `Extension` is being written. No segment may be rewritten then, because the new manifest
+    /// will list the current segments.
     pub keeps_segments: bool,
     /// Whether a disk error occurred, after which the content of the files is unknown.
     pub poisoned: bool,
@@ -61,7 +62,7 @@ pub(crate) struct Writer {
 /// A new manifest, and the checkpoints to write with it.
 pub(crate) struct Edit {
     pub manifest: Manifest,
-    /// Write a state checkpoint as of the last synced commit, which ends here.
+    /// If set, write a state checkpoint as of the last synced commit, which ends at this position.
     pub state: Option<StorePosition>,
     /// Write this dead checkpoint.
     pub dead: Option<DeadFile>,
@@ -128,8 +129,8 @@ impl Writer {
         manifest.segments.pop();
         manifest.segments.extend([full, next.open_entry()]);
         let start = StorePosition { segment_id: next.id, offset: next.len };
-        // There is a new checkpoint only after at least as many bytes of segments, so checkpoints at most
-        // double the bytes written.
+        // Write a new state checkpoint only after segments have grown by at least the size of the last one,
+        // so that checkpoints at most double the bytes written.
         let state = (self.bytes_since_checkpoint >= self.checkpoint_bytes).then_some(start);
         self.edit(store, Edit { manifest, state, dead: None })?;
         store.size.fetch_add(next.len, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Buffered reading of a file. It takes the memory of the largest record, not of the whole file.
+//! Buffered reading of a file. It needs only as much memory as the largest record, not the whole file.
 
 use std::io;
 use std::ops::Range;
@@ -28,8 +28,7 @@ impl<'a> BufferedFile<'a> {
         self.len
     }
 
-    /// Returns the content of the file from offset `at`: `min_len` bytes or more, or fewer if the file ends
-    /// before.
+    /// Returns at least `min_len` bytes of the file from offset `at`, or fewer if the file ends first.
     pub fn get(&mut self, at: u64, min_len: u64) -> io::Result<&[u8]> {
         let left = self.len.saturating_sub(at);
         let end = self.start + self.buffer.len() as u64;

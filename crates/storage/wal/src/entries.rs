@@ -4,12 +4,13 @@ use bytes::Bytes;
 use proto::raftpb::Entry;
 use types::Index;
 
-/// Limits the data that is kept of the entries of a log. An entry whose data is dropped keeps its index, term and type.
+/// Limits the memory for entry data while a log is read. An entry whose data is dropped keeps its index, term
+/// and type.
 #[derive(Clone, Copy)]
 pub struct DataLimit<'a> {
-    /// The last entries keep their data, as far as it fits into this size.
+    /// The newest entries keep their data, up to this total size.
     pub bytes: usize,
-    /// Whether the reader can do without the data of an earlier entry.
+    /// Whether the caller allows an older entry's data to be dropped.
     pub can_drop: &'a dyn Fn(&Entry) -> bool,
 }
 
@@ -20,11 +21,11 @@ impl DataLimit<'static> {
 pub(crate) struct Entries<'a> {
     limit: DataLimit<'a>,
     all: Vec<Entry>,
-    /// Position of the first one of the last entries, which fit into the limit.
+    /// Position in `all` where the newest entries begin, whose data together fits into the limit.
     recent: usize,
     /// Size of the data from `recent` on.
     recent_bytes: usize,
-    /// No later entry has lost its data.
+    /// Entries after this index all still have their data.
     dropped: Index,
 }
 
@@ -55,7 +56,7 @@ impl<'a> Entries<'a> {
         }
     }
 
-    /// Keeps the first `len` entries. There must be as many.
+    /// Keeps the first `len` entries. `len` must not exceed the number of entries.
     pub fn truncate(&mut self, len: usize) {
         let removed = &self.all[len.max(self.recent)..];
         self.recent_bytes -= removed.iter().map(data_bytes).sum::<usize>();

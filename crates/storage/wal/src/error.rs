@@ -30,7 +30,7 @@ pub enum OpenError {
     NoSnapshot {
         /// The snapshot's index.
         index: Index,
-        /// Its term.
+        /// The snapshot's term.
         term: Term,
     },
     /// Data that had been synced has changed since.

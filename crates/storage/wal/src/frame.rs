@@ -10,7 +10,8 @@ pub(crate) const LENGTH_BYTES: usize = 8;
 /// The bits of the length field that hold the size of the record.
 const SIZE_MASK: u64 = (1 << 56) - 1;
 
-/// Size of the offset in a sync mark: enough for files of 256 TiB.
+/// Size of the file offset in a sync mark, the record that is written first after each sync. Enough for files
+/// of 256 TiB.
 const SYNC_MARK_DATA_BYTES: usize = 6;
 
 /// Upper limit for the size of a sync mark's frame.
@@ -171,8 +172,8 @@ pub(crate) enum Value<'a> {
     Bytes(&'a [u8]),
 }
 
-/// The fields of a protobuf message, in the order written. Iteration stops at the first bytes that are not a
-/// field of the two wire types in use, and leaves them in `0`.
+/// Iterates over the fields of a protobuf message, in the order written. It stops at the first bytes that are
+/// not a varint or length-delimited field, and leaves the unread bytes in `self.0`.
 pub(crate) struct Fields<'a>(pub &'a [u8]);
 
 impl<'a> Iterator for Fields<'a> {
@@ -233,7 +234,8 @@ impl Encoder {
         self.bytes.resize(self.bytes.len() + size.next_multiple_of(8) - size, 0);
     }
 
-    /// Appends a sync mark. `offset` is the position of the buffer in the file.
+    /// Appends a sync mark, which shows recovery that everything before it was synced. `offset` is the
+    /// position of the buffer in the file.
     pub fn push_sync_mark(&mut self, offset: u64) {
         let own = offset + self.bytes.len() as u64;
         self.push(WalRecordType::Checksum, &[&sync_mark_data(own)]);

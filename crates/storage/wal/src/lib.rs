@@ -36,11 +36,11 @@
 //! ```
 //!
 //! Guarantees: the next [`Wal::open`] returns everything that [`Wal::sync`] confirmed, or fails with the file
-//! and offset of the damage. No file content makes this crate panic, or allocate more memory than the file is
-//! long. Reading a healthy log takes the memory of its entries, or less with a [`DataLimit`].
+//! and offset of the damage. No file content makes this crate panic, or allocate more memory than the size of
+//! the file. Reading a healthy log needs as much memory as its entries, or less with a [`DataLimit`].
 //!
-//! Deliberately missing: compression and encryption, which the format does not have, and repair of anything
-//! but a torn write at the end, which only the other members can do.
+//! Deliberately missing: compression and encryption, because etcd's format has neither, and repair of
+//! anything but a torn write at the end, because that needs data from other members.
 
 mod buffered;
 mod entries;

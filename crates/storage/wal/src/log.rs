@@ -26,12 +26,13 @@ use crate::{
 /// batch.
 const BUFFER_KEPT_BYTES: usize = 1 << 20;
 
-/// On a full disk, a segment ends when less than its size divided by this is left: 8 MB by default.
+/// On a full disk, a segment is ended early once its unused space is below its size divided by this number: 8
+/// MB by default.
 const FULL_DISK_MARGIN_PART: u64 = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// A segment that reaches this size is followed by a new one.
+    /// A new segment is started when the current one reaches this size.
     pub segment_bytes: u64,
     /// Segments that are no longer needed are removed, oldest first, until this many segments are left:
     /// etcd's `--max-wals`. 0: none is ever removed.
@@ -68,11 +69,12 @@ pub struct Wal {
     metadata: Bytes,
     /// Oldest first. The last one receives the next write, unless `next` is set.
     segments: VecDeque<Segment>,
-    /// The new segment that the buffer starts, if it starts one.
+    /// Set if the write buffer starts a new segment: the name that this segment will get.
     next: Option<Name>,
     /// Offset in the segment at which the buffer will be written.
     end: u64,
-    /// Up to this offset, each block of the segment has been written at least once.
+    /// Up to this offset, each block of the segment has been written at least once, with records or with
+    /// zeros.
     filled: u64,
     encoder: Encoder,
     /// The newest hard state appended.
@@ -82,7 +84,8 @@ pub struct Wal {
     /// Whether something was appended since the last write.
     dirty: bool,
     must_sync: bool,
-    /// Whether the next record is the first after a sync, and needs a sync mark before it.
+    /// Whether the next record is the first after a sync. It is then preceded by a sync mark, which shows
+    /// recovery that everything before it is durable.
     sync_mark_due: bool,
     /// Whether the last write was not synced.
     unsynced: bool,
@@ -93,7 +96,7 @@ pub struct Wal {
 
 struct Segment {
     name: Name,
-    /// Open and locked as long as the segment is needed.
+    /// The open, locked file. `None` once the segment is no longer needed.
     file: Option<Arc<dyn File>>,
 }
 
@@ -124,7 +127,8 @@ impl Wal {
         wal.begin_segment(Name { sequence: 0, first: 0 });
         wal.save_snapshot(&walpb::Snapshot::default());
         wal.append(entries, hard_state);
-        // The first segment gets its name when all of this is durable.
+        // The first segment gets its final name only after all these records are durable, which makes the
+        // creation atomic.
         wal.write_buffer()?;
         Ok(wal)
     }
@@ -134,8 +138,8 @@ impl Wal {
         Ok(!names.is_empty())
     }
 
-    /// Returns the snapshots that the log in `dir` has a record of and that are committed, oldest first. A
-    /// member may start from each of them. Reads the whole log and changes nothing.
+    /// Returns the committed snapshots that are recorded in the log in `dir`, oldest first. A member may
+    /// start from any of them. Reads the whole log and changes nothing.
     pub fn snapshots(disk: &dyn Disk, dir: &Path) -> Result<Vec<walpb::Snapshot>, OpenError> {
         let mut snapshots = Snapshots::default();
         let open = |_, path: &Path| disk.open(path).map_err(io_error(path));
@@ -155,7 +159,7 @@ impl Wal {
         Wal::read(disk, dir, start)?.open(options)
     }
 
-    /// The first half of [`open`](Self::open), which changes nothing: locks the log, reads it and checks it.
+    /// The read-only first half of [`open`](Self::open): locks the log, reads it and checks it.
     pub fn read(disk: Arc<dyn Disk>, dir: &Path, start: &walpb::Snapshot) -> Result<UnopenedWal, OpenError> {
         Wal::read_within(disk, dir, start, DataLimit::NONE)
     }
@@ -249,9 +253,9 @@ impl Wal {
 
     /// Appends the record of a snapshot that has been written to the disk. In memory only.
     ///
-    /// A snapshot contains only committed entries. The log records this with a hard state before it continues
-    /// after the snapshot. Otherwise a torn write could leave entries that follow an uncommitted snapshot,
-    /// and so follow nothing.
+    /// A snapshot contains only committed entries, so this also appends a hard state that commits the
+    /// snapshot's index. Otherwise a torn write could leave later entries behind a snapshot that recovery
+    /// ignores as uncommitted, and the log would have a gap.
     pub fn save_snapshot(&mut self, snapshot: &walpb::Snapshot) {
         self.push(WalRecordType::Snapshot, &[&snapshot.encode_to_vec()]);
         self.must_sync = true;
@@ -260,7 +264,8 @@ impl Wal {
         if snapshot.index > commit {
             let hard_state = raftpb::HardState {
                 term: term.max(snapshot.term),
-                // This member has not voted in a later term, or the log would contain that term.
+                // Clear the vote if the snapshot raises the term. This member can't have voted in that term,
+                // or the log would already contain it.
                 vote: if snapshot.term > term { 0 } else { vote },
                 commit: snapshot.index,
             };
@@ -293,9 +298,9 @@ impl Wal {
     }
 
     /// Releases the segments whose entries are all at or below `index`, the index of a snapshot whose record
-    /// in the log is synced. The files are unlocked, and removed, oldest first, until [`Options::files_max`]
-    /// segments are left. If the disk has no room for the next segment, all of them are removed. Returns how many were
-    /// removed. Their space is freed by [`removed`](Self::removed).
+    /// in the log is synced. Released files are unlocked, and removed, oldest first, until
+    /// [`Options::files_max`] segments are left. If the disk has no room for the next segment, all released
+    /// files are removed. Returns how many were removed. Their space is freed by [`removed`](Self::removed).
     ///
     /// # Errors
     /// Not fatal: the next call tries again.
@@ -327,7 +332,8 @@ impl Wal {
         self.preparer.clone()
     }
 
-    /// Returns the removed segments. Another thread should free their space, because that takes longer than a sync.
+    /// Returns the removed segments. Another thread should free their space, because that takes longer than a
+    /// sync.
     pub fn removed(&self) -> Arc<RemovedFiles> {
         self.removed.clone()
     }
@@ -378,8 +384,8 @@ impl Wal {
         Ok(Synced { bytes, durable })
     }
 
-    /// The last write of a segment usually exceeds its reserved space. On a full disk that would fail, so the log moves
-    /// on to the prepared segment earlier.
+    /// Whether to move on to the next segment. The last write of a segment usually exceeds its reserved
+    /// space, which would fail on a full disk. In that case the log switches to the prepared segment early.
     fn is_segment_complete(&self) -> bool {
         let (rest, margin) = (self.rest_of_segment(), self.options.segment_bytes / FULL_DISK_MARGIN_PART);
         rest == 0 || rest < margin && self.preparer.is_ready() && self.disk.free_bytes(&self.dir) < margin
@@ -390,8 +396,9 @@ impl Wal {
         self.options.segment_bytes.saturating_sub(self.end)
     }
 
-    /// The zeros to write after records that end at this offset. The first write to a reserved block changes the file's
-    /// metadata, so its sync takes twice as long. In a segment that was not prepared, one sync does that for many blocks.
+    /// Returns the zeros to write after records that end at offset `end`. The first write to a reserved block
+    /// changes the file's metadata, which doubles the time of its sync. If the segment was not zero-filled in
+    /// advance, writing zeros ahead pays that cost once for many blocks.
     fn zeros_after(&self, end: u64) -> &'static [u8] {
         let reserved = self.options.segment_bytes.saturating_sub(end);
         if end > self.filled && self.preparer.needs_zeros() { preparer::zeros(reserved) } else { &[] }
@@ -453,7 +460,7 @@ impl UnopenedWal {
     /// Cuts off a torn write at the end, and makes the rest durable.
     pub fn open(self, options: Options) -> Result<(Wal, Replay), OpenError> {
         let UnopenedWal { mut replay, last, disk, dir, segments, tail, .. } = self;
-        // Leftovers are removed first, because the repair and the allocation may need their space.
+        // Remove leftover temporary files first, because the repair and the allocation may need their space.
         remove_leftovers(&*disk, &dir).map_err(io_error(&dir))?;
         replay.repaired = tail.repair(&*disk).map_err(io_error(&tail.path))?;
         let reserved = tail.file.allocate(options.segment_bytes);
@@ -461,7 +468,8 @@ impl UnopenedWal {
         written.map_err(io_error(&tail.path))?;
 
         let RecordBoundary { at, crc } = tail.end.position;
-        // Most segments but the first are filled. A wrong guess only costs time.
+        // Assume that the segment is already zero-filled unless it is the log's first, which is never
+        // prepared in advance. A wrong guess only costs time.
         let is_first = segments.back().is_some_and(|last| last.name.sequence == 0);
         let mut wal = Wal::new(disk, &dir, options, replay.metadata.clone());
         wal.segments = segments;
@@ -484,8 +492,9 @@ struct Tail {
 }
 
 impl Tail {
-    /// Cuts off a torn write at the end, after copying it for later inspection. Without room for the copy, nothing
-    /// is cut: a zeroed sector in acknowledged records looks the same. The cut is not synced.
+    /// Cuts off a torn write at the end, after copying it for later inspection. If the copy fails, nothing is
+    /// cut, because a zeroed sector in acknowledged records looks the same as a torn write. The cut is not
+    /// synced.
     fn repair(&self, disk: &dyn Disk) -> io::Result<Option<Repaired>> {
         if !self.end.torn {
             return Ok(None);
@@ -497,8 +506,8 @@ impl Tail {
         Ok(Some(Repaired { file: self.path.clone(), offset, copy }))
     }
 
-    /// Copies the torn write to the same offset of a sparse file. A full disk is a common cause of torn writes, and
-    /// has no room for the whole segment.
+    /// Copies only the torn write, to the same offset of a sparse file. Torn writes are often caused by a
+    /// full disk, which has no room for a copy of the whole segment.
     fn copy_to(&self, disk: &dyn Disk, path: &Path) -> io::Result<()> {
         let tmp = disk::with_suffix(path, ".tmp");
         let copy = disk.create(&tmp)?;
@@ -516,7 +525,8 @@ impl Tail {
     }
 }
 
-/// Reads the last segments of a log, and calls `visit` with each record. Returns the last segment.
+/// Reads the segments in `names`, which must end with the log's last segment, and calls `visit` with each
+/// record. Returns the last segment.
 fn read_segments(
     dir: &Path,
     names: &[Name],

@@ -8,17 +8,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use disk::{Disk, File, IfTaken};
 use parking_lot::Mutex;
 
-/// Most bytes of zeros that are written for one sync. Small, so that appends do not wait for long.
+/// Maximum number of zero bytes written per sync. It is small so that appends do not wait for long.
 const ZEROS_BYTES: usize = 256 << 10;
 static ZEROS: [u8; ZEROS_BYTES] = [0; ZEROS_BYTES];
 
-/// While synced writes have this many bytes on average, nothing is filled with zeros. That would double the load of the
-/// disk, and a large write gains little from it.
+/// Segments are not zero-filled while synced writes average at least this many bytes. Filling would double
+/// the disk load, and large writes gain little from it.
 const LARGE_WRITE_BYTES: u64 = 16 << 10;
-/// About this many of the last writes count for the average.
+/// The moving average of write sizes covers about this many writes.
 const AVERAGED_WRITES: u64 = 16;
 
-/// The zeros for one sync, but no more than `room`.
+/// Returns the zeros to write with one sync, at most `room` bytes.
 pub(crate) fn zeros(room: u64) -> &'static [u8] {
     &ZEROS[..room.min(ZEROS_BYTES as u64) as usize]
 }
@@ -33,7 +33,8 @@ struct PreparerState {
     dir: PathBuf,
     segment_bytes: u64,
     ready: Mutex<Option<Prepared>>,
-    /// Held while the file is created, filled a step further, or taken. It is locked before `ready`.
+    /// Held while the prepared file is created, zero-filled by one step, or taken by the log. Lock it before
+    /// `ready`.
     turn: Mutex<()>,
     /// Number of files created so far, which is part of the name of the next one.
     files_created: AtomicU64,
@@ -46,7 +47,7 @@ struct PreparerState {
 struct Prepared {
     path: PathBuf,
     file: Arc<dyn File>,
-    /// Number of zeros at its beginning.
+    /// Number of bytes at the start of the file that are zero-filled so far.
     filled: u64,
 }
 
@@ -72,14 +73,16 @@ impl Preparer {
         self.0.reserved_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Bytes that the log can still append: the reserved space, and as many whole segments as fit on the disk.
+    /// Bytes that the log can still append: the reserved space, and as many whole segments as fit on the
+    /// disk.
     pub fn appendable_bytes(&self) -> u64 {
         let free = self.0.disk.free_bytes(&self.0.dir);
         let reserved = self.0.reserved_bytes.load(Ordering::Relaxed);
         reserved.saturating_add(free - free % self.0.segment_bytes)
     }
 
-    /// A single huge write does not make the average large.
+    /// Adds a synced write to the moving average. Its size is capped, so that a single huge write does not
+    /// make the average large.
     pub(crate) fn count_write(&self, bytes: u64) {
         let earlier = self.0.write_bytes.load(Ordering::Relaxed) * (AVERAGED_WRITES - 1);
         let average = (earlier + bytes.min(2 * LARGE_WRITE_BYTES)) / AVERAGED_WRITES;
@@ -95,16 +98,16 @@ impl Preparer {
         self.0.ready.lock().is_some()
     }
 
-    /// Whether the disk has space for a file.
+    /// Whether the disk has space for another segment.
     pub fn has_room(&self) -> bool {
         self.0.disk.free_bytes(&self.0.dir) >= self.0.segment_bytes
     }
 
-    /// Creates a file if none is prepared. Its space is reserved. Unless the log's writes are large, it is also filled
-    /// with zeros, so that syncing them does not have to update the file's metadata.
+    /// Creates a file if none is prepared. Its space is reserved. Unless the log's writes are large, it is
+    /// also filled with zeros, so that syncing them does not have to update the file's metadata.
     ///
-    /// Calls `next_step` before each write. It may pause, so that the disk has time for others, and returns the most
-    /// bytes to write.
+    /// Calls `next_step` before each write of zeros. The callback may sleep, to leave the disk to other work,
+    /// and returns the maximum size of the write.
     ///
     /// # Errors
     /// Not fatal: the log creates the file itself when it needs one.
@@ -113,7 +116,8 @@ impl Preparer {
         if self.is_ready() {
             return Ok(());
         }
-        // The log may take the file at once, because a full disk has no room for a second one.
+        // Offer the file to the log before it is zero-filled: on a full disk, the log could not create a
+        // second one.
         let prepared = self.make()?;
         let (path, file, mut filled) = (prepared.path.clone(), prepared.file.clone(), 0);
         *self.0.ready.lock() = Some(prepared);
@@ -138,7 +142,8 @@ impl Preparer {
         Ok(())
     }
 
-    /// If the removal fails, the next start removes the file.
+    /// Removes a prepared file and releases its reservation. If the removal fails, the next start removes the
+    /// file.
     fn discard(&self, path: &Path) {
         self.use_reserved(self.0.segment_bytes);
         let _ = self.0.disk.remove(path);
@@ -149,7 +154,8 @@ impl Preparer {
         let number = self.0.files_created.fetch_add(1, Ordering::Relaxed);
         let path = self.0.dir.join(format!("next-{number}.tmp"));
         let file = self.0.disk.create(&path)?;
-        // Counted first, so that the space never seems to be gone while it is being allocated.
+        // Count the reservation before allocating. Otherwise `appendable_bytes` would briefly see the space
+        // as neither free nor reserved.
         self.add_reserved(self.0.segment_bytes);
         file.allocate(self.0.segment_bytes).inspect_err(|_| self.discard(&path))?;
         Ok(Prepared { path, file, filled: 0 })

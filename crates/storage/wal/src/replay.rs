@@ -21,7 +21,7 @@ pub struct Replay {
     /// cluster.
     pub metadata: Bytes,
     /// The newest term, vote and commit index. After a torn write the term may be lower than that of the last
-    /// entry, which was then never acknowledged.
+    /// entry; that entry was then never acknowledged.
     pub hard_state: raftpb::HardState,
     /// The entries after the snapshot, without gaps.
     pub entries: Vec<raftpb::Entry>,
@@ -65,9 +65,9 @@ pub(crate) struct Replayer<'a> {
 /// Entries at the end of the log whose predecessors are missing.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Orphans {
-    /// The offset of the first one's record.
+    /// Position of the first orphaned entry's record.
     pub position: RecordBoundary,
-    /// Index of the first one.
+    /// Raft index of the first orphaned entry.
     index: Index,
 }
 
@@ -123,7 +123,8 @@ impl<'a> Replayer<'a> {
         };
         match follows {
             Ok(()) => self.entries.push(entry),
-            // The snapshot `start` came from the leader and has replaced the entries before its record.
+            // A mismatch before the record of snapshot `start` is not damage: that snapshot came from the
+            // leader and replaced these entries.
             Err(_) if !self.found_start => self.entries.truncate(0),
             Err(Damage::Gap { index }) if self.uncommitted.is_some() => {
                 self.orphans = Some(Orphans { position, index });
@@ -148,7 +149,7 @@ impl<'a> Replayer<'a> {
         Ok(())
     }
 
-    /// Checks the result. To be called after the last record.
+    /// Checks that the log has all committed entries. Call this after the last record.
     pub fn check(&self) -> Result<(), Damage> {
         let commit = self.replay.hard_state.commit;
         let last = self.entries.last().map_or(self.start.index, |entry| entry.index);
@@ -162,7 +163,7 @@ impl<'a> Replayer<'a> {
     }
 }
 
-/// The snapshots that a log has a record of, and its commit index.
+/// Collects the snapshots that are recorded in a log, and the log's commit index.
 #[derive(Default)]
 pub(crate) struct Snapshots {
     found: Vec<walpb::Snapshot>,
@@ -179,8 +180,8 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Returns the snapshots that a member may start from. One above the commit index is left out: its write
-    /// was cut short before the hard state.
+    /// Returns the snapshots that a member may start from. A snapshot above the commit index is left out,
+    /// because the write that recorded it was cut short before its hard state.
     pub fn usable(mut self) -> Vec<walpb::Snapshot> {
         self.found.retain(|snapshot| snapshot.index <= self.commit);
         self.found

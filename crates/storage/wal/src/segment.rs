@@ -1,9 +1,9 @@
 //! Segment files: their names, reading one, and finding where its records end.
 //!
 //! Each segment except the last was synced before the next one got its name, so it is either intact or
-//! damaged. The last one may end in a write that a power loss cut short. The member starts without a torn
-//! write, but must not start with a damaged log. [`classify_tail`] decides which of the two it is: what a
-//! torn write cannot explain is damage.
+//! damaged. The last one may end in a write that a power loss cut short. A member may discard such a torn
+//! write and start, but must not start with a damaged log. [`classify_tail`] distinguishes the two: anything
+//! that a torn write cannot explain counts as damage.
 
 use std::io;
 
@@ -38,7 +38,8 @@ impl Name {
         (name.file_name() == file).then_some(name)
     }
 
-    /// The checksum that the segment starts with, if the name determines it: it is 0 in the first segment.
+    /// The segment's initial checksum, if it is known without the previous segment: 0 for the first segment
+    /// of a log.
     pub fn initial_crc(&self) -> Option<u32> {
         (self.sequence == 0).then_some(0)
     }
@@ -58,7 +59,7 @@ pub(crate) fn newest_segments(files: &[String]) -> Vec<Name> {
     names.split_off(names.len().saturating_sub(connected + 1))
 }
 
-/// The context from other segments for reading a segment.
+/// Information from the rest of the log that is needed to read a segment.
 pub(crate) struct Context {
     /// The running checksum at the end of the previous segment, if known.
     pub previous_crc: Option<u32>,
@@ -82,7 +83,8 @@ pub(crate) struct SegmentEnd {
     pub position: RecordBoundary,
     /// Whether a torn write follows.
     pub torn: bool,
-    /// The last sync mark, or the end of the header. Only what precedes it is known to be durable.
+    /// Position of the last sync mark, or the end of the header if there is none. Only the records before it
+    /// are known to be durable.
     pub synced: RecordBoundary,
 }
 
@@ -136,8 +138,8 @@ pub(crate) fn read(
     }
 }
 
-/// Makes the records after the last sync mark durable. The last process may have ended before their sync, or
-/// because that failed.
+/// Makes the records after the last sync mark durable by writing them again. The previous process may have
+/// exited before syncing them, or because that sync failed.
 pub(crate) fn write_again(file: &dyn File, end: SegmentEnd) -> io::Result<()> {
     let RecordBoundary { mut at, mut crc } = end.synced;
     disk::write_again(file, at..end.position.at)?;
@@ -189,15 +191,15 @@ enum Tail {
     Clean,
     /// The remains of a write that was never synced.
     Torn(Damage),
-    /// Records that were intact once.
+    /// Records that were once intact and have been corrupted since.
     Damaged(Damage),
 }
 
 /// Classifies what follows the last intact record. `wrong` is the reason why the next frame cannot be read,
 /// or `None` if its length is zero.
 ///
-/// A torn write has lost whole sectors, which read as zeros. So a sector that has any data of the write has
-/// all of it. No sync mark follows a torn write, because a mark is written only after a sync.
+/// A torn write loses whole sectors, which read as zeros. So each sector has either all of its part of the
+/// write or none of it. No sync mark can follow a torn write, because a mark is written only after a sync.
 fn classify_tail(
     segment: &mut BufferedFile<'_>,
     position: RecordBoundary,
@@ -219,7 +221,8 @@ fn classify_tail(
         Damage::Malformed | Damage::Checksum { .. } => has_lost_sector(segment, at)?,
         _ => false,
     };
-    // With a flipped bit in its length, a whole record seems to reach into the zeros after the log, or past the file.
+    // A flipped bit in the length field can make a complete record look torn, by extending it into the zeros
+    // after the log or past the end of the file. So check the record without using its length.
     let mut is_whole = || -> io::Result<bool> {
         let record = segment.get(at, u64::MAX)?.get(LENGTH_BYTES..);
         Ok(record.is_some_and(|record| frame::starts_with_valid_record(record, crc, at == 0)))

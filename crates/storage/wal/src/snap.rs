@@ -23,7 +23,7 @@ pub struct SnapDir {
 pub struct Loaded {
     /// The snapshot to start from; `None`: start from the beginning of the log.
     pub snapshot: Option<raftpb::Snapshot>,
-    /// Newer files that are damaged.
+    /// Damaged files that are newer than `snapshot`.
     pub broken: Vec<PathBuf>,
 }
 
@@ -46,7 +46,7 @@ impl SnapDir {
     /// Opens the directory, creates it if it is missing, and removes unfinished files.
     ///
     /// # Errors
-    /// The disk's error with the path in front, as in the other methods.
+    /// Any I/O error, prefixed with the path, as in the other methods.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path) -> io::Result<Self> {
         disk::create_dir(&*disk, dir).map_err(error_at(dir))?;
         let files = disk.list(dir).map_err(error_at(dir))?;
@@ -73,8 +73,8 @@ impl SnapDir {
     /// [`Wal::snapshots`](crate::Wal::snapshots)).
     ///
     /// # Errors
-    /// The disk's error. A damaged file is not an error: it is renamed to `.broken`, and the next older one
-    /// is tried.
+    /// Any I/O error. A damaged file is not an error: it is renamed to `.broken`, and the next older one is
+    /// tried.
     pub fn load_newest(&self, valid: &[walpb::Snapshot]) -> io::Result<Loaded> {
         let loaded = Self::find_newest(&*self.disk, &self.dir, valid)?;
         for path in &loaded.broken {
@@ -108,8 +108,8 @@ impl SnapDir {
     }
 
     /// Removes the oldest snapshots until `keep` are left, or one if `keep` is 0, and returns how many were
-    /// removed. `recorded` is the newest snapshot that the log has a durable record of. Files newer than that
-    /// are neither counted nor removed, because the log may not know them after a crash. So `recorded` itself
+    /// removed. `recorded` is the newest snapshot that is durably recorded in the log. Newer files are
+    /// neither counted nor removed, because their log records may be lost in a crash. So `recorded` itself
     /// always stays.
     pub fn purge(&self, recorded: &raftpb::SnapshotMetadata, keep: usize) -> io::Result<usize> {
         let mut files = files(&*self.disk, &self.dir)?;
@@ -134,7 +134,6 @@ fn files(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<String>> {
     Ok(files)
 }
 
-/// Returns index and term.
 fn index_and_term(snapshot: &raftpb::Snapshot) -> (types::Index, types::Term) {
     snapshot.metadata.as_ref().map_or((0, 0), |metadata| (metadata.index, metadata.term))
 }

@@ -8,8 +8,8 @@
 //!   several flags wins ([`with_go_flags`]).
 //!
 //! [`parse`] applies all of them. [`surplus`] handles arguments that a command does not need. [`completion`]
-//! makes completion scripts for shells. [`signals`] lets SIGINT and SIGTERM end a program as they end one in
-//! Go. [`output`], [`progress`] and [`terminal`] write what the tools show.
+//! generates shell completion scripts. [`signals`] lets SIGINT and SIGTERM end a program as they end a Go
+//! program. [`output`], [`progress`] and [`terminal`] format the tools' output.
 
 pub mod completion;
 pub mod output;
@@ -25,7 +25,7 @@ use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
 use types::go;
 
-/// Reads a command line as a `T`. `added` names commands that etcd's tool lacks.
+/// Parses a command line into a `T`. `added` lists the commands that Keelson adds to etcd's tool.
 pub fn parse<T: CommandFactory + FromArgMatches>(
     added: &[&str],
     words: impl IntoIterator<Item = OsString>,
@@ -33,8 +33,8 @@ pub fn parse<T: CommandFactory + FromArgMatches>(
     T::from_arg_matches(&matches(with_go_flags(T::command()), added, words)?)
 }
 
-/// Reads a command line by a tree from [`with_go_flags`]. If the tree shows its help when there are no
-/// arguments, a command group without a subcommand does the same, even if it has flags.
+/// Parses a command line with a command tree from [`with_go_flags`]. If the tree prints its help when there
+/// are no arguments, a command group without a subcommand prints its help too, even if flags were given.
 pub fn matches(
     mut tree: Command,
     added: &[&str],
@@ -67,7 +67,7 @@ pub fn with_go_flags(command: Command) -> Command {
         .mut_subcommands(with_go_flags)
 }
 
-/// Makes a flag a switch that may be followed by `=` and a boolean.
+/// Makes `arg` a Go-style boolean flag: `--flag` means true, and `--flag=false` is accepted too.
 fn switch(arg: Arg) -> Arg {
     let arg = if arg.get_default_values().is_empty() {
         arg.default_value("false").hide_default_value(true)
@@ -92,15 +92,15 @@ fn boolean(text: &str) -> Result<bool, String> {
     go::parse_bool(text).ok_or_else(|| format!("{text:?} is neither true nor false"))
 }
 
-/// Moves the command to the beginning of a command line, where clap looks for it, and replaces its
-/// abbreviation.
+/// Moves the command and its subcommands to the front of the command line, where clap looks for them, and
+/// expands their abbreviations.
 ///
-/// As in cobra, the command is the first word that is neither a flag nor the value of one, and the flags
-/// before it may be its own. A flag that is not known at that point takes the next word as its value, unless
-/// it has one after `=`. If cobra finds no command by that rule, such a flag counts as a switch, so that
-/// `etcdctl --prefix get a` works, too.
+/// As in cobra, the command is the first word that is neither a flag nor a flag's value, and the flags before
+/// it may belong to that command. A flag that is not yet known at that point takes the next word as its
+/// value, unless it has a value after `=`. If that rule finds no command, unknown flags are treated as
+/// switches, so that `etcdctl --prefix get a` works too.
 ///
-/// An abbreviation stands for a command of `added` only if it fits no other command.
+/// An abbreviation selects a command in `added` only if it matches no other command.
 pub fn commands_first(
     tree: &Command,
     added: &[&str],
@@ -124,11 +124,12 @@ pub fn commands_first(
     words
 }
 
-/// Searches words for the next command: a subcommand of the last one in `path`.
+/// Searches the arguments for a subcommand of the last command in `path`.
 struct Search<'a, 'b> {
     path: &'b [&'a Command],
     added: &'b [&'b str],
-    /// Whether an unknown flag takes the next word as its value. If not, commands can't be abbreviated.
+    /// Whether an unknown flag takes the next word as its value. If this is false, abbreviated commands are
+    /// not recognized either.
     unknown_takes_value: bool,
 }
 
@@ -167,7 +168,7 @@ impl<'a, 'b> Search<'a, 'b> {
             && known.map_or(self.unknown_takes_value, |arg| !is_switch(arg))
     }
 
-    /// The flags of the last command, and the global ones of its parents.
+    /// The flags of the last command in `path`, and the global flags of its parents.
     fn known_flags(&self) -> impl Iterator<Item = &'a Arg> {
         let (last, parents) = self.path.split_last().expect("a path begins with the tree");
         let inherited = parents.iter().flat_map(|parent| parent.get_arguments());

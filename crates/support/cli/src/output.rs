@@ -15,9 +15,9 @@ pub enum Format {
     Json,
     /// Rows with borders.
     Table,
-    /// The encoded message.
+    /// The response message, encoded as protobuf.
     Protobuf,
-    /// For people. etcd's tools do not have it.
+    /// Readable YAML. etcd's tools do not have this format.
     Yaml,
 }
 
@@ -25,7 +25,6 @@ impl Format {
     /// The message for a user who requested an unknown format.
     pub const ADVICE: &str = "--write-out accepts simple, fields, json, table, protobuf, or yaml.";
 
-    /// The format with this name.
     pub fn parse(name: &str) -> Option<Self> {
         Some(match name {
             "simple" => Self::Simple,

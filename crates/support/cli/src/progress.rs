@@ -1,7 +1,7 @@
 //! Shows the progress of a long job on standard error: as a bar if that is a terminal, else as a line every
 //! few seconds.
 
-// Progress is shown at intervals of real time.
+// Progress is reported at intervals of real time, so this module reads the clock directly.
 #![allow(clippy::disallowed_methods)]
 
 use std::io::IsTerminal;
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressState, ProgressStyle};
 use types::print;
 
-/// Interval of progress lines.
+/// The interval between progress lines if standard error is not a terminal.
 pub const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,14 +33,15 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// For a job whose total is known.
+    /// Starts showing the progress of a job whose total is known.
     pub fn new(name: impl Into<String>, unit: Unit, total: u64) -> Self {
         let mut progress = Self::without_total(name, unit, Instant::now());
         progress.update(0, Some(total));
         progress
     }
 
-    /// For a job whose total is not known yet. Until it is, a spinner or the elapsed time is shown.
+    /// Starts showing the progress of a job whose total is not known yet. Until the total is set, a spinner
+    /// or the elapsed time is shown.
     pub fn without_total(name: impl Into<String>, unit: Unit, began: Instant) -> Self {
         let name = name.into();
         Self {
@@ -70,7 +71,7 @@ impl Progress {
         self.print_line();
     }
 
-    /// Prints a progress line if there is no bar and the last line is old enough.
+    /// Prints a progress line if there is no bar and `LINE_INTERVAL` has passed since the last line.
     pub fn print_line(&mut self) {
         if self.bar.is_none() && self.last_line.elapsed() >= LINE_INTERVAL {
             self.last_line = Instant::now();
@@ -78,7 +79,7 @@ impl Progress {
         }
     }
 
-    /// Such as `saving: 12 MB of 80 MB (15%), 34s left`.
+    /// Formats a progress line, such as `saving: 12 MB of 80 MB (15%), 34s left`.
     fn line(&self, after: Duration) -> String {
         let amount = |amount| match self.unit {
             Unit::Bytes => print::size(amount),
@@ -126,7 +127,7 @@ impl Steps {
 fn show_total(bar: &ProgressBar, unit: Unit, total: Option<u64>) {
     bar.set_style(style(unit));
     bar.set_length(total.unwrap_or_default());
-    // The work before the first report took an unknown time, so it must not count for the speed.
+    // Restart the speed estimate, because the work done before the first report took an unknown time.
     bar.reset_eta();
 }
 

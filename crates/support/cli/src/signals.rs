@@ -1,7 +1,8 @@
-//! Lets SIGINT and SIGTERM end a program at any time, except while a part of it handles them.
+//! Lets SIGINT and SIGTERM end the program at any time, except while some part of the program handles them
+//! itself.
 //!
-//! Two things keep the default action from doing that: the kernel gives none to process 1 of a container, and a handler
-//! that was installed once is never removed.
+//! The signals' default action is not enough, for two reasons: the kernel does not apply it to process 1 of a
+//! container, and it never returns once a handler has been installed.
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, LazyLock};
@@ -10,10 +11,10 @@ use parking_lot::Mutex;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
-/// Shells report the end by a signal as this plus its number.
+/// Shells report a process that a signal killed with an exit status of 128 plus the signal number.
 const STATUS_BASE: i32 = 128;
 
-/// Whether the signals end the process at once. Its first use installs the handlers.
+/// Whether SIGINT and SIGTERM end the process at once. The first access installs the handlers.
 static ARE_FATAL: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| {
     let are_fatal = Arc::new(AtomicBool::new(true));
     for signal in [SIGINT, SIGTERM] {
@@ -26,8 +27,8 @@ static ARE_FATAL: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| {
 /// The number of existing [`Handled`] values.
 static HANDLERS: Mutex<usize> = Mutex::new(0);
 
-/// Call this first in `main`. Processes other than process 1 keep the action that they have inherited, because a
-/// shell has its background jobs ignore SIGINT.
+/// Lets SIGINT and SIGTERM end the program if it is process 1. Call this first in `main`. Any other process
+/// keeps the signal actions that it inherited, because a shell makes its background jobs ignore SIGINT.
 pub fn end_as_process_1() {
     if std::process::id() == 1 {
         LazyLock::force(&ARE_FATAL);
@@ -43,11 +44,12 @@ pub fn end_if(signal: i32, condition: Arc<AtomicBool>) -> std::io::Result<()> {
     }
 }
 
-/// While this exists, the signals do not end the process.
+/// While this guard exists, SIGINT and SIGTERM do not end the process.
 #[must_use]
 pub struct Handled(());
 
-/// Leaves the signals to the caller, which must have installed its own handlers already.
+/// Keeps SIGINT and SIGTERM from ending the process until the guard is dropped. The caller must already have
+/// installed its own handlers.
 pub fn handle() -> Handled {
     let mut handlers = HANDLERS.lock();
     *handlers += 1;

@@ -1,12 +1,13 @@
-//! Suggests commands for a word that is not one.
+//! Suggests commands when the user types an unknown command.
 
 use clap::Command;
 
-/// The most typing errors in a word for which a command is still suggested.
+/// A command is suggested only if it is within this edit distance of the unknown word.
 const DISTANCE_MAX: usize = 2;
 
-/// The commands below `group` that `word` most likely means. These are subcommands of that name one level
-/// further down, or else the commands that begin with it, or else those with the smallest edit distance.
+/// Returns the commands under `group` that `word` most likely means. In order of preference: subcommands of
+/// that name one level further down, commands that begin with `word`, commands with the smallest edit
+/// distance.
 pub fn commands(group: &Command, word: &str) -> Vec<String> {
     let parents = group.get_subcommands().filter(|parent| parent.find_subcommand(word).is_some());
     let nested: Vec<_> = parents.map(|parent| format!("{} {word}", parent.get_name())).collect();

@@ -1,7 +1,7 @@
 //! Arguments that a command does not need.
 //!
-//! In cobra, a command without arguments ignores any that it gets. Scripts rely on that without knowing: they
-//! pass an empty `"$FLAGS"`, write `--cluster true`, or end their lines with a carriage return.
+//! In cobra, a command that takes no arguments ignores any that it gets. Scripts unknowingly rely on that:
+//! they pass an empty `"$FLAGS"`, write `--cluster true`, or end their lines with a carriage return.
 
 use std::ffi::OsString;
 
@@ -9,7 +9,8 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
 const ID: &str = "surplus";
 
-/// Makes the commands that have no arguments accept any, except those in `added`, which etcd's tool lacks.
+/// Makes each command without positional arguments accept and ignore any. The commands in `added`, which
+/// etcd's tool lacks, stay strict.
 pub fn accept(command: Command, added: &[&str]) -> Command {
     if command.has_subcommands() {
         return command.mut_subcommands(|below| {
@@ -32,7 +33,8 @@ pub fn warnings(mut matches: &ArgMatches) -> Vec<String> {
     surplus.into_iter().flatten().filter(|word| !is_blank(word)).map(warning).collect()
 }
 
-/// The warning for an ignored argument. It does not show just any word, which may be part of a password.
+/// Returns the warning for an ignored argument. It quotes only `true` and `false`, because any other word may
+/// be part of a password.
 pub fn warning(word: &OsString) -> String {
     match word.to_str().map(str::trim) {
         Some(word @ ("true" | "false")) => {
@@ -47,7 +49,8 @@ pub fn is_blank(word: &OsString) -> bool {
     word.as_encoded_bytes().trim_ascii().is_empty()
 }
 
-/// Advice for a failed command whose last word ends with a character that error messages do not show.
+/// Returns advice for a failed command whose last argument ends with a carriage return, which is invisible in
+/// error messages.
 pub fn line_end_advice(words: &[OsString]) -> Option<&'static str> {
     let has_return = words.last()?.as_encoded_bytes().ends_with(b"\r");
     has_return.then_some(

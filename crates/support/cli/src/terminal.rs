@@ -1,4 +1,4 @@
-//! The user's terminal: its size and colors, single keys, and a screen that is drawn again and again.
+//! Terminal support: size and colors, reading single keys, and a full screen that is redrawn frame by frame.
 //!
 //! [`RawMode`] and [`FullScreen`] restore the terminal when they are dropped. A program that uses them must
 //! therefore handle the signals that would end it, and return instead.
@@ -20,7 +20,8 @@ pub use screen::FullScreen;
 /// Columns and rows to assume if the terminal does not report its size.
 pub const SIZE_DEFAULT: (usize, usize) = (80, 24);
 
-/// Raw mode, until it is dropped: each key is delivered at once, and none is echoed or causes a signal.
+/// Keeps the terminal in raw mode until dropped: each key is delivered at once, is not echoed, and raises no
+/// signal.
 #[derive(Debug)]
 pub struct RawMode(());
 
@@ -36,7 +37,8 @@ impl Drop for RawMode {
     }
 }
 
-/// Whether a screen can be drawn, and keys be read.
+/// Whether the program can draw a full screen and read keys: stdin and stdout are terminals, and `TERM` is
+/// not `dumb`.
 pub fn is_interactive() -> bool {
     let is_dumb = env::var_os("TERM").is_some_and(|term| term == "dumb");
     stdout().is_terminal() && stdin().is_terminal() && !is_dumb
@@ -48,7 +50,8 @@ pub fn has_color() -> bool {
     stdout().is_terminal() && !is_dumb && env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
-/// Columns and rows of the standard output. Crossterm would report the terminal's even if the output is a pipe.
+/// Returns the columns and rows of standard output. This bypasses crossterm, which reports the terminal's
+/// size even if the output is a pipe.
 pub fn size() -> (usize, usize) {
     match tcgetwinsize(stdout()) {
         Ok(size) if size.ws_col > 0 && size.ws_row > 0 => (size.ws_col.into(), size.ws_row.into()),

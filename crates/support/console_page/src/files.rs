@@ -1,4 +1,4 @@
-//! The files of the page, and the headers of all responses.
+//! The static files of the console page, and the security headers for all responses.
 
 use http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderMap, HeaderName, HeaderValue, REFERRER_POLICY,
@@ -7,11 +7,11 @@ use http::header::{
 
 pub const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 
-/// Allows only what the console's own files need.
+/// The content security policy. It allows only what the console's own files need.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// The content type and the content of a file. The name of the page itself is empty.
+/// Returns the content type and content of a static file. The empty name is the HTML page itself.
 pub fn file(name: &str) -> Option<(&'static str, &'static str)> {
     Some(match name {
         "" => ("text/html; charset=utf-8", include_str!("../web/index.html")),
@@ -45,7 +45,8 @@ pub fn add_security_headers(headers: &mut HeaderMap) {
         (REFERRER_POLICY, "no-referrer"),
         same_origin("cross-origin-resource-policy"),
         same_origin("cross-origin-opener-policy"),
-        // The files belong to the version of the binary, and the state is never the same.
+        // Cache nothing: the files change with the binary's version, and the cluster state changes all the
+        // time.
         (CACHE_CONTROL, "no-store"),
     ] {
         headers.insert(name, HeaderValue::from_static(value));

@@ -11,16 +11,16 @@ use serde::Serialize;
 
 use crate::base64;
 
-/// Revisions in the history of a key.
+/// The maximum number of revisions listed in a key's history.
 pub const VERSIONS_MAX: usize = 50;
-/// Changes in a response. Of more, it has the newest ones.
+/// The maximum number of changes in a response. If there are more, only the newest are kept.
 const CHANGES_MAX: usize = 200;
 
 #[derive(Serialize)]
 pub struct Value {
     key: String,
     value: String,
-    /// Set for an object of Kubernetes. The data of a Secret is masked here.
+    /// The value as YAML, if it is a Kubernetes object. The data of a Secret is masked in this field.
     yaml: Option<String>,
     create_revision: i64,
     mod_revision: i64,
@@ -54,7 +54,7 @@ pub struct Changes {
     changes: VecDeque<Change>,
     /// The next request continues after this revision.
     pub revision: i64,
-    /// Whether changes up to that revision may be missing.
+    /// Whether changes up to `revision` may be missing from the list.
     pub is_partial: bool,
 }
 
@@ -87,8 +87,9 @@ pub struct Written {
     pub is_written: bool,
 }
 
-/// A transaction that writes a value, or deletes the key if there is none. It has an effect only if the key is still at
-/// the revision that the user has seen; 0 stands for a key that does not exist.
+/// Builds a transaction that puts `value`, or deletes the key if `value` is `None`. It takes effect only if
+/// the key's mod revision is still `seen_revision`, which the user last saw. 0 means that the key must not
+/// exist.
 pub fn guarded_write(key: Vec<u8>, seen_revision: i64, value: Option<Bytes>) -> TxnRequest {
     let key = Bytes::from(key);
     let unchanged = Compare {
@@ -102,7 +103,7 @@ pub fn guarded_write(key: Vec<u8>, seen_revision: i64, value: Option<Bytes>) -> 
         Some(value) => Operation::RequestPut(PutRequest {
             key,
             value,
-            // A new key has no lease to keep.
+            // Keep the lease of an existing key. A new key has no lease to keep.
             ignore_lease: seen_revision != 0,
             ..PutRequest::default()
         }),

@@ -1,9 +1,9 @@
 //! The console's web page, and the requests that it sends. A member serves it on its metrics port, and
 //! `etcdctl console` on a loopback address.
 //!
-//! The page, in the folder `web`, is plain HTML, CSS and JavaScript, without anything from other servers. It writes all
-//! names and values as text, and the content security policy forbids scripts that are not its files. All its paths are
-//! relative.
+//! The page, in the directory `web`, is plain HTML, CSS and JavaScript, and loads nothing from other servers.
+//! It inserts all names and values as text, and the content security policy forbids any scripts but its own
+//! files. All its paths are relative.
 //!
 //! | path | response |
 //! |---|---|
@@ -13,9 +13,9 @@
 //! | `history?key=` | the [`Version`]s of a key since it was created or the last compaction |
 //! | `changes?prefix=&since=` | the [`Changes`] after a revision |
 //!
-//! `etcdctl console` has further paths, for the changes over time and for undo.
+//! `etcdctl console` serves additional paths, for the history of changes and for undo.
 //!
-//! Keys and values may have any bytes, so they are in Base64, also in the query.
+//! Keys and values may contain any bytes, so they are Base64-encoded, also in query strings.
 
 mod files;
 mod keys;

@@ -1,4 +1,5 @@
-//! Lists what is directly below a prefix, or searches all keys below it. The caller reads the keys.
+//! Lists the keys and directories directly under a prefix, or searches all keys under it. This module does no
+//! I/O: the caller reads the keys and passes them in.
 
 use std::ops::Bound;
 
@@ -8,15 +9,15 @@ use types::{ErrorKind, KeyRange};
 
 use crate::{Query, base64};
 
-/// Entries of a page.
+/// The maximum number of entries on a page.
 const ENTRIES_MAX: usize = 200;
-/// Keys that a search examines for one page. The next page continues after them.
+/// The maximum number of keys that a search examines for one page. The next page continues after them.
 const SEARCHED_KEYS_MAX: usize = 100_000;
 
-/// A key, or all keys of a directory.
+/// A row of the listing: a key, or a directory that stands for all keys under it.
 #[derive(Debug, PartialEq, Serialize)]
 struct Entry {
-    /// In Base64.
+    /// The full key or directory prefix, in Base64.
     name: String,
     is_directory: bool,
 }
@@ -24,21 +25,21 @@ struct Entry {
 #[derive(Debug, PartialEq, Serialize)]
 pub struct Page {
     entries: Vec<Entry>,
-    /// The start of the next page, in Base64. `None` if this is the last one.
+    /// The key at which the next page starts, in Base64. `None` on the last page.
     next: Option<String>,
-    /// The keys with the prefix that the user may read.
+    /// The number of keys under the prefix that the user may read.
     count: i64,
     revision: i64,
 }
 
-/// A page under construction. Read the first keys of [`wanted`](Self::wanted) and [`add`](Self::add) them, until
-/// nothing is wanted.
+/// Builds a page. The caller reads the first keys of the range that [`wanted`](Self::wanted) returns and
+/// passes them to [`add`](Self::add), until `wanted` returns `None`.
 pub struct Listing {
     prefix: Vec<u8>,
-    /// A part of the name, whose case does not matter. Empty for the list of a directory.
+    /// The substring to search for in keys, ignoring case. Empty when listing a directory.
     search: Vec<u8>,
     ranges: Vec<KeyRange>,
-    /// All keys before this one are handled.
+    /// The cursor: all keys before it have been handled.
     from: Vec<u8>,
     searched_keys: usize,
     entries: Vec<Entry>,
@@ -46,7 +47,7 @@ pub struct Listing {
 }
 
 impl Listing {
-    /// `readable` are the ranges that the user may read, in any order.
+    /// Starts a page for `query`. `readable` holds the key ranges that the user may read, in any order.
     pub fn new(query: &Query, readable: &[KeyRange]) -> Result<Self, ErrorKind> {
         let prefix = query.bytes("prefix")?;
         Ok(Listing {
@@ -60,12 +61,14 @@ impl Listing {
         })
     }
 
-    /// The ranges whose keys make up the count of the page. Call this before the first [`add`](Self::add).
+    /// Returns the readable ranges under the prefix, whose keys the caller counts for the page. Call this
+    /// before the first [`add`](Self::add).
     pub fn ranges(&self) -> &[KeyRange] {
         &self.ranges
     }
 
-    /// A search needs every key. A list skips a directory after its first key, so it gains less from large reads.
+    /// Whether this is a search, which must examine every key. A directory listing skips each subdirectory
+    /// after its first key, so it gains less from large reads.
     pub fn is_search(&self) -> bool {
         !self.search.is_empty()
     }
@@ -76,7 +79,8 @@ impl Listing {
         (!self.is_full).then(|| span(start, end_of(range)))
     }
 
-    /// Takes the first keys of the wanted range, in order. No keys mean that the range is empty.
+    /// Adds the first keys, in order, of the range that `wanted` returned. No keys means that the range is
+    /// empty.
     pub fn add<'a>(&mut self, keys: impl IntoIterator<Item = &'a [u8]>) {
         let mut keys = keys.into_iter().peekable();
         if keys.peek().is_none() {
@@ -114,7 +118,8 @@ impl Listing {
         self.entries
             .push(Entry { name: base64(slash.map_or(key, |at| &key[..=at])), is_directory: slash.is_some() });
         self.from = match slash {
-            // The first key after those that begin with `a/` is `a0`.
+            // Skip the rest of the directory. `0` follows `/` in ASCII, so `a0` is the first key after all
+            // that begin with `a/`.
             Some(at) => [&key[..at], b"0"].concat(),
             None => [key, &[0]].concat(),
         };
@@ -125,14 +130,14 @@ impl Listing {
     }
 }
 
-/// The parts of the ranges whose keys begin with the prefix, in order and without overlaps.
+/// Intersects `ranges` with the keys that begin with `prefix`. The result is sorted and has no overlaps.
 pub fn ranges_under(prefix: &[u8], ranges: &[KeyRange]) -> Vec<KeyRange> {
     let prefix_end = prefix
         .iter()
         .rposition(|byte| *byte != 0xff)
         .map(|last| [&prefix[..last], &[prefix[last] + 1]].concat());
     let part = |range: &KeyRange| {
-        // No key is empty.
+        // Keys are never empty, so the smallest possible start is a zero byte.
         let start = range.start().max(prefix).max(&[0][..]).to_vec();
         let end = end_of(range).into_iter().chain(prefix_end.clone()).min();
         end.as_ref().is_none_or(|end| start < *end).then_some((start, end))
@@ -150,7 +155,7 @@ pub fn ranges_under(prefix: &[u8], ranges: &[KeyRange]) -> Vec<KeyRange> {
     parts.into_iter().map(|(start, end)| span(start, end)).collect()
 }
 
-/// The first key after a range, if there is one.
+/// Returns the exclusive end of a range, or `None` if the range is unbounded.
 fn end_of(range: &KeyRange) -> Option<Vec<u8>> {
     match range.end() {
         Bound::Included(key) => Some([key, &[0]].concat()),
@@ -161,7 +166,8 @@ fn end_of(range: &KeyRange) -> Option<Vec<u8>> {
 
 fn span(start: Vec<u8>, end: Option<Vec<u8>>) -> KeyRange {
     match end {
-        // For permissions, a single key differs from the range that contains only it.
+        // Use the single-key form, because permission checks treat a key differently from a range that
+        // contains only that key.
         Some(end) if end.strip_suffix(&[0]) == Some(&start[..]) => KeyRange::One(start.into()),
         Some(end) => KeyRange::Span(start.into(), Bytes::from(end)),
         None => KeyRange::From(start.into()),

@@ -1,4 +1,4 @@
-//! The parameters of a request.
+//! The query string parameters of a request.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -12,7 +12,7 @@ impl Query {
         Query(uri.query().unwrap_or_default().to_owned())
     }
 
-    /// Empty if the parameter is missing.
+    /// Returns the value of a parameter, or an empty string if it is missing.
     pub fn text(&self, name: &str) -> String {
         let mut pairs = form_urlencoded::parse(self.0.as_bytes());
         let value = pairs.find_map(|(found, value)| (found == name).then(|| value.into_owned()));
@@ -24,7 +24,7 @@ impl Query {
         STANDARD.decode(self.text(name)).map_err(|_| ErrorKind::KeyNotFound)
     }
 
-    /// 0 if the parameter is missing.
+    /// Returns a numeric parameter, or 0 if it is missing or not a number.
     pub fn number(&self, name: &str) -> i64 {
         self.text(name).parse().unwrap_or(0)
     }

@@ -1,16 +1,17 @@
-//! The memory limit of this process: the lowest one of its control group and the groups above it. `memory.high`
-//! counts too, because the kernel throttles a process there.
+//! Finds the memory limit of this process: the lowest limit of its cgroup and that group's ancestors.
+//! `memory.high` counts as a limit too, because the kernel throttles a process that exceeds it.
 //!
-//! `/proc/self/cgroup` names the group in each hierarchy, and `/proc/self/mountinfo` says where a part of that hierarchy
-//! is mounted. The memory controller is either in a hierarchy of version 1, or in the one of version 2.
+//! `/proc/self/cgroup` names the group in each hierarchy, and `/proc/self/mountinfo` says where a part of
+//! that hierarchy is mounted. The memory controller is either in a cgroup v1 hierarchy or in the single v2
+//! hierarchy.
 
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
-/// Version 1 shows a number near 2^63 if there is no limit.
+/// Values from here on mean no limit, for which cgroup v1 shows a number near 2^63.
 const UNLIMITED_MIN: u64 = 1 << 62;
 
-/// `None` if there is no limit, or if it can't be read.
+/// Returns the memory limit in bytes, or `None` if there is no limit or it can't be read.
 pub fn memory_limit() -> Option<u64> {
     limit(&|path| fs::read_to_string(path).ok())
 }
@@ -26,7 +27,7 @@ fn limit(read: ReadFile<'_>) -> Option<u64> {
     let limits = visible
         .flat_map(|directory| files.iter().map(|file| directory.join(file)))
         .filter_map(|path| number(&read(&path)?));
-    // Version 1 also reports the limit of groups above the mount point.
+    // In cgroup v1, `memory.stat` also reports the limit inherited from groups above the mount point.
     let statistics = read(&group.directory.join("memory.stat")).unwrap_or_default();
     let inherited =
         statistics.lines().find_map(|line| number(line.strip_prefix("hierarchical_memory_limit ")?));
@@ -43,7 +44,7 @@ impl Group {
     fn find(read: ReadFile<'_>) -> Option<Self> {
         let groups = read(Path::new("/proc/self/cgroup"))?;
         let has_memory = |list: &str| list.split(',').any(|name| name == "memory");
-        // A line is `NUMBER:CONTROLLERS:PATH`. Version 2 lists no controllers.
+        // A line is `NUMBER:CONTROLLERS:PATH`. The line for cgroup v2 lists no controllers.
         let lines = || groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
         let version_1 = lines().find(|(controllers, _)| has_memory(controllers));
         let (_, path) = version_1.or_else(|| lines().find(|(controllers, _)| controllers.is_empty()))?;
@@ -70,7 +71,8 @@ impl Group {
     }
 }
 
-/// `mountinfo` has octal codes for spaces, and for the backslashes that systemd's names contain.
+/// Decodes the octal escapes that `mountinfo` uses for spaces and for backslashes, which occur in systemd's
+/// unit names.
 fn unescape(path: &str) -> PathBuf {
     path.replace("\\040", " ").replace("\\134", "\\").into()
 }

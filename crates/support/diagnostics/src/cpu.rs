@@ -1,8 +1,8 @@
 //! CPU profiles in the format of `go tool pprof`.
 //!
-//! Crate `pprof` interrupts the process at a fixed rate of CPU time and records the stack of the running
-//! thread. This module converts its records to the message that the format defines. Only one profile is taken
-//! at a time. While none is taken, nothing is interrupted.
+//! The `pprof` crate interrupts the process at a fixed rate of CPU time and records the running thread's
+//! stack. This module converts those samples to the pprof protobuf message. Only one profile is taken at a
+//! time, and the process is interrupted only while a profile is being taken.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -15,11 +15,11 @@ use prost::Message;
 use proto::perftools::profiles::{Function, Label, Line, Location, Profile, Sample, ValueType};
 use thiserror::Error;
 
-/// Interrupts per second, as in Go.
+/// Samples per second, as in Go.
 const FREQUENCY: i32 = 100;
 const PERIOD_NANOS: i64 = 1_000_000_000 / FREQUENCY as i64;
 
-/// Why there is no profile.
+/// Why a CPU profile could not be taken.
 #[derive(Debug, Error)]
 pub enum ProfileError {
     /// Another profile is being taken, or the system does not allow profiling.
@@ -29,14 +29,14 @@ pub enum ProfileError {
     Stopping,
 }
 
-/// Sets the directory for the profiler's temporary file. It has to be one that the process can still access
-/// after it has restricted its own access to files.
+/// Sets the directory for the profiler's temporary file. The directory must stay accessible after the process
+/// has restricted its own file access.
 pub fn set_profiler_directory(directory: &Path) {
-    // Only the first call has an effect, and there is only one.
+    // This fails only on a second call, and the process makes just one.
     let _ = tempfile::env::override_temp_dir(directory);
 }
 
-/// Takes a profile of this process for this long. Returns it encoded.
+/// Profiles this process for `duration`, and returns the profile encoded as protobuf.
 ///
 /// # Errors
 /// Fails if another profile is being taken.
@@ -44,15 +44,16 @@ pub async fn cpu(duration: Duration) -> Result<Vec<u8>, ProfileError> {
     let guard = ProfilerGuardBuilder::default().frequency(FREQUENCY).build()?;
     prepare_unwinder();
     tokio::time::sleep(duration).await;
-    // Function names are read from the binary, which blocks.
+    // Building the report blocks, because it reads function names from the binary.
     let report = tokio::task::spawn_blocking(move || guard.report().build())
         .await
         .map_err(|_| ProfileError::Stopping)??;
     Ok(encode(&report).encode_to_vec())
 }
 
-/// Crate `pprof` allocates its unwinder in the signal handler of the first sample. If that signal interrupts `malloc`, the
-/// thread waits for itself forever. So the first sample is taken here, before the timer has counted a period.
+/// Takes the first sample at a safe point, before the profiling timer first fires. The `pprof` crate
+/// allocates its unwinder in the signal handler of the first sample, so the thread would deadlock if that
+/// signal interrupted `malloc`.
 fn prepare_unwinder() {
     static FIRST_SAMPLE: Once = Once::new();
     // This fails only for an invalid signal.
@@ -93,7 +94,7 @@ impl Tables {
         id
     }
 
-    /// Returns the ID of a line in a function.
+    /// Returns the ID of the symbol's location (function and line), and adds the location if it is new.
     fn location(&mut self, symbol: &::pprof::Symbol) -> u64 {
         let function_id = self.function(&symbol.name(), &symbol.filename());
         let line = i64::from(symbol.lineno());

@@ -11,7 +11,7 @@ use crate::secrets::own_command_line;
 
 type Page = Response<Bytes>;
 
-/// Duration of a profile if the request does not say, as in Go.
+/// The duration of a profile if the request has no `seconds` parameter, as in Go.
 const PROFILE_DEFAULT: Duration = Duration::from_secs(30);
 /// Longest duration of a profile. No other profile can be taken in the meantime.
 const PROFILE_MAX: Duration = Duration::from_secs(600);
@@ -25,7 +25,7 @@ pub async fn page(name: &str, query: &str) -> Page {
         "" => typed(StatusCode::OK, "text/html; charset=utf-8", index()),
         "profile" => profile(query).await,
         "cmdline" => text(StatusCode::OK, own_command_line().join("\0")),
-        // The profile contains its symbols, so tools need none from here.
+        // The profile already contains function names, so tools need not look up symbols here.
         "symbol" => text(StatusCode::OK, "num_symbols: 0\n"),
         name => no_profile(name),
     }
@@ -38,7 +38,7 @@ fn typed(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>)
     page
 }
 
-/// A plain text that browsers do not interpret as anything else.
+/// Builds a plain text response, with `nosniff` so that browsers do not guess another content type.
 fn text(status: StatusCode, body: impl Into<Bytes>) -> Page {
     let mut page = typed(status, "text/plain; charset=utf-8", body);
     page.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -73,7 +73,7 @@ fn no_profile(name: &str) -> Page {
     with_go_header(text(StatusCode::NOT_FOUND, reason))
 }
 
-/// Adds the header by which tools recognize messages of the profiler itself.
+/// Adds the `X-Go-Pprof` header, by which tools recognize an error message from the profiler itself.
 fn with_go_header(mut response: Page) -> Page {
     let name = HeaderName::from_static("x-go-pprof");
     response.headers_mut().insert(name, HeaderValue::from_static("1"));

@@ -1,4 +1,4 @@
-//! Metrics about this process, which the kernel counts. They are read from `/proc/self` for each scrape.
+//! Process metrics from the kernel's statistics. They are read from `/proc/self` on each scrape.
 
 use std::fs;
 
@@ -32,7 +32,6 @@ const METRICS: [(&str, &str, &str); 11] = [
     ("process_virtual_memory_max_bytes", "gauge", "The most address space there may be."),
 ];
 
-/// All metrics.
 pub fn metrics() -> impl Iterator<Item = Metric> {
     METRICS.into_iter().map(|(name, kind, help)| Metric { name, kind, help })
 }
@@ -60,7 +59,7 @@ pub fn values() -> Vec<(Metric, f64)> {
     metrics().filter_map(value).collect()
 }
 
-/// Memory of this process that is in RAM.
+/// Returns the resident set size of this process in bytes.
 pub fn resident_bytes() -> Option<u64> {
     Some(Stat::read()?.resident_bytes as u64)
 }
@@ -70,12 +69,12 @@ pub fn open_files_and_limit() -> (Option<u64>, Option<u64>) {
     (open_files(), getrlimit(Resource::Nofile).current)
 }
 
-/// Number of files that this process has open, including the directory that is read here.
+/// Returns the number of open file descriptors, including the one used here to list `/proc/self/fd`.
 fn open_files() -> Option<u64> {
     Some(fs::read_dir("/proc/self/fd").ok()?.count() as u64)
 }
 
-/// A resource limit. If there is none, it is the largest number, as in Prometheus' client libraries.
+/// Returns a resource limit. No limit is reported as `u64::MAX`, as in Prometheus' client libraries.
 fn limit(resource: Resource) -> f64 {
     getrlimit(resource).current.unwrap_or(u64::MAX) as f64
 }
@@ -105,7 +104,7 @@ impl Stat {
         let (_, rest) = stat.rsplit_once(')')?;
         let fields: Vec<f64> =
             rest.split_whitespace().skip(1).map_while(|field| field.parse().ok()).collect();
-        // The manual page counts fields from 1, and the first one in this list is number 4.
+        // `number` is the field's number in proc(5), which counts from 1. `fields` starts at field 4.
         let field = |number: usize| fields.get(number - 4).copied();
         Some(Stat {
             cpu_secs: (field(14)? + field(15)?) / ticks,

@@ -3,13 +3,13 @@
 
 use types::print::without_user;
 
-/// Replaces a password.
+/// The text shown in place of a password.
 const MASK: &str = "***";
 
-/// Replaces a key that was given in place of its file.
+/// The text that replaces a secret key if the user passed the key itself to a flag that expects a file name.
 pub const KEY_AS_FILE: &str = "(a secret key, given in place of the name of its file)";
 
-/// The value of the flag with this name, without passwords. Some flags contain one, and so may URLs.
+/// Returns the value of the flag `name` with passwords and secret keys masked, including those in URLs.
 pub fn masked(name: &str, value: &str) -> String {
     let user = value.split_once(':').filter(|_| name.ends_with("discovery-user"));
     match user {
@@ -17,28 +17,30 @@ pub fn masked(name: &str, value: &str) -> String {
         _ if !name.ends_with("token") && is_encoded(value) => MASK.into(),
         Some((user, _)) => format!("{user}:{MASK}"),
         None if name.ends_with("-password") && !value.is_empty() => MASK.into(),
-        // Such a URL is refused, but only after the command line is logged.
+        // An archive URL with a query or fragment is refused, but only after the command line has been
+        // logged.
         None if name.ends_with("archive-url") && value.contains(['?', '#']) => MASK.into(),
         None if value.contains("://") || name.ends_with("endpoints") => without_user(value),
         None => value.to_owned(),
     }
 }
 
-/// The value of a flag. If the flag names a file and was given the content of a key instead, as it is or in an encoding
-/// such as base64, this returns a name that errors can show.
+/// Returns `value`, unless the flag expects a file name and was given a secret key itself, either plain or
+/// encoded (for example in base64). Then it returns a placeholder that error messages can safely show.
 pub fn file_name_without_key<'a>(flag: &str, value: &'a str) -> &'a str {
     let names_file = flag.ends_with("file") || flag.ends_with("key");
     let is_key = || has_secret_key(value) || is_encoded(value) && !std::path::Path::new(value).exists();
     if names_file && is_key() { KEY_AS_FILE } else { value }
 }
 
-/// Whether a text has a secret key of the archive or of TLS.
+/// Whether `text` contains an archive (age) secret key or a PEM private key.
 fn has_secret_key(text: &str) -> bool {
     let text = text.to_ascii_uppercase();
     text.contains("AGE-SECRET-KEY-") || text.contains("PRIVATE KEY-")
 }
 
-/// Whether a text has a longer word than names have, and does not look like a path or a URL.
+/// Whether `text` looks like an encoded secret: it has an alphanumeric run too long for a name, and does not
+/// look like a path or URL.
 fn is_encoded(text: &str) -> bool {
     const WORD_LEN_MAX: usize = 40;
     let mut words = text.split(|it: char| !it.is_ascii_alphanumeric());

@@ -25,14 +25,14 @@ pub enum Action {
 
 #[derive(Debug, PartialEq)]
 struct Term {
-    /// The remaining number of times that it applies, if limited.
+    /// How many more times the term can fire. `None` means no limit.
     left: Option<u64>,
-    /// Probability that it applies, from 0 to 1.
+    /// The probability that the term fires, from 0 to 1.
     probability: f64,
     action: Action,
 }
 
-/// The terms of a failpoint. Each time, the first one that applies is carried out.
+/// The terms of a failpoint. Each time the failpoint is hit, the first term that fires determines the action.
 #[derive(Debug, PartialEq)]
 pub struct Actions {
     text: String,
@@ -61,7 +61,7 @@ impl Actions {
         self.executed
     }
 
-    /// The action for now. `random` returns numbers from 0 to 1.
+    /// Returns the action for this hit, if a term fires. `random` returns numbers from 0 to 1.
     pub fn next(&mut self, mut random: impl FnMut() -> f64) -> Option<Action> {
         for term in &mut self.terms {
             if term.left == Some(0) || (term.probability < 1.0 && random() > term.probability) {

@@ -64,7 +64,8 @@ pub const NAMES: &[&str] = &[
     "walBeforeSync",
 ];
 
-/// Sleeps or ends the process, if a test has configured that. `name` is one of [`NAMES`].
+/// Marks a failpoint: sleeps or ends the process here if a test has configured that. `name` is one of
+/// [`NAMES`].
 #[inline(always)]
 pub fn hit(name: &'static str) {
     let _ = error(name);
@@ -83,8 +84,8 @@ pub async fn hit_async(name: &'static str) {
     let _ = name;
 }
 
-/// Like [`hit`], but also returns an error if a test has configured one. The caller fails with it instead of
-/// continuing.
+/// Like [`hit`], but also returns the error that a test has configured, if any. The caller must then fail
+/// with that error.
 #[inline(always)]
 pub fn error(name: &'static str) -> Option<String> {
     #[cfg(feature = "enabled")]
@@ -96,7 +97,7 @@ pub fn error(name: &'static str) -> Option<String> {
     }
 }
 
-/// Reads the environment variables. Fails if they are invalid.
+/// Applies `GOFAIL_FAILPOINTS` and starts the `GOFAIL_HTTP` server. Fails if either variable is invalid.
 pub fn start() -> Result<(), String> {
     #[cfg(feature = "enabled")]
     {

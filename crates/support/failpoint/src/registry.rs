@@ -9,8 +9,8 @@ use crate::actions::{Action, Actions};
 
 static ACTIONS: Mutex<BTreeMap<&'static str, Actions>> = Mutex::new(BTreeMap::new());
 
-/// Locked while a request is served, so that a client that sets a failpoint receives its response before the
-/// failpoint can end the process.
+/// Held while an HTTP request is served, so that a client that sets a failpoint receives its response before
+/// the failpoint can end the process.
 pub static SERVING: Mutex<()> = Mutex::new(());
 
 /// Locks a mutex, even if a thread has panicked while it held the lock.
@@ -56,7 +56,7 @@ pub fn status(name: &str) -> Result<(String, u64), String> {
     Ok(actions.get(name).map_or_else(Default::default, |set| (set.text().to_owned(), set.executed())))
 }
 
-/// The action that a failpoint has to carry out now.
+/// Records a hit of the failpoint, and returns the action to carry out, if any.
 pub fn next(name: &'static str) -> Option<Action> {
     debug_assert!(NAMES.contains(&name), "{name} is not in the list of failpoints");
     lock(&ACTIONS).get_mut(name)?.next(random)

@@ -1,4 +1,5 @@
-//! Times by the calendar and the clock. Each word is one part of a time, so their order does not matter.
+//! Parses absolute times: dates and times of day. Each word is recognized on its own, so the order of the
+//! words does not matter.
 
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
@@ -11,7 +12,7 @@ const WEEKDAYS: &str = "monday tuesday wednesday thursday friday saturday sunday
 
 const ADD_OFFSET: &str = "add the offset, such as +08:00, or UTC";
 
-/// Returns seconds since 1970.
+/// Parses an absolute time into seconds since 1970.
 pub fn parse(text: &str, now: i64, zone: &Zone) -> Result<i64, String> {
     match unix_time(text) {
         Some(secs) => Ok(secs),
@@ -19,7 +20,8 @@ pub fn parse(text: &str, now: i64, zone: &Zone) -> Result<i64, String> {
     }
 }
 
-/// Seconds, or a thousandth of the unit for each three further digits. A shorter number is more likely a revision.
+/// Parses a Unix timestamp: `@SECONDS`, or 10, 13, 16 or 19 digits for seconds, milliseconds, microseconds or
+/// nanoseconds. A shorter number is rejected, because it is more likely a revision.
 fn unix_time(text: &str) -> Option<i64> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
     let secs = match whole.strip_prefix('@') {
@@ -32,7 +34,7 @@ fn unix_time(text: &str) -> Option<i64> {
 
 #[derive(Default)]
 pub struct TimeParts<'a> {
-    /// From 0 for Monday.
+    /// The day of the week, where 0 is Monday.
     weekday: Option<i8>,
     year: Option<i16>,
     month: Option<i8>,
@@ -41,9 +43,9 @@ pub struct TimeParts<'a> {
     time: Option<Time>,
     is_afternoon: Option<bool>,
     offset: Option<Offset>,
-    /// As in `Europe/Berlin`.
+    /// The name of a time zone, such as `Europe/Berlin`.
     zone: Option<&'a str>,
-    /// As in `CET`.
+    /// The abbreviation of a time zone, such as `CET`.
     abbreviation: Option<&'a str>,
 }
 
@@ -51,7 +53,7 @@ impl<'a> TimeParts<'a> {
     pub fn parse(text: &'a str) -> Option<Self> {
         let text = text.strip_prefix('[').and_then(|it| it.strip_suffix(']')).unwrap_or(text);
         let mut parts = TimeParts::default();
-        // Go adds its monotonic clock.
+        // Skip the monotonic clock reading (`m=+0.123`) that Go appends when it prints a time.
         for word in text.split_whitespace().filter(|word| !word.starts_with("m=")) {
             parts.add_word(word.trim_end_matches(','))?;
         }
@@ -68,7 +70,8 @@ impl<'a> TimeParts<'a> {
             return self.add_digits(word);
         }
         if let Some(offset) = offset(&lower) {
-            // Go follows an offset by the name of its zone, which may be that offset again.
+            // Go prints the zone name after the offset, and that name may be the same offset again. So allow
+            // a repeat.
             return (*self.offset.get_or_insert(offset) == offset).then_some(());
         }
         if let Some(month) = position(MONTHS, &lower) {
@@ -80,7 +83,7 @@ impl<'a> TimeParts<'a> {
         match lower.as_str() {
             "am" | "pm" => set(&mut self.is_afternoon, lower == "pm"),
             "today" | "yesterday" => set(&mut self.days_ago, i8::from(lower == "yesterday")),
-            // A line of klog begins with its severity, the month and the day.
+            // A klog line begins with the severity, month and day, as in `I1226`.
             _ if word.starts_with(['I', 'W', 'E', 'F']) && word.len() == 5 && is_number(&word[1..]) => {
                 set(&mut self.month, number(&word[1..3])?)?;
                 set(&mut self.day, number(&word[3..])?)
@@ -104,7 +107,7 @@ impl<'a> TimeParts<'a> {
                 _ => None,
             };
         }
-        // In the log of a web server, a colon separates date and time.
+        // Date and time are separated by `T`, or by a colon in web server logs (`26/Dec/2026:14:05:00`).
         let is_separator = |(at, it): &(usize, char)| match it {
             'T' | 't' => word[..*at].ends_with(|it: char| it.is_ascii_digit()),
             ':' => word[..*at].contains('/'),
@@ -127,7 +130,7 @@ impl<'a> TimeParts<'a> {
         set(&mut self.day, date.day())
     }
 
-    /// Adds a time of day, and what follows it without a space.
+    /// Adds a time of day, and any suffix attached to it, such as `pm` or an offset.
     fn add_time(&mut self, word: &'a str) -> Option<()> {
         let end = word.find(|it: char| !it.is_ascii_digit() && !":.,".contains(it));
         let (time, rest) = word.split_at(end.unwrap_or(word.len()));
@@ -190,7 +193,8 @@ impl<'a> TimeParts<'a> {
         }
     }
 
-    /// Several zones share most abbreviations, so one counts only if it is that of the zone at this time.
+    /// Converts a wall-clock time in `zone` to a timestamp. Most abbreviations are shared by several zones,
+    /// so an abbreviation is accepted only if `zone` uses it at that time.
     fn in_zone(&self, civil: DateTime, zone: &TimeZone) -> Result<Timestamp, String> {
         let offsets = match zone.to_ambiguous_timestamp(civil).offset() {
             AmbiguousOffset::Unambiguous { offset } => vec![offset],
@@ -210,12 +214,13 @@ impl<'a> TimeParts<'a> {
     }
 }
 
-/// Fails if the part is there twice.
+/// Sets a part of the time. Returns `None` if that part was already set.
 fn set<T>(part: &mut Option<T>, value: T) -> Option<()> {
     part.replace(value).is_none().then_some(())
 }
 
-/// `01/02/2026` is missing, because countries differ in which is the month.
+/// Parses a date. The form `01/02/2026` is not accepted, because countries differ in which number is the
+/// month.
 fn date(word: &str) -> Option<Date> {
     let separator = word.chars().find(|it| "-/.".contains(*it));
     let [year, month, day] = match (separator, &Vec::from_iter(word.split(separator.unwrap_or('-')))[..]) {
@@ -230,7 +235,8 @@ fn date(word: &str) -> Option<Date> {
     Date::new(number(year)?, month, number(day)?).ok()
 }
 
-/// Parses `z`, `utc`, `+08`, `-05:00` or `gmt+0100`. `utc+8` is missing, because in `TZ` it means the opposite.
+/// Parses `z`, `utc`, `+08`, `-05:00` or `gmt+0100`. `utc+8` is not accepted, because in the `TZ` variable it
+/// means 8 hours behind UTC.
 fn offset(word: &str) -> Option<Offset> {
     if matches!(word, "z" | "utc" | "gmt") {
         return Some(Offset::UTC);
@@ -243,7 +249,8 @@ fn offset(word: &str) -> Option<Offset> {
     Offset::from_seconds(sign * (3600 * hours + 60 * minutes + secs)).ok()
 }
 
-/// The position of a name, or of its first three letters or more.
+/// Returns the index of the name in the space-separated `names` that begins with `word`. `word` needs at
+/// least three letters.
 fn position(names: &str, word: &str) -> Option<i8> {
     names.split(' ').position(|name| word.len() >= 3 && name.starts_with(word)).map(|it| it as i8)
 }

@@ -1,8 +1,8 @@
-//! Times as people type and read them, and as `date`, Go, kubectl and logs print them. A [`timeline`] has the
-//! times of revisions.
+//! Parses and formats times as people type and read them, and as `date`, Go, kubectl and logs print them. A
+//! [`timeline`] maps revisions to times.
 //!
-//! A time without an offset is in the zone of this machine, or in that of `TZ`. A text with two possible meanings is refused,
-//! and so is a time in a zone whose rules this machine does not have.
+//! A time without an offset is in this machine's time zone, or in the zone that `TZ` names. Ambiguous text is
+//! refused, and so is a time in a zone whose rules this machine does not have.
 
 mod absolute;
 mod relative;
@@ -33,7 +33,7 @@ pub fn format(secs: i64) -> String {
     Zone::local().format(secs)
 }
 
-/// For example `3 hours ago`, rounded down.
+/// Formats the time from `secs` to `now`, rounded down, such as `3 hours ago`.
 pub fn age(secs: i64, now: i64) -> String {
     let age = now.saturating_sub(secs).max(0);
     let units = [(DAY_SECS as i64, "day"), (3600, "hour"), (60, "minute")];
@@ -56,7 +56,8 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_secs(u64::from(days) * DAY_SECS) + rest)
 }
 
-/// The zone of times that name none. The error is the name of one whose rules are not known.
+/// The time zone for times that do not name their own. `Err` holds the name of a zone whose rules this
+/// machine does not have.
 #[derive(Clone, Debug)]
 pub struct Zone(Result<TimeZone, String>);
 
@@ -68,12 +69,13 @@ impl Zone {
         }))
     }
 
-    /// `None` if no zone has this offset.
+    /// Returns the fixed zone `secs` seconds east of UTC, or `None` if the offset is out of range.
     pub fn east_of_utc(secs: i32) -> Option<Zone> {
         Some(Zone(Ok(TimeZone::fixed(Offset::from_seconds(secs).ok()?))))
     }
 
-    /// Returns seconds since 1970. A time without its date or its year is the last one that has passed.
+    /// Parses a time into seconds since 1970. A time without a date or year means its most recent occurrence
+    /// before `now`.
     pub fn parse(&self, text: &str, now: i64) -> Result<i64, String> {
         let secs = match relative::parse(text) {
             Some(ago) => Ok(now.saturating_sub_unsigned(ago.as_secs())),
@@ -95,7 +97,7 @@ impl Zone {
     }
 }
 
-/// UTC needs no file with its rules.
+/// Looks up a time zone by name. UTC and its aliases work even without a time zone database.
 fn named(name: &str) -> Result<TimeZone, String> {
     if ["UTC", "GMT", "Etc/UTC", "Etc/GMT"].contains(&name.trim_start_matches(':')) {
         return Ok(TimeZone::UTC);

@@ -1,10 +1,11 @@
-//! Times that are given by their age: `now`, `10m`, `an hour ago`, `1 day 2 hours ago`.
+//! Parses times relative to now: `now`, `10m`, `an hour ago`, `1 day 2 hours ago`.
 
 use std::time::Duration;
 
 use crate::DAY_SECS;
 
-/// Months and years are missing, because their lengths vary.
+/// The names of each unit, and its length in seconds. Months and years are not supported, because their
+/// lengths vary.
 const UNITS: [(&[&str], f64); 6] = [
     (&["ms"], 0.001),
     (&["s", "sec", "secs", "second", "seconds"], 1.0),
@@ -14,7 +15,7 @@ const UNITS: [(&[&str], f64); 6] = [
     (&["w", "week", "weeks"], 7.0 * DAY_SECS as f64),
 ];
 
-/// Returns the age.
+/// Returns how long ago the time is, or `None` if `text` is not a relative time.
 pub fn parse(text: &str) -> Option<Duration> {
     let text = text.trim().to_ascii_lowercase();
     if text == "now" {
@@ -35,7 +36,8 @@ pub fn parse(text: &str) -> Option<Duration> {
     Duration::try_from_secs_f64(secs?).ok()
 }
 
-/// Removes the first characters of a kind, and the space after them.
+/// Splits off and returns the leading characters that match `is_of_kind`, and skips any whitespace after
+/// them.
 fn take<'a>(text: &mut &'a str, is_of_kind: fn(char) -> bool) -> &'a str {
     let (taken, rest) = text.split_at(text.find(|it| !is_of_kind(it)).unwrap_or(text.len()));
     *text = rest.trim_start();

@@ -1,8 +1,9 @@
-//! The times of revisions, to the second.
+//! Maps revisions to wall-clock times and back, with a resolution of one second.
 //!
-//! A member that is caught up notes its revision at the start of each second. A [`Timeline`] keeps those [`Mark`]s that
-//! are next to a change. If marks are missing, because the member was down or lagging, a revision only has the
-//! interval between the marks around it. Times are never interpolated.
+//! A member that is caught up records its revision at the start of each second, as a [`Mark`]. A [`Timeline`]
+//! keeps only the marks just before and after a change. If marks are missing because the member was down or
+//! lagging, a revision's time is known only as the interval between the surrounding marks. Times are never
+//! interpolated.
 //!
 //! Invariant: seconds ascend strictly, and revisions and indexes never descend.
 
@@ -11,19 +12,20 @@ pub mod file;
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
-/// Three days of writes in every second, in 6 MB. Beyond it, the oldest mark is forgotten.
+/// The maximum number of marks: enough for three days with a write in every second, in 6 MB. Beyond that, the
+/// oldest mark is dropped.
 pub const MARKS_MAX: usize = 1 << 18;
 
 /// At the start of this second, the cluster was at this revision and log index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mark {
-    /// Since 1970.
+    /// Seconds since 1970.
     pub secs: i64,
     pub revision: i64,
     pub index: u64,
 }
 
-/// The marks around a time whose revision is not known.
+/// The closest marks before and after a time at which the revision is not known exactly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Nearest {
     pub before: Option<Mark>,
@@ -34,8 +36,8 @@ pub struct Nearest {
 pub struct Timeline(VecDeque<Mark>);
 
 impl Timeline {
-    /// Adds the newest mark. Marks that contradict it are dropped: the clock was set back, or a crash has undone
-    /// entries that are applied again.
+    /// Appends a mark, and drops earlier marks that contradict it. That happens if the clock was set back, or
+    /// if a crash undid entries that are now applied again.
     pub fn push(&mut self, mark: Mark) {
         let contradicts =
             |last: &Mark| last.secs >= mark.secs || last.revision > mark.revision || last.index > mark.index;
@@ -52,13 +54,13 @@ impl Timeline {
         self.0.push_back(mark);
     }
 
-    /// Forgets the marks that only earlier revisions need.
+    /// Drops the marks before `revision`, except the last of them, which bounds the time of `revision`.
     pub fn forget_before(&mut self, revision: i64) {
         let earlier = self.0.partition_point(|mark| mark.revision < revision);
         self.0.drain(..earlier.saturating_sub(1));
     }
 
-    /// The marks after a second, oldest first.
+    /// Returns the marks later than `secs`, oldest first.
     pub fn marks_after(&self, secs: i64) -> impl DoubleEndedIterator<Item = Mark> + ExactSizeIterator {
         self.0.range(self.0.partition_point(|mark| mark.secs <= secs)..).copied()
     }
@@ -67,7 +69,7 @@ impl Timeline {
         self.0.iter().copied()
     }
 
-    /// The revision at the start of a second.
+    /// Returns the revision at the start of second `secs`, or the nearest marks if they do not determine it.
     pub fn revision_at(&self, secs: i64) -> Result<i64, Nearest> {
         match self.around(self.0.partition_point(|mark| mark.secs <= secs)) {
             (Some(before), _) if before.secs == secs => Ok(before.revision),
@@ -76,7 +78,8 @@ impl Timeline {
         }
     }
 
-    /// The seconds in one of which a revision was created.
+    /// Returns the range of seconds within which `revision` was created, or `None` if it has no mark on one
+    /// side.
     pub fn time_of(&self, revision: i64) -> Option<RangeInclusive<i64>> {
         let (before, after) = self.around(self.0.partition_point(|mark| mark.revision < revision));
         Some(before?.secs..=after?.secs - 1)

@@ -1,4 +1,5 @@
-//! Changes the parts of an object that belong to controllers. All other fields stay, also unknown ones.
+//! Edits the parts of a Kubernetes object that controllers own, such as its status and owner references. All
+//! other fields are preserved, even unknown ones.
 
 use jiff::Timestamp;
 use prost::Message;
@@ -19,8 +20,9 @@ pub fn differ_only_in_status(key: &[u8], values: [&[u8]; 2]) -> bool {
     matches!(values.map(split), [Some(a), Some(b)] if a.0 != b.0 && a.1 == b.1)
 }
 
-/// Gives an earlier version of an object the status of the present one. It also gets the next generation,
-/// because a controller may ignore one that the status shows as observed. `None` if the status is the same.
+/// Returns the `earlier` version of an object with the status of the `present` version, or `None` if the
+/// status is the same. The result also gets the next generation, because a controller may ignore a generation
+/// that the status shows as already observed.
 pub fn with_status_of(earlier: &[u8], present: &[u8]) -> Option<Vec<u8>> {
     let (before, now) = (fields(earlier)?, fields(present)?);
     let status = now.get("status").filter(|it| **it != before["status"])?;
@@ -37,14 +39,16 @@ pub fn without_owners(value: &[u8]) -> Option<Vec<u8>> {
     set(value, &["metadata", "ownerReferences"], Value::Array(Vec::new()), Some(none))
 }
 
-/// Makes a CronJob skip the runs that were due before a time, in seconds since 1970.
+/// Sets a CronJob's `lastScheduleTime` to `secs` (since 1970), so that it skips the runs that were due before
+/// then.
 pub fn scheduled_until(value: &[u8], secs: i64) -> Option<Vec<u8>> {
     let path = ["status", "lastScheduleTime", "seconds"];
     let path = if envelope(value).is_some() { &path[..] } else { &path[..2] };
     set(value, path, Timestamp::from_second(secs).ok()?.to_string().into(), Some(Field::I64(secs)))
 }
 
-/// Sets a field to `json` or to `protobuf`, whichever is the encoding of the object.
+/// Sets the field at `path`: to `json` if the object is stored as JSON, or to `protobuf` if it is stored as
+/// protobuf.
 fn set(value: &[u8], path: &[&str], json: Value, protobuf: Option<Field>) -> Option<Vec<u8>> {
     let (&name, parents) = path.split_last()?;
     let Some(unknown) = envelope(value) else {

@@ -1,7 +1,7 @@
 //! Turns a stored object into the JSON that the API server would send for it.
 //!
-//! In the descriptors, the JSON name of a field may end with an option of Go's: `,inline` if its fields belong to the
-//! message around it, and `,omitempty` if its zero value stands for a missing one.
+//! In the descriptors, a field's JSON name may end with an option from its Go struct tag: `,inline` if its
+//! fields belong to the enclosing message, and `,omitempty` if a zero value is left out.
 
 use std::sync::LazyLock;
 
@@ -14,7 +14,7 @@ use serde_json::{Map, Value};
 
 use crate::object::{TypeMeta, Unknown, envelope};
 
-/// Unknown messages that are nested more deeply are shown as bytes.
+/// The maximum nesting depth for messages without a descriptor. Deeper messages are shown as bytes.
 const NESTING_MAX: usize = 24;
 
 static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
@@ -22,7 +22,8 @@ static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
         .expect("the descriptors are valid")
 });
 
-/// Fields and kinds that are newer than the descriptors have numbers, as in `field 7`.
+/// Decodes a stored object into JSON. A field that the descriptors lack, because it or its kind is newer, is
+/// named by its protobuf number, as in `field 7`.
 pub fn fields(value: &[u8]) -> Option<Value> {
     let Some(unknown) = envelope(value) else {
         return serde_json::from_slice(value).ok();
@@ -83,7 +84,8 @@ fn convert(value: &prost_reflect::Value) -> Value {
     }
 }
 
-/// The types that have a JSON encoding of their own in Go.
+/// Converts the types that have a custom JSON encoding in Go, such as `Time` and `Quantity`. Returns `None`
+/// for other types.
 fn special(message: &DynamicMessage) -> Option<Value> {
     let field = |number| message.get_field_by_number(number);
     Some(match message.descriptor().name() {
@@ -106,7 +108,8 @@ fn special(message: &DynamicMessage) -> Option<Value> {
     })
 }
 
-/// Returns `None` if the bytes are not a message.
+/// Decodes a protobuf message without a descriptor, naming the fields by number. Returns `None` if the bytes
+/// are not a valid message.
 fn numbered(mut message: &[u8], depth: usize) -> Option<Map<String, Value>> {
     let mut fields: Map<String, Value> = Map::new();
     while !message.is_empty() {
@@ -163,7 +166,7 @@ mod tests {
             let Ok(protobuf) = std::fs::read(path.with_extension("pb")) else {
                 continue;
             };
-            // The samples of requests are not stored, and have no metadata.
+            // Skip the samples of request types, which are never stored and have no metadata.
             let json =
                 fields(&std::fs::read(&path).unwrap()).filter(|json| json["metadata"]["name"].is_string());
             if let Some(json) = json.filter(|_| path.extension().is_some_and(|it| it == "json")) {

@@ -1,10 +1,10 @@
 //! Reads the objects that Kubernetes stores, and shows them as YAML.
 //!
-//! A built-in object is `k8s\0` and the protobuf message `runtime.Unknown`, and a custom one is JSON.
-//! Protobuf does not store the names of fields. They come from the descriptors of the Kubernetes Authors: see
-//! `descriptors/NOTICE`.
+//! A built-in object is stored as `k8s\0` followed by the protobuf message `runtime.Unknown`, and a custom
+//! resource as JSON. Protobuf does not store field names, so they come from the descriptors of the Kubernetes
+//! Authors: see `descriptors/NOTICE`.
 //!
-//! Values are untrusted: one that can't be read is no object.
+//! Values are untrusted. A value that can't be decoded is treated as not being a Kubernetes object.
 
 mod edit;
 mod fields;
@@ -20,13 +20,15 @@ pub use object::{Object, Owner, is_encrypted};
 pub use secrets::Secrets;
 pub use yaml::Yaml;
 
-/// The object as kubectl shows it, without managed fields. `None` if the value is no object.
+/// Formats the object as kubectl shows it, without `managedFields`. Returns `None` if the value is not a
+/// Kubernetes object.
 pub fn as_yaml(key: &[u8], value: &[u8], secrets: Secrets) -> Option<String> {
     let [_, text] = both_as_yaml(key, [&[], value], secrets);
     text
 }
 
-/// Like [`as_yaml`], for an earlier and a later value. Masked data shows whether it has changed.
+/// Like [`as_yaml`], for an earlier and a later version of a value. Masked Secret data in the later version
+/// is marked if it has changed.
 pub fn both_as_yaml(key: &[u8], values: [&[u8]; 2], secrets: Secrets) -> [Option<String>; 2] {
     let [mut earlier, mut later] = values.map(|value| shown_fields(key, value));
     if secrets == Secrets::Masked {

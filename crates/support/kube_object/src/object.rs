@@ -1,5 +1,5 @@
-//! The type and the metadata of an object. They have the same field numbers in all kinds, so reading them
-//! needs no descriptors.
+//! Reads the kind and metadata of an object. These have the same protobuf field numbers in all kinds, so no
+//! descriptors are needed.
 
 use bytes::Bytes;
 use prost::Message;
@@ -10,7 +10,7 @@ const ENCRYPTED: &[u8] = b"k8s:enc:";
 
 pub struct Object {
     pub kind: String,
-    /// Empty if the object belongs to the whole cluster.
+    /// Empty if the object is cluster-scoped.
     pub namespace: String,
     pub name: String,
     pub uid: String,
@@ -49,7 +49,8 @@ pub(crate) struct TypeMeta {
 
 #[derive(Deserialize, Message)]
 struct Resource {
-    /// Protobuf has the kind in [`Unknown`] instead, and nothing with this tag.
+    /// Read only from JSON. Protobuf objects have their kind in [`Unknown`], and the tag is a placeholder
+    /// that no object uses.
     #[prost(string, tag = "1000")]
     kind: String,
     #[prost(message, required, tag = "1")]
@@ -79,8 +80,9 @@ fn text_as_bytes<'de, D: serde::Deserializer<'de>>(json: D) -> Result<Option<Vec
 }
 
 impl Object {
-    /// Returns `None` for an encrypted object, and for anything else. Other programs store manifests too, so
-    /// JSON counts only under the key that the API server would give it.
+    /// Decodes a stored value. Returns `None` if it is encrypted or not a Kubernetes object. Other programs
+    /// store manifests too, so JSON is accepted only if the key ends with the object's namespace and name, as
+    /// the API server's keys do.
     pub fn stored(key: &[u8], value: &[u8]) -> Option<Object> {
         let Resource { kind, metadata } = match envelope(value) {
             Some(unknown) => Resource { kind: unknown.type_meta.kind, ..Resource::decode(unknown.raw).ok()? },

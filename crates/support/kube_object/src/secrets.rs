@@ -1,4 +1,4 @@
-//! Keeps the data of Secrets off the screen.
+//! Masks the data of Kubernetes Secrets before it is shown.
 
 use serde_json::Value;
 
@@ -14,10 +14,12 @@ impl Secrets {
     }
 }
 
-/// kubectl and other tools keep a copy of the whole object in an annotation.
+/// The maps of a Secret whose values are masked. Annotations are included because kubectl and other tools
+/// keep a copy of the whole object in an annotation.
 const MASKED_MAPS: [&str; 3] = ["/data", "/stringData", "/metadata/annotations"];
 
-/// Replaces the values in a Secret, and marks those that differ in an earlier version. Other kinds stay as they are.
+/// Masks the values of a Secret, and marks those that differ from the `earlier` version. Objects of other
+/// kinds are left unchanged.
 pub fn mask(object: &mut Value, earlier: Option<&Value>) {
     if object["kind"] != "Secret" {
         return;

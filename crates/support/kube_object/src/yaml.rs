@@ -3,7 +3,7 @@
 use serde_json::Value;
 use types::print::quoted;
 
-/// A tree whose names and scalars are already quoted, because callers have different rules for that.
+/// A YAML tree. Its keys and scalars must already be quoted, because callers have different quoting rules.
 pub enum Yaml {
     Map(Vec<(String, Yaml)>),
     List(Vec<Yaml>),
@@ -15,7 +15,7 @@ impl Yaml {
         self.text("") + "\n"
     }
 
-    /// `margin` precedes each line but the first.
+    /// Renders the tree. `margin` is the indentation of every line except the first.
     fn text(&self, margin: &str) -> String {
         let (line, deeper) = (format!("\n{margin}"), format!("{margin}  "));
         let entry = |(name, value): &(String, Yaml)| match value {
@@ -31,7 +31,7 @@ impl Yaml {
         if lines.is_empty() { empty.into() } else { lines.join(&line) }
     }
 
-    /// Like kubectl, this sorts the names, and shows a text of several lines as a block.
+    /// Converts JSON to YAML. Like kubectl, it sorts the keys and shows multi-line text as a block scalar.
     pub(crate) fn of(value: &Value) -> Yaml {
         match value {
             Value::Object(entries) => {
@@ -50,7 +50,8 @@ impl Yaml {
     }
 }
 
-/// A block can't have escapes, and would need indicators for white space at its ends.
+/// Whether `text` is multi-line and can be written as a block scalar. A block can't contain escapes, and
+/// would need extra indicators for leading whitespace or trailing blank lines.
 fn is_block(text: &str) -> bool {
     text.contains('\n')
         && !text.starts_with(char::is_whitespace)

@@ -14,8 +14,8 @@ use std::fmt;
 
 use serde::Serialize;
 
-/// Marks the debug text of a [`json`] value. Neither JSON nor any sensible debug text begins with this
-/// control character.
+/// Prefixes the `Debug` output of a [`json`] value, so that the formatter inserts it unquoted. Neither JSON
+/// nor any ordinary `Debug` output begins with this control character.
 pub const JSON_MARK: char = '\u{1e}';
 
 /// Marks a value that is to be logged as JSON.

@@ -1,17 +1,18 @@
 //! The log: one JSON object per line, in the layout of etcd's logger (zap), because tools parse it.
 //!
 //! ```text
-//! {"level":"info","ts":"2026-11-22T09:36:14.893646Z","caller":"ports/serve.rs:139","msg":"serving metrics","address":"http://…"}
+//! {"level":"info","ts":"2026-11-22T09:36:14.893646Z","caller":"ports/serve.rs:139","msg":"serving
+//! metrics","address":"http://…"}
 //! ```
 //!
 //! Times are in UTC. Levels: `error` and above need an operator to act, `warn` deserves attention, `info`
-//! reports events in the life of a member but not single requests, `debug` is for developers.
+//! reports a member's lifecycle events but not single requests, and `debug` is for developers.
 //!
-//! Repeated lines are limited: each log statement writes at most 100 lines per second, so that a flood of bad
-//! connections does not fill a disk. Its next line has the number of omitted ones in the field `left-out`.
+//! Each log statement writes at most 100 lines per second, so that a flood of bad connections does not fill a
+//! disk. The statement's next line reports the number of omitted lines in the field `left-out`.
 //!
-//! Events of libraries are written only from `warn` on. See [`fields`] for values that are not
-//! plain text, and for field names with a special meaning.
+//! Events from third-party libraries are written only at `warn` and above. See [`fields`] for values that are
+//! not plain text, and for field names with a special meaning.
 //!
 //! The audit log has the same outputs and rotation, behind a [`QueuedLog`].
 

@@ -1,4 +1,5 @@
-//! The log lines for limits. Without them, a client that waits or is disconnected has no explanation.
+//! Logs when a resource limit is reached. Without these lines, nothing would explain why a client waits or is
+//! disconnected.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -6,18 +7,20 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Time between two equal lines for one limit. An attacker can reach most limits thousands of times in a second.
+/// The minimum time between two lines of the same kind for one limit. An attacker can hit most limits
+/// thousands of times per second.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// The names of the limits that this process has logged.
 static LOGGED: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
 
-/// A limit, as the log names it.
+/// A resource limit that logs when it is reached, with its name and advice for the operator.
 pub struct Limit {
     name: &'static str,
     cure: &'static str,
     refusals: Mutex<State>,
-    /// Counted apart from refusals, so that a wait does not suppress a warning.
+    /// Delays are counted separately from refusals, so that the line for a delay does not suppress the
+    /// warning for a refusal.
     waits: Mutex<State>,
 }
 
@@ -50,20 +53,21 @@ impl Limit {
         }
     }
 
-    /// Logs that a request waits for its turn, at most once in ten seconds. The level is info, because a healthy
-    /// member under load does that, and warnings raise alerts.
+    /// Logs that the limit delays a request, at most once in ten seconds. The level is info, because delays
+    /// are normal on a healthy member under load, and warnings raise alerts.
     pub fn delays(&self) {
         if let Some(times) = self.count(&self.waits, Instant::now()) {
             tracing::info!(limit = self.name, times, cure = self.cure, "a limit delays requests");
         }
     }
 
-    /// Whether this process has logged the limit with this name. Tests ask this, because they share the log and the interval.
+    /// Whether this process has ever logged the limit with this name. Tests use this instead of reading the
+    /// log, because all tests in a process share the log and its rate limit.
     pub fn was_logged(name: &str) -> bool {
         LOGGED.lock().contains(name)
     }
 
-    /// Returns the count since the last line, if the next one is due.
+    /// Counts one occurrence. If the next line is due, returns the number of occurrences since the last line.
     fn count(&self, state: &Mutex<State>, now: Instant) -> Option<u64> {
         let mut state = state.lock();
         state.times += 1;

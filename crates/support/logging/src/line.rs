@@ -9,7 +9,8 @@ use tracing::field::{Field, Visit};
 
 use crate::fields::JSON_MARK;
 
-/// The last two parts of a path without `src`, and the line number: `ports/serve.rs:139`.
+/// Formats the `caller` field from the last two path components other than `src`, and the line number:
+/// `ports/serve.rs:139`.
 pub fn source_location(file: &str, line: u32) -> String {
     let mut parts: Vec<_> = file.split('/').filter(|part| *part != "src").collect();
     let last = parts.split_off(parts.len().saturating_sub(2));
@@ -19,7 +20,7 @@ pub fn source_location(file: &str, line: u32) -> String {
 /// The content of a log line.
 #[derive(Default)]
 pub struct Line {
-    /// The value of the event's field `level`, which replaces the actual level.
+    /// The value of the event's `level` field, which overrides the event's `tracing` level.
     pub level: Option<String>,
     message: String,
     logger: Option<String>,
@@ -147,8 +148,8 @@ fn quoted(text: &str) -> String {
     harmless_json(&text)
 }
 
-/// Encodes texts and numbers as JSON. Also escapes what JSON allows in a string, but what terminals obey or some
-/// readers take for the end of a line.
+/// Encodes a value as JSON. It also escapes characters that JSON allows in strings, but that terminals
+/// interpret or that some readers treat as line breaks.
 pub fn harmless_json(value: &impl serde::Serialize) -> String {
     let json = serde_json::to_string(value).unwrap_or_default();
     let is_special =

@@ -1,4 +1,4 @@
-//! The subscriber that turns events into lines, and the check of its settings.
+//! The `tracing` subscriber that turns events into log lines, and the validation of its settings.
 
 use std::collections::HashMap;
 use std::io;
@@ -18,7 +18,7 @@ use crate::outputs::{Destination, LOG_MODE, Output};
 use crate::rotation::Rotation;
 use crate::severity::Severity;
 
-/// Lines that one log statement writes per second. Further ones are only counted.
+/// The maximum number of lines that one log statement writes per second. Further lines are only counted.
 const LINES_PER_SEC_MAX: u64 = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub struct Log {
     sink: Mutex<Sink>,
 }
 
-/// The outputs, and the recent lines of each log statement.
+/// The outputs, and the rate-limit state of each log statement.
 struct Sink {
     outputs: Vec<Output>,
     recent: HashMap<callsite::Identifier, Recent>,
@@ -50,7 +50,7 @@ struct Recent {
     left_out: u64,
 }
 
-/// The log that the flags configure: checked, but not open yet.
+/// The logging configuration from the flags. It is validated, but its outputs are not open yet.
 pub struct LogSetup {
     min_severity: Severity,
     format: Format,
@@ -62,7 +62,7 @@ impl LogSetup {
     /// Checks the flags. The errors have etcd's messages.
     pub fn new(options: &Options) -> Result<Self, String> {
         match options.logger.as_str() {
-            // `capnslog` is a value of earlier releases.
+            // Earlier etcd releases accepted `capnslog`, so it is still tolerated.
             "zap" | "capnslog" => {}
             other => return Err(format!("unknown logger option {other:?} (--logger takes zap)")),
         }
@@ -92,7 +92,7 @@ impl LogSetup {
         })
     }
 
-    /// The output of the audit log, which the server opens.
+    /// Returns the destination of the audit log, if there is one. The server opens it itself.
     pub fn audit_log(&self) -> Option<Destination> {
         self.audit_log.clone()
     }
@@ -102,7 +102,8 @@ impl LogSetup {
         self.destinations.iter().chain(&self.audit_log).filter_map(Destination::rotated_file).collect()
     }
 
-    /// Whether the outputs can probably be opened. Creates no files, because `check-config` must not.
+    /// Checks that the outputs can probably be opened. It creates no files, because `check-config` must not
+    /// create any.
     pub fn check(&self) -> Result<(), String> {
         self.destinations.iter().try_for_each(Destination::check)?;
         self.audit_log
@@ -132,12 +133,12 @@ impl LogSetup {
 }
 
 impl Log {
-    /// The log if the flags don't configure another one: lines from `info` on, to stderr.
+    /// Returns the log to use if the flags don't configure one: `info` and above, as JSON on stderr.
     pub fn fallback() -> Self {
         Log::to_stderr(Severity::Info)
     }
 
-    /// Lines of all levels, to stderr.
+    /// Returns a log that writes all levels, including `debug`, to stderr.
     pub fn detailed() -> Self {
         Log::to_stderr(Severity::Debug)
     }
@@ -150,11 +151,12 @@ impl Log {
         Log { min_severity, format, sink: Mutex::new(Sink { outputs, recent: HashMap::new() }) }
     }
 
-    /// Makes this the log of the process. From then on, a panic is logged as one line and ends the process,
-    /// because a server that has lost one of its threads must not continue. Threads whose names begin with
-    /// `archive-` are an exception: they change no data of the member, and their owner reports the panic.
+    /// Installs this log for the whole process. From then on, a panic is logged as one line and ends the
+    /// process, because a server that has lost one of its threads must not continue. Threads whose names
+    /// begin with `archive-` are an exception: they change none of the member's data, and their owner reports
+    /// the panic.
     pub fn start(self) {
-        // If there is a global log already, that one stays.
+        // If a global subscriber is already installed, it stays in place.
         let _ = tracing::subscriber::set_global_default(self);
         std::panic::set_hook(Box::new(|panic| {
             log_panic(panic);
@@ -166,12 +168,12 @@ impl Log {
     }
 
     fn sink(&self) -> MutexGuard<'_, Sink> {
-        // A thread that panicked while writing has left no state that could do harm.
+        // Ignore poisoning: a thread that panicked while writing leaves no harmful state behind.
         self.sink.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    /// Whether lines of this log statement can ever be written. The workspace's own files are compiled with
-    /// relative paths, those of libraries with absolute ones.
+    /// Whether this log statement's level is enabled. Libraries need at least `warn`. They are recognized by
+    /// their absolute source paths, since the workspace's own files are compiled with relative paths.
     fn admits(&self, metadata: &Metadata<'_>) -> bool {
         let is_own = metadata.file().is_some_and(|file| Path::new(file).is_relative());
         let min_severity = if is_own { self.min_severity } else { self.min_severity.max(Severity::Warn) };
@@ -224,7 +226,7 @@ impl Subscriber for Log {
             Format::Console => line.console(severity.name(), now),
         };
         for output in &mut self.sink().outputs {
-            // A failure can't be reported anywhere.
+            // If writing the log fails, there is nowhere left to report that.
             let _ = output.write_line(severity, &line);
         }
     }
@@ -240,7 +242,8 @@ impl Subscriber for Log {
 }
 
 impl Sink {
-    /// Whether a line of this log statement is written now. If so, returns how many were omitted before it.
+    /// Applies the rate limit of one log statement. Returns `None` to drop the line, or else the number of
+    /// lines dropped since the last one written.
     fn admits(&mut self, kind: callsite::Identifier, second: u64) -> Option<u64> {
         let recent = self.recent.entry(kind).or_default();
         if recent.second != second {

@@ -1,6 +1,7 @@
 //! The settings of the log.
 
-/// The values of the flags with these names, not yet checked. The default is JSON on stderr, from `info` on.
+/// The values of the logging flags with the same names, not yet validated. The default is JSON on stderr, at
+/// `info` and above.
 #[derive(Clone, Debug)]
 pub struct Options {
     pub logger: String,

@@ -56,7 +56,8 @@ impl Destination {
         Ok(destinations)
     }
 
-    /// The output of the audit log, if there is one. `others` are those of the log.
+    /// Returns the destination of the audit log, if there is one. `others` are the main log's destinations,
+    /// which it must not share.
     pub(crate) fn of_audit_log(options: &Options, others: &[Self]) -> Result<Option<Self>, String> {
         let name = match options.audit_log.as_str() {
             "" => return Ok(None),
@@ -64,7 +65,7 @@ impl Destination {
             "/dev/stderr" => "stderr",
             name => name,
         };
-        // A rotation would rename a pipe or a device.
+        // Never rotate a pipe or a device, because rotation would rename it.
         let is_special = Path::new(name).metadata().is_ok_and(|found| !found.is_file());
         let rotation = rotation(options)?.filter(|_| !is_special);
         let destination = Self::named(name, rotation.as_ref());
@@ -72,7 +73,8 @@ impl Destination {
         if path.is_some() && others.iter().any(|other| other.absolute_path() == path) {
             return Err(format!("--audit-log and --log-outputs both name {name}; use two files"));
         }
-        // A reader that does not keep up with the audit log would block the log, and with it requests.
+        // On a shared stream, a reader that falls behind the audit log would block the main log, and thereby
+        // requests.
         let shares_stream = |other: &Self| {
             matches!(
                 (other, &destination),
@@ -93,7 +95,7 @@ impl Destination {
     }
 
     fn named(name: &str, rotation: Option<&Rotation>) -> Self {
-        // etcd's log library also takes the URL of a file.
+        // etcd's logging library also accepts a `file://` URL.
         let path = name.strip_prefix("file://").filter(|path| path.starts_with('/'));
         match (path.unwrap_or(name), rotation) {
             ("default" | "stderr", _) => Destination::Stderr,
@@ -120,7 +122,7 @@ impl Destination {
         }
     }
 
-    /// Whether it can probably be opened. Creates no file.
+    /// Checks that the destination can probably be opened, without creating a file.
     pub fn check(&self) -> Result<(), String> {
         let (path, creates_directories) = match self {
             Destination::File(path) => (path, false),
@@ -132,7 +134,8 @@ impl Destination {
         may_write(path.as_ref(), creates_directories).map_err(|error| format!("open {path}: {error}"))
     }
 
-    /// `mode` is that of a new file that is not rotated.
+    /// Opens the destination. `mode` gives the permissions of a newly created file, unless the file is
+    /// rotated.
     pub(crate) fn open(&self, mode: u32) -> Result<Output, String> {
         let open = |path: &String| {
             OpenOptions::new()
@@ -161,8 +164,8 @@ fn rotation(options: &Options) -> Result<Option<Rotation>, String> {
     options.enable_log_rotation.then(|| Rotation::parse(&options.log_rotation_config_json)).transpose()
 }
 
-/// Whether a file can be appended to or created. With `creates_directories`, missing directories would be created,
-/// too.
+/// Checks that the file can be appended to or created. With `creates_directories`, missing parent directories
+/// are fine if they can be created.
 fn may_write(path: &Path, creates_directories: bool) -> io::Result<()> {
     match path.metadata() {
         Ok(found) if found.is_dir() => {
@@ -195,8 +198,9 @@ pub enum Output {
 }
 
 impl Output {
-    /// Opens the destination again if its path no longer leads to the open file. If that fails, a file that was moved stays
-    /// in use. The error means that the file was removed, so that nobody could read its lines.
+    /// Reopens the destination if its path no longer leads to the open file. If reopening fails and the old
+    /// file was only moved, the old file stays in use. If the old file was deleted, this returns an error,
+    /// because its lines could never be read.
     pub(crate) fn follow(&mut self, destination: &Destination, mode: u32) -> io::Result<()> {
         let (open, path) = match (&*self, destination) {
             (Output::File(file), Destination::File(path)) => (file.metadata()?, path),

@@ -1,7 +1,7 @@
 //! An output with a queue and a thread of its own, so that adding a line never waits for a disk or a pipe.
 //!
-//! A line is dropped if the queue is full or the write fails. Dropped lines are counted, and the output gets a line with
-//! their number as soon as it takes one again, so that a reader sees the gap.
+//! A line is dropped if the queue is full or the write fails. Dropped lines are counted, and their number is
+//! written to the output as soon as it accepts writes again, so that a reader sees the gap.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -12,10 +12,10 @@ use crate::line::timestamp;
 use crate::outputs::{Destination, Output};
 use crate::severity::Severity;
 
-/// Bytes of the lines that wait to be written: about 50,000 usual ones. Further lines are dropped.
+/// The maximum total size of queued lines, enough for about 50,000 typical lines. Further lines are dropped.
 const QUEUE_BYTES_MAX: usize = 16 << 20;
 
-/// Only the owner may read a new file, because its lines have names of keys and users.
+/// Only the owner may read a new file, because audit records contain key names and user names.
 const FILE_MODE: u32 = 0o600;
 
 pub struct QueuedLog {
@@ -28,12 +28,12 @@ pub struct QueuedLog {
 }
 
 struct Queue {
-    /// The thread takes it when it starts.
+    /// The open output, until the writer thread starts and takes it.
     output: Option<Output>,
     lines: Vec<String>,
-    /// Bytes of these lines, and of those that the thread is writing.
+    /// The total size of `lines` and of the batch that the writer thread is writing.
     bytes: usize,
-    /// Lines that were dropped after these.
+    /// The number of lines dropped after `lines` because the queue was full.
     overflow: u64,
 }
 
@@ -55,7 +55,8 @@ impl QueuedLog {
         })
     }
 
-    /// Starts the thread, unless it runs. It inherits the caller's restrictions on file access.
+    /// Starts the writer thread, unless it is already running. The thread inherits the caller's restrictions
+    /// on file access.
     pub fn start(self: &Arc<Self>) -> io::Result<()> {
         let Some(output) = self.queue().output.take() else {
             return Ok(());
@@ -98,11 +99,11 @@ impl QueuedLog {
     }
 }
 
-/// The state of the thread.
+/// The state of the writer thread.
 struct Writer {
     log: Arc<QueuedLog>,
     output: Output,
-    /// Dropped lines whose number is not in the output yet.
+    /// The number of dropped lines not yet reported in the output.
     gap: u64,
     /// Whether the last write has failed, and so may have left a part of a line.
     has_failed: bool,
@@ -162,7 +163,7 @@ impl Writer {
         self.note(written)
     }
 
-    /// Logs the first of a run of failures.
+    /// Records the result of a write, and logs only the first of consecutive failures.
     fn note(&mut self, written: io::Result<()>) -> io::Result<()> {
         if let (Err(error), false) = (&written, self.has_failed) {
             tracing::error!(%error, "cannot write the audit log; its lines are dropped");

@@ -3,12 +3,12 @@
 //! to `etcd-2026-11-22T09-36-14.893.log.gz` if that is configured, and removed once it is too old or there
 //! are too many.
 //!
-//! A separate thread compresses and removes old files, so that logging does not wait for it. Each rotation
-//! starts a new thread. A thread started before the process restricted its own access to files would not be
-//! restricted.
+//! A separate thread compresses and removes old files, so that logging does not wait for that. Each rotation
+//! starts a new thread, because a long-lived thread that started before the process restricted its own file
+//! access would escape the restriction.
 //!
-//! If a file can't be rotated, logging continues in it. No line is lost, and the next attempt follows after
-//! another file's length.
+//! If a rotation fails, logging continues in the current file, so no line is lost. The next attempt follows
+//! after another `maxsize` of output.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
@@ -30,14 +30,15 @@ use tracing::warn;
 const TIME: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 /// Suffix of compressed files.
 const COMPRESSED: &str = ".gz";
-/// Longest file in MiB, if the settings do not say.
+/// The size in MiB at which a file is rotated, if `maxsize` is 0 or missing.
 const MAX_SIZE_DEFAULT: u64 = 100;
-/// Longest time in days that old files can be kept: a thousand years.
+/// The upper bound for `maxage`: a thousand years.
 const DAYS_MAX: u64 = 365_000;
-/// Number of names that are tried for an old file, a millisecond apart.
+/// If the name for a rotated file is taken, its timestamp is advanced by a millisecond. At most this many
+/// names are tried.
 const NAMES_MAX: i64 = 1000;
 
-/// The cure for invalid settings, for error messages.
+/// Advice appended to error messages about invalid rotation settings.
 const HINT: &str =
     r#"--log-rotation-config-json takes the JSON itself, such as '{"maxsize": 100, "maxbackups": 3}'"#;
 
@@ -47,7 +48,7 @@ const KEYS: &str = "maxsize, maxage, maxbackups, localtime and compress";
 /// The settings, named as in the JSON of `--log-rotation-config-json`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rotation {
-    /// Longest file in MiB; 0 means 100.
+    /// The size in MiB at which the file is rotated; 0 means 100.
     maxsize: u64,
     /// Days that old files are kept; 0 means no limit.
     maxage: u64,
@@ -57,7 +58,7 @@ pub struct Rotation {
     localtime: bool,
     /// Whether old files are compressed.
     compress: bool,
-    /// Keys that are not known.
+    /// The unknown keys in the JSON, which `advise` warns about.
     unknown: Vec<String>,
 }
 
@@ -161,7 +162,8 @@ impl Rotated {
     /// Writes a line, to a new file if the current one would get too long.
     pub fn write_line(&mut self, line: &[u8]) -> io::Result<()> {
         if self.length > 0 && self.length + line.len() as u64 > self.max_bytes {
-            // Also if the rotation fails, so that the next attempt follows only after another file's length.
+            // Reset the length even if the rotation fails, so that the next attempt waits for another
+            // `max_bytes` of output.
             self.length = 0;
             if self.rotate(Timestamp::now()).is_ok() {
                 self.clean_up();
@@ -189,7 +191,7 @@ impl Rotated {
         names.find(|name| !name.exists()).ok_or_else(|| ErrorKind::AlreadyExists.into())
     }
 
-    /// Compresses and removes old files on a new thread, unless another one is doing so.
+    /// Compresses and removes old files on a new thread, unless another thread is already doing so.
     fn clean_up(&self) {
         let (path, rotation, turn) = (self.path.clone(), self.rotation.clone(), self.cleanup.clone());
         let work = move || {
@@ -254,7 +256,8 @@ fn clean_up(path: &Path, rotation: &Rotation, now: SystemTime) -> io::Result<()>
     let mut kept: Vec<DateTime> = Vec::new();
     for file in old_files(path)? {
         let at = directory(path).join(&file.name);
-        // While a file is being compressed, it exists both with and without the suffix.
+        // While a file is being compressed, it exists both with and without `.gz`. Count the pair as one
+        // backup.
         let is_new = kept.last() != Some(&file.time);
         let are_too_many = rotation.maxbackups > 0 && kept.len() == rotation.maxbackups && is_new;
         let is_too_old = rotation.maxage > 0 && file.time < oldest;
@@ -272,7 +275,7 @@ fn clean_up(path: &Path, rotation: &Rotation, now: SystemTime) -> io::Result<()>
     Ok(())
 }
 
-/// Replaces a file by a compressed one. An incomplete one from an interrupted attempt is overwritten.
+/// Replaces a file with its gzipped copy. An incomplete copy from an interrupted attempt is overwritten.
 fn compress(path: &Path) -> io::Result<()> {
     let mut source = File::open(path)?;
     let mode = source.metadata()?.permissions().mode();

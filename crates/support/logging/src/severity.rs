@@ -3,7 +3,7 @@
 use tracing::Level;
 use tracing::level_filters::LevelFilter;
 
-/// Severity of a line. `tracing` has only the level error for the last three.
+/// The severity of a line. `tracing` has no levels above error, so it uses `ERROR` for the last three too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
     Debug,

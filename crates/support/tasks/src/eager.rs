@@ -1,6 +1,7 @@
-//! Tasks that the thread which wakes them can poll itself.
+//! Tasks that can be polled directly by the thread that wakes them.
 //!
-//! Waking a sleeping runtime costs more CPU time than a short write to a socket, and delays that write.
+//! Waking a sleeping runtime costs more CPU time than a short socket write, and delays that write. So the
+//! waking thread does such work itself.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -19,7 +20,8 @@ thread_local! {
     static IS_EAGER: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs `work` on the current runtime, except for the polls that [`wake_eagerly`] causes. It must never block.
+/// Runs `work` on the current runtime, but lets [`wake_eagerly`] poll it on the waking thread. `work` must
+/// never block.
 pub async fn eager(work: Work) {
     let task = Owner(Arc::new(Task {
         work: Mutex::new(Some(work)),
@@ -33,7 +35,8 @@ pub async fn eager(work: Work) {
     .await;
 }
 
-/// Polls the waker's task on this thread, if it is [`eager`] and no thread is polling it. Otherwise only wakes it.
+/// Polls the waker's task on this thread if the task is [`eager`] and no other thread is polling it.
+/// Otherwise this is an ordinary wake-up.
 pub fn wake_eagerly(waker: Waker) {
     IS_EAGER.set(true);
     waker.wake();
@@ -41,7 +44,7 @@ pub fn wake_eagerly(waker: Waker) {
 }
 
 struct Task {
-    /// `None` after its end.
+    /// The future to run. `None` once it has completed or been dropped.
     work: Mutex<Option<Work>>,
     runtime: Handle,
     /// Wakes the future of [`eager`].
@@ -73,7 +76,8 @@ impl Wake for Task {
     }
 }
 
-/// Ends the work when the future of [`eager`] is dropped. Wakers may keep the task for longer.
+/// Drops the work when the future of [`eager`] is dropped. The `Task` itself may live longer, because wakers
+/// hold references to it.
 struct Owner(Arc<Task>);
 
 impl Drop for Owner {

@@ -1,7 +1,7 @@
-//! Runs work with tokio.
+//! Thin wrappers for spawning and running work on tokio.
 //!
-//! Tokio compiles its code for tasks again for each type of task, in each crate, and that took a tenth of the time to
-//! build the server. Here it only gets pointers to the work, so it is compiled once.
+//! Tokio's task code is compiled again for each future type in each crate, which took a tenth of the server's
+//! build time. These functions box the work before passing it to tokio, so that code is compiled only once.
 
 mod eager;
 mod periodic;
@@ -38,7 +38,7 @@ fn spawn_boxed(runtime: &Handle, task: Pin<Box<dyn Future<Output = ()> + Send>>)
     runtime.spawn(task)
 }
 
-/// Runs a future to its end, and meanwhile the tasks of its runtime.
+/// Runs a future to completion, and drives the runtime's other tasks in the meantime.
 pub fn block_on<T>(runtime: &Runtime, future: impl Future<Output = T>) -> T {
     let mut result = None;
     block_on_boxed(runtime, Box::pin(async { result = Some(future.await) }));
@@ -52,12 +52,12 @@ fn block_on_boxed(runtime: &Runtime, future: Pin<Box<dyn Future<Output = ()> + '
     runtime.block_on(future);
 }
 
-/// The work has panicked, or its runtime has ended.
+/// The error of `run_blocking`: the work panicked, or its runtime shut down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the work has panicked or was cancelled")]
 pub struct Stopped;
 
-/// Starts work that may block, on a thread of the current runtime for such work. Returns its result.
+/// Starts `work` on the current runtime's blocking thread pool. The returned future yields its result.
 ///
 /// # Panics
 ///
@@ -83,7 +83,7 @@ pub fn run_blocking_on<T: Send + 'static, W: FnOnce() -> T + Send + 'static>(
         }),
     );
     async move {
-        // After a panic, there is no result.
+        // The join error is not needed: after a panic the result is missing, which becomes `Stopped`.
         let _ = done.await;
         result.lock().take().ok_or(Stopped)
     }
@@ -93,7 +93,7 @@ fn spawn_blocking_boxed(runtime: &Handle, work: Box<dyn FnOnce() + Send>) -> Joi
     runtime.spawn_blocking(work)
 }
 
-/// Runs a few futures at the same time. Each time that one can continue, all are polled.
+/// Runs a few futures concurrently and returns their outputs in order. Every wake-up polls all of them.
 pub async fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F::Output> {
     let mut futures: Vec<_> = futures.into_iter().map(|future| Box::pin(maybe_done(future))).collect();
     poll_fn(|context| {

@@ -1,4 +1,5 @@
-//! Timers of periodic checks that expire together, so that their thread wakes once for all of them.
+//! Timers for periodic checks. They are aligned to the clock so that they expire together, and their thread
+//! wakes only once for all of them.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

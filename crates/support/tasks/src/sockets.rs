@@ -1,7 +1,8 @@
-//! Shared code for wrappers of sockets.
+//! Shared code for types that wrap a socket.
 
-/// The methods of tokio's `AsyncWrite` for a wrapper that changes only reading. They call those of the named
-/// field. The caller imports `io`, `Pin`, `Context` and `Poll`, as it does for its `poll_read`.
+/// Implements the methods of tokio's `AsyncWrite` by forwarding to the named field, for a socket wrapper that
+/// changes only reading. The caller must import `io`, `Pin`, `Context` and `Poll`, as it already does for its
+/// `poll_read`.
 #[macro_export]
 macro_rules! forward_writes {
     ($socket:tt) => {

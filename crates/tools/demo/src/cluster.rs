@@ -20,7 +20,8 @@ use crate::slow_disk::{self, SLOW_DISK_MS};
 /// Subcommand with which the demo starts its members.
 pub const MEMBER_COMMAND: &str = "demo-member";
 
-/// Longest wait for the metrics of a member. It is short because the display and the keys wait as well.
+/// The timeout for a member's metrics. It is short because the display and keyboard input are blocked
+/// meanwhile.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// State of a member as its process and metrics show it.
@@ -43,20 +44,20 @@ pub enum Role {
 pub struct DemoMember {
     child: Option<Child>,
     is_to_start: bool,
-    /// Whether its data is deleted before the next start.
+    /// Whether the member's data is to be deleted before its next start.
     is_to_wipe: bool,
     /// Whether the process was signaled to end, so that its exit is expected.
     is_to_end: bool,
     /// Whether the member is cut off from the others.
     pub is_cut: bool,
     pub has_slow_disk: bool,
-    /// State when it was last polled.
+    /// The member's state at the last poll.
     pub role: Role,
-    /// Revision of its store when it last responded.
+    /// The revision of the member's store, from its last metrics.
     pub revision: u64,
-    /// Size of its store in bytes when it last responded.
+    /// The size of the member's store in bytes, from its last metrics.
     pub store_bytes: u64,
-    /// Whether it knows of an alarm NOSPACE.
+    /// Whether the member reports a NOSPACE alarm.
     pub is_full: bool,
 }
 
@@ -89,12 +90,13 @@ impl Cluster {
         &self.plan
     }
 
-    /// Takes the messages since the last call about events that the members' states do not show.
+    /// Returns and clears the pending messages for the user. They describe events that the members' states do
+    /// not show.
     pub fn take_news(&mut self) -> Vec<String> {
         mem::take(&mut self.news)
     }
 
-    /// Does what [`Cluster::reap`] does, then polls the state of each member.
+    /// Calls [`Cluster::reap`], then updates the state of each member from its metrics.
     pub async fn poll_members(&mut self) -> Result<(), String> {
         self.reap()?;
         let responses = tasks::join_all(self.plan.planned_members.iter().map(request_metrics)).await;
@@ -188,7 +190,7 @@ impl Cluster {
             }
             Verb::Wipe => {
                 (member.is_to_wipe, member.is_to_start) = (true, true);
-                // The new disk is a good one.
+                // A wipe simulates a new disk, which is not slow.
                 member.has_slow_disk = false;
                 self.news.push(match count {
                     1 => format!("the data of {name} is deleted; it starts as a new cluster"),
@@ -211,7 +213,7 @@ impl DemoMember {
         Self { is_to_start: true, ..Self::default() }
     }
 
-    /// Whether it knows a leader, and is not about to end.
+    /// Whether the member knows a leader and has not been signaled to end.
     pub fn has_leader(&self) -> bool {
         matches!(self.role, Role::Leader | Role::Follower) && !self.is_to_end
     }
@@ -241,7 +243,7 @@ impl DemoMember {
 }
 
 impl Role {
-    /// The new state of a member in this state that does not respond.
+    /// Returns the state that follows this one when the member's process runs but does not respond.
     fn without_response(self) -> Self {
         match self {
             Role::Down | Role::Starting => Role::Starting,

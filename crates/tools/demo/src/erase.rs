@@ -1,4 +1,5 @@
-//! Deletes all keys and their history, and then writes them again as the archive has them.
+//! The demo's `erase` command: deletes all keys and their history, and then restores the keys from the
+//! archive.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,8 @@ use crate::writer::{PAUSE, put};
 
 /// As a key and as the end of a range, this selects all keys.
 const ALL: &str = "\0";
-/// Reads of the archive, a pause apart, after which the demo gives up. The last write is there within a second.
+/// The maximum number of attempts to read a revision from the archive, `PAUSE` apart. A write normally
+/// reaches the archive within a second.
 const ATTEMPTS_MAX: usize = 400;
 
 pub async fn erase_and_restore(client: Client, report: impl Fn(String)) -> Result<(), Error> {
@@ -20,7 +22,8 @@ pub async fn erase_and_restore(client: Client, report: impl Fn(String)) -> Resul
     for name in ["a", "b", "c"] {
         revision = client.put(put(name, "precious".into())).await?.header.unwrap_or_default().revision;
     }
-    // The first base may not be written yet.
+    // Wait until the archive has this revision, because its first base (a copy of the whole state) may not be
+    // written yet.
     read_when_archived(&client, revision).await?;
     let deleted = client
         .delete_range(DeleteRangeRequest { key: ALL.into(), range_end: ALL.into(), prev_kv: false })
@@ -29,7 +32,7 @@ pub async fn erase_and_restore(client: Client, report: impl Fn(String)) -> Resul
     client.compact(CompactionRequest { revision, physical: false }).await?;
     report(format!("the demo has deleted all {} keys and compacted their history", deleted.deleted));
     let keys = read_when_archived(&client, revision - 1).await?;
-    // The keys of leases have owners, which may be gone.
+    // Don't restore keys that had a lease: the clients that owned them may be gone.
     let keys: Vec<_> = keys.into_iter().filter(|kv| kv.lease == 0).collect();
     for KeyValue { key, value, .. } in keys.iter().cloned() {
         client.put(PutRequest { key, value, ..PutRequest::default() }).await?;

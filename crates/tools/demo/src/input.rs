@@ -54,9 +54,9 @@ impl Verb {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// The number of the member counts from 1.
+    /// An action on the member with this number, which counts from 1.
     Member(Verb, usize),
-    /// Fills the store, and makes room again.
+    /// Fills the store up to its quota, and then frees the space again.
     Fill,
     /// Deletes all keys, and gets them back from the archive.
     Erase,
@@ -120,7 +120,7 @@ impl Input {
     }
 }
 
-/// Reads keys from a terminal, else lines until the input ends.
+/// Starts a thread that reads commands: single keys on a terminal, otherwise lines until the input ends.
 pub fn read_input(is_terminal: bool, members: usize) -> Receiver<Input> {
     let (sender, receiver) = channel(COMMANDS_MAX);
     thread::spawn(

@@ -1,15 +1,15 @@
 //! `etcd demo`: a cluster in one terminal, to see what happens when members fail.
 //!
-//! The members are processes of the binary that runs the demo, with ports on this machine and files in a temporary
-//! directory. Keys kill, stop, restart or partition a member, slow down its disk, delete its data, or fill the store, and a
-//! table shows how the cluster reacts. Without a terminal, the demo reads the same commands as lines, and prints changes
-//! as lines.
+//! The members are processes of the binary that runs the demo, with ports on this machine and files in a
+//! temporary directory. Keys kill, stop, restart or partition a member, slow down its disk, delete its data,
+//! or fill the store, and a table shows how the cluster reacts. Without a terminal, the demo reads the same
+//! commands as lines, and prints changes as lines.
 //!
 //! * `plan` chooses names, ports and files before anything runs, and creates certificates if TLS is wanted.
 //! * `relays` relays the connections between members, so that one can be cut off from the others.
 //! * `cluster` owns the processes.
 //! * `slow_disk` delays the syncs of a member.
-//! * `writer` writes, so that a slow disk and a full store have an effect.
+//! * `writer` generates writes, so that a slow disk and a full store have a visible effect.
 //! * `erase` deletes all keys, and gets them back from the archive.
 //! * `input` turns keys and lines into commands.
 //! * `screen` draws the table, or prints lines.
@@ -113,7 +113,8 @@ fn parse_args(args: &[String]) -> Result<Option<(usize, bool)>, String> {
 }
 
 fn run_demo(members: usize, tls: bool) -> Result<(), String> {
-    // The kernel kills the members when the thread that started them ends, so all are started by this one.
+    // Use a single-threaded runtime. The kernel kills a member when the thread that started it ends, so this
+    // thread must start them all.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -196,7 +197,8 @@ async fn stop_requested(is_terminal: bool) {
     let (Ok(mut terminate), Ok(mut interrupt)) = handlers else {
         return std::future::pending().await;
     };
-    // Signals stay handled until the end, so that a second signal does not keep the demo from removing its files.
+    // Signals stay handled until the end, so that a second signal does not keep the demo from removing its
+    // files.
     std::mem::forget(cli::signals::handle());
     let hangup = async {
         match signal(SignalKind::hangup()) {

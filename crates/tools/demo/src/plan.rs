@@ -13,24 +13,25 @@ use tempfile::TempDir;
 use thiserror::Error;
 use tls::{IssueError, NewCertificate};
 
-/// Most members of a demo: one digit key selects each.
+/// The maximum number of members, so that a single digit key can select each.
 pub const MEMBERS_MAX: usize = 9;
 
-/// Client ports of the three members in etcd's examples. The next port is for peers, the one after it for
-/// metrics.
+/// The client ports of the three members in etcd's examples. A member's peer port is its client port + 1, and
+/// its metrics port is + 2.
 const CLIENT_PORTS: [u16; 3] = [2379, 22379, 32379];
 
-/// Time until a member whose data was deleted gets itself replaced. The default is longer, because an operator may
-/// want to do something else.
+/// The `--auto-replace-delay`: the time until a member whose data was deleted is replaced automatically. The
+/// default is longer, to give an operator time to intervene.
 const REPLACE_DELAY: &str = "3s";
 
 /// Quota of the store, which the demo fills within seconds.
 const QUOTA_BYTES: u32 = 64 << 20;
 
-/// Time for which the members must have room before the store accepts writes again. The default is a minute.
+/// The `--nospace-clear-delay`: how long the members must have free space before the store accepts writes
+/// again. The default is a minute.
 const NOSPACE_CLEAR_DELAY: &str = "3s";
 
-/// Seconds since 1970 at which the certificates are valid: until 2100.
+/// The validity of the certificates in Unix time: from 1970 until 2100.
 const VALIDITY: Range<i64> = 0..4_102_444_800;
 
 /// Prefix of the name of a demo's directory.
@@ -96,7 +97,7 @@ impl DemoPlan {
         format!("{scheme}://127.0.0.1:{port}")
     }
 
-    /// URL of a member for clients.
+    /// Returns the client URL of a member.
     pub fn endpoint(&self, member: &PlannedMember) -> String {
         self.url(member.client)
     }
@@ -181,8 +182,8 @@ fn shell_quoted(word: &str) -> String {
     if word.bytes().all(is_plain) { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
-/// Creates the locked file that marks the directory as in use. It is locked before it gets its name, so that
-/// no other demo finds it unlocked.
+/// Creates and locks the file that marks the directory as in use. The file is locked before it is renamed to
+/// its final name, so that no other demo finds it unlocked.
 fn lock_directory(directory: &Path) -> io::Result<File> {
     let unnamed = directory.join("alive.new");
     let file = File::create(&unnamed)?;
@@ -211,11 +212,11 @@ fn is_left_over(directory: &Path) -> bool {
     lock.is_ok_and(|lock| flock(&lock, FlockOperation::NonBlockingLockExclusive).is_ok())
 }
 
-/// Chooses the ports of all members, and returns listeners on their peer ports. A member gets the well-known
-/// ports if all three are free, else any. The peer ports are held from now on, so that two demos can't choose
-/// the same ports.
+/// Chooses the ports of all members, and returns listeners on their peer ports. A member gets its well-known
+/// ports if all three are free, and otherwise ports that the kernel chooses. The peer ports stay bound from
+/// now on, so that two demos can't choose the same ports.
 fn plan_members(members: usize) -> io::Result<(Vec<PlannedMember>, Vec<TcpListener>)> {
-    // Held until all ports are chosen, so that none is chosen twice.
+    // These listeners stay open until all ports are chosen, so that no port is chosen twice.
     let mut held = Vec::new();
     let mut any = || -> io::Result<u16> {
         let listener = bind(0)?;

@@ -1,8 +1,8 @@
 //! Connections between members: each member's peer port has a relay, which can cut the member off.
 //!
-//! A connection passes while neither the member that opened it nor the member it leads to is cut off. TLS
-//! hides the sender, so the relay asks the kernel: it finds the inode of the socket in `/proc/net/tcp`, then
-//! the process that has this socket open. A connection whose sender can't be identified passes only while no
+//! A connection is relayed while neither the member that opened it nor its target is cut off. TLS hides the
+//! sender, so the relay queries the kernel: it finds the inode of the socket in `/proc/net/tcp`, then the
+//! process that has this socket open. A connection whose sender can't be identified is relayed only while no
 //! member is cut off.
 //!
 //! While a member's process is gone, its relay refuses connections, as the port of a dead process does. From
@@ -22,14 +22,14 @@ use tokio::time::{sleep, timeout};
 
 use crate::plan::PlannedMember;
 
-/// How long the relay keeps a connection open if its member does not listen. In this time the relay learns
-/// whether the process has ended. A process that is starting needs less to listen.
+/// How long the relay keeps a connection open if its member does not listen. That is enough for the relay to
+/// learn whether the process has ended, and for a starting process to begin listening.
 const HOLD_MAX: Duration = Duration::from_millis(250);
 
 /// Pause before binding a peer port again that another process took while the member was down.
 const PORT_RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// Decides which connections pass.
+/// The state from which the relays decide which connections to forward.
 #[derive(Debug)]
 struct State {
     /// Members that are cut off.
@@ -123,14 +123,16 @@ impl Relays {
 
     async fn pass(self, mut outside: TcpStream, from: SocketAddr, relay: Relay) {
         let Relay { to, member_port, .. } = relay;
-        // Finding the sender takes long on a machine with many sockets, and only a partition needs it.
+        // Look up the sender lazily: the search is slow on a machine with many sockets, and only a partition
+        // needs it.
         let (at, sender) = (outside.local_addr().ok(), OnceLock::new());
         let passes = |state: &State| {
             let find = || *sender.get_or_init(|| sender_of(state, from, at?));
             state.passes(if state.cut.is_empty() { None } else { find() }, to)
         };
         if !passes(&self.state.borrow()) {
-            // The sender would dial again at once, and each attempt needs a search.
+            // Hold the blocked connection briefly. Otherwise the sender would redial at once, and each
+            // attempt costs a search for the sender.
             let _ = timeout(HOLD_MAX, self.until(|state| state.cut.is_empty())).await;
             return;
         }
@@ -152,8 +154,9 @@ fn sender_of(state: &State, from: SocketAddr, to: SocketAddr) -> Option<usize> {
     state.processes.iter().position(|process| process.is_some_and(|process| has_open(process, &socket)))
 }
 
-/// Inode of the socket with this local and remote port in the kernel's table. The local port is not enough:
-/// connections to different ports may share it, and closed ones stay in the table for a minute.
+/// Finds the inode of the socket with local port `own` and remote port `other` in `/proc/net/tcp`. The local
+/// port alone is not enough: connections to different ports may share it, and closed ones stay in the table
+/// for a minute.
 fn inode(table: &str, own: u16, other: u16) -> Option<&str> {
     table.lines().skip(1).find_map(|line| {
         let fields: Vec<_> = line.split_whitespace().collect();

@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, DemoMember, Role};
 use crate::input::Verb;
 use crate::plan::{DemoPlan, PlannedMember};
 
-/// Most lines of news below the table.
+/// The maximum number of message lines below the table.
 const NEWS_MAX: usize = 8;
 
 /// Clears the terminal and moves the cursor to its first line.
@@ -20,7 +20,7 @@ const CLEAR_BELOW: &str = "\x1b[J";
 
 #[derive(Debug)]
 pub struct Screen {
-    /// `None` if lines are printed.
+    /// Keeps the terminal in raw mode. `None` if the demo prints plain lines instead of the table.
     raw_mode: Option<RawMode>,
     has_color: bool,
     is_closed: bool,
@@ -37,7 +37,7 @@ pub struct Screen {
 }
 
 impl Screen {
-    /// Prints how to reach the cluster.
+    /// Creates the screen, and prints the instructions for connecting to the cluster.
     pub fn new(plan: &DemoPlan, is_terminal: bool) -> Self {
         let members = plan.planned_members.len();
         let raw_mode = is_terminal.then(RawMode::enable).and_then(Result::ok);
@@ -69,7 +69,7 @@ impl Screen {
         self.is_closed
     }
 
-    /// Shows a line of news.
+    /// Shows a message: below the table on a terminal, otherwise as a printed line.
     pub fn add_news(&mut self, text: &str) {
         if !self.is_terminal() {
             return self.write(&format!("{text}\n"));
@@ -140,12 +140,12 @@ impl Screen {
         changes
     }
 
-    /// Reports when the connected members are no longer a majority.
+    /// Returns a message if the connected members have just ceased to be a majority.
     fn majority(&mut self, members: &[DemoMember]) -> Option<String> {
         let (count, needed) = (members.len(), members.len() / 2 + 1);
         let is_up = |member: &&DemoMember| member.role != Role::Down;
         let left = members.iter().filter(is_up).filter(|member| !member.is_cut).count();
-        // A member that is cut off still has its own vote.
+        // A member that is cut off still has its own vote, which is a majority in a cluster of one.
         let together = left.max(usize::from(members.iter().any(|member| is_up(&member))));
         let is_lost = self.has_majority && together < needed;
         self.has_majority = together >= needed;
@@ -154,8 +154,8 @@ impl Screen {
         })
     }
 
-    /// The lines to draw. They are cut so that none wraps and all fit on the terminal: other lines could not
-    /// be redrawn in place.
+    /// Returns the lines to draw, truncated to the terminal's width and height. Lines that wrap or scroll
+    /// could not be redrawn in place.
     fn lines(&self, cluster: &Cluster, width: usize, height: usize) -> Vec<String> {
         let mut lines = vec![Line::plain(&row("", "member", "state", "revision", "store", "clients"))];
         for (number, (member, planned)) in
@@ -176,7 +176,7 @@ impl Screen {
 
     fn draw(&mut self, out: &mut Stdout, lines: Vec<String>) -> io::Result<()> {
         if !self.drawn.is_empty() {
-            // Up by this number of lines.
+            // Move the cursor up to the first line that was drawn last time.
             write!(out, "\x1b[{}F", self.drawn.len())?;
         }
         write!(out, "{CLEAR_BELOW}")?;

@@ -1,5 +1,5 @@
-//! A slow disk for one member. The demo writes the delay of each sync, in milliseconds, to the standard input of the
-//! member's process.
+//! Simulates a slow disk for one member. The demo writes the delay of each sync, in milliseconds, to the
+//! standard input of the member's process.
 
 use std::io::{BufRead, Write, stdin};
 use std::process::Child;
@@ -14,7 +14,8 @@ pub fn set(member: &mut Child, delay_ms: u32) {
     let _ = member.stdin.as_mut().map(|input| writeln!(input, "{delay_ms}"));
 }
 
-/// Runs in the member's process.
+/// Called in the member's process. Starts a thread that reads delays from standard input and applies them to
+/// the disk.
 pub fn obey() {
     thread::spawn(|| {
         for line in stdin().lock().lines().map_while(Result::ok) {

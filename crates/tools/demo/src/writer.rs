@@ -1,5 +1,5 @@
-//! Writes to the cluster: constantly while a disk is slow, because only writes need the disk, and until the store is
-//! full on request.
+//! Generates writes to the cluster. It writes constantly while a disk is slow, because only writes show the
+//! slowness. On request, it writes until the store is full.
 
 use std::fs::File;
 use std::io::Read;
@@ -16,14 +16,14 @@ use types::ErrorKind;
 use crate::erase::erase_and_restore;
 use crate::plan::DemoPlan;
 
-/// The keys that the demo writes.
+/// The prefix of all keys that the demo writes.
 const PREFIX: &str = "demo/";
-/// Values that fill the store. Servers accept at most 1.5 MiB.
+/// The size of each value that fills the store. Servers accept at most 1.5 MiB.
 const FILL_BYTES: usize = 1 << 20;
 
 /// Pause between two writes.
 pub const PAUSE: Duration = Duration::from_millis(50);
-/// An election takes about a second.
+/// The timeout of a call. It leaves time for an election, which takes about a second.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -35,7 +35,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Returns a receiver for what the user should know, too.
+    /// Creates the writer, and a receiver for its messages to the user.
     pub fn new(plan: &DemoPlan) -> (Self, UnboundedReceiver<String>) {
         let (news, receiver) = unbounded_channel();
         let endpoints = plan.planned_members.iter().map(|member| plan.endpoint(member));
@@ -50,7 +50,7 @@ impl Writer {
         (writer, receiver)
     }
 
-    /// Begins or ends to write constantly.
+    /// Starts or stops the task that writes constantly.
     pub fn write_constantly(&mut self, is_on: bool) {
         if !is_on {
             self.constant.take().inspect(JoinHandle::abort);
@@ -64,7 +64,7 @@ impl Writer {
         }
     }
 
-    /// Fills the store, and makes room again.
+    /// Starts a job that fills the store up to its quota, and then frees the space again.
     pub fn fill(&mut self) {
         let (config, news) = (self.config.clone(), self.news.clone());
         self.begin("fill the store", async move { fill(config, &news).await });
@@ -97,7 +97,7 @@ impl Writer {
 async fn write_constantly(config: Config) -> Result<(), Error> {
     let client = Client::connect(config).await?;
     loop {
-        // Without a majority it fails, which the table shows.
+        // Ignore errors: writes fail without a majority, which the table already shows.
         let _ = client.put(put("time", Vec::new())).await;
         sleep(PAUSE).await;
     }
@@ -112,7 +112,7 @@ async fn fill(config: Config, news: &UnboundedSender<String>) -> Result<(), Erro
         match client.put(put(&format!("fill/{number}"), random_value())).await {
             Ok(_) => number += 1,
             Err(error) if is_full(&error) => break,
-            // The leader may have changed.
+            // Retry after other errors, because the leader may have changed.
             Err(_) => sleep(PAUSE).await,
         }
     }
@@ -147,7 +147,7 @@ fn is_full(error: &Error) -> bool {
 /// A value that can't be compressed.
 fn random_value() -> Vec<u8> {
     let mut value = vec![0; FILL_BYTES];
-    // Zeros would do as well, but a larger store could compress them.
+    // If the read fails, the value stays all zeros. That works too, but the store could compress it.
     let _ = File::open("/dev/urandom").and_then(|mut random| random.read_exact(&mut value));
     value
 }

@@ -1,7 +1,8 @@
 //! Makes the allocator return freed memory sooner under a small memory limit.
 //!
-//! mimalloc keeps freed memory for a second, which nearly doubles the peak of a member that writes large values. Safe
-//! code can set that delay only in the environment, which mimalloc reads before `main`.
+//! mimalloc keeps freed memory for a second, which nearly doubles the peak memory use of a member that writes
+//! large values. Safe code can change that delay only through an environment variable, which mimalloc reads
+//! before `main`.
 
 use std::ffi::OsStr;
 use std::os::unix::process::CommandExt;
@@ -11,14 +12,17 @@ use std::{env, fs};
 
 const VARIABLE: &str = "MIMALLOC_PURGE_DELAY";
 
-/// The delay in milliseconds. The peak is nearly as low as without any, and a busy member can still reuse memory.
+/// The purge delay in milliseconds. Peak memory use is nearly as low as with no delay, and a busy member can
+/// still reuse freed memory.
 const PURGE_DELAY_MS: &str = "10";
 
-/// A greater limit has room for the freed memory.
+/// The largest memory limit that counts as small. Above it, there is room for the freed memory that mimalloc
+/// keeps.
 const SMALL_LIMIT_MAX: u64 = 512 << 20;
 
-/// Executes this program again with the delay set, if that is needed and possible. The process keeps its ID, name,
-/// arguments and open files. Call this before reading any input, because a pipe can be read only once.
+/// Re-executes this program with the purge delay set, if the memory limit is small and no delay is set yet.
+/// The process keeps its ID, name, arguments and open files. Call this before reading any input, because a
+/// pipe can be read only once.
 pub fn execute_again_if_memory_is_small() {
     let is_small = diagnostics::cgroup::memory_limit().is_some_and(|limit| limit <= SMALL_LIMIT_MAX);
     if !is_small || env::var_os(VARIABLE).is_some() {
@@ -29,12 +33,13 @@ pub fn execute_again_if_memory_is_small() {
     if let (Ok(program), Some(arg0), Ok(name)) = (env::current_exe(), args.next(), name)
         && is_run_directly(&program, Path::new(&arg0), name.trim_end())
     {
-        // It returns only if it fails. The member then runs with the default delay.
+        // `exec` returns only if it fails. The member then runs with the default delay.
         let _ = Command::new(program).arg0(arg0).args(args).env(VARIABLE, PURGE_DELAY_MS).exec();
     }
 }
 
-/// Whether executing `program` gives the same process. With a loader, an emulator or a link of another name, it doesn't.
+/// Whether this process was started by executing `program` itself. If it was started through a loader, an
+/// emulator or a link with another name, re-executing `program` would not reproduce it.
 fn is_run_directly(program: &Path, arg0: &Path, process_name: &str) -> bool {
     program.file_name() == arg0.file_name() && program.file_name() == Some(OsStr::new(process_name))
 }

@@ -1,9 +1,10 @@
 //! `etcd check-config`: prints the settings that a server would have with these flags, variables or file, and
 //! the source of each value.
 //!
-//! It checks what a start checks before it needs data, ports or other members: the settings, the certificate
-//! and key files, the initial cluster. It creates no files, opens none for writing, and listens on no port. Only in an
-//! archive does it write an object, which it removes again.
+//! It runs the startup checks that need no data, ports or other members: those of the settings, the
+//! certificate and key files, and the initial cluster. It creates no files, opens none for writing, and
+//! listens on no port. The one exception: if an archive is configured, it writes a test object there and
+//! removes it again.
 
 use diagnostics::secrets::masked;
 use serde::Serialize;
@@ -68,7 +69,8 @@ fn row(flag: &Flag, settings: &Settings, config: &Config) -> Row {
     Row { name: flag.name(), value: masked(&flag.name(), &value), source, variable, line, completed }
 }
 
-/// The effective value of a setting that depends on other settings, a limit or this machine.
+/// Returns the effective value of a setting that depends on other settings, a limit or this machine. `None`
+/// means that the given value applies as it is.
 fn effective(field: &str, config: &Config) -> Option<String> {
     Some(match field {
         "data_dir" => config.data_dir.display().to_string(),

@@ -30,18 +30,20 @@ pub use invalid::{Invalid, explain_problem, explain_start_error};
 use tls::{check_tls, client_tls, peer_tls};
 pub use tls::{file, tls_version, trust};
 
-/// Longest election timeout. With a longer one, a cluster could be without a leader for a minute.
+/// The longest allowed election timeout. With a longer timeout, a cluster could be without a leader for a
+/// minute.
 const ELECTION_MAX_MS: u64 = 50_000;
 /// Smallest number of heartbeat intervals in an election timeout.
 const ELECTION_HEARTBEATS_MIN: u64 = 5;
 /// Shortest interval between progress notifications.
 const WATCH_PROGRESS_MIN: Duration = Duration::from_millis(100);
-/// Interval between checks of a downgrade, if the flag is negative. etcd then checks without a pause.
+/// The interval between downgrade checks if `--downgrade-check-time` is negative. With such a value, etcd
+/// checks without a pause.
 const DOWNGRADE_CHECK_MIN: Duration = Duration::from_millis(100);
 /// Lifetime of a JWT if `--auth-token` has no option `ttl`.
 const JWT_TTL_DEFAULT: Duration = Duration::from_secs(300);
 
-/// The flags that configure the log.
+/// Collects the flags that configure logging.
 pub fn log_options(flags: &Flags) -> logging::Options {
     logging::Options {
         logger: flags.logger.clone(),
@@ -54,9 +56,9 @@ pub fn log_options(flags: &Flags) -> logging::Options {
     }
 }
 
-/// Checks the settings and completes them. `default_host` returns the address from which this machine reaches
-/// the network. It is called only if a port listens on every address and the URLs to advertise have their
-/// default value.
+/// Validates the settings and fills in derived defaults. `default_host` returns the address from which this
+/// machine reaches the network. It is called only if a listener is bound to `0.0.0.0` and the URLs to
+/// advertise have their default value.
 pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> Result<Config, Invalid> {
     let flags = &settings.flags;
     check(settings)?;
@@ -78,17 +80,17 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
         _ => flags.initial_cluster_token.clone(),
     };
     let initial_cluster = match flags.initial_cluster.as_str() {
-        // An explicitly empty list, as from a template without its value, does not mean a cluster of this
-        // member alone.
+        // An explicitly empty list may come from a template with a missing value. It must not bootstrap a
+        // single-member cluster.
         "" if settings.is_given("initial_cluster") => BTreeMap::new(),
-        // Nor does an empty name, as from a variable that is not set, found a cluster.
+        // An empty name may come from an unset variable, so it must not bootstrap a cluster either.
         "" if flags.name.is_empty() && discovery.is_none() => BTreeMap::new(),
         "" => [(flags.name.clone(), advertise_peer.clone())].into(),
         // An invalid list matters only to a member without data: see `listed_members`.
         _ => listed_members(flags).unwrap_or_default(),
     };
     let unless_zero = |count: u64| (count > 0).then_some(count as usize);
-    // For the flags whose value 0 stands for the default.
+    // Supplies the values of flags for which 0 means the default.
     let default = Config::default();
     Ok(Config {
         name: flags.name.clone(),
@@ -149,7 +151,7 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
         console_writes: flags.console_writes,
         public_prefix_metrics: flags.public_prefix_metrics,
         memory_limit: default.memory_limit,
-        // The caller sets these: they are part of the log's settings.
+        // The caller sets the two log fields from the logging setup.
         rotated_log_files: Vec::new(),
         audit_log: None,
         root_password: None,
@@ -193,8 +195,8 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
     })
 }
 
-/// Parses `--initial-cluster`. A member with data starts even if this fails, as etcd does: start scripts compute
-/// the list, and may get garbage while other members are down.
+/// Parses `--initial-cluster`. A member with data starts even if this fails, as etcd does: start scripts
+/// compute the list, and may get garbage while other members are down.
 pub fn listed_members(flags: &Flags) -> Result<InitialCluster, Invalid> {
     parse_initial_cluster(&without_url_extras(&flags.initial_cluster)).map_err(Invalid::InitialCluster)
 }
@@ -233,7 +235,8 @@ fn check(settings: &Settings) -> Result<(), Invalid> {
         return Err(Invalid::DiscoveryEndpointEmpty);
     }
     check_timing(flags)?;
-    // A configuration file may omit the URLs to advertise, as in etcd; the default then applies.
+    // As in etcd, a configuration file may set `listen-client-urls` without `advertise-client-urls`. The
+    // default then applies.
     let is_by_flags = settings.file.is_none();
     if is_by_flags && settings.is_given("listen_client_urls") && !settings.is_given("advertise_client_urls") {
         return Err(Invalid::AdvertiseClientMissing);
@@ -256,13 +259,14 @@ fn check(settings: &Settings) -> Result<(), Invalid> {
     check_tls(flags)
 }
 
-/// The collector for traces, if tracing is enabled. While it is disabled, its other flags are not checked.
+/// Returns the tracing configuration, or `None` if tracing is disabled. The other tracing flags are then not
+/// checked.
 fn tracing(flags: &Flags) -> Result<Option<Tracing>, Invalid> {
     if !flags.enable_distributed_tracing {
         return Ok(None);
     }
     let address = &flags.distributed_tracing_address;
-    // gRPC's own notation, and that of OpenTelemetry's variables.
+    // Also accept the address as gRPC writes it (`dns:///`) and as OpenTelemetry's variables do (`http://`).
     let bare = ["dns:///", "http://"].iter().find_map(|scheme| address.strip_prefix(scheme));
     let Some(collector) = Tracing::collector_at(bare.unwrap_or(address).trim_end_matches('/')) else {
         warn_adjusted("distributed-tracing-address", "it is not host:port, so no traces are sent");
@@ -364,8 +368,8 @@ fn bcrypt_cost(requested: u64) -> u32 {
     }
 }
 
-/// Raises a timeout to its minimum. Members send heartbeats on idle connections at a fixed interval, so a
-/// shorter timeout would close working connections.
+/// Raises a peer read or write timeout to the minimum. Members send heartbeats on idle connections at a fixed
+/// interval, so a shorter timeout would close working connections.
 fn peer_timeout(direction: &str, requested: Duration) -> Duration {
     if requested < PEER_TIMEOUT_MIN {
         let least = go::duration(PEER_TIMEOUT_MIN);
@@ -382,8 +386,8 @@ pub fn join(urls: &[Url]) -> String {
     urls.iter().map(Url::as_str).collect::<Vec<_>>().join(",")
 }
 
-/// The URLs to advertise: those of the flag, or this machine's address if the flag has its default value and
-/// the port listens on every address.
+/// Returns the URLs to advertise. If the flag has its default value and the first listener is bound to
+/// `0.0.0.0`, this machine's address replaces the default.
 fn advertised(
     listened: &[Url],
     advertised: &[Url],
@@ -434,7 +438,10 @@ pub fn positive(duration: Duration) -> Option<Duration> {
     (!duration.is_zero()).then_some(duration)
 }
 
-/// Release 0.3.0 had no flag for this, and advised a delay of at most the default to lift the limit.
+/// Returns the minimum time between automatic member replacements, or `None` for no limit.
+///
+/// Release 0.3.0 had no `--auto-replace-interval`, and advised lifting the limit by setting
+/// `--auto-replace-delay` to its default or less. That still works unless the interval is set too.
 fn auto_replace_interval(settings: &Settings) -> Option<Duration> {
     let flags = &settings.flags;
     let is_hurried = settings.is_given("auto_replace_delay")

@@ -1,13 +1,13 @@
 //! Parses the command line and the environment as Go's `flag` package does.
 //!
-//! * `-x` and `--x` are the same. A value follows after `=` or as the next argument, that of a boolean only
-//!   after `=`. If a flag is given twice, the last value counts. The first argument that is not a flag ends
-//!   the flags.
+//! * `-x` and `--x` are the same. A value follows after `=` or as the next argument, but a boolean's value
+//!   only after `=`. If a flag is given twice, the last value wins. Parsing stops at the first argument that
+//!   is not a flag.
 //! * A flag that is not on the command line is read from `ETCD_<NAME>`, unless that is empty. Setting both is
 //!   a fatal error, on which scripts rely. An unknown `ETCD_*` variable causes only a warning, because
 //!   platforms set variables with this prefix, too.
-//! * With `--config-file` (or `ETCD_CONFIG_FILE`) a file replaces all of that ([`mod@file`]), except for the
-//!   few flags that etcd's file can't set.
+//! * With `--config-file` (or `ETCD_CONFIG_FILE`), a file replaces both the flags and the variables
+//!   ([`mod@file`]), except for the few flags that etcd's configuration file can't set.
 //!
 //! The parser does not log. It returns its messages as [`Note`]s, because the flags it parses configure the
 //! log.
@@ -44,7 +44,7 @@ pub enum Invocation {
     Help,
     Version,
     Serve(Box<Settings>),
-    /// Print the settings that a server would have, and start none.
+    /// `check-config`: print the effective settings without starting a server.
     Check(Box<Settings>, OutputFormat),
 }
 
@@ -68,7 +68,7 @@ pub enum SettingSource {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Given {
     pub source: SettingSource,
-    /// The value as a flag would have it.
+    /// The value as it would be written on the command line.
     pub text: String,
 }
 
@@ -80,14 +80,16 @@ pub struct Settings {
     pub given: BTreeMap<&'static str, Given>,
     /// Path of the configuration file, if there is one.
     pub file: Option<String>,
-    /// Messages to log.
+    /// Messages from the parser, to be logged once logging is set up.
     pub notes: Vec<Note>,
-    /// Variables of earlier releases by which a new member would have found its cluster, or become a proxy.
+    /// The variables that are set for the removed v2 discovery and v2 proxy. They are an error only for a
+    /// member without data.
     removed_bootstrap_variables: Vec<String>,
 }
 
 impl Settings {
-    /// Why a member without data can't start with these settings, although one with data can.
+    /// Returns an error message if a variable for v2 discovery or the v2 proxy prevents bootstrapping. A
+    /// member that has data can start regardless.
     pub fn bootstrap_problem(&self) -> Option<String> {
         let bootstrap_fields = ["initial_cluster", "discovery_endpoints", "discovery_srv"];
         let knows_members = bootstrap_fields.iter().any(|field| self.is_given(field));
@@ -109,7 +111,7 @@ impl Settings {
         self.given.contains_key(field)
     }
 
-    /// The source of the flag with this field name, if it was set.
+    /// Returns the value and source of the flag with this field name, if it was set.
     pub fn given(&self, field: &str) -> Option<&Given> {
         self.given.get(field)
     }
@@ -121,7 +123,7 @@ pub enum FlagError {
     /// The command line can't be parsed: exit code 2, with the usage text.
     #[error("{0}")]
     Usage(String),
-    /// A setting is invalid: exit code 1. `notes` has the messages up to there.
+    /// A setting is invalid: exit code 1. `notes` holds the messages collected before the error.
     #[error("{problem}")]
     Invalid { problem: String, notes: Vec<Note> },
     /// A flag and its variable are both set: exit code 1.
@@ -138,7 +140,7 @@ pub enum Note {
     EnvUsed { name: String, value: String },
     /// A variable with the prefix `ETCD_` is unknown.
     EnvUnknown { name: String },
-    /// A variable has the name of a flag that can't be set by a variable.
+    /// A variable such as `ETCD_VERSION` names a flag that can't be set from the environment.
     EnvSpecial { name: String },
     /// A setting of an earlier release was mapped to its replacement.
     Renamed { old: RemovedSetting, new: String },
@@ -151,17 +153,17 @@ pub enum Note {
         path: String,
         line: usize,
         key: String,
-        /// The replacement.
+        /// Advice for the operator, such as the key that was probably meant.
         hint: String,
     },
-    /// A key of the configuration file is given again later.
+    /// A key in the configuration file is ignored because it appears again later.
     KeyOverridden { path: String, line: usize, key: String },
 }
 
-/// A setting of an earlier release, by where it was found.
+/// A setting that only earlier etcd releases had. The variant says where it was set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RemovedSetting {
-    /// The name with its dashes.
+    /// A command-line flag, including its leading dashes.
     Flag(String),
     /// The name of an environment variable.
     Variable(String),
@@ -170,7 +172,7 @@ pub enum RemovedSetting {
 }
 
 impl RemovedSetting {
-    /// The error for this setting with `--strict-flags`.
+    /// Returns the error with which `--strict-flags` refuses this setting.
     fn refusal(&self) -> FlagError {
         let place = match self {
             RemovedSetting::Flag(flag) => return undefined(flag.trim_start_matches('-')),
@@ -180,7 +182,7 @@ impl RemovedSetting {
         FlagError::Usage(format!("{place} is of an earlier release, which --strict-flags refuses"))
     }
 
-    /// Its kind, the way to remove it, and its source, for the log.
+    /// Returns the parts of the warning: the kind of setting, how to remove it, and where it was set.
     fn describe(&self) -> (&'static str, &'static str, Value) {
         match self {
             RemovedSetting::Flag(flag) => ("flag", "remove it", json!({ "flag": flag })),
@@ -252,7 +254,8 @@ pub fn parse(
     })
 }
 
-/// Removes `-w` and its value from the arguments of `check-config`. The others are a server's.
+/// Extracts `-w` and its value from the arguments of `check-config`. The remaining arguments are server
+/// flags.
 fn take_output_format(args: &[String]) -> Result<(OutputFormat, Vec<String>), FlagError> {
     let (mut output_format, mut rest) = (OutputFormat::Table, Vec::new());
     let mut args = args.iter();
@@ -322,7 +325,7 @@ fn undefined(name: &str) -> FlagError {
 /// Known variables with the prefix `ETCD_` that do not set a flag.
 const OTHER_VARIABLES: [&str; 3] = ["ETCD_UNSUPPORTED_ARCH", PASSWORD, PASSWORD_FILE];
 
-/// Meaning of a name on the command line.
+/// The meaning of a flag name that the parser recognizes.
 #[derive(Clone, Copy)]
 enum Known {
     Flag(&'static Flag),
@@ -400,7 +403,7 @@ impl Settings {
         }
     }
 
-    /// Reads the environment variables. One for a flag that is on the command line is an error.
+    /// Reads the `ETCD_*` variables. A variable for a flag that is also on the command line is an error.
     fn read_env(&mut self, env: &[(String, String)]) -> Result<(), FlagError> {
         let on_command_line = self.given.clone();
         for (name, value) in env {
@@ -428,7 +431,7 @@ impl Settings {
                     let (name, value) = (name.clone(), masked(&flag, value));
                     match (set, known) {
                         (Ok(()), _) => self.note(Note::EnvUsed { name, value }),
-                        // etcd does not read this variable, so it starts with any value.
+                        // etcd no longer reads this variable, so an invalid value must not prevent a start.
                         (Err(_), Known::Removed(_)) => {
                             self.note(Note::Dropped { old: RemovedSetting::Variable(name) })
                         }
@@ -497,8 +500,8 @@ impl Settings {
                 self.note(Note::Renamed { old, new });
             }
             Replacement::Only(allowed) if value != allowed => match source {
-                // The variable may have been set since the member was new. It is an error only if there is no
-                // data.
+                // The variable may be left over from the member's bootstrap, so it is an error only if the
+                // member has no data.
                 SettingSource::Variable(variable) => {
                     self.removed_bootstrap_variables.push(variable.clone());
                     self.note(Note::Dropped { old });
@@ -515,7 +518,8 @@ impl Settings {
         Ok(())
     }
 
-    /// Sets a gate unless `--feature-gates` does. A variable or key that etcd ignores must not override that.
+    /// Sets a feature gate unless `--feature-gates` already sets it. A removed variable or key, which etcd
+    /// ignores, must not override that flag.
     fn set_gate_default(&mut self, gate: Gate, on: bool) {
         let mut gates = Gates::default();
         gates.set(gate, on);
@@ -523,8 +527,8 @@ impl Settings {
         self.flags.feature_gates = gates;
     }
 
-    /// Sets the flags that replace the removed one: one trusts this CA, the other requires certificates that it
-    /// has signed. Returns their names.
+    /// Translates the removed `--ca-file` or `--peer-ca-file` into two flags: one trusts the CA, the other
+    /// requires certificates signed by it. Returns the names of both flags.
     fn set_trusted_ca(&mut self, prefix: &str, file: &str, source: &SettingSource) -> Result<String, String> {
         let mut new = Vec::new();
         for (name, value) in [("trusted-ca-file", file), ("client-cert-auth", "true")] {
@@ -547,8 +551,8 @@ impl Settings {
         (!named.is_empty()).then(|| named.to_owned())
     }
 
-    /// Reads the settings of a file. From the command line and the environment, only flags that etcd's file
-    /// can't set still count.
+    /// Reads the settings from a configuration file. The command line (`beside`) and the environment then
+    /// apply only to flags that etcd's configuration file can't set.
     fn read_file(
         mut self,
         path: String,
@@ -565,8 +569,8 @@ impl Settings {
         Ok(self)
     }
 
-    /// Sets the flags that count beside a configuration file. Returns the names of the others, which are
-    /// ignored.
+    /// Applies the flags and variables that still take effect alongside a configuration file. Returns the
+    /// names of the others, which are ignored.
     fn set_beside_file(
         &mut self,
         beside: &Settings,
@@ -627,7 +631,8 @@ impl Settings {
             return Ok(());
         };
         let text = setting.text();
-        // etcd does not check these two in a file, and files still contain values of earlier releases.
+        // etcd does not validate these two keys in a configuration file, and old files still have values from
+        // earlier releases.
         if !matches!(flag.field, "v2_deprecation" | "discovery_fallback") {
             let set = match setting {
                 Setting::Text(text) => (flag.set)(&mut self.flags, file_name_without_key(flag.field, &text)),
@@ -639,8 +644,8 @@ impl Settings {
         Ok(())
     }
 
-    /// Sets the replacement of a removed key, and returns its name. etcd ignores such a key, so it is ignored here
-    /// too if its value is invalid, or if the replacement is set itself.
+    /// Sets the replacement of a removed key, and returns the replacement's name. etcd ignores removed keys,
+    /// so the key is ignored here too if its value is invalid or the replacement is already set.
     fn set_removed_from_file(&mut self, replacement: Replacement, entry: &file::Entry) -> Option<String> {
         let text = |kind| Some(entry.setting(kind).ok()??.text());
         match replacement {

@@ -1,10 +1,11 @@
 //! `etcd healthcheck [URL]`: checks the health of the local server, for container images without shell and
 //! curl.
 //!
-//! It requests `/health` from a plain HTTP port of that server: the one for metrics, else the one for HTTP
-//! clients, else the one for all clients. A container's `HEALTHCHECK` needs no arguments, because the URL is
-//! found in the settings of the [container's server](process). Without such a process, only the environment variables
-//! are known. A gateway or gRPC proxy has no state of its own, and is healthy if it accepts a connection.
+//! It requests `/health` from the server's first plain HTTP listener among `--listen-metrics-urls`,
+//! `--listen-client-http-urls` and `--listen-client-urls`. A container's `HEALTHCHECK` needs no arguments,
+//! because the URL is taken from the settings of the [container's server](process). If no such process is
+//! found, only the environment variables are used. A gateway or gRPC proxy has no state of its own, and is
+//! healthy if it accepts a connection.
 //!
 //! TLS is not supported, because a health check has no certificate to present. If the server has only ports
 //! with TLS, the check succeeds if it accepts a connection. For a full check, give such a server a plain port
@@ -71,7 +72,7 @@ fn check_process(server: &Process) -> Result<String, HealthError> {
     check(&listener(server.args.get(1..).unwrap_or_default(), &server.env)?)
 }
 
-/// The URL to check for a server with these flags and variables: a plain one, else one with TLS.
+/// Returns the URL to check for a server with these flags and variables. Plain HTTP is preferred to HTTPS.
 fn listener(args: &[String], env: &[(String, String)]) -> Result<String, HealthError> {
     let flags = match flags::parse(args, env, flags::read_file) {
         Ok(Invocation::Serve(settings)) => settings.flags,
@@ -123,7 +124,8 @@ fn wait_for<T, E: ToString>(
     result.map_err(|_| no_response(&"timed out"))?.map_err(|error| no_response(&error))
 }
 
-/// The server at an `http://` or `https://` URL with a port. A wildcard address is replaced by the loopback address.
+/// The server at an `http://` or `https://` URL with a port. A wildcard address is replaced by the loopback
+/// address.
 fn server_at(url: &str) -> Option<http_probe::Server> {
     let rest = url.strip_prefix("http://").or(url.strip_prefix("https://"))?;
     let (host, port) = dialer::split_host_port(rest.split('/').next()?)?;

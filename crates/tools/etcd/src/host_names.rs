@@ -1,7 +1,8 @@
 //! Waits for the member's own names to appear in the DNS.
 //!
-//! A new member may be listed in `--initial-cluster` by another name than it advertises. Then both are resolved
-//! and compared. Platforms such as Kubernetes publish the name of a pod only after it has started.
+//! `--initial-cluster` may list a new member under a different host name than the one it advertises. Both
+//! names are then resolved and their addresses compared. Platforms such as Kubernetes publish a pod's name
+//! only after the pod has started.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -9,7 +10,7 @@ use std::time::{Duration, Instant};
 use settings::{Config, Url};
 use tracing::warn;
 
-/// The timeout for resolving a name, as in etcd. After that the start reports the URLs as different.
+/// How long to wait for the names to resolve, as in etcd. After that, startup reports that the URLs differ.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -22,7 +23,7 @@ pub fn wait_until_known(config: &Config) {
     });
 }
 
-/// `pause` waits before another attempt, and returns whether there should be one.
+/// Retries until all URLs resolve. `pause` sleeps between attempts, and returns `false` to give up.
 fn wait<E: std::fmt::Display>(
     config: &Config,
     mut resolve: impl FnMut(&str, u16) -> Result<(), E>,
@@ -38,7 +39,8 @@ fn wait<E: std::fmt::Display>(
     }
 }
 
-/// The URLs that have to be resolved: none if the two lists are equal, or differ whatever their addresses are.
+/// Returns the URLs that must be resolved to compare the member's entry in `--initial-cluster` with its
+/// advertised peer URLs. There are none if the lists are identical or differ in length.
 fn compared_urls(config: &Config) -> Vec<&Url> {
     let advertised = &config.initial_advertise_peer_urls;
     match config.initial_cluster.get(&config.name) {

@@ -58,13 +58,11 @@ const IGNORED_SIGNALS: &[Signal] = &[
 
 fn main() -> ExitCode {
     cli::signals::end_as_process_1();
-    // Where transparent huge pages are always on, the heap and the stack of each thread would take at least 2
-    // MiB.
+    // If transparent huge pages are set to `always`, each thread's heap and stack would take at least 2 MiB.
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     for signal in IGNORED_SIGNALS {
-        // The signal gets a handler that does nothing. Child processes would inherit `SIG_IGN`, but not a
-        // handler.
+        // Install a no-op handler instead of `SIG_IGN`, which child processes would inherit.
         let _ = signal_hook::flag::register(signal.as_raw(), Arc::default());
     }
     let lossy = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
@@ -103,7 +101,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// The first four lines are etcd's, which scripts and kubeadm parse.
+/// Returns the output of `--version`. The first four lines have etcd's format, because scripts and kubeadm
+/// parse them.
 fn version() -> String {
     let (os, arch) = (std::env::consts::OS, go_arch());
     format!(
@@ -143,13 +142,14 @@ fn log_invocation(notes: &[Note], args: &[String]) {
     info!(args = json(&command_line(args.iter().cloned())), "Running: ");
 }
 
-/// Ends a start. The level is etcd's.
+/// Logs invalid settings at startup and returns the exit code. The log level is `warn`, as in etcd.
 fn failed_to_verify(problem: &str) -> ExitCode {
     warn!(error = problem, "failed to verify flags");
     ExitCode::FAILURE
 }
 
-/// Ends `check-config`, whose warnings are no failures.
+/// Logs why `check-config` failed and returns the exit code. The log level is `fatal`, because warnings of
+/// `check-config` do not mean failure.
 fn failed_check(problem: &str) -> ExitCode {
     error!(level = "fatal", error = problem, "failed to verify flags");
     ExitCode::FAILURE
@@ -189,8 +189,8 @@ fn check_start(settings: &Settings, config: &Config) -> Result<(), String> {
     }
 }
 
-/// Whether the member was started before. If the directory can't be read, it assumes so: the start then
-/// reports the error.
+/// Whether the member has WAL files. An unreadable directory counts as having data, and startup reports the
+/// error later.
 fn has_data(config: &Config) -> bool {
     match fs::read_dir(config.wal_path()) {
         Ok(entries) => {
@@ -234,7 +234,8 @@ fn serve(settings: &Settings, args: &[String]) -> ExitCode {
     }
     config.root_password = match root_password::from_environment(&config, has_data(&config)) {
         Ok(password) => password,
-        // etcd would start, so a script may wait for either its readiness or a fatal line.
+        // etcd would start with this environment, so a script may be waiting for either readiness or a
+        // `fatal` log line.
         Err(error) => {
             error!(level = "fatal", %error, "failed to start etcd");
             return ExitCode::FAILURE;
@@ -285,7 +286,7 @@ fn report_start_failure(
             error!(level = "fatal", error, "failed to start etcd");
         }
         _ => {
-            // The errors of the storage have their cause only as text.
+            // Storage errors carry their cause only as text, so match on the message.
             let is_denied = error.to_string().contains("Permission denied");
             let cure = is_denied.then(|| permissions::explain(directories)).flatten();
             error!(level = "fatal", %error, cure = cure.as_deref(), "failed to start etcd");
@@ -309,7 +310,8 @@ async fn run(config: Config) -> Result<Option<SignalKind>, RunError> {
     Ok(caught)
 }
 
-/// Waits for SIGTERM or SIGINT. Before this is first polled and after it has returned, they end the process at once.
+/// Waits for SIGTERM or SIGINT. Before the future is first polled and after it completes, these signals end
+/// the process at once.
 async fn stop_signal() -> (SignalKind, &'static str) {
     let (Ok(mut terminate), Ok(mut interrupt)) =
         (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
@@ -323,7 +325,8 @@ async fn stop_signal() -> (SignalKind, &'static str) {
     }
 }
 
-/// Ends the process by the default action of the signal. Process 1 is immune to it and exits with code 0.
+/// Ends the process by the default action of the signal. Process 1 is immune to that action, so it exits with
+/// code 0 instead.
 fn end_by_signal(signal: SignalKind) -> ExitCode {
     if process::id() != 1 {
         let _ = emulate_default_handler(signal.as_raw_value());

@@ -1,4 +1,5 @@
-//! Explains why the server may not use its directories: who owns them, and who the server is.
+//! Explains a permission error on the server's directories by naming their owner and the user that the server
+//! runs as.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -8,7 +9,8 @@ use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use rustix::process::{getegid, geteuid};
 
-/// Cause and cure, if this process is denied access to one of these directories or to a file in them.
+/// Returns the cause and a fix if this process is denied access to one of these directories or to a file in
+/// them.
 pub fn explain(directories: &[PathBuf]) -> Option<String> {
     let is_denied = |path: &Path| {
         let search = if path.is_dir() { Access::EXEC_OK } else { Access::empty() };
@@ -20,7 +22,8 @@ pub fn explain(directories: &[PathBuf]) -> Option<String> {
     Some(advice(&path, metadata.mode(), owner, user))
 }
 
-/// The directory, one of its files, or the nearest directory above it that can be seen.
+/// Finds the path to which access is denied: the directory (or its nearest ancestor that visibly exists), or
+/// a file in it.
 fn denied_path(directory: &Path, is_denied: impl Fn(&Path) -> bool) -> Option<PathBuf> {
     let directory = std::path::absolute(directory).ok()?;
     let visible = directory.ancestors().find(|path| path.exists())?.to_owned();
@@ -28,7 +31,8 @@ fn denied_path(directory: &Path, is_denied: impl Fn(&Path) -> bool) -> Option<Pa
     std::iter::once(visible).chain(files).find(|path| is_denied(path))
 }
 
-/// The path may be a directory that others use too, such as `/var/lib`, so the advice is not to change its owner.
+/// Formats the explanation and the fix. `path` may be a shared directory such as `/var/lib`, so the fix is to
+/// `chown` the data directory and not `path`.
 fn advice(path: &Path, mode: u32, (owner, owner_group): (u32, u32), (user, group): (u32, u32)) -> String {
     let cure = if owner == user {
         "give the owner access with `chmod u+rwX`".to_owned()

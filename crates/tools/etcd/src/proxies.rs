@@ -129,7 +129,8 @@ struct GrpcProxyFlags {
     /// Log debug messages.
     #[arg(long)]
     debug: bool,
-    /// Prefix of the keys with which proxies lease keys for cached reads. All writers must use the same prefix.
+    /// Prefix of the keys with which proxies lease keys for cached reads. All writers must use the same
+    /// prefix.
     #[arg(long, default_value = "", hide_default_value = true)]
     experimental_leasing_prefix: String,
     /// Never return an older revision to a serializable read than to an earlier one.
@@ -188,7 +189,8 @@ fn number<T: TryFrom<i64>>(text: &str) -> Result<T, String> {
     T::try_from(number).map_err(|_| "value out of range".into())
 }
 
-/// Ignores arguments that are not flags, as etcd does, unless they seem to turn off a switch that disables a check.
+/// Ignores positional arguments, as etcd does. The exception is a stray `false` while an `--insecure-…` flag
+/// is on: the user probably meant to turn that flag off, so this is an error.
 fn ignore_arguments(arguments: &[String], skips_checks: bool) -> Result<(), ProxyError> {
     if skips_checks && arguments.iter().any(|word| go::parse_bool(word) == Some(false)) {
         let problem = "an --insecure-… switch is on, and `false` is a separate argument; write --flag=false";
@@ -384,7 +386,7 @@ pub fn run(args: &[String]) -> ExitCode {
     let line = match parse(args) {
         Ok(line) => line,
         Err(refusal) => {
-            // A failure can't be reported anywhere.
+            // If printing fails, there is nowhere left to report that.
             let _ = refusal.print();
             return if refusal.use_stderr() { ExitCode::FAILURE } else { ExitCode::SUCCESS };
         }

@@ -1,6 +1,7 @@
-//! Reads `ETCD_ROOT_PASSWORD`, with which the bootstrap members of a cluster create the user `root`. It is for platforms that can
-//! set environment variables but run no commands afterwards. `ETCD_ROOT_PASSWORD_FILE` names a file with the password
-//! instead, such as a mounted secret. These are not flags, because every user of the machine can read command lines.
+//! Reads `ETCD_ROOT_PASSWORD`, with which the bootstrap members of a cluster create the user `root`. This
+//! serves platforms that can set environment variables but can't run commands after startup. Alternatively,
+//! `ETCD_ROOT_PASSWORD_FILE` names a file with the password, such as a mounted secret. Neither is a flag,
+//! because every user of the machine can read command lines.
 //!
 //! A byte-order mark before the password and line breaks after it are ignored, because editors and `echo` add
 //! them. Spaces are part of the password.
@@ -21,7 +22,8 @@ pub const PASSWORD_FILE: &str = "ETCD_ROOT_PASSWORD_FILE";
 /// Longest password in bytes: bcrypt takes no more.
 const BYTES_MAX: usize = 72;
 
-/// Bytes that are read of the file: more than any password has, even with line breaks and in UTF-16.
+/// The maximum number of bytes read from the password file. Any valid password fits, even with line breaks
+/// and in UTF-16.
 const FILE_BYTES_MAX: u64 = 4096;
 
 /// Why the configured password can't be used.
@@ -45,8 +47,9 @@ pub enum PasswordError {
 
 /// The password in the environment, if there is one.
 ///
-/// etcd ignores the variables, and scripts around it use them. So an invalid password is an error only for a new bootstrap member.
-/// The server refuses to start if it finds that an interrupted bootstrap needs the password.
+/// etcd ignores these variables, and wrapper scripts use them for their own purposes. So an invalid password
+/// is an error only for a bootstrap member without data. If an interrupted bootstrap still needs the
+/// password, the server detects that later and refuses to start.
 pub fn from_environment(config: &Config, has_data: bool) -> Result<Option<Password>, PasswordError> {
     let checked = password().and_then(|found| match found {
         Some((source, password))
@@ -65,13 +68,14 @@ pub fn from_environment(config: &Config, has_data: bool) -> Result<Option<Passwo
     }
 }
 
-/// Whether one of the variables has a value.
+/// Whether `ETCD_ROOT_PASSWORD` or `ETCD_ROOT_PASSWORD_FILE` is set and not empty.
 pub fn is_configured() -> bool {
     [PASSWORD, PASSWORD_FILE].iter().any(|name| env::var_os(name).is_some_and(|value| !value.is_empty()))
 }
 
-/// Whether Bitnami's start script runs this server. The script reads `ETCD_ROOT_PASSWORD` too, creates the user through the
-/// API, and fails if authentication is enabled already. Only the script sets `BITNAMI_ROOT_DIR`; the image does not.
+/// Whether Bitnami's start script runs this server. The script reads `ETCD_ROOT_PASSWORD` too, creates the
+/// user through the API, and fails if authentication is enabled already. Only the script sets
+/// `BITNAMI_ROOT_DIR`; the image does not.
 pub fn is_for_script() -> bool {
     env::var_os("BITNAMI_ROOT_DIR").is_some()
 }
@@ -117,7 +121,7 @@ fn parse_password<'a>(source: &'static str, text: &'a str) -> Result<&'a str, Pa
     }
 }
 
-/// A warning if this may not be the intended password.
+/// Returns a warning if the password has line breaks or surrounding spaces, which may be unintended.
 fn password_warning(password: &str) -> Option<&'static str> {
     if password.contains(['\r', '\n']) {
         Some("the password of user root contains line breaks, which are part of it")
@@ -128,7 +132,7 @@ fn password_warning(password: &str) -> Option<&'static str> {
     }
 }
 
-/// Value of a variable. An empty one counts as not set, as for flags.
+/// Reads an environment variable. An empty value counts as unset, as it does for the variables of flags.
 fn variable(name: &'static str) -> Result<Option<String>, PasswordError> {
     match env::var(name) {
         Ok(value) => Ok(Some(value).filter(|value| !value.is_empty())),

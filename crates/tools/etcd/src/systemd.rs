@@ -1,5 +1,5 @@
-//! Notifications for systemd (`Type=notify`), as datagrams to the socket that it names: when the server is
-//! ready for clients, when it begins to stop, and in between as often as the unit's `WatchdogSec` requires.
+//! Notifications for systemd (`Type=notify`), sent as datagrams to `NOTIFY_SOCKET`: when the server is ready
+//! for clients, when it begins to stop, and in between as often as the unit's `WatchdogSec` requires.
 //!
 //! The thread that waits for signals also sends the watchdog notifications. They stop when the process ends,
 //! or when that thread gets no CPU time.
@@ -10,8 +10,8 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
-/// Timeout for notifications of a start or a stop, which wait while systemd's queue is full. They are sent only once, and
-/// systemd ends a service that does not report its start.
+/// How long a `READY` or `STOPPING` notification waits if systemd's queue is full. Waiting matters because
+/// each is sent only once, and systemd kills a service that does not report its start.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The socket for notifications, and the interval of the watchdog.
@@ -19,8 +19,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Systemd {
     socket: Option<String>,
     watchdog: Option<Duration>,
-    /// Whether the service is another process, such as a script, that has started this one. The service may
-    /// outlive the server, so the server does not speak for it, except that it is ready.
+    /// Whether systemd's main process is a wrapper, such as a script, that started this server. The wrapper
+    /// may outlive the server, so the server reports `READY` but not `STOPPING`.
     is_wrapped: bool,
 }
 
@@ -28,7 +28,8 @@ impl Systemd {
     /// Reads the environment variables. `process` is the ID of this process.
     pub fn new(variable: impl Fn(&str) -> Option<String>, process: u32) -> Self {
         let number = |name| variable(name)?.parse::<u64>().ok();
-        // Variables for another process were inherited by mistake.
+        // If `WATCHDOG_PID` names another process, the watchdog variables were inherited and do not apply to
+        // this process.
         let is_own = number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(process));
         let limit = number("WATCHDOG_USEC").filter(|limit| *limit > 0 && is_own);
         Systemd {
@@ -50,7 +51,7 @@ impl Systemd {
         }
     }
 
-    /// Sends watchdog notifications, two in each interval within which systemd expects one.
+    /// Sends watchdog notifications at twice the rate that systemd requires.
     pub async fn notify_watchdog(self) {
         let (Some(limit), true) = (self.watchdog, self.socket.is_some()) else {
             return;
@@ -58,7 +59,8 @@ impl Systemd {
         let mut ticks = tokio::time::interval(limit / 2);
         loop {
             ticks.tick().await;
-            // A lost notification does no harm, because the next one is in time.
+            // A lost notification does no harm, because the next one still arrives before the watchdog
+            // expires.
             let _ = self.send("WATCHDOG=1", None);
         }
     }
@@ -71,7 +73,8 @@ impl Systemd {
         }
     }
 
-    /// Returns `false` if systemd expects no notifications. If too many are unread, it waits until the timeout.
+    /// Sends one notification, or returns `false` if systemd expects none. If systemd's queue is full, this
+    /// waits up to `timeout`, or fails at once if `timeout` is `None`.
     fn send(&self, state: &str, timeout: Option<Duration>) -> io::Result<bool> {
         let Some(name) = &self.socket else {
             return Ok(false);

@@ -1,8 +1,7 @@
 //! Turns errors of the client into messages for users, with advice.
 //!
-//! Messages of a server are printed unchanged, since scripts look for them. If no endpoint can be connected,
-//! etcd's own tool prints the same text after a timeout, whatever the cause; here the message names the
-//! cause as well.
+//! Error messages from a server are printed unchanged, because scripts search for them. If no endpoint is
+//! reachable, etcd's etcdctl prints the same timeout message whatever the cause. This module adds the cause.
 
 use client::{Cause, Error, Unreachable};
 use tls::Flaw;
@@ -22,7 +21,8 @@ impl From<Error> for Failure {
                  after `member add` until the new member runs, or be overloaded. `etcdctl doctor` finds the \
                  cause; --command-timeout sets a longer time.",
             ),
-            // Calls are repeated while there is no leader, so the timeout has ended this one.
+            // The client retries calls while there is no leader, so this error means that the timeout
+            // expired.
             Error::Server { message, .. } if ErrorKind::from_text(&message) == Some(ErrorKind::NoLeader) => {
                 Failure::error(format!("{message} (context deadline exceeded)")).advice(NO_LEADER)
             }
@@ -41,7 +41,7 @@ impl From<Error> for Failure {
     }
 }
 
-/// Sets the exit status for errors in creating a client.
+/// Converts an error from creating a client into a failure with the matching exit status.
 pub fn with_creation_status<T>(made: Result<T, Error>) -> Result<T, Failure> {
     made.map_err(|error| {
         let status = match error {
@@ -52,7 +52,8 @@ pub fn with_creation_status<T>(made: Result<T, Error>) -> Result<T, Failure> {
     })
 }
 
-/// Rewrites a failure for the cluster that `make-mirror` writes to, whose flags have names of their own.
+/// Rewrites a failure that concerns the destination cluster of `make-mirror`, so that it names the `--dest-*`
+/// flags instead of the global ones.
 pub fn for_destination(failure: Failure) -> Failure {
     const FLAGS: [(&str, &str); 7] = [
         ("--endpoints", "<destination endpoint>"),
@@ -73,7 +74,7 @@ pub fn for_destination(failure: Failure) -> Failure {
     }
 }
 
-/// Why an endpoint can't be connected, on one line.
+/// Describes in one line why the connection to an endpoint failed.
 pub fn cause_text(why: &Unreachable) -> String {
     let endpoint = &why.endpoint;
     match &why.cause {
@@ -150,7 +151,7 @@ pub fn connection_failure(why: &Unreachable) -> Failure {
 /// Advice for an error message, if there is any.
 fn advice_for(message: &str) -> Option<&'static str> {
     match ErrorKind::from_text(message) {
-        // A text with details has its own advice.
+        // A message that is longer than the standard text has details, and contains its own advice.
         Some(kind) if kind.text() != message => None,
         Some(kind) => advice_for_server_error(kind),
         None if message.starts_with("grpc: received message larger than max") => Some(
@@ -164,7 +165,6 @@ fn advice_for(message: &str) -> Option<&'static str> {
     }
 }
 
-/// Advice for an error of the server.
 fn advice_for_server_error(kind: ErrorKind) -> Option<&'static str> {
     Some(match kind {
         ErrorKind::NoSpace => {

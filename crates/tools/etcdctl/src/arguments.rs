@@ -1,8 +1,8 @@
 //! The command line: every command with its arguments and flags. [`parse`](crate::parse) implements cobra's
 //! rules for how flags are written.
 //!
-//! For clap all positional arguments are optional, so that a command that lacks one reports it with etcd's
-//! message and exit status. They are bytes, since keys and values need not be UTF-8.
+//! All positional arguments are declared optional to clap, so that the command itself can report a missing
+//! one with etcd's message and exit status. They are bytes, since keys and values need not be UTF-8.
 
 // The doc comments of commands are the texts that `--help` prints, not markup for rustdoc.
 #![allow(rustdoc::invalid_html_tags, rustdoc::broken_intra_doc_links)]
@@ -41,10 +41,12 @@ pub struct Global {
     /// Print keys, values and IDs in hexadecimal.
     #[arg(long, global = true)]
     pub hex: bool,
-    /// Timeout for logging in, and for connecting to one endpoint. A command waits for a connection for --command-timeout if you set that, else for the longer of the two.
+    /// Timeout for logging in, and for connecting to one endpoint. A command waits for a connection for
+    /// --command-timeout if you set that, else for the longer of the two.
     #[arg(long, global = true, default_value = "2s", value_parser = go::parse_duration)]
     pub dial_timeout: Duration,
-    /// Timeout for connecting, and then again for each request. It does not end watch or lock, and limits long jobs such as snapshot save only if you set it.
+    /// Timeout for connecting, and then again for each request. It does not end watch or lock, and limits
+    /// long jobs such as snapshot save only if you set it.
     #[arg(long, global = true, default_value = "5s", value_parser = go::parse_duration)]
     pub command_timeout: Duration,
     /// Idle time after which a ping is sent to the server.
@@ -491,13 +493,15 @@ pub struct Undo {
     pub rev: i64,
     #[command(flatten)]
     pub past: Past,
-    /// Confirm that <key> and [range_end] are meant as a range. Needed only if one looks like a mistyped flag, as in `undo /app prefix`.
+    /// Confirm that <key> and [range_end] are meant as a range. Needed only if one looks like a mistyped
+    /// flag, as in `undo /app prefix`.
     #[arg(long)]
     pub range: bool,
     /// Only restore deleted keys, and leave existing ones as they are.
     #[arg(long)]
     pub deleted_only: bool,
-    /// Also make these risky changes, separated by commas. The plan, which undo prints before it writes, names those that apply.
+    /// Also make these risky changes, separated by commas. The plan, which undo prints before it writes,
+    /// names those that apply.
     #[arg(long, value_name = "KINDS", value_delimiter = ',', value_parser = allowance())]
     pub allow: Vec<Allow>,
     /// Save the plan to this new file, also with --dry-run. By default it is in ~/.local/state/keelson.
@@ -517,7 +521,8 @@ pub struct Undo {
     pub yes: bool,
 }
 
-/// Rewords `--at`, which `undo` shares with commands that only read.
+/// Rewords the help of `--at` for `undo`. The flag is shared with read-only commands, whose help speaks of
+/// reading.
 fn with_undo_help(arg: clap::Arg) -> clap::Arg {
     if arg.get_id().as_str() != "at" {
         return arg;
@@ -536,7 +541,7 @@ fn allowance() -> impl clap::builder::TypedValueParser<Value = Allow> {
     names.try_map(|name| Allow::parse(&name).ok_or("unknown kind"))
 }
 
-// The keys of `history`, `diff` and `undo`.
+// The arguments and flags with which `history`, `diff` and `undo` select keys.
 #[derive(Args, Clone, Debug)]
 pub struct Keys {
     #[arg(hide = true)]
@@ -559,16 +564,18 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// Whether no flag selects keys by itself.
+    /// Whether the keys must be given as positional arguments, because neither `--match` nor
+    /// `--kubernetes-namespace` is set.
     pub fn need_words(&self) -> bool {
         self.pattern.is_none() && self.kubernetes_namespace.is_none()
     }
 }
 
-// The time and the source of an earlier state.
+// The flags that select an earlier state of the keys: its time, and where to read it from.
 #[derive(Args, Debug)]
 pub struct Past {
-    /// Read the state at this time: '10m ago', 14:05 or '2026-12-26 14:05' in this machine's time zone, or 2026-12-26T14:05:00Z (Keelson).
+    /// Read the state at this time: '10m ago', 14:05 or '2026-12-26 14:05' in this machine's time zone, or
+    /// 2026-12-26T14:05:00Z (Keelson).
     #[arg(long, value_name = "TIME")]
     pub at: Option<String>,
     /// Read from this backup, data directory or archive instead of the cluster (Keelson).
@@ -577,7 +584,8 @@ pub struct Past {
     /// File with the key of an encrypted archive (Keelson).
     #[arg(long, value_name = "FILE")]
     pub archive_key_file: Option<PathBuf>,
-    /// The history to read if the archive has several, as after a restore. `etcdutl archive list URL` shows their names (Keelson).
+    /// The history to read if the archive has several, as after a restore. `etcdutl archive list URL` shows
+    /// their names (Keelson).
     #[arg(long, value_name = "NAME")]
     pub history: Option<String>,
     /// Directory for temporary files, instead of TMPDIR (Keelson).

@@ -9,7 +9,7 @@ use types::print::without_user;
 
 use crate::arguments::Global;
 
-/// Prints the flags, and from now on the events of the client.
+/// Prints the global flags, and installs a subscriber that prints the client's log events.
 pub fn start(global: &Global) {
     for (name, value) in flags(global) {
         eprintln!("{name}={value}");
@@ -18,7 +18,7 @@ pub fn start(global: &Global) {
     let _ = tracing::subscriber::set_global_default(EventPrinter);
 }
 
-/// The global flags, by the names of their environment variables. Secrets are left out.
+/// Returns the values of the global flags under the names of their environment variables. Secrets are masked.
 fn flags(global: &Global) -> Vec<(&'static str, String)> {
     let secret = |value: &str| match value {
         "" => String::new(),

@@ -23,9 +23,9 @@ pub enum ExitReason {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Failure {
     pub status: u8,
-    /// The error message; empty if it has been printed already.
+    /// The error message. It is empty if the command has already printed the error.
     pub text: String,
-    /// The cure for the error, if it is known.
+    /// A suggestion for fixing the error, if one is known.
     pub advice: Option<String>,
 }
 
@@ -49,7 +49,7 @@ impl Failure {
         Self { status, ..Self::error("") }
     }
 
-    /// Puts `what` in front of the message, which follows in parentheses as the reason.
+    /// Changes the message to `what (original message)`.
     pub fn with_context(self, what: &str) -> Self {
         Self { text: format!("{what} ({})", self.text), ..self }
     }
@@ -63,7 +63,7 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.text.is_empty() {
-            // A carriage return would hide what precedes it.
+            // Escape carriage returns: a terminal would overwrite the text before them.
             writeln!(f, "Error: {}", self.text.replace('\r', "\\r"))?;
         }
         self.advice.iter().try_for_each(|advice| writeln!(f, "  {advice}"))

@@ -1,4 +1,5 @@
-//! Keys as a tree, split at a separator, with the number and the size of the keys below each part.
+//! Arranges keys in a tree by splitting them at a separator. Each node has the number and size of the keys
+//! below it.
 
 use std::collections::BTreeMap;
 
@@ -7,21 +8,21 @@ use types::print::quoted;
 
 use crate::plural::count;
 
-/// The keys with a prefix as a tree of limited depth.
+/// A tree of limited depth that holds the keys under one prefix.
 #[derive(Clone, Debug, PartialEq)]
 pub struct KeyTree {
     pub prefix: Vec<u8>,
-    /// The number of levels; 0 is no limit.
+    /// The maximum number of levels, or 0 for no limit.
     depth: usize,
     pub root: Node,
 }
 
-/// All keys that begin with the same parts.
+/// A node of the tree. It stands for all keys that begin with the path from the root to this node.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Node {
     /// The number of keys at this node and below it.
     pub keys: u64,
-    /// The size of these keys and their values.
+    /// The total size of the keys at and below this node, including their values.
     pub bytes: u64,
     pub children: BTreeMap<Vec<u8>, Node>,
 }
@@ -46,14 +47,14 @@ impl KeyTree {
         Self { prefix: prefix.to_vec(), depth, root: Node::default() }
     }
 
-    /// Adds a key, which has to begin with the prefix, and its size.
+    /// Adds a key whose size is `bytes`. The key must begin with the tree's prefix.
     pub fn add(&mut self, key: &[u8], separator: &[u8], bytes: u64) {
         let below = &key[self.prefix.len()..];
         self.root.add(&parts(below, separator, self.depth), bytes);
     }
 
-    /// Like [`add`](Self::add), but a separator right after the prefix is no level of its own. Otherwise the first
-    /// level of keys such as `/a/b` would be only `/`.
+    /// Like [`add`](Self::add), but a separator right after the prefix does not count towards the depth.
+    /// Otherwise a depth of 1 would put all keys such as `/a/b` under the single node `/`.
     pub fn add_from_first_name(&mut self, key: &[u8], separator: &[u8], bytes: u64) {
         let below = &key[self.prefix.len()..];
         let depth = self.depth + usize::from(self.depth > 0 && below.starts_with(separator));
@@ -101,8 +102,8 @@ impl Node {
     }
 }
 
-/// Splits a key after each separator. Returns at most `depth` parts, and leaves out the rest of the key; 0 is
-/// no limit.
+/// Splits a key after each separator. Returns at most `depth` parts and drops the rest of the key. A `depth`
+/// of 0 means no limit.
 fn parts<'a>(key: &'a [u8], separator: &[u8], depth: usize) -> Vec<&'a [u8]> {
     let mut parts = Vec::new();
     let mut rest = key;
@@ -119,8 +120,8 @@ fn parts<'a>(key: &'a [u8], separator: &[u8], depth: usize) -> Vec<&'a [u8]> {
     parts
 }
 
-/// Draws the children of a node. At the last level, the number of keys follows the name of a child that has
-/// several.
+/// Draws the children of a node. At the last level, a child that stands for several keys is followed by their
+/// number.
 fn draw(node: &Node, indent: &str, depth: usize, in_hex: bool, out: &mut String) {
     for (number, (name, child)) in node.children.iter().enumerate() {
         let (branch, below) =
@@ -136,8 +137,8 @@ fn draw(node: &Node, indent: &str, depth: usize, in_hex: bool, out: &mut String)
     }
 }
 
-/// A key for display. It is quoted if it has control characters, which could upset the terminal, or is not
-/// UTF-8.
+/// Formats a key for display. A key that is not UTF-8, or has control characters that could garble the
+/// terminal, is quoted.
 pub fn printable(key: &[u8], in_hex: bool) -> String {
     match std::str::from_utf8(key) {
         _ if in_hex => hex(key),

@@ -1,9 +1,9 @@
 //! Prints the results of commands in each output format.
 //!
-//! An [`Output`] is the result of a command, whatever the format. A function per format writes it: [`simple`]
-//! for people and scripts, [`fields`] with one line per field, [`json`] as Go's `encoding/json` does,
-//! [`yaml`] as the same tree for people, [`table`] with borders, and `protobuf` as the encoded message.
-//! `simple` and JSON are byte for byte as etcd's, because scripts depend on them.
+//! An [`Output`] is the result of a command, independent of the format. Each format has its own renderer:
+//! [`simple`] for people and scripts, [`fields`] with one line per field, [`json`] in the style of Go's
+//! `encoding/json`, [`yaml`] with the same content as JSON, [`table`] with borders, and `protobuf` for the
+//! encoded message. `simple` and JSON match etcd's output byte for byte, because scripts depend on them.
 
 mod diagnosis;
 mod fields;
@@ -30,7 +30,7 @@ use crate::failure::{ExitReason, Failure};
 pub use crate::plural::count;
 
 impl Style {
-    /// The bytes to write to standard output.
+    /// Formats a result for standard output. Fails if the chosen format does not support it.
     pub fn render(self, output: &Output) -> Result<Vec<u8>, Failure> {
         let unsupported = || Failure::new(ExitReason::Feature, self.format.unsupported());
         match self.format {
@@ -52,7 +52,7 @@ impl Style {
         }
     }
 
-    /// The result as JSON and YAML have it.
+    /// Converts a result into the tree of values from which JSON and YAML are written.
     pub fn tree(self, output: &Output) -> Value {
         tree::of(output, self.hex)
     }

@@ -1,7 +1,9 @@
-//! Reads a command line and environment variables into a [`CommandLine`], by those rules of cobra that
-//! scripts rely on: a switch may be given as `--flag=false`, the last of several flags wins, commands may be
-//! abbreviated as long as they are unambiguous, and every global flag may be set by a variable `ETCDCTL_FLAG`
-//! instead, but not by both.
+//! Parses the command line and environment variables into a [`CommandLine`].
+//!
+//! It follows those rules of cobra, the parser of etcd's etcdctl, that scripts rely on. A boolean flag may be
+//! written as `--flag=false`. If a flag is repeated, the last value wins. Commands may be abbreviated as long
+//! as they are unambiguous. A global flag may be set by the variable `ETCDCTL_FLAG` instead, but setting both
+//! is an error.
 
 use std::ffi::OsString;
 
@@ -25,7 +27,7 @@ const ADDED: [&str; 13] = [
     "restore",
 ];
 
-/// The action for a command line.
+/// The outcome of parsing a command line.
 #[derive(Debug)]
 pub enum Parsed {
     /// Run a command. `GivenFlags` names the global flags that were set explicitly.
@@ -34,8 +36,7 @@ pub enum Parsed {
     Print(String),
 }
 
-/// The global flags that were set on the command line or by a variable, so that they are not at their
-/// default.
+/// The global flags that the user set explicitly, on the command line or by an environment variable.
 #[derive(Clone, Debug, Default)]
 pub struct GivenFlags {
     names: Vec<String>,
@@ -49,7 +50,8 @@ impl GivenFlags {
     }
 }
 
-/// Reads a command line. `variable` looks up an environment variable, and `warn` reports what is ignored.
+/// Parses a command line. `variable` looks up an environment variable, and `warn` receives warnings about
+/// ignored input.
 pub fn parse(
     words: impl IntoIterator<Item = OsString>,
     variable: impl Fn(&str) -> Option<String>,
@@ -82,9 +84,9 @@ pub fn parse(
     Ok(Parsed::Run(Box::new(line), given))
 }
 
-/// Removes arguments beyond the last one that a command takes, where etcd's etcdctl ignores them: blank ones,
-/// and a boolean that was meant for the switch before it. Others stay and are refused, because they are
-/// probably the rest of a key or value without quotes.
+/// Drops harmless surplus arguments for commands where etcd's etcdctl ignores them: blank ones, and a `true`
+/// or `false` that was meant for the preceding flag. Other surplus arguments are kept so that the command
+/// rejects them, because they are probably the rest of an unquoted key or value.
 fn remove_surplus(command: &mut Chosen, line: &[OsString], warn: &mut dyn FnMut(String)) {
     let (words, max) = match command {
         Chosen::Get(Get { words, .. })
@@ -113,8 +115,9 @@ fn remove_surplus(command: &mut Chosen, line: &[OsString], warn: &mut dyn FnMut(
     }
 }
 
-/// Makes the values of environment variables the defaults of their flags. Also returns the names of these
-/// flags. As in etcd, an invalid value is no error, and turns a switch off.
+/// Sets the default of each flag to the value of its environment variable, and also returns the names of the
+/// flags that were set this way. As in etcd, an invalid value is not an error, and sets a boolean flag to
+/// false.
 fn with_variables(
     command: Command,
     variable: impl Fn(&str) -> Option<String>,
@@ -158,9 +161,10 @@ fn given_twice(flag: &str) -> Failure {
     Failure::error(text).advice(format!("Omit --{flag}, or unset {variable}."))
 }
 
-/// Notes for the global flags that `advice` recommends, but that would be refused because their variable is set.
+/// Returns a note for each global flag that `advice` recommends while its environment variable is set.
+/// Following the advice would fail, because setting both is an error.
 fn variable_notes(advice: &str, variable: impl Fn(&str) -> Option<String>) -> Vec<String> {
-    // Some flags of the server have the same names.
+    // Ignore mentions of the server's flags, some of which have the same names as etcdctl's.
     let advice = advice.replace("server's --", "");
     let words = Vec::from_iter(advice.split(|it: char| !it.is_ascii_alphanumeric() && it != '-'));
     let command = CommandLine::command();
@@ -181,7 +185,7 @@ pub fn print_variable_notes(advice: &str) {
     }
 }
 
-/// Those of `names` that begin with `ETCDCTL_` but are not known.
+/// Returns the variables in `names` that begin with `ETCDCTL_` but are unknown to etcdctl.
 pub fn unknown_variables(names: impl Iterator<Item = String>) -> Vec<String> {
     let command = CommandLine::command();
     let known: Vec<_> = command.get_arguments().map(|arg| variable_of(arg.get_id().as_str())).collect();
@@ -219,8 +223,8 @@ pub fn variable_of(flag: &str) -> String {
     format!("ETCDCTL_{}", flag.replace('-', "_").to_uppercase())
 }
 
-/// Handles an error of clap's. For a help request it holds the text to print; for a mistake the message
-/// becomes cobra's.
+/// Handles an error from clap. clap also reports a help request as an error, which yields the text to print.
+/// A real error is reworded to match cobra's message.
 fn handle_clap_error(error: &clap::Error, words: &[OsString]) -> Result<Parsed, Failure> {
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
@@ -233,8 +237,8 @@ fn handle_clap_error(error: &clap::Error, words: &[OsString]) -> Result<Parsed, 
     }
 }
 
-/// Replaces the global options in the help of a command by a pointer to them, because they are longer than the
-/// command's own. The help of etcdctl itself keeps them.
+/// Replaces the global options in a subcommand's help with a pointer to `etcdctl options`, because their list
+/// is longer than the command's own. The top-level help keeps them.
 fn without_global_options(help: String) -> String {
     const HEADING: &str = "\nGlobal options:\n";
     const POINTER: &str =
@@ -253,7 +257,7 @@ fn without_global_options(help: String) -> String {
     }
 }
 
-/// cobra's message for an error of clap's, and advice if there is any.
+/// Translates an error from clap into the message that cobra would print, plus advice if there is any.
 fn explain(error: &clap::Error, words: &[OsString]) -> (String, Option<String>) {
     let text = |kind| match error.get(kind) {
         Some(ContextValue::String(text)) => text.clone(),
@@ -320,8 +324,8 @@ fn suggest_command(group: &[&str], word: &str) -> Option<String> {
     (!nearest.is_empty()).then(|| format!("Did you mean {}?", nearest.join(", ")))
 }
 
-/// pflag's message for an unknown flag, and the word that contains the flag: `-100` is read as several short
-/// flags, the first of which is `-1`.
+/// Returns pflag's message for an unknown flag, and the whole argument that contains the flag. The two can
+/// differ: `-100` is parsed as several short flags, the first of which is `-1`.
 fn unknown_flag(arg: String, words: &[OsString]) -> (String, String) {
     let short = arg.strip_prefix('-').filter(|short| !short.starts_with('-'));
     let Some(short) = short else {

@@ -1,4 +1,4 @@
-//! Nouns that follow a number.
+//! Formats a count with a singular or plural noun.
 
 /// For example `1 key` or `2 keys`.
 pub fn count(number: u64, noun: &str) -> String {

@@ -49,7 +49,7 @@ use crate::parse::GivenFlags;
 
 pub async fn run(line: CommandLine, given: GivenFlags) -> Result<(), Failure> {
     let context = Context::new(line.global, given)?;
-    // Without the boxes, all commands would be compiled into this one function.
+    // Box each future, or all commands would be compiled into this one function.
     let command = match line.command {
         Command::Get(ref get) => keys::get(&context, get).boxed_local(),
         Command::Put(ref put) => keys::put(&context, put).boxed_local(),

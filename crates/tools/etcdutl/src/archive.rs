@@ -35,7 +35,8 @@ impl ArchiveSource {
         self.with_keys(bucket::open(&self.url)?)
     }
 
-    /// Requests are repeated while the storage is away and `goes_on` returns true.
+    /// Opens the archive so that requests are retried while the storage is unavailable and `goes_on` returns
+    /// true.
     fn open_with_retries(
         &self,
         goes_on: impl Fn() -> bool + Send + Sync + 'static,
@@ -57,7 +58,7 @@ impl ArchiveSource {
         Ok(Archive::new(bucket, key_file))
     }
 
-    /// The chosen history, or all.
+    /// Returns the history that `--history` names, or all histories without that flag.
     fn histories(&self, archive: &Archive) -> Result<Vec<HistoryDirectory>, Error> {
         let all = archive.histories()?;
         if self.history.is_none() && !all.is_empty() {
@@ -156,7 +157,8 @@ fn verify(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
             Ok(())
         });
         match found {
-            // A history that was lost before its first base is in no restore's way.
+            // A history that ended before its first base snapshot was complete does not affect any restore,
+            // so only warn.
             Err(Error::NoBase)
                 if source.history.is_none()
                     && archive.history(None).is_ok_and(|it| it.name != history.name) =>

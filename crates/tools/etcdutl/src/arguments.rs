@@ -8,7 +8,8 @@ use clap_complete::Shell;
 use data_dir::convert::Version;
 use types::go;
 
-/// Offline tool for etcd data directories and backups. Commands marked (Keelson) are additions to etcd's etcdutl.
+/// Offline tool for etcd data directories and backups. Commands marked (Keelson) are additions to etcd's
+/// etcdutl.
 #[derive(Debug, Parser)]
 #[command(
     name = "etcdutl",
@@ -158,7 +159,8 @@ pub struct ArchiveSource {
     /// File with the keys of the archive. The default is the variable ETCD_ARCHIVE_KEY_FILE.
     #[arg(long, value_name = "FILE")]
     pub archive_key_file: Option<PathBuf>,
-    /// One history of the archive, by the name that `archive list` shows or its first number. A restore requires it if the choice is ambiguous.
+    /// One history of the archive, by the name that `archive list` shows or its first number. A restore
+    /// requires it if the choice is ambiguous.
     #[arg(long)]
     pub history: Option<String>,
 }
@@ -167,13 +169,15 @@ pub struct ArchiveSource {
 pub struct ArchiveRestore {
     #[command(flatten)]
     pub source: ArchiveSource,
-    /// The time to restore: '10m ago', 14:05 or '2026-12-26 14:05' in this machine's time zone, or 2026-12-26T14:05:00Z. The default is the latest.
+    /// The time to restore: '10m ago', 14:05 or '2026-12-26 14:05' in this machine's time zone, or
+    /// 2026-12-26T14:05:00Z. The default is the latest.
     #[arg(long, value_name = "TIME", conflicts_with = "revision")]
     pub at: Option<String>,
     /// The revision to restore.
     #[arg(long, alias = "rev", value_parser = go_int)]
     pub revision: Option<i64>,
-    /// Ignore what was archived after this section. The printed commands have it, so that all members get the same leases, users and roles.
+    /// Ignore what was archived after this section. The printed commands have it, so that all members get the
+    /// same leases, users and roles.
     #[arg(long, value_name = "NUMBER", requires = "revision")]
     pub last_section: Option<u64>,
     /// Write a backup instead of a data directory. etcd's etcdutl can restore it too.

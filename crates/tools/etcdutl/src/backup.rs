@@ -1,5 +1,5 @@
-//! `backup` of etcdutl 3.5, which scripts still call. It copies the data of a stopped member into the data directory of a
-//! new cluster, so it is a restore.
+//! The command `backup` of etcdutl 3.5, which scripts still call. It copies the data of a stopped member into
+//! the data directory of a new cluster, so it is implemented as a restore.
 
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -10,7 +10,7 @@ use crate::arguments::{Backup, NewMember, Restore};
 use crate::database::scratch;
 use crate::{Failure, restore_backup};
 
-/// The only member of the new cluster, as 3.5 names it.
+/// The name that etcdutl 3.5 gives to the only member of the new cluster.
 const NAME: &str = "etcdctl-v2-backup";
 const PEER_URL: &str = "http://use-flag--force-new-cluster:2080";
 
@@ -22,7 +22,8 @@ pub fn run(backup: Backup) -> Result<String, Failure> {
     let wal = log_of(&member, backup.wal_dir)?;
     let scratch = scratch(&backup.backup_dir)?;
     let read = read_member(&member, &wal, &scratch.path().join("member"), SystemTime::now())?;
-    // 3.5 copies the log, so scripts take a success for a complete backup.
+    // Fail if the raft log is unusable. etcdutl 3.5 copies the log, so scripts assume that success means a
+    // complete backup.
     if let Some(error) = read.log_error {
         let text = format!("the raft log in {} cannot be used: {error}", wal.display());
         let advice = "`etcdutl snapshot restore` reads a data directory without its log, but may lose the last writes.";

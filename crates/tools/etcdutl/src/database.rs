@@ -1,4 +1,5 @@
-//! The database that a command reads. If the user names a data directory, it is a temporary backup of that.
+//! Provides the database file that a command reads. If the user names a data directory, the file is a
+//! temporary backup of that directory.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -14,13 +15,13 @@ use crate::Failure;
 
 pub struct Database {
     pub file: PathBuf,
-    /// Has the file, if that is temporary.
+    /// The directory that holds `file` if it is temporary. Dropping it deletes the file.
     _scratch: Option<NewDir>,
 }
 
 impl Database {
-    /// As in etcd, the error for a missing file names the `operation` that was about to follow. `data_dir` is the
-    /// directory that the command will create, or empty.
+    /// Returns the database at `path`. As in etcd, the error for a missing file begins with `operation`, such
+    /// as `open` or `stat`. `data_dir` is the directory that the command will create, or empty.
     pub fn at(path: &Path, operation: &str, data_dir: &str) -> Result<Database, Failure> {
         if path == Path::new("-") && !io::stdin().is_terminal() {
             return Database::from_stdin(data_dir);
@@ -52,7 +53,8 @@ impl Database {
         Ok(Database { file: backup.file, _scratch: Some(scratch) })
     }
 
-    /// Copies standard input to a file. That is the only way into a container without `tar`.
+    /// Copies standard input to a temporary file. Standard input is the only way to get a backup into a
+    /// container that has no `tar`.
     fn from_stdin(data_dir: &str) -> Result<Database, Failure> {
         let scratch = scratch(data_dir)?;
         let file = scratch.path().join("stdin");
@@ -63,7 +65,8 @@ impl Database {
     }
 }
 
-/// Says what may be missing, if the data directory at `path` was read without its log.
+/// Returns a warning about possibly missing writes if the data directory at `path` was read without its raft
+/// log.
 pub fn unused_log(path: &Path, backup: &Backup) -> Option<String> {
     let error = backup.log_error.as_ref()?;
     Some(format!(
@@ -75,7 +78,8 @@ pub fn unused_log(path: &Path, backup: &Backup) -> Option<String> {
     ))
 }
 
-/// Creates a directory for temporary files. They may be large, so it is beside the new data directory if possible.
+/// Creates a directory for temporary files. They may be large, so it is beside the new data directory if
+/// possible.
 pub fn scratch(data_dir: &str) -> Result<NewDir, Failure> {
     let now = SystemTime::now();
     if let Ok(data_dir) = std::path::absolute(data_dir)

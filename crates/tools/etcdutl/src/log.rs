@@ -6,7 +6,7 @@ use logging::Line;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
-/// Prints all events from level `info` on.
+/// A `tracing` subscriber that prints events of level `info` or more severe.
 pub struct Log;
 
 impl Subscriber for Log {
@@ -20,7 +20,7 @@ impl Subscriber for Log {
         eprint!("{}", Line::of(event).console(&level, now));
     }
 
-    // There are no spans.
+    // Spans are not used, so the remaining methods do nothing.
     fn new_span(&self, _: &Attributes<'_>) -> Id {
         Id::from_u64(1)
     }

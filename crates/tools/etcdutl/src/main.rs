@@ -3,7 +3,7 @@
 //! [`arguments`] defines the command line, and [`output`] prints the results. The work itself is done by the
 //! crates `snapshot_db`, for single files, and `data_dir`, for whole directories.
 
-// It sleeps while it waits for a lock.
+// This tool calls `thread::sleep` directly while it waits for a directory lock.
 #![allow(clippy::disallowed_methods)]
 
 mod archive;
@@ -58,12 +58,12 @@ impl Failure {
         Self { status, text: text.to_string(), advice: None }
     }
 
-    /// The arguments are invalid.
+    /// A failure with etcd's exit status for invalid arguments.
     fn arguments(text: impl ToString) -> Self {
         Self::new(128, text)
     }
 
-    /// The output format is not supported.
+    /// A failure with etcd's exit status for an unsupported output format.
     fn feature(text: impl ToString) -> Self {
         Self::new(4, text)
     }
@@ -144,12 +144,14 @@ fn main() -> ExitCode {
     }
 }
 
-/// Prints the report of a command that fails anyway. `print!` would panic if the reader has stopped.
+/// Prints the report of a command that is about to fail. Write errors are ignored, whereas `print!` would
+/// panic on a closed pipe.
 fn print_before_failure(text: &str) {
     let _ = io::stdout().write_all(text.as_bytes());
 }
 
-/// Prints the result. A reader that has stopped early, such as `head`, is no failure.
+/// Prints the result and returns the exit status. A pipe that the reader has closed early, as `head` does, is
+/// not an error.
 fn finish(text: &str) -> ExitCode {
     match io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => failed(&Failure::new(1, error)),
@@ -176,7 +178,8 @@ fn failed(failure: &Failure) -> ExitCode {
     ExitCode::from(failure.status)
 }
 
-/// The failure for a mistake in the command line, with cobra's message where scripts may know it.
+/// Converts a command line error from clap into a failure. It uses the wording of cobra, the parser of etcd's
+/// etcdutl, where scripts may depend on it.
 fn usage_failure(error: &clap::Error) -> Failure {
     let value = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
     let text = match error.kind() {
@@ -312,8 +315,8 @@ fn target(text: &str) -> Result<Version, Failure> {
     })
 }
 
-/// Runs `work`, and retries for up to `timeout` while another process has locked the directory; 0 is no
-/// limit.
+/// Runs `work`, and retries for up to `timeout` while another process has locked the directory. A `timeout`
+/// of 0 means no limit.
 fn retry_while_locked<T>(
     timeout: Duration,
     mut work: impl FnMut() -> Result<T, MaintainError>,
@@ -356,7 +359,8 @@ fn restore_backup(Restore { file, member: flags }: Restore) -> Result<String, Fa
     Ok(String::new())
 }
 
-/// The image has no `mv`, and a restore overwrites nothing.
+/// Renames a data directory to make room for a restore, which never overwrites data. The command exists
+/// because the container image has no `mv`.
 fn set_aside(path: &Path) -> Result<String, Failure> {
     let dir = DataDir::new(&path.components().collect::<PathBuf>(), None);
     if !dir.member().exists() {

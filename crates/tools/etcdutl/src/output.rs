@@ -11,11 +11,11 @@ pub struct Field {
     field: &'static str,
     json: &'static str,
     value: Value,
-    /// The value for people.
+    /// The value as the formats `simple` and `table` show it.
     text: String,
 }
 
-/// Returns a result in a format, or an error message if there is no such format for it.
+/// Renders a result in `format`, or returns an error message if that format is not supported.
 pub fn render(format: Format, fields: &[Field]) -> Result<String, &'static str> {
     let texts = || fields.iter().map(|field| field.text.clone()).collect::<Vec<_>>();
     match format {

@@ -1,8 +1,10 @@
-//! Gives the files that root creates in a data directory to the owner of that directory. Only their owner can read
-//! them, so a server that runs as another user would not start.
+//! When this tool runs as root, transfers the files that it creates in a data directory to the directory's
+//! owner. The files are readable only by their owner, so a server that runs as another user could not start
+//! otherwise.
 //!
-//! That user may change the directory meanwhile, and must not gain files outside of it. So the walk uses handles instead
-//! of paths, follows no symbolic links, and skips files that have a second name.
+//! That user can modify the directory during the walk, and must not gain ownership of files outside it. So
+//! the walk uses file descriptors instead of paths, follows no symbolic links, and skips files with several
+//! hard links.
 
 use std::fs::File;
 use std::io;
@@ -22,23 +24,26 @@ struct Owner {
     group: u32,
 }
 
-/// Changes the owners when it is dropped, so also after a command that has failed halfway.
+/// A guard that changes the files' owner when it is dropped, so that this also happens if a command fails
+/// halfway.
 #[derive(Default)]
 pub struct KeepOwner {
-    /// Directories, each with the owner for root's files in it.
+    /// Existing directories, each with the owner to whom root's files in it are transferred.
     existing: Vec<(PathBuf, File, Owner)>,
     /// Directories that the command will create.
     new: Vec<(PathBuf, Owner)>,
 }
 
 impl KeepOwner {
-    /// For a command that changes the data of a member. This includes files that an earlier command has left.
+    /// Creates a guard for a command that changes a member's existing data. It also transfers root's files
+    /// that earlier commands have left.
     pub fn of_existing(dir: &DataDir) -> Self {
         let dirs = [dir.member(), dir.wal()].into_iter();
         KeepOwner { existing: dirs.filter_map(of_other_user).collect(), new: Vec::new() }
     }
 
-    /// For a command that creates a member. If there is no data directory yet, everything belongs to root.
+    /// Creates a guard for a command that creates a member's data. If the data directory does not exist yet,
+    /// the new files stay owned by root.
     pub fn of_empty(dir: &DataDir) -> Self {
         let Some((_, _, owner)) = of_other_user(dir.path.clone()) else {
             return KeepOwner::default();
@@ -81,7 +86,7 @@ fn open(dir: impl std::os::fd::AsFd, name: impl rustix::path::Arg) -> io::Result
     Ok(openat(dir, name, flags, Mode::empty())?.into())
 }
 
-/// Changes the owner of a file of root, or of all such files in a directory.
+/// Transfers `file` to `owner` if it belongs to root. Descends into directories recursively.
 fn give(file: &File, owner: Owner) -> io::Result<()> {
     let metadata = file.metadata()?;
     if metadata.is_dir() {

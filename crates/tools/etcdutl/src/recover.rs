@@ -1,5 +1,5 @@
-//! `recover`: compares what is left of a cluster that has lost its quorum, and makes a new cluster from the
-//! most complete copy.
+//! `recover`: compares the surviving data directories and backups of a cluster that has lost its quorum, and
+//! creates a new cluster from the most complete copy.
 
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -15,7 +15,8 @@ use crate::arguments::Recover;
 use crate::database::{check_no_stream, scratch, unused_log};
 use crate::{Failure, create_data_dir, initial_cluster_failure, print_before_failure};
 
-/// A recovered cluster has a new identity, and an archive accepts only clusters that were restored from it.
+/// A recovered cluster cannot continue the old archive: it has a new identity, and an archive accepts only
+/// clusters that were restored from it.
 const ARCHIVE_ADVICE: &str = "The old cluster had an archive, which the new one cannot continue. Before you start it, \
                               set --archive-url (ETCD_ARCHIVE_URL) to a new, empty prefix on all members; otherwise \
                               nothing is uploaded.\n";
@@ -74,7 +75,7 @@ pub fn recover(flags: Recover, format: Format) -> Result<String, Failure> {
             initial_cluster,
             token: flags.initial_cluster_token,
             advertise_peer,
-            // It was checked when it was read.
+            // The hash was already checked when the source was read.
             skip_hash_check: true,
             bump_revision: Some(flags.bump_revision),
             now: SystemTime::now(),
@@ -93,7 +94,8 @@ pub fn recover(flags: Recover, format: Format) -> Result<String, Failure> {
     Ok(text)
 }
 
-/// Whether a source has the record that a member with `--archive-url` keeps beside its store. A backup has none.
+/// Whether a source contains the `ARCHIVE` file, which a member with `--archive-url` keeps beside its store.
+/// A backup never does.
 fn had_archive(path: &Path) -> bool {
     match RestoreSource::at(path) {
         RestoreSource::Member(member) => member.join("kv/ARCHIVE").exists(),
@@ -126,7 +128,7 @@ fn read_all(paths: &[PathBuf], scratch: &Path) -> Sources {
     sources
 }
 
-/// The time at which the files of a copy were last changed, as in logs.
+/// Returns the time at which the files of a copy were last modified, formatted like a log timestamp.
 fn written(found: &Backup) -> Option<String> {
     found.written.and_then(|time| time.duration_since(UNIX_EPOCH).ok()).map(logging::timestamp)
 }

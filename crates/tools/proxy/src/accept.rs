@@ -10,12 +10,12 @@ use tokio::time::sleep;
 use tracing::warn;
 
 /// The limit for open connections. Further ones wait to be accepted. Each connection needs two file
-/// descriptors, and a process can usually have some ten thousands of them.
+/// descriptors, and a process can usually have tens of thousands.
 const CONNECTIONS_MAX: usize = 16 << 10;
 static CONNECTIONS: Limit =
     Limit::new("connections of a proxy", "new ones wait; close unused ones, or run more proxies");
 
-/// The wait after a connection could not be accepted, which means that there are no free file descriptors.
+/// The wait after `accept` has failed, which means that the process has run out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 pub struct Acceptor {
@@ -29,7 +29,8 @@ impl Acceptor {
         Acceptor { listener, permits }
     }
 
-    /// The next connection, which counts until its permit is dropped. `None` would mean a closed semaphore.
+    /// Accepts the next connection. It counts against the limit until its permit is dropped. Returns `None`
+    /// only if the semaphore is closed.
     pub async fn accept(&self) -> Option<(TcpStream, OwnedSemaphorePermit)> {
         if self.permits.available_permits() == 0 {
             CONNECTIONS.reached(None);

@@ -1,4 +1,4 @@
-//! The endpoints of the cluster: how they are discovered by SRV records, and checked.
+//! Discovers the endpoints of the cluster through SRV records, and validates them.
 
 use std::io;
 use std::net::SocketAddr;
@@ -25,17 +25,19 @@ pub struct Discovery {
     pub service_name: String,
     /// Whether endpoints are used without checking their certificates.
     pub is_insecure: bool,
-    /// The file of the authorities for these certificates. `None` stands for those that the operating system
+    /// The CA file for verifying the endpoints' certificates. `None` means the CAs that the operating system
     /// trusts.
     pub authorities: Option<PathBuf>,
 }
 
-/// The end point that opens the TLS connection to a member.
+/// The party that opens the TLS connection to a member, and so verifies its certificate.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum TlsOrigin {
-    /// The proxy gives its callers' tokens and data to whatever the records name, so it must check that.
+    /// The gRPC proxy. It sends its callers' tokens and data to the hosts in the SRV records, so it must
+    /// verify those hosts.
     Proxy,
-    /// Clients check the member's certificate themselves, so forged records gain nothing.
+    /// The clients of the gateway. They verify the member's certificate themselves, so forged SRV records
+    /// gain an attacker nothing.
     Client,
 }
 
@@ -47,8 +49,8 @@ pub async fn discover(discovery: &Discovery, origin: TlsOrigin) -> Result<Vec<Ta
     if discovery.is_insecure { Ok(found) } else { validated(discovery, found, origin).await }
 }
 
-/// The endpoints with a certificate that is valid for the domain of the SRV records. If there are none, and clients
-/// check certificates themselves, those for TLS that accept connections.
+/// Returns the endpoints whose certificate is valid for the domain of the SRV records. If there are none, and
+/// clients verify certificates themselves, returns the TLS endpoints that accept connections.
 async fn validated(
     discovery: &Discovery,
     found: Vec<Target>,

@@ -31,7 +31,7 @@ pub struct Config {
     pub listen: String,
     /// Members: `host:port`, or URLs.
     pub endpoints: Vec<String>,
-    /// The way to discover members. If any are found, they replace `endpoints`.
+    /// Settings for SRV discovery. If it finds any members, they replace `endpoints`.
     pub discovery: Option<Discovery>,
     /// Time for which an unreachable member is not used; zero means the default.
     pub retry_delay: Duration,
@@ -42,7 +42,7 @@ pub async fn run(config: Config, ready: impl FnOnce() + Send) -> Result<(), Prox
     run_boxed(config, Box::new(ready)).await
 }
 
-/// Without type parameters, the proxy is compiled in this crate.
+/// Not generic, so that the gateway's code is compiled in this crate and not in the caller's.
 fn run_boxed<'a>(
     config: Config,
     ready: Box<dyn FnOnce() + Send + 'a>,
@@ -120,7 +120,7 @@ impl Gateway {
         let Some(mut outbound) = self.connect(delay).await else {
             return;
         };
-        // These calls fail only if a connection is broken, which then ends anyway.
+        // Errors are ignored: these calls fail only on a broken connection, which ends anyway.
         let _ = inbound.set_nodelay(true);
         let _ = outbound.set_nodelay(true);
         let _ = copy_bidirectional(&mut inbound, &mut outbound).await;
@@ -141,8 +141,8 @@ impl Gateway {
         }
     }
 
-    /// Picks a member that can be reached and has the best priority: at random by weight, or in turn if no
-    /// weights are given.
+    /// Picks a reachable member with the best SRV priority: at random by weight, or round-robin if no weights
+    /// are given.
     fn pick(&self, turn: usize, rng: &mut Rng) -> Option<&Backend> {
         let there = || self.members.iter().filter(|member| !member.is_unreachable.load(Ordering::Relaxed));
         let best = there().map(|member| member.target.priority).min()?;
@@ -160,7 +160,7 @@ impl Gateway {
         })
     }
 
-    /// Tries at an interval to connect to the members that could not be reached.
+    /// Tries every `delay` to connect to the unreachable members, and reactivates those that accept.
     async fn monitor(self: Arc<Self>, delay: Duration) {
         loop {
             sleep(delay).await;

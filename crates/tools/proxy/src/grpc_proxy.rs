@@ -1,8 +1,8 @@
 //! `etcd grpc-proxy`: a server for etcd's calls in front of a cluster.
 //!
 //! Reads, writes, leases, watches and the list of members are handled here (`kv`, `lease`, `watch`,
-//! `members`). All other calls are forwarded unchanged, byte for byte. Whatever the proxy does for a caller,
-//! it does with the caller's token.
+//! `members`). All other calls are forwarded unchanged, byte for byte. Requests that the proxy makes on
+//! behalf of a caller carry the caller's token.
 
 mod cache;
 mod call_metrics;
@@ -54,7 +54,8 @@ pub use members::Register;
 /// The timeout for the first byte of a connection, and for the headers of an HTTP/1 request.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Open files that are not available for clients: those for members, listeners and certificates.
+/// File descriptors that are reserved for connections to members, listeners and certificates, and so are not
+/// available for clients.
 const RESERVED_FILES: u64 = 32;
 
 /// The services that are handled here. Calls of all others are forwarded.
@@ -65,7 +66,7 @@ const LEASE: &str = "etcdserverpb.Lease";
 const CLUSTER: &str = "etcdserverpb.Cluster";
 const ARCHIVE: &str = "keelson.v1.Archive";
 
-/// The limit for a message, as in etcd's proxy.
+/// The maximum size of a gRPC message, as in etcd's proxy.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Clone, Debug)]
@@ -76,13 +77,14 @@ pub struct Config {
     pub listen_metrics: Option<String>,
     /// The client's configuration for the cluster, including the namespace.
     pub cluster: client::Config,
-    /// The way to discover members. If any are found, they replace the endpoints in `cluster`.
+    /// Settings for SRV discovery. If it finds any members, they replace the endpoints in `cluster`.
     pub discovery: Option<Discovery>,
     /// TLS for clients of the proxy; `None` disables it.
     pub tls: Option<tls::Settings>,
     /// The address at which clients reach the proxy.
     pub advertised: Option<String>,
-    /// The registry for this address, so that clients and other proxies find it.
+    /// Settings for registering the advertised address in the cluster, so that clients and other proxies find
+    /// it.
     pub register: Option<Register>,
     /// The limit for concurrent calls on one connection.
     pub streams_max: Option<u32>,
@@ -92,12 +94,12 @@ pub struct Config {
     pub keep_alive_timeout: Option<Duration>,
     /// The minimum interval between pings from a client; `None` means no minimum.
     pub ping_interval_min: Option<Duration>,
-    /// Whether profiles are served.
+    /// Whether profiles are served under `/debug/pprof/`.
     pub profiles: bool,
-    /// Whether the revision of responses never decreases.
+    /// Whether to ensure that the revision of read responses never decreases.
     pub keeps_order: bool,
-    /// The prefix of the keys by which proxies agree on which of them caches a key. `None` disables this
-    /// cache.
+    /// The key prefix under which proxies record which of them may cache a key (see `client::leasing`).
+    /// `None` disables the leasing cache.
     pub leasing_prefix: Option<String>,
     /// Whether each call is logged.
     pub logs_calls: bool,
@@ -111,7 +113,8 @@ pub struct PortLimits {
 }
 
 impl PortLimits {
-    /// The limits of a member, with the proxy's flags. Raises the limit of open files, as a member does.
+    /// Uses the same limits as a member, adjusted by the proxy's flags. Also raises the process's limit of
+    /// open files, as a member does.
     pub fn new(config: &Config) -> Self {
         let keepalive = Keepalive {
             interval: config.keep_alive_interval,
@@ -136,7 +139,8 @@ pub async fn run(config: Config, ready: impl FnOnce() + Send) -> Result<(), Prox
     run_with_limits(config, limits, Box::new(ready)).await
 }
 
-/// Like [`run`]. Without type parameters, the proxy is compiled in this crate.
+/// Like [`run`], with explicit limits. Not generic, so that the proxy's code is compiled in this crate and
+/// not in the caller's.
 pub fn run_with_limits<'a>(
     config: Config,
     limits: PortLimits,
@@ -192,7 +196,7 @@ async fn serve(
     }
     info!(address = config.listen, "started gRPC proxy");
     ready();
-    // The accept loops end when `acceptors` is dropped.
+    // Never return, because dropping `acceptors` would end the accept loops.
     pending().await
 }
 
@@ -203,7 +207,7 @@ async fn listen(address: &str) -> Result<BoundSocket, ProxyError> {
 /// Refuses endpoints that are the proxy itself. Host names that can't be resolved are accepted, since they
 /// may be added to the DNS later.
 async fn refuse_endpoints(config: &Config) -> Result<(), ProxyError> {
-    // Endpoints without host and port are Unix sockets, on which no proxy listens.
+    // `Target::parse` skips Unix sockets. They can't be the proxy itself, which listens only on TCP.
     for target in config.cluster.endpoints.iter().filter_map(|endpoint| Target::parse(endpoint)) {
         match refuse_loops(&config.listen, std::slice::from_ref(&target)).await {
             Err(error @ ProxyError::Unresolved(..)) => warn!(%error, "endpoint not known yet"),
@@ -283,7 +287,7 @@ impl Proxy {
             .get(http::header::CONTENT_TYPE)
             .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
         if !is_call || port == Port::Metrics {
-            // The body is discarded, so that a client that is still sending it gets the response.
+            // Drain the unused body, so that a client that is still sending it gets the response.
             let (head, _body) = request.map(DrainOnDrop::new).into_parts();
             let page = self.pages.handle(head, port).await;
             return page.map(ResponseBody::http);
@@ -315,7 +319,8 @@ impl Proxy {
                     WATCH => self.watch.clone().call(request).await,
                     LEASE => self.lease.clone().call(request).await,
                     CLUSTER => self.cluster.clone().call(request).await,
-                    // Its keys would be those outside the namespace, and an undo would write their values.
+                    // Archive calls bypass the namespace: they would return keys outside it, and an undo
+                    // would write those keys' values.
                     ARCHIVE if self.has_namespace => {
                         let refusal = tonic::Status::unimplemented("a proxy with --namespace has no archive");
                         Ok(refusal.into_http())
@@ -350,8 +355,9 @@ impl connections::Service for Requests {
         Box::new(self.clone())
     }
 
-    /// Any forwarded call may be a stream. The member that serves it ends it if it stalls. No member sees a unary
-    /// call of the proxy's own services before it is complete.
+    /// Exempts streams from stall timeouts. Any forwarded call may be a stream, and the member that serves it
+    /// ends it if it stalls. Unary calls of the proxy's own services are not exempt, because no member sees
+    /// them before they are complete.
     fn may_pause(&self, path: &str) -> bool {
         match path.trim_start_matches('/').split_once('/') {
             Some((KV, method)) => method == "RangeStream",
@@ -379,15 +385,15 @@ fn invalidates_cache(path: &str) -> bool {
     }
 }
 
-/// Refuses a certificate with a common name. If the cluster identifies users by their certificates, all
-/// callers without a token would be that user.
+/// Refuses a client certificate for the proxy that has a common name. If the cluster identifies users by
+/// their certificates, all callers without a token would act as the user of that name.
 fn refuse_common_name(tls: Option<&tls::Settings>) -> Result<(), ProxyError> {
     let Some(identity) = tls.and_then(|tls| tls.client_identity.clone().or_else(|| tls.identity.clone()))
     else {
         return Ok(());
     };
     let file = identity.cert;
-    // The library's error would contain a part of the file.
+    // Discard the library's error, because it would quote a part of the file.
     let certificate = CertificateDer::from_pem_file(&file)
         .map_err(|_| ProxyError::Tls(format!("no certificate in {}", file.display())))?;
     let presented = tls::ClientCertificate { certificate: Some(certificate) };

@@ -6,7 +6,7 @@
 //!
 //! A proxy does not start if one of its endpoints is the proxy itself.
 
-// The disallowed methods open sockets and wait. Proxies need both.
+// The clippy lint forbids opening sockets and sleeping, and proxies need both.
 #![allow(clippy::disallowed_methods)]
 
 mod accept;
@@ -49,8 +49,8 @@ pub enum ProxyError {
     /// The client for the cluster can't be created.
     #[error("{0}")]
     Client(String),
-    /// The proxy's certificate for the cluster contains the name of a user. The cluster could take all
-    /// callers for that user.
+    /// The proxy's client certificate has a common name, so the cluster could treat all callers as the user
+    /// of that name.
     #[error(
         "cert has non empty Common Name ({name}): {file}\n  The cluster may treat all callers of the proxy as that user. \
          Use a certificate without a CN for --cert."

@@ -1,4 +1,5 @@
-//! Members that have lost entries or votes, as with an old copy of their data. Raft assumes that there are none.
+//! Safeguards against members that have lost entries or votes, for example by starting from an old copy of
+//! their data. Raft assumes that this never happens.
 
 use proto::raftpb::{Message, MessageType};
 use types::Index;
@@ -8,7 +9,8 @@ use crate::fingerprint;
 use crate::validate::{StepError, within_log};
 
 impl Consensus {
-    /// Remembers what the validation of a message shows about lost entries, and refuses what is unsafe after that.
+    /// Records any loss of entries that the result of validating `message` reveals, and refuses the message
+    /// if it is unsafe given the losses known so far.
     pub(super) fn refuse_divergence(
         &mut self,
         message: &Message,
@@ -32,16 +34,18 @@ impl Consensus {
             return Err(StepError::NoVote { index: message.index, acknowledged: self.acknowledged });
         }
         if kind == MessageType::MsgApp && message.term == self.acknowledged_in && self.has_lost_entries() {
-            // A leader with these acknowledgements gets responses only to its heartbeats: etcd 3.6 and later would
-            // send this message again at once, forever. The next leader has none, and finds the end of this log.
+            // This leader still counts acknowledgements of the lost entries. Drop an append beyond the log's
+            // end without a response: after a rejection, etcd 3.6 and later would resend it at once, forever.
+            // Heartbeats still get responses. The next leader starts without these acknowledgements and finds
+            // the end of this log.
             within_log(message.index, &self.node.raft)?;
         }
         Ok(())
     }
 
-    /// A vote names the voter's last committed entry, unless it comes from etcd. A candidate that lacks that
-    /// entry could win only if votes were forgotten. It would then contradict its followers, so that no
-    /// member could serve.
+    /// Refuses a vote if this candidate lacks the voter's last committed entry, which a vote names unless it
+    /// comes from etcd. Such a candidate could win only if members had forgotten their votes. It would then
+    /// contradict its followers, so that no member could serve.
     fn refuse_vote_of_other_log(&self, vote: &Message) -> Result<(), StepError> {
         let log = &self.node.raft.raft_log;
         if vote.index >= log.first_index() && log.term(vote.index).ok() != Some(vote.log_term) {
@@ -50,9 +54,10 @@ impl Consensus {
         fingerprint::check(vote, log.store())
     }
 
-    /// If the leader of this log's last term contradicts the log, that term has had two leaders: a member has forgotten its
-    /// vote. A fingerprint can show the same for any term. Then index and term no longer identify an entry, and a later
-    /// append could continue this log with another.
+    /// Refuses appends and snapshots once a term is known to have had two leaders, because a member forgot
+    /// its vote. The evidence is that the leader of this log's last term contradicts the log, or that a
+    /// fingerprint differs in any term. Index and term then no longer identify an entry, so an append could
+    /// extend this log with entries of a different log.
     fn refuse_after_split(
         &mut self,
         message: &Message,
@@ -78,8 +83,9 @@ impl Consensus {
         }
     }
 
-    /// A follower that acknowledges more than this leader's log has committed other entries. Once the log has grown past
-    /// them, the same response would look valid, and the follower would get this log's entries on top of its own.
+    /// Refuses, for the rest of the term, the responses of a follower that acknowledged an index beyond this
+    /// leader's log: it has committed different entries. Once the log has grown past that index, the same
+    /// response would look valid, and the follower would get this log's entries on top of its own.
     fn refuse_diverged(
         &mut self,
         message: &Message,
@@ -99,8 +105,9 @@ impl Consensus {
         }
     }
 
-    /// Such a log may be the longest. As the leader, this member would contradict the others, and none could
-    /// serve.
+    /// Whether this log was found to conflict with another leader's and still ends in the same term. This
+    /// member then must not campaign: its log may be the longest, and as leader it would contradict the
+    /// others, so that no member could serve.
     pub(super) fn has_split_log(&self) -> bool {
         let last_term = self.node.raft.raft_log.last_term();
         self.split.as_ref().is_some_and(|(term, _)| *term == last_term)
@@ -110,8 +117,9 @@ impl Consensus {
         self.node.raft.raft_log.last_index() < self.acknowledged
     }
 
-    /// Tells the leader where this log ends, as if it had sent entries after the ones that are lost. Without this, it
-    /// would notice only with later writes, because it has acknowledgements for all entries.
+    /// Reports the end of this log to the leader, by rejecting appends that the leader has not sent.
+    /// Otherwise the leader would notice the loss only at a later write, because it has acknowledgements for
+    /// all entries.
     fn report_lost_entries(&mut self, heartbeat: &Message, last: Index) {
         let rejection = Message {
             r#type: MessageType::MsgAppResp as i32,
@@ -123,8 +131,9 @@ impl Consensus {
             log_term: self.node.raft.raft_log.term(last).unwrap_or_default(),
             ..Message::default()
         };
-        // A leader that sends entries without waiting ignores the rejection of an acknowledged one. That of the next one
-        // makes it probe, and then it accepts the other.
+        // Two rejections are needed, because a leader in the replicate state ignores the rejection of an
+        // acknowledged index. Rejecting the next index switches it to probing, and then it accepts the second
+        // rejection.
         for index in [heartbeat.commit + 1, heartbeat.commit] {
             let rejection = Message { index, ..rejection.clone() };
             self.pending_effects.send.push(rejection);

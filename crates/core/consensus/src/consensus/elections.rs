@@ -5,8 +5,8 @@ use types::MemberId;
 
 use super::Consensus;
 
-/// After the leader's process has ended, the remaining voters campaign in turn, each at other ticks, so that
-/// they do not split the vote.
+/// The schedule for campaigning after the leader's process has exited. The remaining voters take turns, at
+/// different ticks, so that they do not split the vote.
 pub(super) struct Succession {
     /// Ticks until this member's next turn.
     wait: usize,
@@ -38,9 +38,10 @@ impl Consensus {
         self.campaign_if_next();
     }
 
-    /// Transfers the leadership to a voter, once that has the whole log. Gives up after an election timeout.
+    /// Transfers the leadership to the voter `to`, once it has the whole log. Gives up after an election
+    /// timeout.
     pub fn transfer_leader(&mut self, to: MemberId) {
-        // They would be refused from now on.
+        // Append the forwarded proposals first, because raft-rs refuses proposals during a transfer.
         self.append_forwarded();
         self.node.transfer_leader(to.0);
         self.finish_input();
@@ -49,7 +50,8 @@ impl Consensus {
     /// Starts an election at once, if this member may vote and is ready to lead.
     pub fn campaign(&mut self) {
         if self.node.raft.promotable() && !self.is_leader() && self.may_campaign() {
-            // raft-rs refuses this while a configuration change is committed but not applied, which is right.
+            // Ignore the error: raft-rs rightly refuses to campaign while a configuration change is committed
+            // but not applied.
             let _ = self.node.campaign();
             self.finish_input();
         }

@@ -5,8 +5,8 @@ use types::MemberId;
 
 use super::Consensus;
 
-/// Bytes of entries that were sent to one follower and are not yet acknowledged, at most. At the limit it is
-/// sent no more until it responds.
+/// Maximum bytes of unacknowledged entries per follower. At the limit, the follower gets no more entries
+/// until it responds.
 const INFLIGHT_BYTES_MAX: u64 = 64 << 20;
 
 impl Consensus {
@@ -19,8 +19,9 @@ impl Consensus {
     /// Reports whether a snapshot has arrived at the member it was sent to.
     pub fn report_snapshot(&mut self, id: MemberId, arrived: bool) {
         let status = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
-        // The state that has arrived is newer than the snapshot that raft-rs named. If the log no longer reaches back to
-        // that one, raft-rs would send the next snapshot without asking the follower.
+        // The state that the follower received is newer than the snapshot index that raft-rs recorded. Raise
+        // that index to the log's base, or raft-rs would send another snapshot without probing the follower
+        // first.
         let base = self.node.store().first() - 1;
         if let Some(progress) = self.node.raft.mut_prs().get_mut(id.0)
             && progress.state == ProgressState::Snapshot
@@ -41,8 +42,8 @@ impl Consensus {
             let bytes = raft.store().bytes_between(progress.matched, progress.next_idx.saturating_sub(1));
             let throttle = replicating && bytes >= INFLIGHT_BYTES_MAX.min(self.config.cache_bytes_max);
             if throttle != self.throttled.contains(&id) {
-                // raft-rs sends no more when as many messages are in flight as the window allows. Each
-                // heartbeat response still frees one place, so that a lost message is noticed.
+                // Throttle by shrinking raft-rs's window to the number of messages in flight. Each heartbeat
+                // response still frees one slot, so a lost message is still noticed.
                 let window = if throttle { progress.ins.count().max(1) } else { self.config.max_inflight };
                 changed.push((id, throttle, window));
             }

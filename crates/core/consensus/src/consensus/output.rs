@@ -1,4 +1,4 @@
-//! Turns what raft-rs wants done into [`Effects`], and decides which message waits for which write.
+//! Turns raft-rs's `Ready` into [`Effects`], and decides which messages must wait for which disk write.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -65,7 +65,8 @@ impl Consensus {
         effects
     }
 
-    /// Has a commit index that waits for an append written now, as before a shutdown.
+    /// Makes the next effects write a deferred commit index instead of waiting for an append, for example
+    /// before a shutdown.
     pub fn write_commit(&mut self) {
         self.is_commit_due = self.unwritten_commit.is_some();
     }
@@ -94,8 +95,9 @@ impl Consensus {
         append
     }
 
-    /// A commit index alone is not worth a write: a member that loses it learns it again. That of a configuration change
-    /// is, because a forced start discards the log from the first change that is not known to be committed.
+    /// Defers the write of a hard state in which only the commit index is new: a member that loses the index
+    /// learns it again. The commit of a configuration change is written at once, because a forced start
+    /// discards the log from the first change that is not known to be committed.
     fn defer_commit(&mut self, append: &mut Append) {
         let hard_state = append.hard_state.take().or(self.unwritten_commit.take());
         if mem::take(&mut self.is_commit_due) || append.must_sync || self.conf_pending != 0 {
@@ -105,8 +107,9 @@ impl Consensus {
         }
     }
 
-    /// A message that only brings a new commit index gets no response. If the leader has missed the first
-    /// acknowledgement, it asks again after the next heartbeat, and then has no new commit index.
+    /// Drops an acknowledgement that repeats the previous one, if the leader's message only brought a new
+    /// commit index. If the leader missed the first acknowledgement, it sends another append after the next
+    /// heartbeat. That append has no new commit index, so it is acknowledged.
     fn drop_repeated_acknowledgements(&mut self, messages: &mut Vec<eraftpb::Message>, has_new_commit: bool) {
         messages.retain(|message| {
             if message.get_msg_type() != eraftpb::MessageType::MsgAppendResponse || message.reject {
@@ -147,7 +150,8 @@ impl Consensus {
         let is_vote =
             matches!(message.msg_type, MsgRequestPreVoteResponse | MsgRequestVoteResponse) && !message.reject;
         if is_vote {
-            // See `refuse_vote_of_other_log`.
+            // A vote names the voter's last committed entry, which the candidate checks in
+            // `refuse_vote_of_other_log`.
             (message.index, message.log_term) = self.node.raft.raft_log.commit_info();
         }
         if is_vote || message.msg_type == MsgAppend {
@@ -157,8 +161,9 @@ impl Consensus {
         message
     }
 
-    /// A follower sends nothing while a committed configuration change is not applied: it could count or give
-    /// votes by a configuration that is outdated.
+    /// Whether outgoing messages are held back. A member other than the leader sends nothing until a
+    /// committed configuration change is applied, because it could count or grant votes by an outdated
+    /// configuration.
     fn holds_messages(&self) -> bool {
         self.conf_pending != 0 && !self.is_leader()
     }

@@ -9,8 +9,9 @@ use super::Consensus;
 use crate::conf::ConfChange;
 use crate::convert;
 
-/// Configuration changes that a leader keeps until the previous one is applied. An operator or a controller
-/// requests each of them and waits for the result, so there are few. More are dropped and time out.
+/// Maximum number of configuration changes that a leader queues until the previous one is applied. An
+/// operator or a controller requests each change and waits for the result, so there are few. Further changes
+/// are dropped and time out.
 const WAITING_CHANGES_MAX: usize = 64;
 
 /// Why a proposal was refused. No part of it will appear in the log.
@@ -23,13 +24,13 @@ pub enum ProposeError {
     Transferring,
 }
 
-/// The messages that a leader delays, so that one of them carries more.
+/// Which messages a leader delays in order to send fewer, larger ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Batching {
     Off,
-    /// Requests from followers wait.
+    /// Proposals forwarded by followers are delayed.
     Requests,
-    /// New commit indexes wait too. Heartbeats carry them all the same.
+    /// Broadcasts of a new commit index are delayed too. Heartbeats still carry the commit index.
     RequestsAndCommits,
 }
 
@@ -68,7 +69,8 @@ impl Consensus {
         self.propose_entries(batch)
     }
 
-    /// Delays messages until this is called with [`Batching::Off`]. The driver does so after a few milliseconds at most.
+    /// Delays messages until this is called with [`Batching::Off`]. The driver does so after a few
+    /// milliseconds at most.
     pub fn set_batching(&mut self, batching: Batching) {
         self.batching = batching;
     }
@@ -107,7 +109,7 @@ impl Consensus {
         }
         let result = self.node.raft.step(proposal);
         if result.is_ok() && self.is_leader() {
-            // The messages with the new entries have it.
+            // The messages with the new entries carry the commit index, so it needs no separate broadcast.
             self.announced = self.node.raft.raft_log.committed;
         }
         self.finish_input();

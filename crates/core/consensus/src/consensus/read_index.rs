@@ -9,13 +9,13 @@ use super::Consensus;
 use crate::convert;
 use crate::reads::{self, ReadOrigin};
 
-/// Read-index requests that a new leader keeps until it has committed an entry of its own term. More are
-/// dropped, and the members that sent them retry.
+/// Maximum number of read-index requests that a new leader queues until it has committed an entry of its own
+/// term. Further requests are dropped, and their senders retry.
 const EARLY_READS_MAX: usize = 1024;
 
 impl Consensus {
-    /// Requests a read index. The response, if one comes, is a [`ReadState`](crate::ReadState) with this ID. A retry may use
-    /// the same ID. Returns `false` if there is no leader to ask.
+    /// Requests a read index. The response, if one comes, is a [`ReadState`](crate::ReadState) with this ID.
+    /// A retry may use the same ID. Returns `false` if no leader is known.
     pub fn read_index(&mut self, id: u64) -> bool {
         if self.leadership.leader.is_none() {
             return false;
@@ -32,7 +32,8 @@ impl Consensus {
         true
     }
 
-    /// Responds to a follower's read-index request at once if that confirms the leadership: see module `reads`.
+    /// Handles a follower's read-index request. Responds without a heartbeat round if the request was made in
+    /// this term and the follower and this leader form a quorum. See module `reads`.
     pub(super) fn step_followers_read(&mut self, mut request: eraftpb::Message) {
         let raft = &mut self.node.raft;
         let id = mem::take(&mut request.mut_entries()[0].data);

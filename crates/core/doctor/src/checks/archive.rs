@@ -4,7 +4,8 @@ use super::each_member;
 use crate::facts::ClusterFacts;
 use crate::finding::{Finding, Gravity, Problem};
 
-/// An upload of the largest object takes less on any usable link.
+/// Uploads that lag by more than this are reported. Even the largest object uploads faster on any usable
+/// link.
 const LAG_MAX_SECS: i64 = 30;
 
 pub(super) fn uploads(facts: &ClusterFacts) -> Vec<Finding> {
@@ -20,7 +21,8 @@ pub(super) fn uploads(facts: &ClusterFacts) -> Vec<Finding> {
     })
 }
 
-/// All members have the same archive, so only the latest view counts.
+/// Reports damage and gaps in the archive. All members share one archive, so only the most recently checked
+/// view is used.
 pub(super) fn contents(facts: &ClusterFacts) -> Vec<Finding> {
     let views = facts.members.iter().filter_map(|member| member.archive.as_ref());
     let problem = views.max_by_key(|it| (it.checked_secs, it.last_revision)).and_then(|archive| {

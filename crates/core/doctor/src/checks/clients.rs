@@ -1,4 +1,5 @@
-//! Checks for clients that do not get what they or their operator expect.
+//! Checks for client setups that don't work as intended: an unused root password, and watchers that start at
+//! a future revision.
 
 use super::each_member;
 use crate::facts::ClusterFacts;
@@ -10,7 +11,8 @@ pub fn root_password(facts: &ClusterFacts) -> Vec<Finding> {
     })
 }
 
-/// Compares the starts of watchers with the newest revision of any member, because a lagging member is behind its clients.
+/// Finds watchers that start at a future revision. Compares with the newest revision of any member, because a
+/// lagging member may be behind revisions that its clients have already seen.
 pub fn future_watches(facts: &ClusterFacts) -> Vec<Finding> {
     let Some(revision) = facts.members.iter().filter_map(|member| member.measurements.revision).max() else {
         return Vec::new();

@@ -48,7 +48,8 @@ pub fn hashes(facts: &ClusterFacts) -> Vec<Finding> {
     facts.members.iter().filter_map(of_member).chain(of_all).collect()
 }
 
-/// Finds two leaders that can't belong to one cluster. Leaders of different terms can, during an election.
+/// Finds two leaders that can't belong to one cluster. Two leaders with different terms are not enough
+/// evidence, because that can happen during an election.
 pub fn leaders(facts: &ClusterFacts) -> Vec<Finding> {
     let leaders: Vec<(&MemberFacts, &StatusFacts)> = servers(facts)
         .filter_map(|member| Some((member, member.status.as_ref()?)))

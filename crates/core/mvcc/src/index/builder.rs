@@ -5,7 +5,7 @@ use super::leaf::{KEYS_MAX, Leaf, Unpacked};
 use super::timeline::Slot;
 use super::{Branch, KeyIndex, LEAVES_MAX, Leaves, RestoredChange, pack};
 
-/// Takes keys in order, with their changes as [`KeyIndex::export`] returns them.
+/// Builds an index from keys in ascending order, with their changes as [`KeyIndex::export`] returns them.
 #[derive(Debug, Default)]
 pub struct IndexBuilder {
     index: KeyIndex,
@@ -15,8 +15,8 @@ pub struct IndexBuilder {
 }
 
 impl IndexBuilder {
-    /// Adds a key with its changes, oldest first. Returns false, and changes nothing, if the key is not above the
-    /// last one, or if there are no changes.
+    /// Adds a key with its changes, oldest first. Returns false, and changes nothing, if the key is not above
+    /// the last one, or if there are no changes.
     pub fn push(&mut self, key: &[u8], changes: &[RestoredChange]) -> bool {
         let Some((first, later)) = changes.split_first() else {
             return false;

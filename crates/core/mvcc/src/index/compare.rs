@@ -18,7 +18,7 @@ pub fn common(a: &[u8], b: &[u8]) -> usize {
     len + a[len..].iter().zip(&b[len..]).take_while(|(a, b)| a == b).count()
 }
 
-/// Byte order.
+/// Compares two byte strings lexicographically.
 pub fn order(a: &[u8], b: &[u8]) -> Ordering {
     let shared = common(a, b);
     a.get(shared).cmp(&b.get(shared))

@@ -50,7 +50,7 @@ impl Fences {
         (child < self.len()).then(|| self.fence(child))
     }
 
-    /// Inserts a fence on the right of a child, before the one that is there.
+    /// Inserts a fence on the right of a child. The fence that was there moves one position to the right.
     pub fn insert(&mut self, child: usize, fence: &[u8]) {
         let start = self.start(child);
         self.bytes.splice(start..start, fence.iter().copied());
@@ -91,7 +91,6 @@ impl Fences {
         (fence, behind)
     }
 
-    /// Bytes that are allocated.
     pub fn allocated_bytes(&self) -> usize {
         self.bytes.capacity()
             + self.heads.capacity() * size_of::<u128>()
@@ -114,7 +113,7 @@ impl Fences {
     fn reset(&mut self) {
         self.prefix_len = match self.len() {
             0 => 0,
-            // Fences are sorted, so what the first and the last share, all share.
+            // Fences are sorted, so the common prefix of the first and the last is common to all.
             len => common(self.fence(0), self.fence(len - 1)),
         };
         let mut heads = std::mem::take(&mut self.heads);
@@ -123,7 +122,7 @@ impl Fences {
         self.heads = heads;
     }
 
-    /// Panics if something is wrong.
+    /// Panics if an invariant does not hold.
     #[cfg(test)]
     pub fn check(&self) {
         assert!((1..self.len()).all(|at| self.fence(at - 1) < self.fence(at)));
@@ -133,7 +132,8 @@ impl Fences {
     }
 }
 
-/// The shortest fence between neighbours: the start of `right` that is above `left`.
+/// Returns the shortest fence between two adjacent keys: the shortest prefix of `right` that sorts after
+/// `left`.
 pub(super) fn fence_between<'a>(left: &[u8], right: &'a [u8]) -> &'a [u8] {
     debug_assert!(left < right);
     &right[..=common(left, right)]

@@ -1,4 +1,4 @@
-//! About a hundred adjacent keys, packed.
+//! A leaf of the index: up to 128 adjacent keys, packed.
 //!
 //! ```text
 //!   keys    /registry/pods/a   /registry/pods/ab-17   /registry/pods/b
@@ -8,9 +8,10 @@
 //! ```
 //!
 //! The common prefix of all keys is stored once. The four bytes after it are a key's head, the rest is its
-//! tail. A row has a byte for the number of bytes in the head and for the form of the slot, then the slot and the
-//! tail. A search compares the heads, which are 512 bytes of contiguous memory, and compares tails only if heads
-//! are equal. So a get accesses memory three times: for the leaf, for the row's start, and for the row.
+//! tail. A row has a byte for the number of bytes in the head and for the form of the slot, then the slot and
+//! the tail. A search compares the heads, which are 512 bytes of contiguous memory, and compares tails only
+//! if heads are equal. So a get accesses memory three times: for the leaf, for the row's start, and for the
+//! row.
 //!
 //! Small changes are made in place. If the prefix changes, and to split or join leaves, the keys are unpacked
 //! and packed again.
@@ -23,21 +24,22 @@ use bytes::BufMut;
 use super::compare::{common, order, strip};
 use super::timeline::Slot;
 
-/// Most keys in a leaf. With more keys, the leaf's own bytes would matter less, but insertions would be
+/// Maximum number of keys in a leaf. More keys would reduce the leaf's overhead per key, but make insertions
 /// slower.
 pub(super) const KEYS_MAX: usize = 128;
 
-/// Most bytes of tails in a leaf, because inserting moves them. A single key never has a tail: all of it is
-/// the prefix.
+/// Maximum bytes of tails in a leaf. They are limited because an insertion moves them. A single key always
+/// fits, because all of it is the prefix.
 const TAILS_MAX: usize = 8 << 10;
 
 /// Number of bytes of a key in its head.
 const HEAD: usize = 4;
 
-/// The first byte of a row has the number of bytes in the head, and after these bits the form of the slot.
+/// A row's first byte holds the length of the head in this many low bits, and the form of the slot in the
+/// bits above.
 const FORM_SHIFT: u32 = 3;
 
-// A row's start must fit into 16 bits, whatever slots it has.
+// A row's offset must fit into 16 bits, even if all slots have the maximum size.
 const _: () = assert!(KEYS_MAX * (1 + Slot::LEN_MAX) + TAILS_MAX <= u16::MAX as usize);
 
 /// Splits a row into the number of bytes in the head, the form of the slot, the slot, and the tail.
@@ -66,7 +68,8 @@ pub(super) struct Leaf {
     starts: [u16; KEYS_MAX],
 }
 
-/// The parts of a key in the index. They are looked up only when they are used: most walks need no keys.
+/// A reference to a key in a leaf. The key's bytes are assembled only on demand, because most walks do not
+/// need them.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyParts<'a> {
     leaf: &'a Leaf,
@@ -81,7 +84,7 @@ impl KeyParts<'_> {
         self.leaf.prefix_len + head_len + tail.len()
     }
 
-    /// Appends the key.
+    /// Appends the key's bytes to `out`.
     pub fn write_to(&self, out: &mut impl BufMut) {
         let (head_len, _, _, tail) = split(self.leaf.row(self.at));
         out.put_slice(self.leaf.prefix());
@@ -120,7 +123,8 @@ impl Leaf {
         };
         let (head, head_len, tail) = cut(rest);
         let heads = &self.heads[..self.len];
-        // Counting reads all heads at once; a binary search would wait for one after the other.
+        // Count the smaller heads in a linear scan: its loads run in parallel, while each load of a binary
+        // search waits for the previous one.
         let mut at = heads.iter().map(|h| u32::from(*h < head)).sum::<u32>() as usize;
         if heads.get(at) != Some(&head) {
             return Err(at);
@@ -147,7 +151,7 @@ impl Leaf {
         KeyParts { leaf: self, at }
     }
 
-    /// Returns the key as one piece.
+    /// Returns a contiguous copy of the key.
     pub fn key_to_vec(&self, at: usize) -> Vec<u8> {
         let key = self.key(at);
         let mut out = Vec::with_capacity(key.len());
@@ -199,7 +203,8 @@ impl Leaf {
         self.bytes[row + 1..row + 1 + len].copy_from_slice(&bytes[..len]);
     }
 
-    /// Makes room for more bytes. An eighth is kept free. Doubling, as `Vec` does, would waste more.
+    /// Makes room for `more` bytes. Grows by an eighth, because doubling, as `Vec` does, would waste more
+    /// memory.
     fn reserve(&mut self, more: usize) {
         if self.bytes.capacity() - self.bytes.len() < more {
             self.bytes.reserve_exact(more.max(self.bytes.len() / 8));
@@ -234,12 +239,12 @@ impl Leaf {
         true
     }
 
-    /// Bytes that are allocated.
     pub fn allocated_bytes(&self) -> usize {
         size_of::<Leaf>() + self.bytes.capacity()
     }
 
-    /// Appends a key. It must sort after the others and begin with the prefix, and there must be space.
+    /// Appends a key, given without the leaf's prefix. It must sort after the other keys, and there must be
+    /// space.
     fn push(&mut self, rest: &[u8], slot: &Slot) {
         let (head, head_len, tail) = cut(rest);
         self.heads[self.len] = head;
@@ -277,7 +282,7 @@ impl Leaf {
         &self.bytes[self.prefix_len..][self.start(at)..self.start(at + 1)]
     }
 
-    /// Panics if something is wrong.
+    /// Panics if an invariant does not hold.
     #[cfg(test)]
     pub fn check(&self) {
         let keys: Vec<_> = (0..self.len).map(|at| self.key_to_vec(at)).collect();
@@ -310,7 +315,7 @@ fn cut(rest: &[u8]) -> (u32, usize, &[u8]) {
     }
 }
 
-/// Keys as one piece each. Leaves are split, joined and reduced in this form.
+/// Whole keys with their slots. Leaves are unpacked into this form to split them, join them or remove keys.
 #[derive(Debug, Default)]
 pub(super) struct Unpacked {
     keys: Vec<u8>,
@@ -368,7 +373,7 @@ impl Unpacked {
         if which.len() > KEYS_MAX {
             return None;
         }
-        // Keys are sorted, so what the first and the last share, all share.
+        // Keys are sorted, so the common prefix of the first and the last is common to all.
         let prefix = common(self.key(which.start), self.key(which.end - 1));
         let tails: usize = which.clone().map(|at| self.key(at).len().saturating_sub(prefix + HEAD)).sum();
         if tails > TAILS_MAX {

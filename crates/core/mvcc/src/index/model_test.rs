@@ -82,7 +82,7 @@ impl Model {
                 || newest.is_some_and(|kept| kept.rev == rev && (!kept.tombstone || rev.main == compacted)))
     }
 
-    /// What a compaction drops, in revision order.
+    /// Compacts the model and returns the dropped revisions.
     fn compact(&mut self, compacted: i64) -> BTreeSet<Revision> {
         let mut dropped = BTreeSet::new();
         for key in self.keys.keys().cloned().collect::<Vec<_>>() {
@@ -404,7 +404,7 @@ fn index_stores_numbers_beyond_32_bits_exactly() {
 fn index_memory_per_key_and_revision_is_bounded() {
     let mut index = KeyIndex::new();
     let keys = 50_000u32;
-    // 25 bytes without common prefixes, in no order.
+    // Keys of 25 bytes without common prefixes, in random order.
     let key = |n: u32| {
         format!("{:025x}", u128::from(n).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835) >> 28)
     };

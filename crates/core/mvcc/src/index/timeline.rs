@@ -24,7 +24,7 @@ use super::{KeyMeta, RestoredChange};
 pub(super) struct Entry {
     pub main: i64,
     sub: u32,
-    /// Number of puts since the creation, including that one; [`u32::MAX`] if it does not fit. 0: a
+    /// Number of puts since the key was created, including this one; [`u32::MAX`] if it does not fit. 0 for a
     /// tombstone.
     version: u32,
 }
@@ -33,7 +33,7 @@ pub(super) struct Entry {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Slot {
     pub newest: Entry,
-    /// Main revisions since the creation; [`u32::MAX`] if they do not fit.
+    /// The newest change's main revision minus the key's create revision; [`u32::MAX`] if that does not fit.
     age: u32,
     older: OlderRevisionsId,
 }
@@ -53,14 +53,16 @@ pub(super) struct OlderRevisions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct OlderRevisionsId(u32);
 
-/// Stands for a number that does not fit into 32 bits. [`OlderRevisions`] has the exact one.
+/// Marks a version or age that does not fit into 32 bits. The exact value is then derived from
+/// [`OlderRevisions`].
 const SATURATED: u32 = u32::MAX;
 
-/// The form of a packed slot whose main revision takes eight bytes instead of five. The other four bits say
-/// which of the other fields are there.
+/// The bit in a packed slot's form that says that the main revision takes eight bytes instead of five. The
+/// other four bits say which optional fields are present.
 const LONG_MAIN: u8 = 1;
 
-/// Bytes of a packed slot by its form. Not all processors of the default target can count bits.
+/// The size of a packed slot, indexed by its form. This is a table because not all processors of the default
+/// target have a popcount instruction.
 const PACKED_LENS: [u8; 32] = {
     let (mut lens, mut form) = ([0; 32], 0u8);
     while form < 32 {
@@ -70,7 +72,8 @@ const PACKED_LENS: [u8; 32] = {
     lens
 };
 
-/// Sub revision, version, age and older revisions of a key that was put once. A packed slot leaves them out.
+/// The default sub revision, version, age and older-revisions ID: those of a key that was put once. A packed
+/// slot omits fields that have these values.
 const USUAL: [u32; 4] = [0, 1, 0, OlderRevisionsId::NONE.0];
 
 impl OlderRevisionsId {
@@ -86,7 +89,7 @@ impl Entry {
         Revision::new(self.main, self.sub)
     }
 
-    /// `meta`: the key's state after this change.
+    /// Converts this entry to a `RestoredChange`. `meta` is the key's state after the change.
     fn change(&self, meta: Option<KeyMeta>) -> RestoredChange {
         RestoredChange {
             rev: self.rev(),
@@ -98,7 +101,7 @@ impl Entry {
 }
 
 impl Slot {
-    /// Most bytes of a packed slot.
+    /// Maximum size of a packed slot in bytes.
     pub const LEN_MAX: usize = 24;
 
     /// Bytes of a slot that was packed in this form.
@@ -107,10 +110,11 @@ impl Slot {
         PACKED_LENS[usize::from(form) % PACKED_LENS.len()].into()
     }
 
-    /// Returns the form, which has five bits, and the packed slot. The rest of the array has no meaning.
+    /// Returns the form, five bits that describe the layout, and the packed slot. Only the first
+    /// `packed_len(form)` bytes of the array are meaningful.
     ///
-    /// Most keys were put once, by a transaction that put nothing else. Such a slot has only the low five bytes
-    /// of its main revision.
+    /// Most keys were put once, by a transaction that put nothing else. Such a slot has only the low five
+    /// bytes of its main revision.
     pub fn pack(self) -> (u8, [u8; Slot::LEN_MAX]) {
         let Entry { main, sub, version } = self.newest;
         let mut bytes = [0; Slot::LEN_MAX];
@@ -151,7 +155,8 @@ impl Slot {
         Slot { newest: Entry { main, sub, version }, age, older: OlderRevisionsId(older) }
     }
 
-    /// The first known change of a key. For a tombstone everything but the revision is zero.
+    /// Returns the slot of a key with one known change. For a tombstone, `version` is 0 and `create_rev` is
+    /// `rev.main`.
     pub fn first(rev: Revision, create_rev: i64, version: i64, pool: &mut OlderRevisionsPool) -> Self {
         let mut slot =
             Slot { newest: entry(rev, version), age: age(rev, create_rev), older: OlderRevisionsId::NONE };
@@ -161,7 +166,7 @@ impl Slot {
         slot
     }
 
-    /// A key with these changes. The versions of the later ones are counted from the first.
+    /// Builds the slot of a key with these changes. The versions of `later` are counted from that of `first`.
     pub fn of_changes(
         first: &RestoredChange,
         later: &[RestoredChange],
@@ -182,7 +187,7 @@ impl Slot {
         slot
     }
 
-    /// Whether a compaction may find something to drop here.
+    /// Whether a compaction may find something to drop: a tombstone or older revisions.
     pub fn is_aged(&self) -> bool {
         self.newest.is_tombstone() || self.older != OlderRevisionsId::NONE
     }
@@ -275,8 +280,8 @@ impl Slot {
         Some(prev)
     }
 
-    /// Drops what a compaction to `compacted` makes obsolete: all changes up to it except for the newest of
-    /// them, and that one too if it is an older tombstone. Returns whether any change is left.
+    /// Drops the changes up to `compacted`, except for the newest of them. That one is dropped too if it is a
+    /// tombstone older than `compacted`. Returns whether any change is left.
     pub fn compact(
         &mut self,
         compacted: i64,
@@ -342,7 +347,7 @@ impl Slot {
         self.newest = next;
     }
 
-    /// Whether it has [`OlderRevisions`].
+    /// Whether the key has [`OlderRevisions`].
     #[cfg(test)]
     pub fn has_older(&self) -> bool {
         self.older != OlderRevisionsId::NONE
@@ -405,7 +410,6 @@ impl OlderRevisionsPool {
     /// Items per chunk: 10 kB.
     const CHUNK: usize = 256;
 
-    /// Bytes that are allocated.
     pub fn allocated_bytes(&self) -> usize {
         let older = |older: &OlderRevisions| older.entries.capacity() * size_of::<Entry>();
         let chunk = |chunk: &Chunk| {

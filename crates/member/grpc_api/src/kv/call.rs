@@ -26,12 +26,12 @@ pub struct Kv {
     pub change_limits: ChangeLimits,
 }
 
-/// One call. Direct calls and tonic's service use the same methods.
+/// The context of one KV call. Direct calls and tonic's service both use its methods.
 #[derive(Clone, Copy)]
 pub struct KvCall<'a> {
     pub(super) kv: &'a Kv,
     pub(super) head: &'a CallHead,
-    /// The client of a direct call. Other calls have their client as an extension in the head.
+    /// The client's load counters, for a direct call. Other calls carry them as an extension in `head`.
     client: Option<&'a ClientLoad>,
 }
 
@@ -65,18 +65,18 @@ impl KvCall<'_> {
             return Ok(None);
         }
         let (memory, requester) = (&self.kv.admission.response_memory, requester());
-        // In a box, because most calls don't need this future, but would have to contain it.
+        // Boxed, so that this rarely needed future does not add to the size of every call's future.
         let reserved = Box::pin(async move { memory.reserve(&requester, bytes).await });
         reserved.await.map_err(status)
     }
 
-    /// The size above which a response that has to be copied can't fit into the memory limit.
+    /// The largest response that fits into the memory limit if encoding it makes a copy.
     pub(super) fn copied_response_bytes_max(&self) -> u64 {
         let limit = self.kv.replica.memory_limit();
         limit.0.map_or(u64::MAX, |_| limit.copied_response_bytes_max() / counted_bytes(self.head, 1))
     }
 
-    /// Shows operators a request that took long. `key` is the first key of the request.
+    /// Adds a slow request to the list that operators can view. `key` is the first key of the request.
     pub(super) fn record_if_slow(&self, method: &'static str, key: &[u8], took: Duration) {
         if took >= self.kv.replica.config.warning_unary_request_duration {
             let in_head = || self.head.extensions().get::<Arc<ClientLoad>>().map(|client| &**client);

@@ -1,5 +1,5 @@
-//! Keeps changes within the memory limit. They have to be refused before they are in the log: an entry that does not
-//! fit gets all members killed, and again at each start.
+//! Rejects writes whose changes would exceed the memory limit. This must happen before they enter the raft
+//! log: applying an entry that does not fit gets all members killed, and again at each restart.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -17,25 +17,27 @@ use super::call::{Kv, KvCall};
 use super::write::Write;
 use crate::responses::blocking;
 
-/// Changes up to this fraction of the largest are small. They never wait, and need no free memory, because deleting
-/// is the cure for a full member.
+/// A change counts as small if it needs at most the maximum change size divided by this. Small changes never
+/// wait and need no free memory, so that keys can still be deleted on a member whose memory is full.
 const SMALL_DIVISOR: u64 = 32;
 
-/// The longest wait of large changes for earlier ones.
+/// Maximum time for which a large change waits for earlier large changes to finish.
 const TURN_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Memory that the deletion of a key takes beside its bytes, as in [`read::changes_exceed`].
+/// Memory needed to delete a key, in addition to the key's bytes. [`read::changes_exceed`] assumes the same.
 const DELETION_BYTES: u64 = 300;
 
-/// Memory that a key takes in addition once it is deleted, until a compaction.
+/// Additional memory that a deleted key occupies until it is compacted.
 const TOMBSTONE_BYTES: u64 = 100;
 
-/// The free memory is measured again when leased keys with this many [`deletion_bytes`] have passed.
+/// Free memory is measured again once the leased keys admitted since the last measurement exceed this many
+/// [`deletion_bytes`].
 const UNMEASURED_BYTES_MAX: u64 = 256 << 10;
 
-/// The state that the checks of all requests share.
+/// The state of the memory checks for writes, shared by all requests.
 pub struct ChangeLimits {
-    /// One permit, which a request with large changes holds from its check to its response.
+    /// Serializes large changes: such a request holds the only permit from its memory check until its
+    /// response.
     turn: Semaphore,
     leased_puts: LeasedPuts,
 }
@@ -46,7 +48,8 @@ impl Default for ChangeLimits {
     }
 }
 
-/// The admission of a request, which has to be held until its changes are applied.
+/// A guard for a request that has passed the memory check. It must be held until the request's changes are
+/// applied.
 #[derive(Default)]
 pub(super) struct Admitted<'a> {
     _leased_keys: Option<InFlight<'a>>,
@@ -54,7 +57,8 @@ pub(super) struct Admitted<'a> {
 }
 
 impl<'a> KvCall<'a> {
-    /// Refuses a request whose changes can't fit, now or when leases end.
+    /// Rejects a request whose changes would exceed the memory limit, either now or when its leased keys
+    /// expire.
     pub(super) async fn check_changes(
         self,
         request: &impl Write,
@@ -68,7 +72,8 @@ impl<'a> KvCall<'a> {
         if leased_keys.is_empty() && !request.may_change_much() {
             return Ok(Admitted::default());
         }
-        // A request without permission gets its usual error, which reveals nothing about the keys.
+        // Skip the check for a request without permission. It then fails with the usual permission error,
+        // which reveals nothing about the keys.
         if replica.status.auth_enabled()
             && access.caller(&replica.status.auth(), identity).may_run(&request.to_txn()).is_err()
         {
@@ -76,7 +81,7 @@ impl<'a> KvCall<'a> {
         }
         let in_flight = self.kv.admit_leased_keys(&leased_keys, limit)?;
         let turn = if request.may_change_much() {
-            // In a box, because few calls need this future.
+            // Boxed, so that this rarely needed future does not add to the size of every call's future.
             Box::pin(self.kv.admit_changes(request.to_txn(), limit)).await?
         } else {
             None
@@ -86,8 +91,8 @@ impl<'a> KvCall<'a> {
 }
 
 impl Kv {
-    /// Refuses more leased keys unless the free memory covers deleting all of them at once. An expiry can't be refused,
-    /// and a lagging or starting member applies many without a pause.
+    /// Rejects new leased keys unless there is enough free memory to delete all leased keys at once. A lease
+    /// expiry can't be rejected, and a lagging or starting member applies many expiries without a pause.
     fn admit_leased_keys(&self, keys: &[&[u8]], limit: u64) -> Result<Option<InFlight<'_>>, Status> {
         if keys.is_empty() {
             return Ok(None);
@@ -103,7 +108,7 @@ impl Kv {
         };
         let bytes = deletion_bytes(keys.len(), keys.iter().map(|key| key.len()).sum());
         let in_flight = self.change_limits.leased_puts.admit(bytes, measure_room);
-        // A key that has a lease already adds nothing to the expiries.
+        // Keys that already have a lease are still allowed, because they add nothing to the cost of expiries.
         if in_flight.is_none() && keys.iter().any(|key| lessor.lock().lease_of(key).is_none()) {
             return Err(Status::resource_exhausted(
                 "etcdserver: too many leased keys for the member's memory limit: their expiry would not fit; revoke \
@@ -133,7 +138,8 @@ impl Kv {
         let Ok(Ok(turn)) = timeout(TURN_WAIT_MAX, self.change_limits.turn.acquire()).await else {
             return Err(status(ErrorKind::TooManyRequests));
         };
-        // Earlier changes may come from another member, or from a caller that has given up.
+        // Let earlier changes finish before measuring. The permit does not cover those proposed by another
+        // member, or by a caller that has given up.
         self.replica.read_barrier().await.map_err(status)?;
         self.replica.wait_for_large_changes().await;
         let room = free_bytes(bytes_max, limit, used_bytes()).min(bytes_max);
@@ -160,7 +166,8 @@ fn used_bytes() -> u64 {
     diagnostics::process::resident_bytes().unwrap_or(0)
 }
 
-/// Whether memory is short, and deleted keys take so much of it that a compaction has to precede further deletions.
+/// Whether memory is short, and deleted keys take so much of it that a compaction has to precede further
+/// deletions.
 fn needs_compaction(deleted_keys: usize, limit: u64, used: impl FnOnce() -> u64) -> bool {
     deleted_keys as u64 * TOMBSTONE_BYTES > limit / 8 && used() > limit / 4 * 3
 }
@@ -175,28 +182,31 @@ fn deletion_bytes(count: usize, key_bytes: usize) -> u64 {
     count as u64 * DELETION_BYTES + 2 * key_bytes as u64
 }
 
-/// The [`deletion_bytes`] of leased puts that the last measurement has not seen.
+/// Tracks the [`deletion_bytes`] of puts with a lease that the last measurement of free memory did not
+/// include.
 #[derive(Default)]
 struct LeasedPuts {
-    /// Those that are admitted but not applied.
+    /// Bytes of puts that are admitted but not yet applied.
     in_flight: AtomicU64,
-    /// Those since the last measurement that found room.
+    /// Bytes of puts since the last measurement that found enough free memory.
     unmeasured: AtomicU64,
 }
 
-/// Counts leased keys as in flight until it is dropped.
+/// A guard that counts leased keys in `LeasedPuts::in_flight` until it is dropped.
 struct InFlight<'a> {
     puts: &'a LeasedPuts,
     bytes: u64,
 }
 
 impl LeasedPuts {
-    /// `measure_room` returns the free memory that deleting the applied keys would leave.
+    /// Admits leased keys whose deletion needs `bytes`, or returns `None` if memory is short. `measure_room`
+    /// returns the memory that would remain free while all applied leased keys are deleted.
     fn admit(&self, bytes: u64, measure_room: impl FnOnce() -> u64) -> Option<InFlight<'_>> {
         let all_in_flight = self.in_flight.fetch_add(bytes, Relaxed) + bytes;
         let admitted = InFlight { puts: self, bytes };
         if self.unmeasured.fetch_add(bytes, Relaxed) + bytes > UNMEASURED_BYTES_MAX {
-            // They count twice, because storing a leased key takes about as much as deleting it.
+            // In-flight keys count twice, because storing a leased key takes about as much memory as deleting
+            // it.
             if 2 * all_in_flight > measure_room() {
                 return None;
             }

@@ -1,4 +1,4 @@
-//! The messages of `RangeStream`.
+//! Splits the response of `RangeStream` into messages.
 
 use std::sync::Arc;
 
@@ -21,7 +21,8 @@ const STREAM_FIRST_CHUNK: usize = 10;
 /// doesn't take too long.
 const STREAM_CHUNK_MAX: usize = 100_000;
 
-/// The memory that a stream reserves for its one message at a time: twice the intended size.
+/// The memory that a stream reserves. It holds one message at a time, and reserves twice the target size of a
+/// message.
 pub fn reserved_bytes(config: &Config) -> u64 {
     (config.max_request_bytes as u64).saturating_mul(2)
 }
@@ -110,7 +111,8 @@ impl RangeChunks {
         let (range, target) = (&self.options.range, self.options.target);
         let keys_only = self.options.keys_only && target != SortTarget::Value;
         let config = &self.access.replica.config;
-        // The number of keys suits the earlier values, and the next ones may be much larger.
+        // `keys` was chosen from the sizes of earlier values, and the next ones may be much larger. Under a
+        // memory limit, reduce it so that the message fits its reservation.
         if self.access.replica.memory_limit().0.is_some() {
             let (view, range, cursor) = (self.view.clone(), range.clone(), self.cursor.clone());
             let max_bytes = reserved_bytes(config);

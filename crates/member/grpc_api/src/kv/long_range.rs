@@ -1,10 +1,11 @@
 //! The response to a range that is too large to be in memory at once.
 //!
-//! A gRPC message begins with its length. So the range is read twice at one revision: for the length, and then piece by
-//! piece as the client takes it.
+//! A gRPC message begins with its length, so the range is read twice at the same revision: first to compute
+//! the length, and then piece by piece as the client receives it.
 //!
-//! If the second pass fails, as after a compaction, the call ends with that error. Clients look at the status only after
-//! a message that they can decode, so the rest of the message is filled with `more: true`.
+//! If the second pass fails, for example because of a compaction, the call ends with that error. Clients look
+//! at the status only after a message that they can decode, so the rest of the message is padded with
+//! repeated `more: true` fields.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -29,10 +30,12 @@ use crate::responses::range_failed;
 /// The size of a piece, unless one value is larger.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// A piece as it is read, as it is encoded, and the end of the one before it.
+/// Memory for three pieces: the current one as read, its encoded copy, and the unsent end of the previous
+/// one.
 const RESERVED_BYTES: u64 = 3 * PIECE_BYTES as u64;
 
-/// Field `more` of a `RangeResponse` with the value `true`, in two bytes and in three.
+/// The field `more: true` of a `RangeResponse`, encoded in two bytes and in three. Together they can pad a
+/// message to an even or odd length.
 const MORE: [u8; 2] = [3 << 3, 1];
 const MORE_PADDED: [u8; 3] = [3 << 3, 0x81, 0];
 
@@ -49,7 +52,8 @@ enum State {
 }
 
 impl LongRange {
-    /// Makes the first pass over a range that is in key order.
+    /// Makes the first pass over the range, to compute the length of the message. The range must be requested
+    /// in key order.
     pub async fn measure(kv: &Kv, requester: Requester, options: RangeOptions) -> Result<Self, Status> {
         let reserving = kv.admission.response_memory.reserve(&requester, RESERVED_BYTES);
         let reservation = reserving.await.map_err(status)?;
@@ -108,7 +112,8 @@ impl MessageStream for LongRange {
             return Poll::Ready(Some(Ok(self.length)));
         }
         self.state = State::Sending(Box::pin(rest.next()));
-        // The connection polls again only when this piece has left the stream.
+        // Waking at once does not buffer more pieces: the connection polls again only when this piece has
+        // left the stream.
         context.waker().wake_by_ref();
         Poll::Pending
     }
@@ -118,7 +123,7 @@ impl MessageStream for LongRange {
 struct Rest {
     source: Source,
     reservation: Option<Reservation>,
-    /// Its length, including `end`.
+    /// Number of bytes that remain to be sent, including `end`.
     bytes: usize,
     /// The fields after the key-values.
     end: Vec<u8>,
@@ -148,7 +153,8 @@ impl Rest {
 
 /// Reads pieces on the threads for large reads.
 struct Source {
-    /// Whether the client has named no revision, so that a repeated call is not affected by a compaction.
+    /// Whether the client requested the latest revision. If so, it can retry after a compaction has
+    /// interrupted the call.
     is_latest: bool,
     pieces: Pieces,
     admission: Arc<Admission>,
@@ -189,7 +195,8 @@ fn encoded_len(kvs: &[Bytes]) -> usize {
     kvs.iter().map(|kv| encoded_kv_len(kv)).sum()
 }
 
-/// The next piece of a failed message that lacks this many bytes. They are whole fields, so at least two.
+/// Returns the next piece of padding for a failed message that still lacks `missing` bytes. Those bytes stand
+/// for whole fields, so `missing` is at least 2.
 fn filler(missing: usize) -> Vec<u8> {
     if missing % MORE.len() == 1 {
         MORE_PADDED.to_vec()

@@ -1,7 +1,7 @@
-//! Ranges, and transactions that only read.
+//! Serves ranges and read-only transactions.
 //!
-//! They use a view of the store and run on the connection's thread. If a read is large or has to wait for the disk, it
-//! moves to another thread.
+//! They use a view of the store and run on the connection's thread. If a read is large or has to wait for the
+//! disk, it moves to another thread.
 
 use std::time::Instant;
 
@@ -31,19 +31,20 @@ use super::long_range::LongRange;
 use super::write::Write;
 use crate::responses::{blocking, complete_header, range_failed};
 
-/// The code that encodes the response to a range.
+/// Which encoder will serialize a range response. This determines how much memory the response needs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Encoder {
-    /// Encodes it while it is sent.
+    /// A direct call, which encodes the response while sending it.
     Direct,
-    /// Needs all of it, and makes a copy.
+    /// Tonic, which needs the whole response in memory and copies it.
     Tonic,
 }
 
 /// The response to a range.
 pub enum RangeReply {
     Whole(Reserved<raw::RangeResponse>),
-    /// Only for [`Encoder::Direct`], and under a memory limit.
+    /// A response that is read piece by piece while it is sent. Used only with [`Encoder::Direct`] under a
+    /// memory limit.
     Long(Box<dyn MessageStream>),
 }
 
@@ -94,7 +95,7 @@ impl KvCall<'_> {
             drop(reservation);
             let limit = replica.memory_limit();
             if encoder == Encoder::Direct && options.is_in_key_order() && bytes > limit.whole_range_bytes() {
-                // In a box, because few calls need this future.
+                // Boxed, so that this rarely needed future does not add to the size of every call's future.
                 let range = Box::pin(LongRange::measure(self.kv, requester(), options)).await;
                 replica.measure_range(began - received, began.elapsed(), range.is_ok());
                 access.check_auth_revision(&identity).map_err(status)?;
@@ -106,7 +107,8 @@ impl KvCall<'_> {
                 Encoder::Direct => limit.response_bytes_max(),
                 Encoder::Tonic => self.copied_response_bytes_max(),
             };
-            // The size may be an estimate. It is exact after an attempt with `bytes_max`, which is a large read.
+            // `bytes` may be only an estimate, so reject the range only after an attempt with `bytes_max`.
+            // That attempt is a large read, which reports the exact size.
             if options.max_bytes >= bytes_max {
                 return Err(too_large(bytes, bytes_max));
             }
@@ -127,7 +129,7 @@ impl KvCall<'_> {
         Ok(RangeReply::Whole(Reserved { response, reservation }))
     }
 
-    /// Runs a transaction that only reads, without the log.
+    /// Runs a read-only transaction without going through the raft log.
     pub(super) async fn read_only_txn(
         self,
         request: TxnRequest,
@@ -180,7 +182,7 @@ impl KvCall<'_> {
     }
 }
 
-/// Counts the ranges of a transaction that only reads.
+/// Adds the ranges in the success branch of a read-only transaction to the read counts per key prefix.
 fn count_reads(replica: &Replica, request: &TxnRequest) {
     for operation in &request.success {
         if let Some(Operation::RequestRange(range)) = &operation.request {
@@ -200,9 +202,11 @@ pub(super) fn range_attributes(request: &RangeRequest) -> [(&'static str, Value)
     ]
 }
 
-/// Reads a range, on another thread if it is large or not in memory. Also returns the size of its keys and values.
+/// Reads a range, on another thread if it is large or not in memory. Also returns the size of its keys and
+/// values.
 ///
-/// `reserve_more` reserves memory if that needs no waiting. Then the reservation and the limit are replaced.
+/// `reserve_more` tries to reserve more memory without waiting. If it succeeds, `reservation` and
+/// `options.max_bytes` are replaced.
 async fn read_store(
     replica: &Replica,
     admission: &Admission,
@@ -235,7 +239,7 @@ async fn read_store(
     }
 }
 
-/// Runs a read on another thread. If it is large, it waits for its turn.
+/// Runs a read on another thread. A large read is queued for the threads of `large_reads`.
 async fn read_elsewhere<T: Send + 'static>(
     admission: &Admission,
     large: Option<&Reservation>,

@@ -1,4 +1,5 @@
-//! The one path of puts, deletions and transactions. [`Write`] has the steps in which they differ.
+//! The common code path of puts, deletions and transactions. Trait [`Write`] has the steps in which they
+//! differ.
 
 use auth::Principal;
 use call_middleware::access::{Access, CallHead};
@@ -56,14 +57,15 @@ impl KvCall<'_> {
         Ok(Reserved { response, reservation })
     }
 
-    /// Refuses a request whose response can't fit into the memory limit. The estimate only decides whether to measure it.
+    /// Rejects a request whose response can't fit into the memory limit. If `estimate` is too large, the
+    /// response is measured, and only that measurement can reject it.
     pub(super) async fn check_fit(&self, request: &impl Write, estimate: u64) -> Result<(), Status> {
         let bytes_max = self.copied_response_bytes_max();
         if estimate <= bytes_max {
             return Ok(());
         }
         let (mvcc, txn) = (self.kv.replica.mvcc.clone(), request.to_txn());
-        // In a box, because few calls need this future.
+        // Boxed, so that this rarely needed future does not add to the size of every call's future.
         let bytes = Box::pin(blocking(move || read::txn_bytes_min(&mvcc, &txn))).await?;
         if bytes > bytes_max {
             return Err(too_large(bytes, bytes_max));
@@ -71,7 +73,8 @@ impl KvCall<'_> {
         Ok(())
     }
 
-    /// The checks that need no user, in etcd's order. Returns the span of the operation.
+    /// Runs the checks that do not depend on the user, in etcd's order. Returns the tracing span of the
+    /// operation.
     pub(super) async fn admit(&self, request: &impl Write) -> Result<HandlerSpan, Status> {
         let Kv { replica, access, .. } = self.kv;
         audit::describe(self.head, request);
@@ -97,7 +100,8 @@ pub trait Write: Subject + Send + Sync + Sized + 'static {
 
     fn begin_span(&self, head: &CallHead) -> HandlerSpan;
 
-    /// Whether members would disagree on the permission for the request: see [`auth::Auth::is_disputed`].
+    /// Whether members would disagree about whether the user may make this request. See
+    /// [`auth::Auth::is_disputed`].
     fn is_disputed(&self, _access: &Access, _identity: &Principal) -> bool {
         false
     }
@@ -105,7 +109,8 @@ pub trait Write: Subject + Send + Sync + Sized + 'static {
     /// The expected size of the keys and values in the response.
     fn response_bytes(&self, access: &Access, identity: &Principal) -> u64;
 
-    /// Whether the changes can be much larger than the request.
+    /// Whether applying the request can change much more data than the request contains, as a range deletion
+    /// can.
     fn may_change_much(&self) -> bool {
         false
     }
@@ -115,7 +120,7 @@ pub trait Write: Subject + Send + Sync + Sized + 'static {
         Vec::new()
     }
 
-    /// A transaction that does the same.
+    /// Converts the request to an equivalent transaction.
     fn to_txn(&self) -> TxnRequest;
 
     /// Whether the request has to be proposed inside another transaction: see [`wrapped`].
@@ -209,7 +214,8 @@ impl Write for DeleteRangeRequest {
         access.replica.status.auth().is_disputed(identity, &deleted_range(self))
     }
 
-    /// A user who may not read the keys gets none, and so reserves no memory.
+    /// Returns 0 if the user may not read the keys: the response then contains none, so no memory is
+    /// reserved.
     fn response_bytes(&self, access: &Access, identity: &Principal) -> u64 {
         match access.may_read(identity, &deleted_range(self)) {
             Ok(()) => read::delete_bytes(&access.replica.mvcc, self),
@@ -272,7 +278,8 @@ impl Write for TxnRequest {
         access.caller(&access.replica.status.auth(), identity).is_disputed(self)
     }
 
-    /// A transaction that will be rejected reserves no memory.
+    /// Returns 0 if the user may not run the transaction, so that a request that will be rejected reserves no
+    /// memory.
     fn response_bytes(&self, access: &Access, identity: &Principal) -> u64 {
         let status = &access.replica.status;
         if status.auth_enabled() && access.caller(&status.auth(), identity).may_run(self).is_err() {

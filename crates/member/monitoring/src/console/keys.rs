@@ -1,4 +1,4 @@
-//! Keys and values, for users who have logged in. Each sees what the roles permit.
+//! Serves keys and values to users who have logged in. Each user sees only the keys that their roles permit.
 
 use std::sync::Arc;
 
@@ -15,9 +15,9 @@ use types::{ErrorKind, KeyRange, Revision};
 use crate::response::{json, refused_with};
 use crate::routes::KeysRoute;
 
-/// Keys that a search reads at a time.
+/// Number of keys that a search reads per batch.
 const SEARCH_BATCH_KEYS: usize = 1000;
-/// Bytes of the store's history that one request for changes reads.
+/// Maximum bytes of MVCC history that one request to `/console/changes` reads.
 const HISTORY_BYTES_MAX: usize = 4 << 20;
 
 pub async fn respond(
@@ -71,7 +71,7 @@ fn kind(error: RangeError) -> ErrorKind {
     error.kind().unwrap_or(ErrorKind::Corrupt)
 }
 
-/// A view of the revision in the query, or of the current one.
+/// Returns a view of the store at `revision`, or at the current revision if `revision` is 0 or negative.
 fn view(mvcc: &Arc<Mvcc>, revision: i64) -> Result<View, ErrorKind> {
     match revision {
         ..=0 => Ok(mvcc.view()),
@@ -122,7 +122,8 @@ fn changes(access: &Access, identity: &Principal, query: &Query) -> Result<HttpR
         history => history.map_err(kind)?,
     };
     if let Some(next) = history.next {
-        // A transaction may be larger than the part that was read. Then its last changes are left out.
+        // The read stopped at the size limit, so report only complete revisions. If even the first
+        // transaction did not fit, leave out its remaining changes and mark the response as partial.
         response.is_partial = next.main == from.main;
         response.revision = (next.main - 1).max(from.main);
     }

@@ -1,4 +1,4 @@
-//! The state that the page shows.
+//! The cluster state that the console page shows.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::insight::{self, Event, Insight, InsightReport, Point};
 use crate::policy::Denial;
 use crate::response::json;
 
-/// A read that takes longer counts as failed.
+/// Timeout for the read that tests whether this member can serve clients.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Serialize)]
@@ -35,11 +35,11 @@ struct State {
     #[serde(flatten)]
     report: InsightReport,
     history: Vec<Point>,
-    /// The oldest first.
+    /// Cluster events, oldest first.
     events: Vec<Event>,
 }
 
-/// Whether the state has the details, or why they are missing.
+/// Whether the response includes the details (names, addresses, paths and flags), or why they are hidden.
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Details {
@@ -54,13 +54,13 @@ struct ConsoleMember {
     /// Empty if the member has not started yet.
     name: String,
     is_learner: bool,
-    /// `None` if the member can't be reached, or is a member in Go.
+    /// `None` if the member can't be reached, or runs etcd rather than Keelson.
     report: Option<MemberReport>,
     is_reachable: bool,
-    /// When the connection to the described member was lost, in seconds since 1970. `None` if it is up, or never
-    /// was.
+    /// When the serving member lost its connection to this member, in Unix seconds. `None` if the connection
+    /// is up, or never was.
     down_since: Option<u64>,
-    /// The version of a member in Go.
+    /// The member's version, if it runs etcd rather than Keelson.
     etcd_version: Option<String>,
     /// Empty for a caller that may not see details.
     client_urls: Vec<String>,
@@ -106,7 +106,8 @@ pub async fn respond(insight: &Insight, request: &Parts, hidden: Option<Denial>)
     })
 }
 
-/// Whether a linearizable read succeeds. Without a leader, it would only wait for one.
+/// Whether a linearizable read succeeds. The read is skipped if there is no leader, because it would only
+/// wait for one.
 async fn can_read(replica: &Replica) -> bool {
     replica.leader().is_some() && tokio::time::timeout(PROBE_TIMEOUT, replica.probe(true)).await == Ok(Ok(()))
 }

@@ -1,6 +1,7 @@
-//! Changes of keys in the console, which only `--console-writes` allows.
+//! Writes and deletes keys from the console. This needs `--console-writes`.
 //!
-//! The request becomes a transaction of the user, so roles, quota and alarms count as for any other client.
+//! The request runs as a transaction of the logged-in user, so roles, quota and alarms apply as for any other
+//! client.
 
 use call_middleware::audit::{AuditRecord, TXN, Via};
 use connections::response::{HttpResponse, text};
@@ -37,7 +38,7 @@ pub async fn respond(console: &Console, request: &Parts) -> HttpResponse {
     }
 }
 
-/// Begins the record of a change for the audit log.
+/// Begins the audit record for a write from the console.
 pub fn audit(console: &Console, request: &Parts) -> Option<AuditRecord> {
     let record = AuditRecord::begin_http(&console.audit, TXN, Via::Console, request)?;
     if let Some(write) = requested_write(request) {
@@ -46,7 +47,7 @@ pub fn audit(console: &Console, request: &Parts) -> Option<AuditRecord> {
     Some(record)
 }
 
-/// `None` if the key is invalid.
+/// Builds the transaction that sets or deletes the requested key. Returns `None` if the key is invalid.
 fn requested_write(request: &Parts) -> Option<TxnRequest> {
     let query = Query::of(&request.uri);
     let key = query.bytes("key").ok()?;

@@ -45,8 +45,8 @@ impl Inner {
             None => self.vars().await,
             Some(name) => tokio::select! {
                 page = diagnostics::page(name, request.uri.query().unwrap_or_default()) => page,
-                // A profile takes as long as the request says, and delays the next one. So it ends if the
-                // client disconnects.
+                // A profile runs for as long as the request specifies, and blocks the next profile. So cancel
+                // it if the client disconnects.
                 () = half_closed(request.extensions.get::<HalfClose>()) => not_found(),
             },
         }

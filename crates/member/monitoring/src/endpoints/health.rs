@@ -1,7 +1,7 @@
 //! `/health`, `/livez` and `/readyz`.
 //!
-//! `/health` reports whether clients can be served: there is no alarm, there is a leader, a read succeeds, and
-//! the writes in progress complete. If not, it names the first problem.
+//! `/health` reports whether clients can be served: there is no alarm, there is a leader, a read succeeds,
+//! and the writes in progress complete. If not, it names the first problem.
 //!
 //! `/livez` (would a restart help?) and `/readyz` (can this member serve requests?) are sets of named checks.
 //! A request runs all checks of a set. Each check also has its own path.
@@ -73,7 +73,7 @@ pub fn unhealthy(reason: &str) -> HttpResponse {
     text(StatusCode::SERVICE_UNAVAILABLE, body)
 }
 
-/// The reason of a member that waits for something before it serves clients.
+/// Formats the health reason for a member that is still waiting for `waits_for` before it serves clients.
 pub fn starting(waits_for: &str) -> String {
     format!("STARTING: {waits_for}")
 }

@@ -1,7 +1,7 @@
-//! Connects to the URLs that members announce, to find those that can't be reached and certificates that end soon.
+//! Probes the URLs that members advertise, to find unreachable URLs and certificates that expire soon.
 //!
-//! Members in Go have no report, but their certificates are known this way. A handshake is completed where possible,
-//! because the other member logs a warning about one that is not.
+//! Members that run etcd send no report, so this is how their certificates become known. The TLS handshake is
+//! completed where possible, because the other member logs a warning about an incomplete one.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,16 +16,16 @@ use settings::{Allowed, Config, Trust};
 use tasks::join_all;
 use types::print::without_user;
 
-/// URLs are connected to again after this time, and only while the console is open.
+/// Probe results are refreshed once they are this old, but only while the console is open.
 const AGE_MAX: Duration = Duration::from_secs(30);
-/// Timeout for a connection with its handshake.
+/// Timeout for connecting, including the TLS handshake.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 type Address = (Port, String);
 /// The certificates that a server presents, or why it can't be reached.
 type Response = Result<Vec<Certificate>, String>;
 
-/// The last responses.
+/// The latest probe result for each advertised URL.
 #[derive(Default)]
 pub struct Addresses(Arc<Mutex<Known>>);
 
@@ -36,8 +36,9 @@ struct Known {
 }
 
 impl Addresses {
-    /// Returns what is known at once, and connects in the background if that is old. `members` are those that respond:
-    /// a member that is down has no unreachable URLs.
+    /// Returns the cached probe results without waiting, and refreshes them in the background if they are
+    /// old. Pass only `members` that are up, so that a member that is down is not also reported for
+    /// unreachable URLs.
     pub fn responses(
         &self,
         replica: &Replica,
@@ -71,7 +72,7 @@ async fn connect(config: &Config, (port, url): &Address) -> Response {
     let Ok(url) = Url::parse(url) else {
         return Err("the URL is invalid".into());
     };
-    // Only the member's own machine has its Unix sockets.
+    // Skip Unix sockets: they can be reached only from the member's own machine.
     let Some(number) = url.port() else {
         return Ok(Vec::new());
     };
@@ -80,12 +81,13 @@ async fn connect(config: &Config, (port, url): &Address) -> Response {
         Port::Peer => &config.peer_tls,
     };
     let settings = tls::Settings {
-        // An expired certificate is to be read as well.
+        // Skip verification, so that an expired certificate can be read too.
         trust: Trust::Anyone,
         allowed: Allowed::Any,
         ..tls.settings.clone()
     };
-    // Without usable settings for TLS, connections between members fail too, and the log says why.
+    // An error in the TLS settings is ignored here: it also breaks connections between members, and is logged
+    // there.
     let client = (url.scheme() == Scheme::Https).then(|| tls::Client::new(&settings, tls::HTTP).ok());
     let server = http_probe::Server {
         host: url.host().to_owned(),
@@ -103,8 +105,9 @@ async fn connect(config: &Config, (port, url): &Address) -> Response {
     Ok(certificates.collect())
 }
 
-/// Adds the responses of a member's URLs to the facts about it. `is_own` is for the member that has connected: it may
-/// not reach its own URL where addresses are translated, while all others do.
+/// Adds the probe results for a member's URLs to its facts. `is_own` marks the member that did the probing.
+/// Its failures are ignored, because behind NAT a member may be unable to reach its own URL while all others
+/// can.
 pub fn add_to(
     facts: &mut MemberFacts,
     member: &etcdserverpb::Member,

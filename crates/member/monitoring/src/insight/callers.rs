@@ -10,9 +10,9 @@ use doctor::insight::CallerRate;
 
 use super::samples::RATE_INTERVALS;
 
-/// Number of callers that are reported.
+/// Maximum number of callers in a report.
 const REPORTED_MAX: usize = 50;
-/// Number of callers in memory. Beyond it, new ones are counted as soon as others have been silent.
+/// Maximum number of callers that are tracked. Further callers are ignored until idle ones have been dropped.
 const CALLERS_MAX: usize = 4096;
 
 /// Requests and bytes of one interval.
@@ -29,12 +29,13 @@ type Caller = (Bytes, Option<Arc<str>>, Option<IpAddr>);
 #[derive(Default)]
 pub struct Callers {
     by_caller: HashMap<Caller, [Load; RATE_INTERVALS]>,
-    /// When the intervals began, in milliseconds, and when the last one ended.
+    /// The start of each interval, followed by the end of the last one, in milliseconds.
     times_ms: [u64; RATE_INTERVALS + 1],
 }
 
 impl Callers {
-    /// Begins an interval that ends now, and forgets the oldest one.
+    /// Adds an empty interval that ends at `now_ms`, for `add` to fill. Drops the oldest interval, and
+    /// callers with no load left.
     pub fn begin(&mut self, now_ms: u64) {
         self.times_ms.rotate_left(1);
         self.times_ms[RATE_INTERVALS] = now_ms;
@@ -45,7 +46,7 @@ impl Callers {
         });
     }
 
-    /// Adds the load of a connection to the interval.
+    /// Adds the load of a connection to the newest interval.
     pub fn add(&mut self, caller: Caller, (requests, bytes): (u64, u64)) {
         if requests + bytes == 0
             || self.by_caller.len() >= CALLERS_MAX && !self.by_caller.contains_key(&caller)

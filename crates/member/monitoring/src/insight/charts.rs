@@ -1,4 +1,4 @@
-//! The last hour, for charts.
+//! Keeps the statistics of the last hour for the console's charts.
 
 use std::collections::VecDeque;
 
@@ -12,13 +12,13 @@ const POINT_INTERVAL_MS: u64 = 6000;
 /// Number of points in an hour.
 const POINTS_MAX: usize = 600;
 
-/// The methods whose latencies are shown as writes. Reads are ranges.
+/// The methods that count as writes in the latency chart. Only `Range` counts as a read.
 const WRITES: [&str; 3] = ["Put", "DeleteRange", "Txn"];
 
 /// The statistics of one interval.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Point {
-    /// Seconds since 1970 at its end.
+    /// The end of the interval, in Unix seconds.
     pub time: u64,
     pub requests_per_sec: f64,
     pub errors_per_sec: f64,
@@ -65,7 +65,7 @@ impl Charts {
         self.last = Some(sample.clone());
     }
 
-    /// The points after this time, in seconds since 1970.
+    /// Returns the points after the Unix time `unix_secs`.
     pub fn since(&self, unix_secs: u64) -> Vec<Point> {
         self.points.iter().filter(|point| point.time > unix_secs).cloned().collect()
     }

@@ -1,4 +1,4 @@
-//! Free space of the disks with this member's data, and what it has moved aside there.
+//! Reports the free space on this member's disks, and the old data that the member has moved aside on them.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use doctor::{Directory, SetAside};
 use rustix::fs::statfs;
 use settings::Config;
 
-/// The file system with the data directory, and that with the raft log if it has a directory of its own.
+/// Describes the file system of the data directory and, if `--wal-dir` is set, that of the raft log.
 pub fn directories(config: &Config) -> Vec<Directory> {
     let paths = [Some(config.data_dir.as_path()), config.wal_dir.as_deref()];
     paths.into_iter().flatten().filter_map(|path| directory(path, &config.name)).collect()
@@ -21,7 +21,8 @@ fn directory(path: &Path, member: &str) -> Option<Directory> {
     Some(Directory { member: member.to_owned(), ..directory })
 }
 
-/// Replaces the paths by the flags that set them.
+/// Hides the paths from callers who may not see them, by replacing each with the name of the flag that sets
+/// it.
 pub fn without_paths(directories: &mut [Directory]) {
     for (directory, flag) in directories.iter_mut().zip(["--data-dir", "--wal-dir"]) {
         flag.clone_into(&mut directory.path);
@@ -36,7 +37,7 @@ pub fn set_aside(config: &Config) -> Vec<SetAside> {
         .collect()
 }
 
-/// Replaces the paths by their last parts, which no flag determines.
+/// Hides the paths by keeping only their last components, which reveal no flag's value.
 pub fn with_names_only(set_aside: &mut [SetAside]) {
     for data in set_aside {
         data.path = data.path.rsplit('/').next().unwrap_or_default().to_owned();

@@ -1,5 +1,5 @@
-//! Events of the cluster as this member has seen them: elections, lost connections, member changes, alarms and
-//! compactions. They are the differences between successive observations, and are kept in memory.
+//! Events of the cluster as this member has seen them: elections, lost connections, member changes, alarms
+//! and compactions. They are the differences between successive observations, and are kept in memory.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Instant;
@@ -10,7 +10,7 @@ use types::{MemberId, Term};
 
 use super::Insight;
 
-/// Events that are kept, besides compactions. Of more, the oldest ones are dropped.
+/// Maximum number of events that are kept, not counting compactions. The oldest are dropped first.
 const EVENTS_MAX: usize = 200;
 /// Compactions are routine, so they have their own limit and displace no other event.
 const COMPACTIONS_MAX: usize = 24;
@@ -28,7 +28,7 @@ pub struct Event {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 enum Kind {
-    /// This member is ready. Earlier events are unknown.
+    /// This member has become ready. It knows no earlier events.
     Started,
     Elected {
         term: Term,
@@ -38,7 +38,7 @@ enum Kind {
     Back {
         down_secs: u64,
     },
-    /// The reporting member has its first connection to the member concerned.
+    /// The reporting member has connected to the event's member for the first time.
     Connected,
     Added,
     Replaced,
@@ -69,7 +69,7 @@ struct ObservedMember {
     name: String,
     is_learner: bool,
     is_replacement: bool,
-    /// `None` without a connection, and for this member.
+    /// `None` if there is no connection to the member, or if it is the observing member itself.
     connected_since: Option<Instant>,
 }
 
@@ -77,20 +77,20 @@ struct ObservedMember {
 pub struct Events {
     last: Option<Observation>,
     down_since: BTreeMap<MemberId, u64>,
-    /// The oldest first.
+    /// Ordered from oldest to newest.
     events: VecDeque<Event>,
 }
 
-/// The events up to this moment.
+/// Observes the cluster once more, and returns all recorded events.
 pub fn current_events(insight: &Insight) -> Events {
     observe(insight);
     insight.events.lock().clone()
 }
 
 pub fn observe(insight: &Insight) {
-    // The lock comes first, so that observations are added in the order in which they were made.
+    // Take the lock before observing, so that observations are added in the order in which they were made.
     let mut events = insight.events.lock();
-    // The entries that a member replays at its start are not new.
+    // Don't observe until startup is complete. Log entries that are replayed at startup are not new events.
     if events.last.is_none() && insight.waiting.reason().is_some() {
         return;
     }
@@ -137,7 +137,7 @@ impl Events {
             let member = known.find_map(|known| known.name(id)).map_or_else(|| id.to_string(), str::to_owned);
             self.push(Event { time, kind, member });
         }
-        // A new member has a name only after its first start.
+        // A new member has no name until its first start. Once it has one, replace its ID in earlier events.
         for (id, member) in &now.members {
             let had_name = before.as_ref().is_some_and(|before| before.name(*id).is_some());
             if !had_name && !member.name.is_empty() {
@@ -169,7 +169,8 @@ impl Events {
             if earlier_connection == member.connected_since {
                 continue;
             }
-            // After a quick restart, there is another connection, so the member has both gone and returned.
+            // After a quick restart, one connection has replaced another, so both `Down` and `Back` are
+            // recorded.
             if earlier_connection.is_some() {
                 self.down_since.insert(id, time);
                 found.push((id, Kind::Down));

@@ -10,11 +10,11 @@ use super::members::MemberStatus;
 use super::report::with_details;
 use super::{Insight, addresses};
 
-/// Minimum number of syncs for a percentile. With fewer, one slow sync would decide it.
+/// Minimum number of syncs for reporting a percentile. With fewer, one slow sync would determine it.
 const SYNCS_MIN: u64 = 100;
 
-/// Examines the cluster. Without details, findings contain no URLs, paths, flags and names of certificates, because
-/// these facts are left out.
+/// Runs the checks on the cluster. Unless `shows_details` is set, URLs, paths, flags and certificate names
+/// are removed from the facts, so that the findings can't contain them.
 pub fn find(insight: &Insight, statuses: &[(u64, MemberStatus)], shows_details: bool) -> Vec<FindingReport> {
     let replicated = insight.replica.status.replicated();
     let status = |member: &etcdserverpb::Member| {

@@ -11,13 +11,13 @@ use tasks::{join_all, unix_time};
 use super::{Insight, member_report};
 use crate::routes::REPORT_PATH;
 
-/// Reports are requested again after this time, however many pages are open.
+/// Reports are cached for this long, so that more open console pages cause no more requests to other members.
 const AGE_MAX: Duration = Duration::from_secs(2);
 
 /// The last report of another member.
 #[derive(Clone, Debug, Default)]
 pub struct MemberStatus {
-    /// `None` if the member can't be reached, or is a member in Go.
+    /// `None` if the member can't be reached, or runs etcd rather than Keelson.
     pub report: Option<MemberReport>,
     /// The version of a member that responds, but has no report.
     pub etcd_version: Option<String>,
@@ -34,9 +34,9 @@ pub struct MemberReports(tokio::sync::Mutex<Option<(Instant, Statuses)>>);
 /// The status of each member, by its ID.
 type Statuses = Vec<(u64, MemberStatus)>;
 
-/// The status of each member.
+/// Returns the status of each member, from the cache if that is recent enough.
 pub async fn member_reports(insight: &Insight) -> Statuses {
-    // Held while the members respond, so that there is one request at a time.
+    // The lock is held while the members respond, so that only one round of requests runs at a time.
     let mut known = insight.member_reports.0.lock().await;
     if let Some((at, reports)) = &*known
         && at.elapsed() < AGE_MAX

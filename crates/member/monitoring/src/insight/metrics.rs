@@ -1,4 +1,5 @@
-//! Metrics by prefix. Their only label is the prefix, see [`prefix_usage::Usage::lasting`].
+//! Prometheus metrics per key prefix. The prefix is their only label. See [`prefix_usage::Usage::lasting`]
+//! for which prefixes are included.
 
 use call_middleware::printable;
 use metrics::Text;

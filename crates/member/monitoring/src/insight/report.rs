@@ -20,7 +20,7 @@ pub struct InsightReport {
     pub details: Option<Details>,
 }
 
-/// The part with names and addresses, which not every caller may see.
+/// The part of the report with names and addresses, which not every caller may see.
 #[derive(Serialize)]
 pub struct Details {
     /// Prefixes of keys, the largest first.
@@ -36,11 +36,12 @@ pub struct PrefixReport {
     pub keys: u64,
     pub bytes: u64,
     pub writes_per_sec: f64,
-    /// Ranges that were read from this member.
+    /// Rate of range requests for this prefix that this member has served.
     pub reads_per_sec: f64,
     pub written_bytes_per_sec: f64,
     pub watchers: u64,
-    /// The change within the last hour, or since the start. It is not extrapolated. Missing in the first minute.
+    /// The change in size within the last hour, or since the member started if that is more recent. It is not
+    /// extrapolated to a full hour. Missing in the first minute.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub growth_bytes_per_hour: Option<i64>,
 }
@@ -82,7 +83,7 @@ impl From<PrefixUsage> for PrefixReport {
 }
 
 impl PrefixReport {
-    /// Whether there is anything to say. A prefix without keys may have had some.
+    /// Whether the prefix is worth reporting. A prefix can still be tracked after all its keys were deleted.
     fn is_used(&self) -> bool {
         self.keys > 0 || self.watchers > 0 || self.writes_per_sec > 0.0 || self.reads_per_sec > 0.0
     }

@@ -1,4 +1,4 @@
-//! Turns counters into rates and percentiles of the last seconds.
+//! Turns samples of counters into recent rates and percentiles.
 
 use std::collections::VecDeque;
 
@@ -8,12 +8,13 @@ use serde::Serialize;
 
 /// Time between two samples.
 pub const SAMPLE_INTERVAL_MS: u64 = 2000;
-/// Rates are those of this many intervals.
+/// Rates are averaged over this many sample intervals.
 pub const RATE_INTERVALS: usize = 5;
-/// Syncs of the log may be rare, so their percentile is that of this many intervals.
+/// The sync latency percentile covers this many sample intervals. The window is longer than for rates,
+/// because syncs of the raft log may be rare.
 const SYNC_INTERVALS: usize = 30;
 
-/// The counters of this member at one time. They only grow.
+/// A snapshot of this member's statistics. The request and sync counters are cumulative.
 #[derive(Clone, Debug, Default)]
 pub struct Sample {
     /// Milliseconds since the process started.
@@ -36,7 +37,7 @@ impl Sample {
     }
 }
 
-/// The requests of one method.
+/// The request rate, error rate and latencies of one method.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct RequestRate {
     pub method: &'static str,
@@ -60,7 +61,8 @@ impl Samples {
         self.0.push_back(sample);
     }
 
-    /// The newest sample, and the one this many intervals before it, or the oldest one.
+    /// Returns the sample from `intervals` intervals ago (or the oldest sample, if there are fewer), and the
+    /// newest sample.
     fn period(&self, intervals: usize) -> Option<(&Sample, &Sample)> {
         let newest = self.0.len().checked_sub(1)?;
         Some((&self.0[newest.saturating_sub(intervals)], &self.0[newest]))
@@ -100,7 +102,7 @@ impl Samples {
         self.period(SYNC_INTERVALS).map_or(0, |(before, now)| now.log_syncs.since(&before.log_syncs).total())
     }
 
-    /// The time that 99 % of the syncs of the raft log did not exceed. `None` without syncs in the last minute.
+    /// The 99th percentile of the raft log's sync latency in the last minute. `None` if there were no syncs.
     pub fn sync_p99_secs(&self) -> Option<f64> {
         let (before, now) = self.period(SYNC_INTERVALS)?;
         now.log_syncs.since(&before.log_syncs).quantile_secs(0.99)

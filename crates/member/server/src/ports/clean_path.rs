@@ -1,12 +1,13 @@
-//! Redirects a request whose path has double slashes or dots, as Go's HTTP servers do. Scripts get such paths when they
-//! append one to a URL that ends with a slash.
+//! Redirects a request whose path has double slashes or dot segments, as Go's HTTP servers do. Scripts
+//! produce such paths when they append a path to a URL that ends with a slash.
 
 use bytes::Bytes;
 use connections::response::HttpResponse;
 use http::header::LOCATION;
 use http::{Response, StatusCode, Uri};
 
-/// The redirection to the clean form of the path, unless it is clean. A client repeats its method and its body.
+/// Returns a redirect to the normalized path, or `None` if the path is already normalized. Status 307 makes
+/// the client repeat its method and body.
 pub fn redirect(uri: &Uri) -> Option<HttpResponse> {
     let path = uri.path();
     let mut segments = Vec::new();
@@ -24,7 +25,7 @@ pub fn redirect(uri: &Uri) -> Option<HttpResponse> {
     if clean == path {
         return None;
     }
-    // For a browser, `/\host` is another server.
+    // Escape backslashes, because a browser treats `/\host` as the address of another server.
     let mut location = clean.replace('\\', "%5C");
     location.extend(uri.query().into_iter().flat_map(|query| ["?", query]));
     let response = Response::builder().status(StatusCode::TEMPORARY_REDIRECT);

@@ -1,16 +1,17 @@
-//! The errors of a start that concern the ports.
+//! Errors in setting up the listeners at startup.
 
 use dialer::NameError;
 use settings::Url;
 use thiserror::Error;
 
-/// Open files that are reserved for data, other ports and everything else except clients.
+/// Number of file descriptors that client connections may not use. They are reserved for data files, other
+/// ports and everything else.
 pub const RESERVED_FILES: u64 = 150;
 
 /// Why the server can't listen on its ports.
 #[derive(Debug, Error)]
 pub enum ListenError {
-    /// The beginning of the message is Go's, because scripts search for it.
+    /// The message begins like Go's, because scripts search for that text.
     #[error("listen {address}: bind: {problem} ({flag}: {advice})")]
     Bind { address: String, kind: std::io::ErrorKind, problem: String, flag: &'static str, advice: String },
     #[error("listen tcp: {error} ({flag})")]

@@ -51,17 +51,17 @@ impl Listeners {
         Ok(Listeners { peer, client, client_http, metrics, client_connections_max })
     }
 
-    /// Has TCP connections to the client ports refused until they are served. The ports stay bound.
+    /// Makes the client ports refuse TCP connections until they are served. The ports stay bound.
     pub fn refuse_clients(&self) {
         for listener in self.client.iter().chain(&self.client_http) {
-            // A port that the system has chosen would be lost.
+            // Skip URLs with port 0: refusing would lose the port that the system has chosen.
             if let Some(1..) = listener.url.port() {
                 listener.bound.socket.refuse();
             }
         }
     }
 
-    /// Drops this handle's share of all sockets.
+    /// Drops this handle's references to the sockets. Each socket closes when its last clone is dropped.
     pub fn close(&mut self) {
         for listeners in [&mut self.peer, &mut self.client, &mut self.client_http, &mut self.metrics] {
             listeners.clear();
@@ -69,7 +69,7 @@ impl Listeners {
     }
 }
 
-/// Returns an error if an address is both for all clients and for HTTP clients only.
+/// Returns an error if an address is in both `--listen-client-urls` and `--listen-client-http-urls`.
 fn check_http_urls_are_separate(config: &Config) -> Result<(), ListenError> {
     let mut http = config.listen_client_http_urls.iter();
     match http.find(|url| contains_address(&config.listen_client_urls, url)) {
@@ -130,8 +130,8 @@ pub(crate) fn bind_all(
     Ok(listeners)
 }
 
-/// If this server has bound the port itself, names the URL that did. This happens because `0.0.0.0` and
-/// `[::]` include all other addresses.
+/// If a bind failed because this server already listens on the port, makes the error name the conflicting
+/// URL. This can happen because `0.0.0.0` and `[::]` include all other addresses.
 fn explain_own_listener(error: ListenError, listeners: &[Listener], url: &Url) -> ListenError {
     let has_port = |bound: &&Listener| url.port().is_some() && bound.url.port() == url.port();
     match (error, listeners.iter().find(has_port)) {
@@ -175,7 +175,7 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Binds a URL from `flag`.
+    /// Binds `url`. `flag` is the flag that configured it, for error messages.
     fn bind(
         url: &Url,
         flag: &'static str,
@@ -222,7 +222,7 @@ fn go_text(error: &io::Error) -> String {
     chars.next().map(|first| first.to_ascii_lowercase()).into_iter().chain(chars).collect()
 }
 
-/// The cure for the error, for the operator.
+/// Returns advice for the operator on how to fix a bind error.
 fn advice(error: &io::Error, url: &Url) -> String {
     match (error.kind(), url.port()) {
         (ErrorKind::AddrInUse, Some(port)) => format!(

@@ -26,7 +26,8 @@ use monitoring::{EarlyEndpoints, HttpEndpoints, ReceivedValue, Route};
 use super::clean_path;
 use super::peer_endpoints::PeerEndpoints;
 
-/// The calls with which an operator ends a halt. A member that is out of service takes no others.
+/// The calls that an operator needs to resume a halted member. A member that is out of service rejects all
+/// other calls.
 const OPERATOR_CALLS: [&str; 2] = ["/etcdserverpb.Auth/Authenticate", "/keelson.v1.Repair/Keep"];
 
 /// Routes requests to everything that a listener serves.
@@ -35,13 +36,13 @@ pub struct Router {
     grpc: Option<Metered>,
     gateway: Option<Gateway>,
     endpoints: Option<HttpEndpoints>,
-    /// Instead of `endpoints`, for a port that is served before the member has started.
+    /// Used instead of `endpoints` on a port that is served before the member has started.
     early: Option<EarlyEndpoints>,
     peers: Option<PeerRoutes>,
     is_out_of_service: bool,
 }
 
-/// Paths for requests of other members.
+/// The handlers for requests from other members.
 #[derive(Clone)]
 pub struct PeerRoutes {
     pub transport: Arc<peer::Transport>,
@@ -92,7 +93,8 @@ impl Router {
         Router { gateway: gateway.filter(|_| self.endpoints.is_some()), ..self }
     }
 
-    /// Refuses the connections and calls of clients, if the member is out of service.
+    /// Sets whether the member is out of service, in which case the router refuses the connections and calls
+    /// of clients.
     pub(crate) fn out_of_service(self, is_out_of_service: bool) -> Self {
         Router { is_out_of_service, ..self }
     }
@@ -125,7 +127,8 @@ impl Service for Router {
         self.is_out_of_service
     }
 
-    /// Calls with a stream of requests may pause. Other limits apply to them.
+    /// Whether the request body at `path` may stay idle. That is allowed for calls with a stream of requests,
+    /// to which other limits apply.
     fn may_pause(&self, path: &str) -> bool {
         DirectMethod::find(path.as_bytes()).is_some_and(DirectMethod::is_stream)
             || is_gateway_path(path) && json_api::takes_stream(path)
@@ -166,7 +169,7 @@ impl Service for Router {
         let Some(endpoints) = self.endpoints.clone().or_else(|| early?.started()) else {
             return ready(early.map_or_else(not_found, |early| early.respond(&head)));
         };
-        // A browser follows no redirection of its preflight request.
+        // Don't redirect `OPTIONS`: a browser does not follow redirects of a CORS preflight request.
         if let Some(mut redirection) =
             clean_path::redirect(&head.uri).filter(|_| head.method != Method::OPTIONS)
         {
@@ -203,7 +206,8 @@ impl Service for Router {
     }
 }
 
-/// Passes a refusal to the audit log, which has no status yet if no handler has run.
+/// Records the HTTP status of a rejected request in the audit log. If no handler has run, the record has no
+/// status yet.
 fn audited(record: Option<AuditRecord>, response: Response<ResponseBody>) -> Response<ResponseBody> {
     if let Some(record) = record {
         record.end_if_refused(response.status());
@@ -211,7 +215,8 @@ fn audited(record: Option<AuditRecord>, response: Response<ResponseBody>) -> Res
     response
 }
 
-/// Maximum size of a value from the console. The page is for values that people edit.
+/// Maximum size of a value that is written through the console, which is meant for values that people edit by
+/// hand.
 const VALUE_BYTES_MAX: usize = 1 << 20;
 
 async fn read_value(body: DrainOnDrop) -> Result<ReceivedValue, HttpResponse> {

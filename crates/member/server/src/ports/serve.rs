@@ -16,25 +16,26 @@ use tracing::info;
 use super::listeners::{Listener, Listeners};
 use super::router::Router;
 
-/// Connections to the metrics port: a sixteenth of the limit of open files, within these bounds. Few clients read
-/// metrics and health, but each browser with the console has several connections.
+/// Connections to the metrics port: a sixteenth of the limit of open files, within these bounds. Few clients
+/// read metrics and health, but each browser with the console has several connections.
 const METRICS_CONNECTIONS: RangeInclusive<usize> = 64..=1024;
 const FILES_PER_METRICS_CONNECTION: usize = 16;
 
-/// Maximum number of connections to the peer port. Each member has two streams, a few POST requests and a
-/// probe. The limit allows twice that, for old connections that are not closed yet, in a cluster larger than
-/// any useful one.
+/// Maximum number of connections to the peer port. Each member opens two streams, a few POST requests and a
+/// probe. The limit allows twice that per member, to cover old connections that are not closed yet, even in
+/// an impractically large cluster.
 const PEER_CONNECTIONS_MAX: usize = 512;
 
-/// Concurrent HTTP/2 streams per connection if `--max-concurrent-streams` has its default. An idle stream needs
-/// some kilobytes. Clients at the limit wait until a stream ends.
+/// Concurrent HTTP/2 streams per connection if `--max-concurrent-streams` has its default. An idle stream
+/// needs some kilobytes. Clients at the limit wait until a stream ends.
 const STREAMS_MAX: u32 = 16_384;
 
-/// Ports of this member that stop together.
+/// A group of this member's ports that are stopped together.
 pub struct Ports(Acceptors);
 
 impl Ports {
-    /// Connections will run on `runtimes`, and those of clients count their load in `client_loads`. No port is served yet.
+    /// Creates a group that serves no port yet. Connections will run on `runtimes`, and client connections
+    /// record their load in `client_loads`.
     pub fn new(runtimes: Arc<ConnectionRuntimes>, limits: Limits, client_loads: ClientLoads) -> Self {
         Ports(Acceptors::new(runtimes, limits, Some(client_loads)))
     }
@@ -50,8 +51,8 @@ impl Ports {
         self.serve(Port::Peer, &mut listeners.peer, router, &ConnectionLimit::new(PEER_CONNECTIONS_MAX));
     }
 
-    /// Serves clients: gRPC and HTTP on the same ports, or each on separate ports. A member that is out
-    /// of service serves only health, metrics and operators.
+    /// Serves clients: gRPC and HTTP on the same ports, or each on separate ports. A member that is out of
+    /// service serves only health, metrics and the operator's calls that resume it.
     pub fn serve_clients(
         &self,
         listeners: &mut Listeners,
@@ -100,7 +101,7 @@ pub fn limits(config: &Config) -> Limits {
     Limits::new(streams_max, Keepalive { interval, timeout, ping_interval_min })
 }
 
-/// Logs which address serves what.
+/// Logs the address of a listener and the kind of traffic that it serves.
 fn log_serving(port: Port, traffic: &str, listener: &Listener) {
     let address = listener.address();
     match port {

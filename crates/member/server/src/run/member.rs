@@ -1,5 +1,5 @@
-//! One run of the member, in four phases: [`prepare`] the data directory, [`open`] it, [`serve`] until there is a reason to
-//! [`End`], and [`conclude`] what follows from that.
+//! One run of the member, in four phases: [`prepare`] the data directory, [`open`] it, [`serve`] until there
+//! is a reason to [`End`], and [`conclude`] whether the process exits or restarts the member.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -36,7 +36,8 @@ use super::{FLUSH_TIMEOUT, Next, Process, RunError, has_data};
 use crate::parts::MemberParts;
 use crate::ports::{self, Listeners, PeerRoutes, Ports, Router};
 
-/// Time after which a member that can't open its data yet says so on its ports. Until then, callers wait as in any start.
+/// If the member still can't open its data after this time, its ports start to report that. Until then,
+/// callers wait as during a normal start.
 const LONG_WAIT: Duration = Duration::from_secs(2);
 
 /// The reason for which a running member ends.
@@ -45,11 +46,11 @@ enum End {
     Stopped,
     /// One of the member's loops can't continue.
     Failed(FailureReason),
-    /// The member must not serve, for this reason.
+    /// A startup check has found that the member must not serve. Holds the reason.
     Unfit(String),
     /// The member must not take part in raft under its ID. The URLs are those of the other members.
     Refused(IdRefusal, Vec<String>),
-    /// The member gives up an empty cluster for the one of this report.
+    /// The member leaves its empty cluster to join the cluster that this report describes.
     Yielded(PeerReport),
     /// An operator has ordered the member to fetch the state of another member.
     Ordered(FetchStore),
@@ -62,7 +63,7 @@ struct Shell {
     context: Context,
     metrics: Arc<Metrics>,
     runtimes: Arc<ConnectionRuntimes>,
-    /// A runtime of its own, so that raft messages don't wait for clients' requests.
+    /// A separate runtime for peer traffic, so that raft messages don't wait behind client requests.
     peer_runtimes: Arc<ConnectionRuntimes>,
     early: EarlyEndpoints,
     tracer: Option<Arc<Tracer>>,
@@ -104,7 +105,7 @@ impl Shell {
     }
 }
 
-/// Runs the member once. Before that, it fetches another store if there is a reason.
+/// Runs the member once. If `fetch` is set, first fetches a replacement store from another member.
 pub(super) async fn run(process: &mut Process<'_>, fetch: Option<FetchStore>) -> Result<Next, RunError> {
     let shell = Shell::new(process)?;
     let metrics_ports = shell.ports(&shell.runtimes);
@@ -147,7 +148,8 @@ async fn run_phases(
     conclude(&parts.replica, end)
 }
 
-/// Does all that needs other members before the directory is opened. Returns the bootstrap of a member without data.
+/// Runs the steps that need other members and must precede opening the data directory. Returns a `Bootstrap`
+/// if the member has no data.
 async fn prepare(
     context: &Context,
     has_data: bool,
@@ -173,7 +175,8 @@ async fn prepare(
     Ok(None)
 }
 
-/// After a while, refuses clients so that balancers avoid this member, and tells other members why it waits.
+/// After `LONG_WAIT`, refuses client connections so that load balancers avoid this member, and reports to
+/// other members why it is waiting.
 async fn respond_while_waiting(
     shell: &Shell,
     ports: &Ports,
@@ -187,7 +190,7 @@ async fn respond_while_waiting(
     pending().await
 }
 
-/// Opens the data directory, and starts the loops.
+/// Opens the data directory, and starts the replica and its tasks.
 fn open(
     process: &Process<'_>,
     shell: &Shell,
@@ -265,7 +268,8 @@ async fn serve(
         audit: parts.audit.clone(),
     };
     let (mut client_ports, is_ready) = (new_ports(), SetOnce::new());
-    // Clients choose members by the state of their connections. So each change of service closes all of them.
+    // Clients choose a member by the state of their connections. So all client connections are closed
+    // whenever the member goes out of service or returns to service.
     let serve_clients = async {
         loop {
             let reason = status.out_of_service();
@@ -288,7 +292,8 @@ async fn serve(
     };
     let stopped = async {
         (&mut process.stop).await;
-        // The signal has to hold if the member ends for another reason meanwhile, and would start again.
+        // Remember the stop signal with a future that is ready at once. Otherwise the signal would be lost if
+        // the member now ends for another reason and restarts.
         process.stop = Box::pin(async {});
         scale_down::linger(&parts.replica, &shell.context).await;
     };
@@ -321,7 +326,7 @@ async fn serve(
     end
 }
 
-/// Asks the other members whether the data of an earlier start may be served.
+/// Checks with the other members whether the data from an earlier run may be served.
 async fn check_data(replica: &Arc<Replica>, id_check: Option<&mut IdCheck<'_>>) -> Result<(), End> {
     if let Some(check) = id_check.filter(|check| check.is_of_bootstrap_member())
         && let Err(refusal) = check.run_once(STARTING_TIMEOUT).await
@@ -362,7 +367,7 @@ async fn get_ready(
     }
     tracing::info!("ready to serve client requests");
     shell.context.waiting.end();
-    // Nothing else sets it.
+    // This can't fail, because nothing else sets `is_ready`.
     let _ = is_ready.set(());
     ready.take().into_iter().for_each(|ready| ready());
     lineage::learn_identity(&parts.replica).await;
@@ -391,14 +396,16 @@ fn conclude(replica: &Replica, end: End) -> Result<Next, RunError> {
     let is_written = replica.lineages.summary().is_written;
     let affiliation = match end {
         End::Stopped => return Ok(Next::Exit),
-        // The other members may have compacted the value that the entry needs.
+        // An entry could not be applied to a damaged store. Fetch a whole new store, because the other
+        // members may have compacted the value that the entry needs.
         End::Failed(reason) if reason.is_of_entry && replica.store.has_known_damage() => {
             return Ok(Next::Fetch(FetchStore::Unusable(reason.text)));
         }
         End::Failed(FailureReason { text, .. }) | End::Unfit(text) => return Err(RunError::Failed(text)),
         End::Ordered(why) => return Ok(Next::Fetch(why)),
         End::BootstrapStalled => return Ok(Next::Restart),
-        // A write came before the member had halted.
+        // A write arrived before the member halted, so its cluster is no longer empty. Restart with the data
+        // instead of leaving.
         End::Yielded(_) if is_written => return Ok(Next::Restart),
         End::Yielded(report) => bootstrap::affiliate_reported(&report),
         End::Refused(refusal, urls) => match refusal.member.data {

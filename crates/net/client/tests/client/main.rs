@@ -1,4 +1,4 @@
-//! Tests of the client with servers that run as processes: ours, and the real etcd if that is requested.
+//! Tests of the client with servers that run as processes: Keelson, and the real etcd if requested.
 
 mod calls;
 mod causes;

@@ -1,9 +1,11 @@
 //! The calls of an HTTP/2 connection, from the request to the end of the response.
 //!
-//! [Direct calls](crate::direct) skip tonic. All other requests go to [`Service::respond`], as on HTTP/1 connections.
+//! [Direct calls](crate::direct) skip tonic. All other requests go to [`Service::respond`], as on HTTP/1
+//! connections.
 //!
-//! A call has a slot, whose number is the tag of its stream. When the call ends, the stream loses the tag
-//! ([`Connection::discard_rest`]). So frames that arrive later can't reach the next call in the same slot.
+//! Each call occupies a slot, and the slot's index is the tag of its HTTP/2 stream. When the call ends, the
+//! tag is removed from the stream ([`Connection::discard_rest`]), so late frames can't reach the next call
+//! that reuses the slot.
 
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
@@ -36,14 +38,14 @@ use crate::request_body::{RequestBody, Uploads, stalled};
 use crate::request_memory::{Decoder, Share, UNCOUNTED_BYTES_MAX};
 use crate::service::{ResponseBody, ResponseFuture, Service};
 
-/// Bytes that may wait for the socket. Beyond that, the connection reads no requests, and polls no streams of
-/// responses.
+/// The limit for output that waits for the socket. At the limit, the connection stops reading requests and
+/// polling response streams.
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 
 /// Messages of at least this size are not copied.
 const LARGE_MESSAGE_BYTES_MIN: usize = 4096;
 
-/// Slots that an idle connection keeps.
+/// An idle connection frees its slots if it has more than this many.
 const IDLE_SLOTS_MAX: usize = 8;
 
 const OK: Trailers = Trailers::Fixed(&[("grpc-status", "0"), ("grpc-message", "")]);
@@ -52,7 +54,8 @@ const OK: Trailers = Trailers::Fixed(&[("grpc-status", "0"), ("grpc-message", ""
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
 thread_local! {
-    /// Memory for the messages of direct calls. A write drops its message as soon as it is proposed.
+    /// An arena for the request messages of direct calls. They are short-lived: a write request drops its
+    /// message as soon as it is proposed to raft.
     static MESSAGES: RefCell<Arena> = RefCell::default();
 }
 
@@ -72,11 +75,12 @@ pub struct Calls {
     paused: VecDeque<usize>,
     /// Deadlines of calls, the earliest one first.
     deadlines: BTreeSet<(Instant, usize)>,
-    /// Calls without a handler that wait for the rest of their request, and since when.
+    /// Calls that have no running handler and wait for the rest of their request, with the time at which the
+    /// wait began.
     uploading: BTreeSet<(Instant, usize)>,
 }
 
-/// The place of a call. It is reused, together with its waker.
+/// Holds the state of one call. Slots and their wakers are reused for later calls.
 struct Slot {
     call_waker: Arc<CallWaker>,
     waker: Waker,
@@ -84,35 +88,37 @@ struct Slot {
     state: State,
     /// Whether the call is in [`Calls::paused`].
     is_paused: bool,
-    /// Whether the client has requested only the head of the response.
+    /// Whether the request's method is HEAD, so that the response has no body.
     is_head_request: bool,
-    /// The content type of the response, if that is gRPC.
+    /// The content type to use if the response is a gRPC response.
     grpc_type: &'static str,
     /// The connection's end of the request's body. `None` for direct calls with a single message.
     body: Option<BodySender>,
     /// Receives the events of a direct call. `None` for other calls.
     progress: Option<Box<dyn CallProgress>>,
-    /// The memory of a large request of a direct call.
+    /// The memory reservation of a direct call with a large request.
     memory: Option<Box<Share>>,
-    /// The bytes of that request that wait for memory. Meanwhile, the window of its stream does not grow.
+    /// Received bytes of a large request that have not been credited back to the stream's flow-control
+    /// window, because the request is waiting for memory.
     uncredited: usize,
-    /// The entry in [`Calls::deadlines`].
+    /// The call's deadline, which is its key in [`Calls::deadlines`].
     deadline: Option<Instant>,
-    /// The entry in [`Calls::uploading`].
+    /// When the call began to wait for the rest of its request, which is its key in [`Calls::uploading`].
     uploading_since: Option<Instant>,
 }
 
 enum State {
     Free,
-    /// The message of a direct call is not complete.
+    /// A direct call is still receiving its request message.
     Receiving(DirectMethod, CallHead, Vec<u8>),
-    /// The handler of a direct call runs.
+    /// The handler of a direct call is running.
     Direct(DirectCall),
-    /// The responses of a direct call are sent.
+    /// A direct call is streaming its responses.
     Messages(Box<dyn MessageStream>),
     Handler(ResponseFuture),
     Body(ResponseBody),
-    /// The response is complete, but the client is still sending its request. Up to this many bytes are discarded.
+    /// The response is complete, but the client is still sending its request. Up to this many bytes are
+    /// discarded.
     Discarding(usize),
 }
 
@@ -142,7 +148,7 @@ impl Slot {
     }
 }
 
-/// Requests.
+/// Receiving requests.
 impl Calls {
     pub fn new(
         settings: http2::Settings,
@@ -169,8 +175,8 @@ impl Calls {
         self.client.address.map(|address| address.0)
     }
 
-    /// Handles the whole frames at the beginning of `input`, and removes them from it. `now` is the time since the
-    /// connection began.
+    /// Handles the whole frames at the beginning of `input`, and removes them from it. `now` is the time
+    /// since the connection began.
     pub fn receive(&mut self, input: &mut &[u8], now: Duration) -> Result<(), ConnectionError> {
         while let Some(event) = self.http2.receive(input, now)? {
             match event {
@@ -179,7 +185,8 @@ impl Calls {
                 Event::Reset { tag } => self.free(tag),
             }
         }
-        // Most messages arrive together with their headers, and need no timeout.
+        // Start the upload timeout only for calls that are still incomplete after this read. Most messages
+        // arrive together with their headers and need none.
         while let Some(call) = self.begun.pop() {
             let slot = &self.slots[call];
             if matches!(slot.state, State::Receiving(..)) && slot.uncredited == 0 {
@@ -210,7 +217,7 @@ impl Calls {
         }
     }
 
-    /// Responds with an error, without a call.
+    /// Responds with an HTTP error status, without starting a call.
     fn refuse(&mut self, stream: StreamId, status: StatusCode) {
         self.http2.send_head(stream, true, |block| block.status(status.as_u16()));
         self.http2.discard_rest(stream);
@@ -245,7 +252,7 @@ impl Calls {
             self.begun.push(call);
         }
         slot.progress = Some(progress);
-        // A deadline later than the clock can represent is none.
+        // A deadline too far away for the clock to represent is treated as no deadline.
         if let Some(deadline) = timeout.and_then(|timeout| Instant::now().checked_add(timeout)) {
             self.set_deadline(call, deadline);
         }
@@ -380,8 +387,8 @@ impl Calls {
         }
     }
 
-    /// Lets the client send more of a large request, once there is memory for it. The window doubles in each
-    /// round trip, so a client can hold at most twice the memory that it has filled.
+    /// Widens the stream's window for a large request once memory is reserved for it. The window doubles with
+    /// each round trip, so a client can reserve at most twice as much memory as it has actually sent.
     fn poll_memory(&mut self, call: usize, context: &mut Context<'_>) {
         let slot = &mut self.slots[call];
         let (1.., Some(share), State::Receiving(_, _, received)) =
@@ -390,18 +397,19 @@ impl Calls {
             return;
         };
         let size = framed_size(received);
-        // The client may send as much again, so that is reserved too. The whole size would count as a complete request.
+        // Reserve twice the received bytes, since the client may then send as much again. Stay below `size`,
+        // because `poll_reserve` would treat that as a complete request.
         match share.poll_reserve(context, (2 * received.len()).min(size - 1), size) {
             Poll::Pending => {
                 received.reserve_exact(UNCOUNTED_BYTES_MAX.saturating_sub(received.len()));
-                // A client that may not send has not stalled.
+                // Suspend the upload timeout: a client that is blocked by flow control has not stalled.
                 if let Some(since) = slot.uploading_since.take() {
                     self.uploading.remove(&(since, call));
                 }
             }
             Poll::Ready(Ok(())) => {
-                // The buffer gets its full size at once, because the allocator would keep each smaller one
-                // for a while.
+                // Grow the buffer to its full size at once. If it grew in steps, the allocator would retain
+                // each smaller buffer for a while.
                 received.reserve_exact(size.saturating_sub(received.len()));
                 self.http2.widen(slot.stream, 2 * std::mem::take(&mut slot.uncredited));
                 self.begin_upload(call);
@@ -411,13 +419,13 @@ impl Calls {
     }
 }
 
-/// Responses.
+/// Sending responses.
 impl Calls {
     /// Polls the calls that were woken. Returns whether there was one.
     pub fn poll_woken(&mut self) -> bool {
         let woken = self.woken.take();
         for call in &woken {
-            // Wakers may exist for longer than the slots of an idle connection.
+            // The slot may be gone: a waker can outlive the slots that an idle connection frees.
             if let Some(slot) = self.slots.get(*call) {
                 slot.call_waker.begin_poll();
                 self.poll_call(*call);
@@ -426,7 +434,8 @@ impl Calls {
         !woken.is_empty()
     }
 
-    /// Wakes the task of the connection when a call can continue, which may be now.
+    /// Registers the connection's task to be woken when a call can continue. Wakes it immediately if one
+    /// already can.
     pub fn wake_later(&self, task: &Waker) {
         self.woken.wake_later(task);
     }
@@ -436,7 +445,7 @@ impl Calls {
         self.http2.output().len() >= OUTPUT_BYTES_MAX
     }
 
-    /// Polls paused calls by turns, until the output is full. Returns whether there was one.
+    /// Polls paused calls in turn, until the output is full. Returns whether any call was paused.
     pub fn resume(&mut self) -> bool {
         self.paused.extend(self.http2.take_drained());
         let mut has_polled = false;
@@ -452,7 +461,8 @@ impl Calls {
         has_polled
     }
 
-    /// Whether a stream of responses must not be polled now. It is polled again when there is room.
+    /// Pauses a response stream if the output is full or its earlier data is still pending. Returns whether
+    /// it is paused. It is polled again when there is room.
     fn pause(&mut self, call: usize) -> bool {
         let is_full = self.is_full();
         let slot = &mut self.slots[call];
@@ -473,8 +483,8 @@ impl Calls {
             while self.poll_step(call, context) {}
             Poll::Ready(())
         });
-        // Tokio lets a task make a number of steps before it has to pause. Thousands of calls share this task, so
-        // most of them would pause each time, and be polled again and again.
+        // Opt out of tokio's cooperative budget, which is per task. Thousands of calls share this task, so
+        // most of them would find the budget exhausted and be polled again and again.
         let _ = pin!(unconstrained(polling)).poll(&mut Context::from_waker(&waker));
         let slot = &mut self.slots[call];
         let used = slot.body.as_mut().map_or(0, BodySender::take_used);
@@ -570,7 +580,8 @@ impl Calls {
         let trailers = to_trailers(error);
         match slot.state {
             State::Messages(_) => self.http2.finish(slot.stream, Some(Trailers::Fields(trailers))),
-            // Without messages, head and trailers are one.
+            // No message was sent, so the head and the trailers go in one header block (gRPC's Trailers-Only
+            // response).
             _ => self.http2.send_head(slot.stream, true, |block| {
                 slot.write_grpc_head(block);
                 for field in &trailers {
@@ -670,8 +681,8 @@ impl Calls {
         false
     }
 
-    /// Ends a call whose response is complete. If an HTTP client is still sending its request, the rest is read and
-    /// discarded, as on HTTP/1 connections. gRPC clients receive the response at once, and stop.
+    /// Ends a call whose response is complete. If an HTTP client is still sending its request, the rest is
+    /// read and discarded, as on HTTP/1 connections. gRPC clients receive the response at once, and stop.
     fn end(&mut self, call: usize) {
         let slot = &mut self.slots[call];
         let is_grpc = matches!(&slot.state, State::Body(body) if body.is_grpc);
@@ -749,14 +760,15 @@ impl Calls {
         if let Some(deadline) = slot.deadline.take() {
             self.deadlines.remove(&(deadline, call));
         }
-        // Other streams need the connection's window, so it has to get back every byte.
+        // Release the unread bytes. Other streams share the connection's flow-control window, so every byte
+        // must be returned to it.
         let unread = slot.body.take().map_or(0, BodySender::close);
         self.http2.release(slot.stream, unread);
         self.http2.discard_rest(slot.stream);
         self.free.push(call);
     }
 
-    /// Whether there is no call at the moment, but memory for many.
+    /// Whether no call is active, but more than `IDLE_SLOTS_MAX` slots are allocated.
     pub fn can_shrink(&self) -> bool {
         self.free.len() == self.slots.len() && self.slots.len() > IDLE_SLOTS_MAX
     }
@@ -770,13 +782,14 @@ impl Calls {
 
 fn to_trailers(error: &Status) -> Vec<Field> {
     let mut headers = HeaderMap::new();
-    // This fails only for a message that can't be a header's value.
+    // This fails only if the status message is not a valid header value.
     let _ = error.add_header(&mut headers);
     to_fields(&headers)
 }
 
-/// Converts a head or trailers. A status gets grpc-go's bytes, because some clients compare them without decoding.
-/// A call that ends for an oversized message is logged here, because all endings pass through.
+/// Converts response headers or trailers to HTTP/2 fields. The status message is escaped exactly as grpc-go
+/// does it, because some clients compare it without decoding. Calls that fail with an oversized message are
+/// logged here, because every error status passes through here.
 fn to_fields(headers: &HeaderMap) -> Vec<Field> {
     limits::log_oversized_message(headers);
     let field = |name: &HeaderName, value: &[u8]| Field {

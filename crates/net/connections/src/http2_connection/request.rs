@@ -20,8 +20,8 @@ const METADATA: [&str; 4] = ["token", "authorization", "hasleader", "grpcgateway
 pub fn to_request(head: RequestHead) -> Option<Request<()>> {
     let mut uri = Parts::default();
     uri.path_and_query = Some(PathAndQuery::from_maybe_shared(head.path).ok()?);
-    // Some releases of etcd's client send `#initially=[ENDPOINT]`, which is no authority. gRPC needs none, and HTTP
-    // endpoints treat the request as one for an unknown host.
+    // Some releases of etcd's client send `#initially=[ENDPOINT]`, which is not a valid authority. Omit it
+    // then: gRPC needs none, and HTTP endpoints treat the request as addressed to an unknown host.
     if let Ok(authority) = Authority::from_maybe_shared(head.authority) {
         uri.authority = Some(authority);
         uri.scheme = Some(Scheme::try_from(&head.scheme[..]).ok()?);
@@ -51,8 +51,9 @@ pub struct DirectHead {
     pub content_type: &'static str,
 }
 
-/// Converts a request for a direct call. Returns `None` if the call needs tonic: because the method is not a hot one,
-/// because messages are compressed, or because the HTTP method or a header is invalid and the response is an error.
+/// Converts a request for a direct call. Returns `None` if the call needs tonic: the method is not a
+/// `DirectMethod`, the messages are compressed, or the HTTP method or a header is invalid and the response is
+/// an error.
 pub fn to_direct_head(head: &RequestHead) -> Option<DirectHead> {
     let method = DirectMethod::find(&head.path).filter(|_| head.method == "POST")?;
     let (mut metadata, mut timeout, mut content_type) = (HeaderMap::new(), None, None);
@@ -62,7 +63,8 @@ pub fn to_direct_head(head: &RequestHead) -> Option<DirectHead> {
             b"grpc-encoding" if value != "identity" => return None,
             b"grpc-timeout" => {
                 let parsed = grpc_encoding::parse_timeout(value);
-                // If the timeout is zero, the deadline has already passed.
+                // A zero timeout has already expired. Return `None`, so that the ordinary path responds with
+                // the error.
                 timeout = Some(parsed.filter(|timeout| !timeout.is_zero())?);
             }
             name => {
@@ -81,7 +83,8 @@ pub fn to_direct_head(head: &RequestHead) -> Option<DirectHead> {
     })
 }
 
-/// The size of the first message of a body with its prefix, or of the prefix alone until that is complete.
+/// The size of a body's first message including its prefix. While the prefix is incomplete, returns the size
+/// of the prefix.
 pub fn framed_size(body: &[u8]) -> usize {
     match body.first_chunk::<PREFIX_BYTES>() {
         Some([_, length @ ..]) => PREFIX_BYTES.saturating_add(u32::from_be_bytes(*length) as usize),
@@ -89,7 +92,7 @@ pub fn framed_size(body: &[u8]) -> usize {
     }
 }
 
-/// Finds the message in the body of a call that has a single one. Returns `None` if the body is not complete. As in
+/// Extracts the message from the body of a unary call. Returns `None` if the body is not complete. As in
 /// grpc-go, further messages are ignored.
 pub fn find_message(body: &[u8], is_end: bool, bytes_max: usize) -> Option<Result<&[u8], Status>> {
     let incomplete = |text: &str| is_end.then(|| Err(Status::internal(text)));

@@ -1,7 +1,7 @@
 //! Finds the calls of a connection that can continue.
 //!
-//! All calls run in the task of their connection. Each has a waker of its own, which adds the call to a list, so the
-//! task polls only the calls that were woken.
+//! All calls run in the task of their connection. Each has a waker of its own, which adds the call to a list,
+//! so the task polls only the calls that were woken.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -22,14 +22,15 @@ struct List {
 }
 
 impl WokenCalls {
-    /// Takes the list. The task has to poll these calls, and then to call this again or `wake_later`.
+    /// Takes the list of woken calls. The task must poll them, and then call either `take` again or
+    /// `wake_later`.
     pub fn take(&self) -> Vec<usize> {
         let mut list = self.0.lock();
         list.task = None;
         std::mem::take(&mut list.calls)
     }
 
-    /// Wakes the task as soon as there is a woken call, which may be now.
+    /// Registers `task` to be woken when a call is woken. Wakes it immediately if the list is not empty.
     pub fn wake_later(&self, task: &Waker) {
         let mut list = self.0.lock();
         if list.calls.is_empty() { list.task = Some(task.clone()) } else { task.wake_by_ref() }
@@ -61,8 +62,8 @@ impl CallWaker {
 
     /// Has to be called before each poll. From now on, the call can be woken again.
     ///
-    /// This reads and writes the flag in one step. With a mere write, the poll could miss what another thread has
-    /// written before it tried to wake the call.
+    /// The flag is cleared with `swap` rather than `store`. With a plain store, the poll could miss what
+    /// another thread wrote before it tried to wake the call.
     pub fn begin_poll(&self) {
         self.is_woken.swap(false, AcqRel);
     }

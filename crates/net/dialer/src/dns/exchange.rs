@@ -20,7 +20,8 @@ use tokio::time::timeout;
 use super::message::{Query, Response, ResponseError, UDP_BYTES_MAX};
 use crate::any_address;
 
-/// Queries a server by UDP, and by TCP if the response is too long or `uses_tcp` is set. `limit` applies to each of them.
+/// Queries a server over UDP, and over TCP if the response is truncated. With `uses_tcp`, only TCP is used.
+/// The timeout `limit` applies to each transport separately.
 pub async fn exchange(
     server: SocketAddr,
     query: &Query,
@@ -36,7 +37,8 @@ pub async fn exchange(
     timeout(limit, by_tcp(server, query)).await?
 }
 
-/// Ignores messages that are not responses to the query, since the right one may still arrive.
+/// Queries a server over UDP. Messages that do not match the query are ignored, since the right one may still
+/// arrive.
 async fn by_udp(server: SocketAddr, query: &Query) -> io::Result<Response> {
     let socket = UdpSocket::bind((any_address(server.ip()), 0)).await?;
     socket.connect(server).await?;
@@ -57,7 +59,8 @@ async fn receive(socket: &UdpSocket, message: &mut [u8]) -> io::Result<usize> {
     socket.async_io(interest, receive).await
 }
 
-/// Each message has its length before it. The response is used even if it is marked as truncated.
+/// Queries a server over TCP, where each message is prefixed with its length. The response is used even if it
+/// is marked as truncated.
 async fn by_tcp(server: SocketAddr, query: &Query) -> io::Result<Response> {
     let mut stream = TcpStream::connect(server).await?;
     let message = query.to_bytes();

@@ -10,15 +10,16 @@
 //! A message is a response only if it has the ID and the question of the query. The OPT record says how long
 //! a response by UDP may be (RFC 6891).
 //!
-//! All answers of the queried type count, whatever their name is: a name server puts the aliases (CNAME) of
-//! the queried name first, and then the records of the host that they lead to. Go's resolver reads responses
-//! in the same way.
+//! All answers of the queried type are used, whatever their name is, because a name server lists the aliases
+//! (CNAME) of the queried name first, and then the records of the host that they lead to. Go's resolver reads
+//! responses in the same way.
 //!
-//! Names consist of ASCII letters, digits, `-` and `_`. Others are neither sent nor accepted, and nothing is
-//! converted (IDNA).
+//! Names consist of ASCII letters, digits, `-` and `_`. Other names are neither sent nor accepted, and
+//! internationalized names are not converted (IDNA).
 //!
-//! Deliberately missing: a further query for an alias whose host is not in the response, and everything after
-//! the answers. Go looks there for extended response codes, which do not apply to such queries.
+//! Deliberately missing: a follow-up query for an alias whose target is not in the response, and parsing of
+//! the sections after the answers. Go reads those for extended response codes, which do not apply to these
+//! queries.
 
 #[cfg(test)]
 mod tests;
@@ -29,19 +30,19 @@ use thiserror::Error;
 
 use super::Service;
 
-/// The longest response by UDP, as in Go. Messages of this size are not fragmented. A name server shortens a
-/// longer response, which is then requested by TCP.
+/// The maximum size of a UDP response, as in Go. Messages of this size are not fragmented. A name server
+/// truncates a longer response, and the query is then repeated over TCP.
 pub const UDP_BYTES_MAX: usize = 1232;
 
 /// The limits of names in RFC 1035, section 2.3.4. A longer name is invalid.
 const LABEL_BYTES_MAX: usize = 63;
 const NAME_BYTES_MAX: usize = 255;
 
-/// How many labels and pointers a compressed name may have: 127 labels and some pointers. Because of this
-/// limit, a loop of pointers is an error.
+/// The maximum number of labels and pointers in a compressed name: 127 labels plus some pointers. The limit
+/// turns a pointer loop into an error.
 const NAME_PARTS_MAX: usize = 140;
 
-/// Flags in the header. Its last four bits are the response code.
+/// Masks for the flags field of the header. The field's lowest four bits are the response code.
 const IS_RESPONSE: u16 = 0x8000;
 const IS_AUTHORITATIVE: u16 = 0x0400;
 const IS_TRUNCATED: u16 = 0x0200;
@@ -49,11 +50,11 @@ const RECURSION_DESIRED: u16 = 0x0100;
 const RECURSION_AVAILABLE: u16 = 0x0080;
 const RESPONSE_CODE: u16 = 0x000f;
 
-/// The response codes that are no errors: there may be records, or the name does not exist.
+/// The response codes that are not treated as failures: success, and "the name does not exist".
 const NO_ERROR: u16 = 0;
 const NX_DOMAIN: u16 = 3;
 
-/// The class of all queries and their records: the Internet.
+/// The DNS class of all queries and records: IN (Internet).
 const CLASS: u16 = 1;
 
 /// The type of the record with extensions (EDNS).
@@ -77,7 +78,7 @@ pub enum Record {
     Service(Service),
 }
 
-/// A name in the format of messages: each label after its length, and then 0.
+/// A name in wire format: each label prefixed with its length, and a final zero byte.
 #[derive(Clone, Debug)]
 pub struct Name(Vec<u8>);
 
@@ -90,7 +91,7 @@ pub struct Query {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Response {
-    /// Whether the name server shortened it, so that records are missing.
+    /// Whether the name server truncated the response, so that records are missing.
     pub is_truncated: bool,
     /// The records of the queried type. There are none if the name does not exist.
     pub records: Result<Vec<Record>, ResponseError>,
@@ -101,7 +102,7 @@ pub struct Response {
 pub enum ResponseError {
     #[error("the response is malformed")]
     Malformed,
-    /// The server neither has the zone nor resolves names for others.
+    /// The server is not authoritative for the zone, and does not offer recursion.
     #[error("lame referral")]
     LameReferral,
     #[error("DNS error: error response: {}", code_text(*.0))]
@@ -134,7 +135,8 @@ impl Query {
     pub fn to_bytes(&self) -> Vec<u8> {
         // The counts: one question and one additional record.
         let header = [self.id, RECURSION_DESIRED, 1, 0, 0, 1].map(u16::to_be_bytes);
-        // The record has the empty name and no data. Its class is the limit for the response.
+        // The OPT record has the empty name and no data. Its class field holds the maximum size of a UDP
+        // response.
         let opt = [OPT, UDP_BYTES_MAX as u16, 0, 0, 0].map(u16::to_be_bytes);
         [header.as_flattened(), &self.question, &[0], opt.as_flattened()].concat()
     }
@@ -144,7 +146,8 @@ impl Query {
         let mut reader = Reader { message, at: 0 };
         let [id, flags, questions, answers, _, additional] = reader.numbers()?;
         let question = reader.bytes(self.question.len())?;
-        // Only names have letters, so the types and classes must be equal.
+        // Only the name is in effect compared case-insensitively: the bytes of type and class are never
+        // letters.
         let is_same = id == self.id && questions == 1 && question.eq_ignore_ascii_case(&self.question);
         let may_know = flags & (IS_AUTHORITATIVE | RECURSION_AVAILABLE) != 0 || answers > 0 || additional > 0;
         (is_same && flags & IS_RESPONSE != 0).then(|| Response {
@@ -181,7 +184,7 @@ impl<'a> Reader<'a> {
         Some(std::array::from_fn(|i| u16::from_be_bytes([bytes[2 * i], bytes[2 * i + 1]])))
     }
 
-    /// Reads some records, and returns those of one type.
+    /// Reads `count` records, and returns those of type `wanted`.
     fn records(&mut self, count: u16, wanted: RecordType) -> Option<Vec<Record>> {
         let mut records = Vec::new();
         for _ in 0..count {
@@ -190,7 +193,8 @@ impl<'a> Reader<'a> {
             let at = self.at;
             self.bytes(length.into())?;
             if (record_type, class) == (wanted as u16, CLASS) {
-                // Names in the data may continue at an earlier name of the message.
+                // Keep the start of the message, because a compressed name in the data may point to an
+                // earlier name.
                 let message = &self.message[..self.at];
                 records.push(Reader { message, at }.data(wanted)?);
             }
@@ -198,7 +202,7 @@ impl<'a> Reader<'a> {
         Some(records)
     }
 
-    /// Reads the data of a record, which must reach to the end.
+    /// Reads the data of a record. It must end exactly where `self.message` ends.
     fn data(&mut self, record_type: RecordType) -> Option<Record> {
         let record = match record_type {
             RecordType::A => Record::Address(self.array::<4>()?.into()),
@@ -218,12 +222,11 @@ impl<'a> Reader<'a> {
         let labels = self.labels()?;
         let are_valid = labels.iter().all(|label| is_label(label));
         let name = String::from_utf8(labels.join(&b'.')).ok()?;
-        // A message has two more bytes: the length of the first label, and the 0.
+        // In wire format, the name is two bytes longer: the length of the first label, and the final zero.
         (are_valid && name.len() + 2 <= NAME_BYTES_MAX).then_some(name)
     }
 
-    /// Reads the labels of a name. Instead of its last labels, it may have a pointer to the same labels
-    /// elsewhere in the message.
+    /// Reads the labels of a name, following compression pointers to labels elsewhere in the message.
     fn labels(&mut self) -> Option<Vec<&'a [u8]>> {
         let mut labels = Vec::new();
         let mut end = None;

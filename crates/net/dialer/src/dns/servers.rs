@@ -1,9 +1,10 @@
-//! Queries the name servers, and decides whose response counts.
+//! Queries the configured name servers, and decides which server's response is used.
 //!
-//! As in Go, that is the first server of the list that does not fail: often only this one has the private zone, and a
-//! public one follows it. But Go waits five seconds for a silent server in every lookup, which is longer than a member
-//! waits for a connection. So here the next server is queried too after [`HEAD_START`], or at once if the silence is
-//! known, and records from it count. That a name does not exist counts only when all servers before it have failed.
+//! As in Go, the response of the first listed server that does not fail is used, because often only the first
+//! server has the private zone and a public one follows it. But Go waits five seconds for a silent server in
+//! every lookup, which is longer than a member waits for a connection. So here the next server is queried too
+//! after [`HEAD_START`], or at once if the first is known to be silent, and its records are accepted. Its
+//! response that a name does not exist is accepted only when all servers before it have failed.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,10 +29,11 @@ pub const HEAD_START: Duration = Duration::from_secs(3);
 /// A query is sent again after this time, in case it was lost. A response to the first one still counts.
 const RESEND_DELAY: Duration = Duration::from_secs(1);
 
-/// A silent server gets its head start again after this time.
+/// The time after which a server's silence is forgotten, so that it is queried in its configured position
+/// again.
 const SILENCE_MEMORY: Duration = Duration::from_secs(60);
 
-/// The servers that have not responded since a query, with the time of that.
+/// For each server that has not responded, the time of its first unanswered query.
 static SILENT_SINCE: Mutex<BTreeMap<SocketAddr, Instant>> = Mutex::new(BTreeMap::new());
 
 fn silent_since() -> MutexGuard<'static, BTreeMap<SocketAddr, Instant>> {
@@ -41,7 +43,7 @@ fn silent_since() -> MutexGuard<'static, BTreeMap<SocketAddr, Instant>> {
 }
 
 impl Dns {
-    /// The records of some types. There is at least one.
+    /// Queries the name servers for the records of `name` with these types. An `Ok` result is never empty.
     pub(super) async fn records(&self, name: &Name, types: &[RecordType]) -> Result<Vec<Record>, Problem> {
         let mut unasked: Vec<_> = self.servers.iter().copied().enumerate().collect();
         unasked.sort_by_cached_key(|(_, server)| self.is_silent(server));
@@ -71,7 +73,7 @@ impl Dns {
         silent_since().get(server).is_some_and(|since| since.elapsed() >= self.head_start)
     }
 
-    /// The records that one server has. If there are some of one type, errors for the others are ignored.
+    /// Queries one server for all `types`. If any type has records, errors for the other types are ignored.
     async fn records_at(
         &self,
         server: SocketAddr,
@@ -91,7 +93,7 @@ impl Dns {
         }
     }
 
-    /// The records that a server responds with, which may be none.
+    /// Queries one server for one record type, with retransmissions. The result may be empty.
     async fn query(
         &self,
         server: SocketAddr,
@@ -111,7 +113,8 @@ impl Dns {
         let problem = |problem: String| Problem::Server { server, problem };
         let id = getrandom::u32().map_err(|error| Problem::System(error.to_string()))?;
         let query = Query::new(id as u16, name, record_type);
-        // Before the query, because most lookups are canceled before it times out.
+        // Mark the server as silent before the query, not after its timeout: most lookups are canceled before
+        // then.
         silent_since().entry(server).or_insert_with(Instant::now);
         let result = match exchange(server, &query, self.timeout, self.uses_tcp).await {
             Ok(response) => response.records.map_err(|error| problem(error.to_string())),

@@ -15,7 +15,8 @@ use crate::parse_address;
 /// The port of name servers.
 const PORT: u16 = 53;
 
-/// Further servers in `resolv.conf` are ignored, as other resolvers do.
+/// The maximum number of name servers taken from `resolv.conf`. Further ones are ignored, as in other
+/// resolvers.
 const SERVERS_MAX: usize = 3;
 
 /// The upper limits of the options `attempts` and `timeout`, as in the C library.
@@ -32,19 +33,20 @@ impl Dns {
         let mut dns = Dns::new(HOSTS.read(), &RESOLV.read());
         dns.is_before_hosts = is_dns_first(&NSSWITCH.read());
         if dns.search.is_empty() {
-            // The default is the domain of the machine's own name, as in other resolvers.
+            // The default search domain is the domain of the machine's host name, as in other resolvers.
             dns.search.extend(Config::new().get_system_domain());
         }
         dns
     }
 
-    /// The settings in these texts of `/etc/hosts` and `/etc/resolv.conf`. A missing file is the same as an
-    /// empty one. If no name server is listed, the one on this machine is used.
+    /// Builds the settings from the contents of `/etc/hosts` and `/etc/resolv.conf`. A missing file is the
+    /// same as an empty one. If no name server is listed, localhost is used.
     pub fn new(hosts: String, resolv: &str) -> Self {
         // Lines with errors are ignored.
         let (config, _) = Config::parse_with_errors(resolv.as_bytes());
         let search = config.get_last_search_or_domain().map(|domain| domain.trim_matches('.').to_owned());
-        // The library knows neither interfaces like `br-lan`, nor the BSD names of `use-vc`, which Go takes too.
+        // Name servers and the TCP option are parsed here. The library accepts neither interface names like
+        // `br-lan` nor the BSD spellings of `use-vc`, which Go accepts too.
         let servers = values(resolv, "nameserver").filter_map(|mut words| parse_address(words.next()?, PORT));
         let mut servers: Vec<_> = servers.take(SERVERS_MAX).collect();
         if servers.is_empty() {
@@ -72,7 +74,7 @@ impl Dns {
     }
 }
 
-/// The other words of each line of `resolv.conf` that begins with this one.
+/// For each line of `resolv.conf` that begins with `keyword`, returns the remaining words.
 fn values<'a>(resolv: &'a str, keyword: &'a str) -> impl Iterator<Item = impl Iterator<Item = &'a str>> {
     resolv.lines().filter_map(move |line| {
         let mut words = line.split(['#', ';']).next()?.split_whitespace();
@@ -80,8 +82,8 @@ fn values<'a>(resolv: &'a str, keyword: &'a str) -> impl Iterator<Item = impl It
     })
 }
 
-/// Whether this `nsswitch.conf` has the DNS before the hosts file. If it does not name the DNS, any other source, such as
-/// `resolve`, stands for it, as in Go.
+/// Whether `nsswitch.conf` lists the DNS before the hosts file. If it does not list `dns`, any other source,
+/// such as `resolve`, counts as the DNS, as in Go.
 fn is_dns_first(nsswitch: &str) -> bool {
     let sources = nsswitch
         .lines()
@@ -97,7 +99,7 @@ fn is_dns_first(nsswitch: &str) -> bool {
 
 struct SystemFile {
     path: &'static str,
-    /// Whether the last read has failed, which is in the log.
+    /// Whether the last read failed. This keeps the warning from being logged for every lookup.
     is_unreadable: AtomicBool,
 }
 
@@ -106,7 +108,8 @@ impl SystemFile {
         SystemFile { path, is_unreadable: AtomicBool::new(false) }
     }
 
-    /// A file that can't be read counts as empty. Unless it is just absent, that is logged once.
+    /// Reads the file. An unreadable file counts as empty, and the error is logged once unless the file is
+    /// simply absent.
     fn read(&self) -> String {
         let content = fs::read(self.path);
         let is_link = || fs::symlink_metadata(self.path).is_ok();

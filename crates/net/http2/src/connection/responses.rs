@@ -9,20 +9,20 @@ use crate::hpack::{Field, HeaderBlock};
 use crate::output::Output;
 use crate::stall::Stall;
 
-/// DATA frames that a stream sends before the next stream that waits for its turn may send.
+/// The number of DATA frames that a stream may send in one turn while other streams are waiting.
 const FRAMES_PER_STREAM: usize = 4;
 
-/// Data of responses waits in its stream while the output has this many bytes. So a short response that is ready later
-/// waits for no more than these, and not for all of a large response.
+/// While the output holds this many bytes, further response data stays in its stream. A short response that
+/// becomes ready later then waits behind at most this much, not behind a whole large response.
 const OUTPUT_DATA_MAX: usize = 256 << 10;
 
-/// Data up to this size never waits for the output.
+/// Data up to this size is added to the output even if that exceeds `OUTPUT_DATA_MAX`.
 const SHORT_DATA_MAX: usize = 4 << 10;
 
 /// The trailers of a response.
 #[derive(Clone, Debug)]
 pub enum Trailers {
-    /// Those that are always the same.
+    /// Trailers with constant names and values.
     Fixed(&'static [(&'static str, &'static str)]),
     Fields(Vec<Field>),
 }
@@ -30,15 +30,15 @@ pub enum Trailers {
 /// The parts of a large response. A frame may have several, and a part may span frames.
 pub type BodyParts = Box<dyn Iterator<Item = Bytes> + Send>;
 
-/// A part of a response that waits for a flow-control window or for the output.
+/// A part of a response that waits for a flow-control window or for room in the output.
 pub(super) enum Pending {
     Data(Bytes),
     /// Data that is produced when it can be sent.
     Parts {
-        /// The rest of the last part that was taken.
+        /// The unsent rest of the part that was last taken from `parts`.
         begun: Bytes,
         parts: BodyParts,
-        /// Number of bytes in both.
+        /// The bytes that remain in `begun` and `parts` together.
         length: usize,
     },
     End(Option<Trailers>),
@@ -79,8 +79,8 @@ impl Connection {
         &mut self.output
     }
 
-    /// Adds more of the large responses to the output, if there is room. The driver calls it after it has written.
-    /// Returns whether it has added something.
+    /// Moves pending response data to the output, if there is room. The driver calls this after each write.
+    /// Returns whether anything was added.
     pub fn refill_output(&mut self) -> bool {
         let before = self.output.len();
         self.send_blocked();
@@ -92,7 +92,7 @@ impl Connection {
         self.output.len() + self.pending_bytes
     }
 
-    /// Whether a part of a response waits in its stream. The driver sends more only if not.
+    /// Whether response data is pending in this stream. The driver sends more only when none is.
     pub fn is_waiting(&self, id: StreamId) -> bool {
         self.streams.get(&id).is_some_and(|stream| !stream.pending.is_empty())
     }
@@ -109,7 +109,7 @@ impl Connection {
         std::mem::take(&mut self.drained)
     }
 
-    /// Lets the client leave the response of this stream unread for any time.
+    /// Exempts a stream from stall detection, so that the client may leave its response unread indefinitely.
     pub fn allow_pauses(&mut self, id: StreamId) {
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.stall = None;
@@ -123,8 +123,9 @@ impl Connection {
 
     /// Resets the streams whose responses have stalled, and returns their tags, if they still have one.
     ///
-    /// While responses wait, the driver calls it [`STALL_CHECKS`](crate::STALL_CHECKS) times within its timeout. It
-    /// omits a call while the socket accepts no data: the client can't return a window for data that has not reached it.
+    /// While responses are waiting, the driver calls this [`STALL_CHECKS`](crate::STALL_CHECKS) times per
+    /// stall timeout. It skips the call while the socket accepts no data, because the client can't send
+    /// window updates for data that has not reached it.
     pub fn reset_stalled(&mut self) -> Vec<Option<usize>> {
         let sent_bytes = std::mem::take(&mut self.sent_bytes);
         let mut stalled = Vec::new();
@@ -136,7 +137,8 @@ impl Connection {
                 *stall = Stall::default();
                 continue;
             }
-            // The client would accept its data, so it only waits for its turn.
+            // The stream's window is open, so it is only waiting for its turn. Count the data that other
+            // streams sent as its progress.
             if stream.send_window > 0 {
                 stall.advance(sent_bytes);
             }
@@ -144,7 +146,7 @@ impl Connection {
                 stalled.push(*id);
             }
         }
-        // Not CANCEL: etcd's client would repeat the call, even a write that has taken effect.
+        // Don't use CANCEL: etcd's client would retry the call, even a write that has already taken effect.
         let reset = |id| self.reset(id, ErrorCode::EnhanceYourCalm);
         stalled.into_iter().map(reset).collect()
     }
@@ -166,8 +168,9 @@ impl Connection {
         }
     }
 
-    /// Sends parts of a response that have `length` bytes together. Each is taken only when it can be sent. So it is still
-    /// in the processor's cache when it is copied to the socket, and a client that does not read has only one in memory.
+    /// Sends response parts that total `length` bytes. Each part is taken from the iterator only when it can
+    /// be sent. It is then still in the CPU cache when it is copied to the socket, and a client that does not
+    /// read keeps only one part in memory.
     pub fn send_parts(&mut self, id: StreamId, parts: BodyParts, length: usize) {
         if let Some(stream) = self.streams.get_mut(&id).filter(|stream| stream.is_sending && length > 0) {
             self.pending_bytes += length;
@@ -177,14 +180,14 @@ impl Connection {
         }
     }
 
-    /// Sends a part of a response. `write` appends this number of bytes to a buffer, which is that of the socket if
-    /// the windows allow it.
+    /// Sends a part of a response. `write` must append exactly `length` bytes. If the flow-control windows
+    /// allow it, `write` appends directly to the output buffer.
     pub fn send_message(&mut self, id: StreamId, length: usize, write: impl FnOnce(&mut Vec<u8>)) {
         self.send_with_shared(id, length, write, &Bytes::new());
     }
 
-    /// Like [`send_message`](Self::send_message), followed by bytes that other responses have too. If they are many, they
-    /// are not copied.
+    /// Like [`send_message`](Self::send_message), followed by `shared`: bytes that other responses contain
+    /// too. A large `shared` is not copied.
     pub fn send_with_shared(
         &mut self,
         id: StreamId,
@@ -228,7 +231,7 @@ impl Connection {
         }
     }
 
-    /// Sends what is pending in a stream, as far as the windows allow it.
+    /// Sends a stream's pending data and trailers, as far as the flow-control windows allow.
     pub(super) fn send_pending(&mut self, id: StreamId) {
         let mut frames = 0;
         while let Some(stream) = self.streams.get_mut(&id) {
@@ -245,7 +248,7 @@ impl Connection {
                 return;
             }
             if stream.send_window <= 0 {
-                // Continues when the client widens the stream's window.
+                // Sending resumes when the client enlarges the stream's window.
                 return;
             }
             let is_full = self.output.len() >= OUTPUT_DATA_MAX && next.data_len() > SHORT_DATA_MAX;
@@ -272,7 +275,8 @@ impl Connection {
         }
     }
 
-    /// Sends data of the blocked streams by turns, until the connection's window is used up or the output is full.
+    /// Sends data of the blocked streams by turns, until the connection's window is used up or the output is
+    /// full.
     pub(super) fn send_blocked(&mut self) {
         while self.send_window > 0 && self.output.len() < OUTPUT_DATA_MAX {
             let next = self.blocked.range(self.last_unblocked + 1..).next();

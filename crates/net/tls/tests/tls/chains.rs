@@ -77,7 +77,7 @@ fn go_verdicts(name: &str, lines: impl Iterator<Item = String>) -> Option<String
     Some(expected.split_whitespace().collect())
 }
 
-/// Compares letters, except where Go's is a question mark. Ours come with a text that explains them.
+/// Compares verdict letters, except where Go's is a question mark. Keelson's come with an explanation.
 fn compare(expected: &str, verdicts: impl Iterator<Item = (char, String)>) {
     let verdicts: Vec<_> = verdicts.collect();
     assert_eq!(expected.len(), verdicts.len());

@@ -88,7 +88,7 @@ async fn handshake(server: &Server, client: &Client) -> (io::Result<ClientCertif
     };
     let calling = async {
         let mut stream = client.connect("localhost", there).await?;
-        // In TLS 1.3 only this tells the client whether the server has accepted its certificate.
+        // In TLS 1.3 only a read shows the client whether the server has accepted its certificate.
         assert_eq!(stream.read_u8().await?, 7);
         stream.shutdown().await
     };

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers};
 
-/// Interval at which a waiting reader checks that the terminal still exists. Crossterm does not report its end.
+/// How often a waiting reader checks that the terminal still exists, because crossterm does not report a
+/// hangup.
 const HANGUP_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 pub const ESC: char = '\x1b';

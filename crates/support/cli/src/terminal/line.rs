@@ -14,7 +14,7 @@ pub enum Style {
     Reverse,
 }
 
-/// A line of text with styles. Control characters are escaped, so texts of others can't change the terminal.
+/// A line of styled text. Control characters are escaped, so untrusted text can't control the terminal.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Line(Vec<(String, Style)>);
 
@@ -32,7 +32,7 @@ impl Line {
         self
     }
 
-    /// The line in at most `width` columns, with the sequences for its styles if there are colors.
+    /// Renders the line in at most `width` columns, with ANSI style sequences if `has_color` is set.
     pub fn render(&self, width: usize, has_color: bool) -> String {
         let (mut out, mut left) = (String::new(), width);
         for (text, style) in &self.0 {
@@ -63,7 +63,7 @@ fn code(style: Style) -> Option<&'static str> {
     })
 }
 
-/// The beginning of a text that fits into `width` columns.
+/// Returns the longest prefix of `text` that fits into `width` columns.
 fn cut(text: &str, width: usize) -> &str {
     let mut used = 0;
     for (at, character) in text.char_indices() {
@@ -80,7 +80,7 @@ pub fn display_width(text: &str) -> usize {
     text.width()
 }
 
-/// A text in exactly `width` columns. One that is too long is cut and ends with `…`.
+/// Pads `text` to exactly `width` columns. Text that is too long is cut and ends with `…`.
 pub fn pad(text: &str, width: usize) -> String {
     let text = escape(text);
     let missing = width.saturating_sub(display_width(&text));
@@ -93,7 +93,7 @@ pub fn pad(text: &str, width: usize) -> String {
     }
 }
 
-/// A text at the right of `width` columns, for numbers. One that is too long is kept.
+/// Right-aligns `text` in `width` columns, for numbers. Text that is too long is not cut.
 pub fn pad_left(text: &str, width: usize) -> String {
     let missing = width.saturating_sub(display_width(text));
     format!("{}{text}", " ".repeat(missing))
@@ -106,7 +106,7 @@ pub fn escape(text: &str) -> String {
         match character {
             '"' | '\'' | '\\' => out.push(character),
             _ if character.escape_debug().len() == 1 => out.push(character),
-            // Accents and the like, which follow the character that they belong to.
+            // Keep combining marks such as accents, which attach to the preceding character.
             _ if !character.is_control() && character.width() == Some(0) && character.is_alphanumeric() => {
                 out.push(character);
             }

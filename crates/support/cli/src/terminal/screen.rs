@@ -1,4 +1,4 @@
-//! A screen that fills the terminal, as editors have it.
+//! A full-screen view on the terminal's alternate screen, as in a text editor.
 
 use std::io::{self, Write, stdout};
 
@@ -14,7 +14,7 @@ const TOP: MoveTo = MoveTo(0, 0);
 const CLEAR_LINE: Clear = Clear(ClearType::UntilNewLine);
 const CLEAR_BELOW: Clear = Clear(ClearType::FromCursorDown);
 
-/// The whole terminal, until it is dropped. Then everything is as it was before, and keys work as usual.
+/// Takes over the whole terminal. Dropping it restores the previous contents and leaves raw mode.
 #[derive(Debug)]
 pub struct FullScreen {
     _raw_mode: RawMode,
@@ -23,7 +23,7 @@ pub struct FullScreen {
 
 impl FullScreen {
     pub fn open() -> io::Result<Self> {
-        // From here on, dropping restores the terminal, even if writing fails.
+        // Create the value first, so that its `Drop` restores the terminal even if the write below fails.
         let screen = Self { _raw_mode: RawMode::enable()?, has_color: has_color() };
         execute!(stdout(), EnterAlternateScreen, Hide, DisableLineWrap)?;
         Ok(screen)
@@ -38,17 +38,18 @@ impl FullScreen {
 
 impl Drop for FullScreen {
     fn drop(&mut self) {
-        // The second screen is cleared, because tmux shows what is left on it if the window has grown.
+        // Clear the alternate screen before leaving it, because tmux shows its leftovers if the window has
+        // grown.
         let _ = execute!(stdout(), TOP, CLEAR_BELOW, EnableLineWrap, Show, LeaveAlternateScreen);
     }
 }
 
-/// The output for one frame. It replaces the last one line by line, since clearing the whole screen first
-/// would make it flicker.
+/// Returns the output for one frame. It overwrites the previous frame line by line, because clearing the
+/// whole screen first would flicker.
 fn frame(lines: &[Line], width: usize, height: usize, has_color: bool) -> String {
     let shown = lines.iter().take(height);
-    // Each line is cleared before it is written: after a full line, the cursor is still on its last
-    // character.
+    // Clear each line before writing it, not after: at the end of a full line the cursor is still on the last
+    // character, which would be erased.
     let shown = shown.map(|line| format!("{CLEAR_LINE}{}", line.render(width, has_color)));
     let clear_below = if lines.len() < height { format!("\r\n{CLEAR_BELOW}") } else { String::new() };
     format!("{TOP}{}{clear_below}", shown.collect::<Vec<_>>().join("\r\n"))

@@ -4,7 +4,7 @@ use bytes::{Buf, BufMut};
 
 use super::Mark;
 
-/// The name of the file in the directory of the store.
+/// The name of the marks file in the store's directory.
 pub const FILE_NAME: &str = "TIMES";
 pub const RECORD_BYTES: usize = 28;
 
@@ -20,7 +20,8 @@ pub fn encode(marks: &[Mark]) -> Vec<u8> {
     bytes
 }
 
-/// Reads marks up to one that is damaged, or that an interrupted rewrite has left.
+/// Decodes marks up to the first record that has a bad checksum or is out of order. An interrupted rewrite
+/// can leave such records.
 pub fn decode(bytes: &[u8]) -> Vec<Mark> {
     let mut last_secs = 0;
     let mark = |mut record: &[u8]| {

@@ -6,7 +6,7 @@ use types::go;
 
 use crate::flags::{FLAGS, Flag, Flags, Settings, Support, ValueKind, without_url_extras};
 
-/// Largest quota that etcd's documentation recommends. The store here has no such limit.
+/// The largest quota that etcd's documentation recommends. Keelson's store has no such limit.
 const QUOTA_RECOMMENDED_MAX: u64 = 8 << 30;
 /// Largest recommended request limit. Larger values should be stored elsewhere.
 const REQUEST_RECOMMENDED_MAX: u64 = 10 << 20;
@@ -97,7 +97,8 @@ pub fn advise(settings: &Settings, config: &Config) {
     }
 }
 
-/// Warns of a setting with which etcd starts, although it can't have the effect that was probably meant.
+/// Warns about a setting that etcd accepts, but that can't have the effect that the operator probably
+/// intended.
 pub fn warn_adjusted(flag: &str, reason: &str) {
     warn!(flag = format!("--{flag}"), reason, "setting is probably a mistake");
 }

@@ -1,4 +1,4 @@
-//! The flags of the archive.
+//! Validates the `--archive-*` flags and builds the archive's configuration.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use crate::flags::Flags;
 
 const INTERVALS: std::ops::RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_secs(3600);
 
-/// Stands for a key that was given in place of its file, in a form that the archive recognizes and refuses.
+/// Replaces a secret key that was passed to `--archive-key-file` instead of a path. It still looks like a
+/// key, so the archive recognizes the mistake and refuses it.
 const MASKED_KEY: &str = "AGE-SECRET-KEY-***";
 
 pub fn archive(flags: &Flags) -> Result<Option<ArchiveConfig>, Invalid> {

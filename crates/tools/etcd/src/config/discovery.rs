@@ -8,7 +8,7 @@ use super::tls::{identity, trust};
 use super::{Invalid, positive, warn_adjusted};
 use crate::flags::Flags;
 
-/// Timeout that replaces 0, which means no timeout, in the flags of the discovery service.
+/// The timeout used when a `--discovery-*` timeout flag is 0, which means no timeout.
 pub(super) const DISCOVERY_TIME_MAX: Duration = Duration::from_secs(3600);
 
 /// The source of the member list: DNS records or a discovery service. `None` if neither is configured.
@@ -52,7 +52,8 @@ fn discovery_tls(flags: &Flags) -> Result<Option<DiscoveryTls>, Invalid> {
     Ok(wanted.then_some(DiscoveryTls { identity, trust }))
 }
 
-/// The user with the password from its own flag, or both from `--discovery-user=user:password`.
+/// Returns the credentials from `--discovery-user` and `--discovery-password`, or from
+/// `--discovery-user=user:password`.
 fn discovery_credentials(flags: &Flags) -> Option<Credentials> {
     let (user, password) = match (flags.discovery_user.as_str(), flags.discovery_password.as_str()) {
         (user, "") => user.split_once(':').unwrap_or((user, "")),

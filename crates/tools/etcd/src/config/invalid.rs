@@ -1,5 +1,5 @@
-//! Errors in the settings. The messages are etcd's where etcd has the same check. If the settings come from a
-//! configuration file or from variables, the lines or the variables are added.
+//! Errors in the settings. Where etcd has the same check, the message is etcd's. If a setting came from a
+//! configuration file or the environment, the message also names the line or the variable.
 
 use std::collections::BTreeSet;
 
@@ -75,7 +75,7 @@ pub enum Invalid {
     AuthToken(String, String),
     #[error("error parsing CompactionRetention: {0}")]
     Retention(String),
-    /// The field of the flag, and the problem.
+    /// An invalid `--archive-*` flag: its field name, and the problem.
     #[error("--{flag}: {1}", flag = .0.replace('_', "-"))]
     Archive(&'static str, String),
     #[error("error setting up initial cluster: {0}")]
@@ -127,7 +127,7 @@ impl Invalid {
     }
 }
 
-/// The message of a failed start, with the variables or lines that caused it.
+/// Formats a startup error, and adds the environment variables or configuration file lines that caused it.
 pub fn explain_start_error(settings: &Settings, error: &RunError) -> String {
     let fields: &[_] = match error {
         RunError::Bootstrap(_) => &["initial_cluster", "name"],
@@ -136,7 +136,8 @@ pub fn explain_start_error(settings: &Settings, error: &RunError) -> String {
     with_mentioned(settings, &error.to_string(), fields)
 }
 
-/// A message with the variables or lines that set a flag, file or URL which it mentions.
+/// Adds to `problem` the environment variables or configuration file lines that set a flag, file or URL that
+/// it mentions.
 pub fn explain_problem(settings: &Settings, problem: &str) -> String {
     with_mentioned(settings, problem, &[])
 }

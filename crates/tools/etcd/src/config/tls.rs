@@ -1,5 +1,5 @@
-//! TLS settings from the flags. Certificate files are not read here: the code that uses them reads them again
-//! each time.
+//! TLS settings from the flags. Certificate files are not read here, because they are read afresh on each
+//! use.
 
 use std::path::PathBuf;
 
@@ -25,7 +25,7 @@ pub(super) fn client_tls(flags: &Flags) -> Result<Tls, Invalid> {
     Ok(Tls {
         settings: TlsSettings {
             identity: identity(&flags.cert_file, &flags.key_file),
-            // The server opens no connections to clients, so it needs no certificate as a client.
+            // The server never connects to clients, so it needs no client certificate on this side.
             client_identity: None,
             trust: trust(&flags.trusted_ca_file),
             requires_certificate: flags.client_cert_auth || !flags.trusted_ca_file.is_empty(),
@@ -62,12 +62,14 @@ pub(super) fn peer_tls(flags: &Flags) -> Result<Tls, Invalid> {
     })
 }
 
-/// The file that a flag names. Templates set flags that they don't need to an empty text.
+/// Returns the path that a flag names, or `None` if the flag is empty. Templates set unneeded flags to an
+/// empty string.
 pub fn file(name: &str) -> Option<PathBuf> {
     (!name.is_empty()).then(|| name.into())
 }
 
-/// A certificate without its key, or the reverse, is reported only when it is used, as in etcd.
+/// Pairs a certificate file with its key file. As in etcd, a missing half is reported only when the pair is
+/// used.
 pub(super) fn identity(cert: &str, key: &str) -> Option<Identity> {
     let is_given = !cert.is_empty() || !key.is_empty();
     is_given.then(|| Identity { cert: cert.into(), key: key.into() })
@@ -77,7 +79,7 @@ pub fn trust(authorities: &str) -> Trust {
     file(authorities).map_or(Trust::System, Trust::Authorities)
 }
 
-/// The names that certificates may have on the ports of a `side`, which is `client` or `peer`.
+/// Returns the common names or host names that a certificate must match. `side` is `client` or `peer`.
 fn allowed(names: &[String], hostnames: &[String], side: &str, has_tls: bool) -> Result<Allowed, Invalid> {
     match (names, hostnames) {
         ([], []) => Ok(Allowed::Any),

@@ -4,8 +4,8 @@
 //! keys are the flags' names, some of them in groups; durations are integers in nanoseconds; words such as
 //! `yes` and `off` are booleans where one is expected, as in YAML 1.1; a key without a value keeps its
 //! default; of a key or group that is given twice, only the last counts. Some values that etcd refuses are
-//! accepted as well: a number or a duration as in a flag (`5s`), unquoted text that looks like a number, a list
-//! instead of comma-separated text, and the reverse.
+//! accepted as well: a number or a duration as in a flag (`5s`), unquoted text that looks like a number, a
+//! list instead of comma-separated text, and the reverse.
 //!
 //! An error names the line and the key, and says what to write instead. An unknown key causes a warning with
 //! the most similar known key. etcd ignores it silently.
@@ -20,13 +20,13 @@ use super::hints;
 use super::table::{FLAGS, Flag};
 use super::value::ValueKind;
 
-/// Largest file that is read. Real ones have a few kilobytes.
+/// The size limit of a configuration file. Real files are a few kilobytes.
 pub const BYTES_MAX: u64 = 1 << 20;
 /// Deepest nesting of lists and groups. etcd's settings need four levels.
 const DEPTH_MAX: usize = 16;
-/// Most values in a file. Values that are repeated by an alias (`*name`) count each time.
+/// The maximum number of values in a file. A value that an alias (`*name`) repeats counts each time.
 const VALUES_MAX: usize = 100_000;
-/// Most typing errors in a key for which a known key is suggested.
+/// A known key is suggested for an unknown key if they differ by at most this many typos.
 const TYPOS_MAX: usize = 3;
 
 /// Keys that contain a group of settings.
@@ -45,7 +45,7 @@ const GROUPS: [&str; 7] = [
 pub struct Problem {
     /// Line number, from 1.
     pub line: usize,
-    /// The error and how to fix it, after the key if there is one.
+    /// The error and how to fix it, prefixed with the key if there is one.
     pub what: String,
 }
 
@@ -104,7 +104,8 @@ pub fn read(text: &str) -> Result<Document, Problem> {
     read_yaml(text).map_err(|error| no_break_space(text).unwrap_or(error))
 }
 
-/// The problem of a file that was copied from a web page, if it has one. YAML takes such a space for a letter.
+/// Reports a no-break space in an indentation or after a colon, as in text copied from a web page. YAML does
+/// not treat it as whitespace.
 fn no_break_space(text: &str) -> Option<Problem> {
     let is_affected = |line: &str| {
         let code = line.split('#').next().unwrap_or_default();
@@ -191,12 +192,12 @@ impl Entry {
         self.problem(&format!("invalid value {value:?}: {problem}; {hint}"))
     }
 
-    /// An error about this setting.
+    /// Returns an error with this setting's line and key.
     pub fn problem(&self, what: &str) -> Problem {
         problem(self.line, format!("{}: {what}", self.key))
     }
 
-    /// The reaction to an unknown key.
+    /// Returns advice for an unknown key, such as the key that was probably meant.
     pub fn hint(&self) -> String {
         match (Flag::find(&self.key), self.nearest()) {
             (Some(flag), None) => format!("it can only be set by --{}, not in a file", flag.name()),
@@ -205,8 +206,8 @@ impl Entry {
         }
     }
 
-    /// The key that was probably meant: that of the flag with the same name, in whatever group, or a similar
-    /// one.
+    /// Returns the key that was probably meant. If the last part of this key names a flag, that is the flag's
+    /// key; otherwise it is the most similar known key.
     fn nearest(&self) -> Option<String> {
         let flag = self.key.rsplit('.').next().and_then(Flag::find);
         let distance = |key: &str| strsim::damerau_levenshtein(key, &self.key);
@@ -261,7 +262,7 @@ fn boolean(word: &str) -> Option<bool> {
 
 /// Parses an integer as Go spells it, or a float without a fraction: `1_000`, `0x10`, `1e9`.
 fn integer(word: &str) -> Option<i128> {
-    /// Up to here, a float can represent every integer.
+    /// 2^53. An `f64` represents every integer up to this value exactly.
     const FLOAT_MAX: f64 = 9_007_199_254_740_992.0;
     let digits = word.replace('_', "");
     let exact =
@@ -338,8 +339,8 @@ impl Loader {
         }
     }
 
-    /// Replaces each merge key (`<<`) by the members of the groups that it refers to, and keeps the last member
-    /// of each name. As in etcd, merged members override those before the merge key.
+    /// Expands each merge key (`<<`) into the entries of the groups that it refers to, and keeps the last
+    /// entry of each name. As in etcd, merged entries override those before the merge key.
     fn resolve(&mut self, members: Vec<(Key, Value)>) -> Vec<(Key, Value)> {
         let (mut names, mut resolved) = (HashSet::new(), Vec::new());
         for (key, value) in members.into_iter().rev() {
@@ -388,7 +389,8 @@ impl Loader {
     }
 }
 
-/// The members that a merge key with this value adds. The first of several groups has precedence.
+/// Returns the entries that a merge key (`<<`) with this value adds. If the value lists several groups, the
+/// first has precedence.
 fn merged(value: Value) -> impl Iterator<Item = (Key, Value)> {
     let groups = match value {
         Value::List(groups) => groups,

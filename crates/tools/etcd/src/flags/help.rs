@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use super::table::{FLAGS, Support};
 
-/// The commands, without the flags.
+/// The usage text. It lists the commands, but not the flags.
 pub const USAGE: &str = "\
 Usage:
 

@@ -11,7 +11,7 @@ use super::value::ValueKind;
 const CARRIAGE_RETURN: &str =
     "it ends with a carriage return; save the script or file with Unix line endings";
 
-/// The problem of a flag's value, with a hint if there is one.
+/// Formats the error for an invalid flag value, with a hint if there is one.
 pub fn explain_value(flag: &Flag, value: &str, problem: &str) -> String {
     let hint = || match flag.kind {
         ValueKind::Bool => Some("write true or false"),
@@ -27,7 +27,8 @@ pub fn explain_value(flag: &Flag, value: &str, problem: &str) -> String {
     }
 }
 
-/// The hint for a flag that takes a number without its unit. If the value has a unit, it is converted.
+/// Returns the hint for a flag that takes a bare number of milliseconds, seconds or bytes. If `value` has a
+/// unit, the hint includes the converted number.
 pub fn for_unit(flag: &Flag, value: &str) -> Option<String> {
     let time = |unit: Duration| Some(go::parse_duration(value).ok()?.as_nanos() / unit.as_nanos());
     let (unit, meant) = match flag.field {

@@ -1,10 +1,11 @@
-//! Generates the tables of `docs/reference/flags.md` from the table of flags, and tests that the page has them.
+//! Generates the tables of `docs/reference/flags.md` from the table of flags, and tests that the page has
+//! them.
 
 use std::{env, fs};
 
 use super::{FLAGS, Flag, Support};
 
-/// Relative to the directory of this crate, in which Cargo runs its tests.
+/// The page's path, relative to this crate's directory, where Cargo runs the tests.
 const PAGE: &str = "../../../docs/reference/flags.md";
 /// The text before this line is written by hand.
 const MARK: &str = "<!-- The rest of this page is generated from crates/tools/etcd/src/flags/table.rs. -->\n";
@@ -50,7 +51,7 @@ fn row(flag: &Flag) -> String {
     format!("| `--{name}` | {default} | {effect}{help}{key} |\n")
 }
 
-/// A word of a help text in Markdown. The name of a flag becomes code.
+/// Converts a word of a help text to Markdown. A flag name is formatted as code.
 fn markdown(word: &str) -> String {
     let (name, punctuation) = word.split_at(word.trim_end_matches(['.', ',', ';']).len());
     if name.starts_with("--") {

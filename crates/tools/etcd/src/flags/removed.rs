@@ -1,9 +1,9 @@
 //! Flags of earlier releases.
 //!
-//! etcd ignores a few of them silently. Others it refuses since 3.7, but here the server starts with a
-//! warning, because deployment scripts outlive releases. A removed flag that became a plain flag or a feature
-//! gate is mapped to that, and one without a successor is ignored. With `--strict-flags` removed flags are
-//! refused, as by etcd.
+//! etcd silently ignores a few of them, and since 3.7 refuses the others. Keelson starts with a warning
+//! instead, because deployment scripts outlive releases. A removed flag that became a plain flag or a feature
+//! gate is mapped to that successor, and a flag without a successor is ignored. With `--strict-flags`,
+//! removed flags are refused as in etcd.
 //!
 //! Ignoring a flag must not change what kind of server starts. So `--proxy` is accepted only as `off`, and
 //! `--discovery` only if it is empty. The environment variables for these two may have other values if the
@@ -13,7 +13,7 @@ use settings::Gate;
 
 use super::table::Flag;
 
-/// Ignored silently, with or without `=value`.
+/// Flags that are accepted and silently ignored, with or without `=value`.
 pub const IGNORED: [&str; 15] = [
     "cluster-active-size",
     "cluster-remove-delay",
@@ -38,8 +38,8 @@ pub enum Replacement {
     /// A flag with another name.
     Flag(&'static Flag),
     Gate(Gate),
-    /// A CA that must have signed the certificates of all clients, or with prefix `peer-` those of all
-    /// members.
+    /// `--ca-file` or `--peer-ca-file`, which named the CA that must have signed all client or peer
+    /// certificates. The string is the prefix of the flags that replace it: empty or `peer-`.
     TrustedCa(&'static str),
     /// No replacement. The flag was a boolean.
     DroppedSwitch,
@@ -50,7 +50,7 @@ pub enum Replacement {
 }
 
 impl Replacement {
-    /// Whether the flag took a value only after `=`.
+    /// Whether the removed flag was a boolean, which takes a value only after `=`.
     pub fn is_bool(self) -> bool {
         match self {
             Replacement::Flag(flag) => flag.is_bool(),
@@ -89,7 +89,8 @@ const REMOVED: [(&str, Replacement); 25] = [
     ("peer-transport-security.ca-file", Replacement::TrustedCa("peer-")),
 ];
 
-/// The replacement of the removed flag or configuration key `name`. `None` if there never was one.
+/// Returns the replacement of the removed flag or configuration key `name`, or `None` if `name` is not a
+/// removed flag or key.
 pub fn replacement(name: &str) -> Option<Replacement> {
     let listed = REMOVED.iter().find_map(|(removed, replacement)| (*removed == name).then_some(*replacement));
     let renamed = || {

@@ -10,12 +10,12 @@ use settings::{ClusterState, Gates, Url};
 
 use super::value::{DiscoveryFallback, Hosts, Origins, V2Deprecation, Value, ValueKind};
 
-/// Whether a flag has an effect here.
+/// Whether a flag has an effect in Keelson.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Support {
     Served,
-    /// The flag has no effect, because nothing here can be tuned by it. The text is the reason, which is
-    /// logged if the flag is set.
+    /// The flag has no effect, because Keelson has nothing that it could tune. The string is the reason,
+    /// which is logged if the flag is set.
     Inert(&'static str),
 }
 
@@ -26,18 +26,18 @@ const NO_BBOLT: &str = "the store commits with every batch and has no bbolt page
 const NO_DEFRAG: &str = "the store releases space while it runs and needs no defragmentation at start";
 const NO_BATCHES: &str = "compaction runs in short time slices";
 
-/// A line of the table.
+/// The definition of one flag.
 pub struct Flag {
     /// Heading in the help text.
     pub group: &'static str,
-    /// Field of [`Flags`].
+    /// The name of the flag's field in [`Flags`].
     pub field: &'static str,
     /// Default value, as a user would write it.
     pub default: &'static str,
     pub support: Support,
     /// Help text, in one line.
     pub help: &'static str,
-    /// The type of its value in a configuration file.
+    /// The type of the flag's value in a configuration file.
     pub kind: ValueKind,
     /// Parses a value and stores it.
     pub set: fn(&mut Flags, &str) -> Result<(), String>,
@@ -53,7 +53,8 @@ impl Flag {
         FLAGS.iter().find(|flag| flag.name() == name).or_else(|| Self::renamed(name))
     }
 
-    /// The flag that had this name in an earlier release of Keelson. The name works without a warning.
+    /// Returns the flag that had this name in an earlier release of Keelson. The old name still works,
+    /// without a warning.
     pub fn renamed(name: &str) -> Option<&'static Flag> {
         let is_former = name.eq_ignore_ascii_case("wait-for-all-founders");
         is_former.then(|| Self::find("wait-for-all-bootstrap-members"))?
@@ -69,13 +70,14 @@ impl Flag {
         format!("ETCD_{}", self.field.to_uppercase())
     }
 
-    /// Whether it takes a value only after `=`.
+    /// Whether the flag is a boolean, which takes a value only after `=`.
     pub fn is_bool(&self) -> bool {
         self.kind == ValueKind::Bool
     }
 
-    /// Keys that a configuration file may have for this flag, although etcd's can't set it. Such a flag also
-    /// counts on the command line and in the environment if there is a configuration file.
+    /// Returns the configuration file keys that Keelson adds for a flag that etcd's file can't set. Unlike
+    /// other flags, such a flag is still read from the command line and the environment when a configuration
+    /// file is used.
     pub fn extra_keys(&self) -> &'static [&'static str] {
         match self.field {
             "client_crl_file" => &[

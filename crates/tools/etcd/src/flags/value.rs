@@ -14,7 +14,7 @@ pub enum ValueKind {
     /// In a configuration file, an integer is a number of nanoseconds.
     Duration,
     Text,
-    /// Text. In a configuration file, an empty one means the default.
+    /// Text. In a configuration file, an empty string means the default.
     TextOrDefault,
     /// Comma-separated text, or a list in a configuration file.
     List,
@@ -24,10 +24,11 @@ pub enum ValueKind {
 pub trait Value: Sized + PartialEq {
     const KIND: ValueKind;
 
-    /// Parses the text of a user. The error becomes the end of `invalid value "x" for flag -y: …`.
+    /// Parses the value as the user wrote it. The error becomes the end of
+    /// `invalid value "x" for flag -y: …`.
     fn parse(text: &str) -> Result<Self, String>;
 
-    /// Applies the value of a flag that is given once more. By default it replaces the earlier one.
+    /// Applies the later value of a repeated flag. By default it replaces the earlier value.
     fn merge(&mut self, later: Self) {
         *self = later;
     }
@@ -77,7 +78,8 @@ impl Value for i64 {
     }
 }
 
-/// etcd parses the only flag of this type with its own code, so the error messages differ.
+/// etcd parses its only `u32` flag with its own code, so the error messages differ from those of the other
+/// numbers.
 impl Value for u32 {
     const KIND: ValueKind = ValueKind::Number;
 
@@ -116,7 +118,7 @@ impl Value for Vec<String> {
         Ok(text.split(',').filter(|item| !item.is_empty()).map(str::to_owned).collect())
     }
 
-    /// An item may contain commas.
+    /// Keeps the items as they are, because an item of a YAML list may contain commas.
     fn parse_items(items: Vec<String>) -> Result<Self, String> {
         Ok(items)
     }
@@ -130,8 +132,8 @@ impl Value for Vec<Url> {
     }
 }
 
-/// Removes user, query and fragment from the URLs of a comma-separated list, whose items may begin with `name=`.
-/// etcd accepts these parts, but makes no use of them.
+/// Removes user, query and fragment from the URLs of a comma-separated list, whose items may begin with
+/// `name=`. etcd accepts these parts, but makes no use of them.
 pub fn without_url_extras(list: &str) -> String {
     let bare = |item: &str| {
         let (start, rest) = item.split_once("://")?;
@@ -215,7 +217,8 @@ impl Value for DiscoveryFallback {
     }
 }
 
-/// A stage in the removal of etcd's v2 API. Whichever is chosen, the last stage applies.
+/// The value of `--v2-deprecation`: a stage in the removal of etcd's v2 API. Keelson always behaves as in the
+/// last stage.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct V2Deprecation(String);
 

@@ -1,7 +1,8 @@
 //! Finds the server or proxy of this container in `/proc`.
 //!
-//! It is process 1, or else, as after an init program or a script, the only one in the cgroup of the health check. On a
-//! host, services have other cgroups than a shell, so none of them is taken for the one that the caller means.
+//! The server is process 1 or, if an init program or a script started it, the only server in the health
+//! check's cgroup. Outside a container, services are in other cgroups than the caller's shell, so an
+//! unrelated server is not picked by mistake.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,7 +17,7 @@ pub struct Process {
     pub directory: PathBuf,
 }
 
-/// `own_env` has the variables of the health check.
+/// Finds the server or proxy to check. `own_env` is the environment of the health check itself.
 pub fn find_server(proc: &Path, own_env: &[(String, String)]) -> Option<Process> {
     if let Some(first) = read_server(&proc.join("1"), own_env) {
         return Some(first);
@@ -29,7 +30,8 @@ pub fn find_server(proc: &Path, own_env: &[(String, String)]) -> Option<Process>
         .filter(|path| fs::read(path.join("cgroup")).is_ok_and(|group| group == own_group));
     let mut servers = neighbours.filter_map(|path| read_server(&path, own_env));
     let only = servers.next().filter(|_| servers.next().is_none())?;
-    // Variables that name other listeners are about another server.
+    // If the health check's own variables name other listeners or another configuration file, the caller
+    // means another server.
     let is_meant = own_env
         .iter()
         .filter(|(name, _)| name.starts_with("ETCD_LISTEN_") || name == "ETCD_CONFIG_FILE")
@@ -37,7 +39,7 @@ pub fn find_server(proc: &Path, own_env: &[(String, String)]) -> Option<Process>
     is_meant.then_some(only)
 }
 
-/// The process with this directory in `/proc`, if it is a server or a proxy.
+/// Reads the process with this `/proc` directory. Returns `None` unless it is an etcd server or proxy.
 fn read_server(path: &Path, own_env: &[(String, String)]) -> Option<Process> {
     let args = read_words(&path.join("cmdline"))?;
     let is_etcd = args.first()?.rsplit('/').next() == Some("etcd");
@@ -45,7 +47,8 @@ fn read_server(path: &Path, own_env: &[(String, String)]) -> Option<Process> {
     if !is_etcd || !(is_server || proxies::are_requested(&args)) {
         return None;
     }
-    // The variables of another user's process can't be read. The container gives both the same ones.
+    // The environment of another user's process can't be read. Use the health check's own, since a container
+    // gives both processes the same variables.
     let env = match read_words(&path.join("environ")) {
         Some(words) => words
             .iter()

@@ -1,11 +1,11 @@
-//! The findings of `doctor`.
+//! Formats the findings of `doctor` as text or as a table.
 
 use cli::terminal::{self, Line, Style, display_width, escape};
 use doctor::{Finding, Gravity, Language, Text};
 
 use super::rows::Table;
 
-/// What `doctor` has found.
+/// The result of `doctor`.
 #[derive(Debug)]
 pub struct Diagnosis {
     /// The members that were examined.
@@ -13,9 +13,9 @@ pub struct Diagnosis {
     pub findings: Vec<Finding>,
 }
 
-/// Lines are not longer than this, even on a wider terminal, because long ones are hard to read.
+/// The maximum line width. It also applies on wider terminals, because long lines are hard to read.
 const WIDTH_MAX: usize = 100;
-/// The indent of cause and cure, which is the width of the gravity and a space.
+/// The indent of a finding's text: the width of the longest severity label, `CRITICAL`, plus a space.
 const INDENT: usize = 9;
 
 impl Diagnosis {
@@ -30,7 +30,8 @@ impl Diagnosis {
             let first = problem.next().unwrap_or_default();
             lines.push(Line::styled(&format!("{gravity:INDENT$}"), style).with(&first, Style::Bold));
             lines.extend(problem.map(|line| indented(&line, Style::Bold)));
-            // Several members often have the same problem. Its cause and cure follow the last one.
+            // Several members often have the same problem. Print a shared cause and cure only once, after the
+            // last of these findings.
             let is_same = |next: &Text| (&next.cause, &next.cure) == (&text.cause, &text.cure);
             if findings.peek().is_some_and(|(_, next)| is_same(next)) {
                 continue;

@@ -137,7 +137,7 @@ impl Out {
         if self.hex { self.line(name, format_args!("{id:016x}")) } else { self.line(name, id) }
     }
 
-    /// Ends one of several items with an empty line.
+    /// Writes the empty line that ends an item of a list.
     fn end(&mut self) {
         self.text.push('\n');
     }

@@ -9,7 +9,8 @@ use super::tree::Value;
 /// The tree as JSON, with a newline at the end.
 pub fn render(tree: &Value) -> Vec<u8> {
     let mut json = serde_json::to_string(tree).expect("the keys of maps are texts");
-    // Go also escapes what is special in HTML and JavaScript. In JSON, these characters occur only in strings.
+    // Go also escapes characters that are special in HTML and JavaScript. A global replacement is safe,
+    // because in JSON they occur only inside strings.
     for special in ['<', '>', '&', '\u{2028}', '\u{2029}'] {
         json = json.replace(special, &format!("\\u{:04x}", u32::from(special)));
     }

@@ -20,11 +20,11 @@ pub enum Output {
     Grant(pb::LeaseGrantResponse),
     Revoke(i64, pb::LeaseRevokeResponse),
     KeepAlive(pb::LeaseKeepAliveResponse),
-    /// With whether the keys of the lease were requested.
+    /// The flag is true if the lease's keys were requested.
     TimeToLive(pb::LeaseTimeToLiveResponse, bool),
     Leases(pb::LeaseLeasesResponse),
     Alarms(pb::AlarmResponse),
-    /// With the name that the new member will have.
+    /// The string is the name that the new member will have.
     MemberAdd(String, pb::MemberAddResponse),
     MemberRemove(u64, pb::MemberRemoveResponse),
     MemberUpdate(u64, pb::MemberUpdateResponse),
@@ -33,12 +33,13 @@ pub enum Output {
     Health(Vec<Health>),
     Statuses(Vec<(String, pb::StatusResponse)>),
     Hashes(Vec<(String, pb::HashKvResponse)>),
-    /// With the IDs of the previous and of the new leader.
+    /// The numbers are the IDs of the previous leader and of the new one.
     MoveLeader(u64, u64, pb::MoveLeaderResponse),
-    /// With the action: validate, enable or cancel.
+    /// The string is the action: validate, enable or cancel.
     Downgrade(&'static str, pb::DowngradeResponse),
     AuthStatus(pb::AuthStatusResponse),
-    /// A change of a user or a role, whose response has only a header. With the sentence that confirms it.
+    /// A change to a user or a role: the confirmation to print, and the header, which is all that the
+    /// response contains.
     AuthChange(String, Option<pb::ResponseHeader>),
     RoleGet(String, pb::AuthRoleGetResponse),
     RoleList(pb::AuthRoleListResponse),
@@ -56,7 +57,8 @@ pub enum Output {
 }
 
 impl Output {
-    /// The name and the encoding of the server's response, for outputs that protobuf, JSON and YAML show as it is.
+    /// Returns the protobuf message name and the encoded response, for outputs that the formats protobuf,
+    /// JSON and YAML print unmodified.
     pub fn response(&self) -> Option<(&'static str, Vec<u8>)> {
         match self {
             Output::Put(m) => encoded("PutResponse", m),
@@ -72,7 +74,8 @@ impl Output {
             Output::MoveLeader(_, _, m) => encoded("MoveLeaderResponse", m),
             Output::Downgrade(_, m) => encoded("DowngradeResponse", m),
             Output::AuthStatus(m) => encoded("AuthStatusResponse", m),
-            // The responses to all these changes have the same form.
+            // The responses to all user and role changes consist of only a header, so one message type can
+            // stand for all.
             Output::AuthChange(_, header) => {
                 encoded("AuthUserAddResponse", &pb::AuthUserAddResponse { header: *header })
             }

@@ -1,4 +1,4 @@
-//! Cells with a header, before they are formatted.
+//! A table's header and rows, independent of the output format.
 
 pub struct Table {
     pub header: Vec<&'static str>,

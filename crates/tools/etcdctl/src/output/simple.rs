@@ -167,7 +167,7 @@ impl Out {
         line!(self, "lease {id:016x} granted with TTL({granted}s), remaining({ttl}s){keys}");
     }
 
-    /// Also prints the variables to start the new member with.
+    /// Confirms the addition, and prints the environment variables with which to start the new member.
     fn member_add(&mut self, name: &str, m: &pb::MemberAddResponse) {
         let new = m.member.clone().unwrap_or_default();
         let learner = if new.is_learner { "as learner " } else { "" };

@@ -1,9 +1,9 @@
-//! The result of a command as a tree of named values, as Go's `encoding/json` sees the structs of etcd's
-//! client.
+//! Converts the result of a command into a tree of named values, shaped as Go's `encoding/json` would
+//! serialize the structs of etcd's client.
 //!
-//! Most results are a protobuf message: its fields have their names and order from the .proto file, and those
-//! that are zero are left out. Results about leases, watches and endpoints are structs of etcd's client with
-//! rules of their own.
+//! Most results are protobuf messages: the .proto file determines the names and order of their fields, and
+//! zero values are omitted. For leases, watches and endpoints, etcd's client has structs of its own, which
+//! follow other rules.
 
 use std::sync::LazyLock;
 
@@ -29,7 +29,7 @@ pub enum Value {
     Map(Vec<(String, Value)>),
 }
 
-/// The tree of a result. `hex` only applies to IDs in results about members, as in etcd.
+/// Builds the tree for a result. As in etcd, `hex` only affects the IDs in results of `member` commands.
 pub fn of(output: &Output, hex: bool) -> Value {
     match output {
         Output::Watch(m) => watch(m),

@@ -17,7 +17,8 @@ use crate::arguments::Archive;
 use crate::failure::{ExitReason, Failure};
 use crate::output::{Format, size};
 
-/// A check is a long job, so it waits longer than other commands for members that are starting or busy.
+/// The timeout for the status requests of `archive check`. A check is a long job, so it waits longer than
+/// other commands for members that are starting or busy.
 const STATUS_TIMEOUT_OF_CHECK: Duration = Duration::from_secs(30);
 
 pub async fn run(context: &Context, command: Archive) -> Result<(), Failure> {
@@ -38,7 +39,8 @@ pub async fn run(context: &Context, command: Archive) -> Result<(), Failure> {
         Archive::Check => {
             let member = context.connect_to(vec![endpoint], context.long_job_timeout().is_some()).await?;
             let check = member.archive_check(ArchiveCheckRequest {}).await?;
-            // The objects may be right, and a restore still give something else.
+            // Fetch the status again for its problems: even if the archive's objects pass the check, a
+            // restore may yield different data.
             let (_, status, _) = find_archiver(&client, timeout).await?;
             let mut json = check_json(&check);
             json["problems"] = json!(status.problems);
@@ -54,8 +56,8 @@ pub async fn run(context: &Context, command: Archive) -> Result<(), Failure> {
     is_fine.then_some(()).ok_or(Failure::silent(ExitReason::Error as u8))
 }
 
-/// Returns the endpoint and the report of the member that uploads, or else of any with an archive. The report
-/// also has the problems of all others.
+/// Returns the endpoint and status of the member that uploads the archive, or else of any member with an
+/// archive, and the member list. The problems that the other members report are merged into the status.
 async fn find_archiver(
     client: &Client,
     timeout: Duration,
@@ -73,7 +75,7 @@ async fn find_archiver(
                 }
             }
         }
-        // A learner lists no members.
+        // A learner does not serve the member list, so fall back to the given endpoints.
         Err(_) => endpoints.extend(client.endpoints().into_iter().map(|it| (0, it.clone(), it))),
     }
     let query = async |endpoint: &str| {
@@ -104,7 +106,8 @@ async fn find_archiver(
     Ok((endpoint, status, members))
 }
 
-/// Adds the members that gave no report. Only the uploader is needed, so the others may be restarting.
+/// Records the members whose status request failed. Only a failure of the uploader is a problem. The others
+/// are not needed and may be restarting, so they get a note.
 fn add_failures(status: &mut ArchiveStatusResponse, failures: Vec<(u64, String, client::Error)>) {
     for (id, name, error) in failures {
         let list = if id == status.uploader { &mut status.problems } else { &mut status.notes };
@@ -112,7 +115,8 @@ fn add_failures(status: &mut ArchiveStatusResponse, failures: Vec<(u64, String, 
     }
 }
 
-/// Adds the problems of all members to a report. A problem that only some have begins with the member's name.
+/// Merges the problems of all members into `status`. A problem that only some members report is prefixed with
+/// the member's name.
 fn add_others(status: &mut ArchiveStatusResponse, reports: &[(&str, &ArchiveStatusResponse)]) {
     let is_common = |problem: &String| reports.iter().all(|(_, it)| it.problems.contains(problem));
     status.problems.retain(is_common);
@@ -125,7 +129,7 @@ fn add_others(status: &mut ArchiveStatusResponse, reports: &[(&str, &ArchiveStat
             status.notes.push(format!("{name} encrypts with {}", report.public_key));
         }
     }
-    // Members of 0.3.0 do not report this.
+    // Members of Keelson 0.3.0 do not report an empty archive as a problem themselves.
     if status.spans.is_empty() && status.problems.is_empty() {
         status.problems.push("nothing can be restored yet".to_owned());
     }

@@ -44,7 +44,7 @@ fn line(pair: &KeyValue, long: bool, in_hex: bool) -> String {
     }
 }
 
-/// The prefix from the arguments; empty, which selects all keys, if there is none.
+/// Returns the prefix argument. Without one, returns the empty prefix, which selects all keys.
 fn prefix(words: &[std::ffi::OsString]) -> Result<Vec<u8>, Failure> {
     match words {
         [] => Ok(Vec::new()),

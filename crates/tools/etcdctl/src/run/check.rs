@@ -26,9 +26,9 @@ const SCALE_BYTES: [usize; 2] = [512, 512];
 /// `check perf` fails if the slowest request or the standard deviation is above these limits.
 const SLOWEST_MAX: Duration = Duration::from_millis(500);
 const DEVIATION_MAX: Duration = Duration::from_millis(100);
-/// Timeout for each request that cleans up.
+/// The timeout for each request of the cleanup after a check.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Concurrent callers that share a connection.
+/// The number of concurrent writers that share one connection.
 const CALLERS_PER_CONNECTION: usize = 20;
 
 /// The load of a check: writes per second for `perf`, the number of keys for `datascale`, and concurrent
@@ -81,7 +81,8 @@ async fn perf(context: &Context, options: &CheckOptions, prefix: &str) -> Result
         let mut progress = Progress::new("writing", Unit::Seconds, PERF_SECONDS);
         let mut tick = tokio::time::interval(Duration::from_millis(5));
         let mut queued = 0;
-        // The check ends in time even if the cluster is too slow to take all writes.
+        // Loop by time rather than by count, so that the check ends on time even if the cluster cannot keep
+        // up.
         while began.elapsed() < Duration::from_secs(PERF_SECONDS) {
             progress.set_done(began.elapsed().as_secs());
             let due = (began.elapsed().as_secs_f64() * load.rate as f64) as u64;
@@ -199,7 +200,7 @@ async fn clean(client: &Client, prefix: &str, options: &CheckOptions) -> Result<
     Ok(())
 }
 
-/// Concurrent callers that carry out writes from a queue.
+/// A pool of concurrent tasks that send the put requests from a queue.
 struct Writers {
     client: Client,
     requests: mpsc::Sender<PutRequest>,
@@ -225,11 +226,11 @@ impl Writers {
     }
 
     async fn enqueue(&self, request: PutRequest) {
-        // This can't fail, since the callers run until `requests` is dropped.
+        // Sending cannot fail, because the tasks run until `requests` is dropped.
         let _ = self.requests.send(request).await;
     }
 
-    /// Waits until the queue is empty.
+    /// Waits until all queued writes have finished, and returns the merged measurements.
     async fn end(self) -> (Client, Measured) {
         drop(self.requests);
         let mut all = Measured::default();

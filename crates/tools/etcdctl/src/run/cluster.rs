@@ -27,7 +27,8 @@ const SECOND_VOTER: &str =
     "Warning: a cluster of two needs both members, so it accepts no writes until the new one runs.
   `member add --learner --promote` adds a member without this pause.";
 
-/// Promotes a learner as soon as it has caught up, because members in Go do not do so by themselves.
+/// Promotes a learner as soon as it has caught up. This is needed for etcd's Go servers, which do not promote
+/// learners automatically.
 async fn promote_when_ready(client: &Client, id: u64) -> Result<(), Failure> {
     eprintln!(
         "This cluster does not promote learners by itself, so etcdctl waits until the learner has caught up. \
@@ -113,8 +114,8 @@ pub async fn member(context: &Context, member: MemberCommand) -> Result<(), Fail
     }
 }
 
-/// The name of a new member. URLs among surplus arguments probably lack their flag, which the error then
-/// suggests.
+/// Returns the name argument of `member add`. If a surplus argument looks like a URL, the error suggests
+/// `--peer-urls`.
 fn new_name(words: &[std::ffi::OsString]) -> Result<String, Failure> {
     match words {
         [] => Err(Failure::arguments("member name not provided").advice(HELP)),
@@ -180,15 +181,16 @@ pub async fn endpoint(context: &Context, Endpoints { cluster, command }: Endpoin
             super::repair::refetch(context, endpoints(context, cluster).await?, from).await
         }
         Endpoint::Keep => {
-            // A member that has halted lists no members, and is the only voter of its cluster.
+            // A halted member does not serve the member list. It is the only voter of its cluster, so the
+            // given endpoints suffice.
             let listed = endpoints(context, cluster).await;
             super::repair::keep(context, listed.or(endpoints(context, false).await)?).await
         }
     }
 }
 
-/// Sends a request to one endpoint after the other. If one fails, this is printed at once, and the others are
-/// still called. Returns the responses and the last failure.
+/// Calls each endpoint in turn. A failure is printed at once and does not stop the remaining calls. Returns
+/// the responses and the last failure.
 async fn call_each<T>(
     context: &Context,
     all_members: bool,
@@ -212,11 +214,12 @@ async fn call_each<T>(
     Ok((responses, result))
 }
 
-/// The endpoints of `--endpoints`, or with `all_members` those of all members.
+/// Returns the client URLs of all members if `all_members` is set, else the endpoints that the user gave.
 async fn endpoints(context: &Context, all_members: bool) -> Result<Vec<String>, Failure> {
     if !all_members {
         let mut endpoints = context.endpoints().await?;
-        // An empty entry fails, as in etcd: it may stand for a member that would otherwise not be checked.
+        // Keep an empty entry so that it fails, as in etcd. It may stand for a member that would otherwise go
+        // unchecked.
         endpoints.extend(context.has_empty_endpoint().then(String::new));
         return Ok(endpoints);
     }

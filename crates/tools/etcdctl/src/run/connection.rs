@@ -1,7 +1,7 @@
 //! Waits for the first connection of a command.
 //!
-//! Scripts start a server and use it in the next line, so a command waits as long as etcd's etcdctl does. If a
-//! user is watching, or the wait is long, the cause is printed meanwhile.
+//! Scripts often run etcdctl right after starting a server, so a command waits as long as etcd's etcdctl
+//! does. The reason for the wait is printed if standard error is a terminal, or if the wait is long.
 
 use std::io::{IsTerminal, stderr};
 use std::time::Duration;
@@ -17,10 +17,10 @@ use crate::failure::Failure;
 /// The interval at which the client is checked while it connects in the background.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The timeout of a command for connecting.
+/// The time limits for a command's first connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Wait {
-    /// The limit for any cause.
+    /// The limit for failures that do not suggest a server that is down, such as TLS errors.
     pub usual: Duration,
     /// The limit while the server may be down or starting. It is not shorter than `usual`.
     pub while_down: Duration,
@@ -43,7 +43,8 @@ pub async fn create(config: Config) -> Result<Client, Failure> {
     with_creation_status(created)
 }
 
-/// Repeats the login of a client with a password while its cluster is down, for at most `limit`.
+/// Waits until a login with a password can succeed, by retrying while the cluster is down or not ready. Gives
+/// up after `limit`.
 pub async fn wait_for_login(config: &Config, limit: Duration) {
     let began = Instant::now();
     let proxy = || HttpProxy::from_variables(|name| std::env::var(name).ok());
@@ -56,7 +57,8 @@ pub async fn wait_for_login(config: &Config, limit: Duration) {
     }
 }
 
-/// Whether a promotion failed because of the state of the learner or of the cluster, which may change.
+/// Whether a request, such as a promotion, failed because of a temporary state of the learner or the cluster,
+/// so that a retry may succeed.
 pub fn is_not_ready(error: &Error) -> bool {
     use ErrorKind::*;
     let temporary = [
@@ -84,7 +86,7 @@ async fn wait_for(client: &Client, wait: Wait) -> Result<(), Failure> {
         let why = match timeout(wait.while_down.saturating_sub(began.elapsed()), client.reached()).await {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(why)) => why,
-            // The first attempt for some endpoint has not ended yet.
+            // The time ran out while the first connection attempt to some endpoint was still in progress.
             Err(_) => return Err(first_failure(client).await),
         };
         let limit = if may_be_down(&why.cause) { wait.while_down } else { wait.usual };
@@ -101,7 +103,8 @@ async fn wait_for(client: &Client, wait: Wait) -> Result<(), Failure> {
     }
 }
 
-/// The failure of an endpoint whose cause is known by now, or else a timeout.
+/// Returns the failure of the first endpoint whose connection attempt has already failed, or a timeout error
+/// if none has.
 async fn first_failure(client: &Client) -> Failure {
     let endpoints = client.endpoints();
     for alone in endpoints.iter().filter_map(|endpoint| client.at(endpoint).ok()) {
@@ -114,14 +117,16 @@ async fn first_failure(client: &Client) -> Failure {
     Failure::error(text).advice("Is the server running? A longer --command-timeout may show the cause.")
 }
 
-/// Scripts tell a server that is down from other failures by the words `connection refused`.
+/// Logs a refused connection. Scripts search for the words `connection refused` to distinguish a server that
+/// is down from other failures.
 fn log_refusal(why: &Unreachable) {
     if why.cause == Cause::Refused {
         print_log_line("warn", "cannot connect", ("error", &why.to_string()));
     }
 }
 
-/// Whether a server that is down or starting causes this, directly or behind a forwarded port.
+/// Whether this cause can result from a server that is down or starting, reached directly or through a
+/// forwarded port.
 fn may_be_down(cause: &Cause) -> bool {
     matches!(
         cause,

@@ -1,7 +1,8 @@
-//! The command `console`: serves the console's page on a loopback address, and responds to the page's requests with
-//! calls under etcdctl's own credentials. So the page can do what etcdctl could, and no more.
+//! The command `console`: serves the web console on a loopback address. The page's requests become calls to
+//! the cluster with etcdctl's own credentials, so the page has exactly etcdctl's permissions.
 //!
-//! Other users of the machine and other web pages can connect to that address too. [`Entrance`] keeps them out.
+//! Other users of the machine and other web pages can connect to that address too. [`Entrance`] keeps them
+//! out.
 
 mod entrance;
 mod history;
@@ -41,15 +42,16 @@ use entrance::Entrance;
 use overview::Overview;
 use undo::Undo;
 
-/// Open connections. Further ones wait until one closes. A browser opens six.
+/// The maximum number of open connections. Further clients wait until one closes. A browser opens six.
 const CONNECTIONS_MAX: usize = 128;
 /// A connection that sends no request for this long is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The pause after a failure to accept a connection, as when there are too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// The default timeout of calls that read the past. A member may have to download its archive for them.
+/// The default timeout of calls that read past revisions. It is long because a member may first have to
+/// download its archive.
 const PAST_TIMEOUT: Duration = Duration::from_secs(600);
-/// Limit for a value from the page. The cluster's own limit is usually lower.
+/// The maximum size of a value that the page writes. The cluster's own limit is usually lower.
 const BODY_BYTES_MAX: usize = 16 << 20;
 
 type Response = hyper::Response<Full<Bytes>>;
@@ -59,10 +61,11 @@ struct Console<'a> {
     entrance: Entrance,
     can_write: bool,
     kubernetes_prefix: &'a str,
-    /// The user of the calls, if etcdctl knows its name.
+    /// The name of the user that etcdctl is authenticated as, if known.
     user: Option<String>,
     overview: Mutex<Overview<'a>>,
-    /// Connected at its first use, because a login needs a quorum, and the overview must work without one.
+    /// The client connects on first use, because a login needs a quorum and the overview must work without
+    /// one.
     client: OnceCell<Client>,
     undo: Undo,
 }
@@ -79,7 +82,7 @@ pub async fn run(context: &Context, arguments: &arguments::Console) -> Result<()
         entrance: Entrance::new()?,
         can_write: !arguments.read_only,
         kubernetes_prefix: &arguments.kubernetes_prefix,
-        // A password prompt or an error appears before the URL.
+        // Connect now, so that a password prompt or an error appears before the URL is printed.
         overview: Mutex::new(Overview::connect(context).await?),
         user: permissions::user_name(context),
         client: OnceCell::new(),
@@ -115,7 +118,7 @@ impl Console<'_> {
         });
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
-        // The browser reports a broken connection.
+        // Ignore connection errors: the browser shows them to the user.
         let _ = builder.serve_connection(TokioIo::new(socket), service).await;
     }
 

@@ -1,4 +1,4 @@
-//! What all commands need: clients that are configured by the global flags, output in the chosen format, and
+//! Helpers shared by all commands: clients configured from the global flags, output in the chosen format, and
 //! checks of positional arguments.
 
 use std::ffi::OsString;
@@ -35,13 +35,15 @@ pub struct Credentials<'a> {
     pub password: &'a str,
     /// The prompt for the password if none is given.
     pub prompt: &'static str,
-    /// The response to the prompt, which is shown only once, however many clients a command needs.
+    /// Caches the password that the user typed, so that the prompt appears only once even if a command
+    /// creates several clients.
     pub typed_password: &'a OnceLock<String>,
-    /// The name that server certificates have to be for, if it is not that of the endpoint.
+    /// The name that server certificates must be valid for, if it differs from the endpoint's host.
     pub server_name: Option<String>,
 }
 
-/// The password in `--password-file`, by the rules of the server's `ETCD_ROOT_PASSWORD_FILE`, so that both can use one file.
+/// Reads the password from `--password-file`. The rules are those of the server's `ETCD_ROOT_PASSWORD_FILE`,
+/// so that both can use the same file.
 fn read_password(global: &Global) -> Result<String, Failure> {
     if !global.password.is_empty() || global.user.contains(':') {
         return Err(Failure::arguments("--password-file is given with another password; remove one of them"));
@@ -82,12 +84,13 @@ impl Context {
         print(self.style.render(output)?)
     }
 
-    /// Whether the output is for people, so that commands may add texts to it.
+    /// Whether the output format is `simple`, in which commands may print additional messages for people.
     pub fn is_simple(&self) -> bool {
         self.style.format == Format::Simple
     }
 
-    /// A client whose calls end after `--command-timeout`, and are repeated while there is no leader.
+    /// Connects a client whose calls time out after `--command-timeout`, and are retried while there is no
+    /// leader.
     pub async fn connect(&self) -> Result<Client, Failure> {
         Ok(self.connect_without_leader().await?.requiring_leader())
     }
@@ -99,7 +102,8 @@ impl Context {
         Ok(self.open(config, while_down).await?.requiring_leader())
     }
 
-    /// Like [`connect`](Self::connect), but only the server limits the size of requests, unless `--max-request-bytes` is given.
+    /// Like [`connect`](Self::connect), but only the server limits the size of requests, unless
+    /// `--max-request-bytes` is given.
     pub async fn connect_for_any_size(&self) -> Result<Client, Failure> {
         let mut config = self.config(self.endpoints().await?, true, &self.credentials())?;
         if self.global.max_request_bytes <= 0 {
@@ -114,20 +118,21 @@ impl Context {
         self.connect_to(endpoints, true).await
     }
 
-    /// A client whose calls have no time limit, unless `--command-timeout` was given. Then it waits for a
-    /// server that is down only for that long, too.
+    /// Connects a client whose calls have no timeout, and waits indefinitely for a server that is down. If
+    /// the user set `--command-timeout`, it limits both the calls and the wait.
     pub async fn connect_for_long_job(&self) -> Result<Client, Failure> {
         self.connect_for_long_job_within(Duration::MAX).await
     }
 
-    /// Like [`connect_for_long_job`](Self::connect_for_long_job), but by default it waits for a server that is
-    /// down only for `while_down`.
+    /// Like [`connect_for_long_job`](Self::connect_for_long_job), but without `--command-timeout` the wait
+    /// for a server that is down is limited by `while_down`.
     pub async fn connect_for_long_job_within(&self, while_down: Duration) -> Result<Client, Failure> {
         let endpoints = self.endpoints().await?;
         self.connect_for_long_job_as(&self.credentials(), endpoints, while_down).await
     }
 
-    /// Like [`connect_for_long_job_within`](Self::connect_for_long_job_within), for any cluster.
+    /// Like [`connect_for_long_job_within`](Self::connect_for_long_job_within), but with the given endpoints
+    /// and credentials.
     pub async fn connect_for_long_job_as(
         &self,
         credentials: &Credentials<'_>,
@@ -154,8 +159,9 @@ impl Context {
         self.open(config, Duration::ZERO).await
     }
 
-    /// Creates a client, and waits until it is connected: for `--command-timeout` if that was given, else for
-    /// the longer of the two timeouts. A server that is down gets at least `while_down`.
+    /// Creates a client and waits until it is connected. The limit is `--command-timeout` if the user set it,
+    /// else the longer of the command and dial timeouts. For a server that is down, it is at least
+    /// `while_down`.
     async fn open(&self, config: Config, while_down: Duration) -> Result<Client, Failure> {
         let longer = self.global.command_timeout.max(self.global.dial_timeout);
         let usual = self.long_job_timeout().unwrap_or(longer);
@@ -163,8 +169,8 @@ impl Context {
         connection::open(config, Wait { usual, while_down }).await
     }
 
-    /// The flags of this command line that another one needs to reach the same cluster as the same user. Passwords and
-    /// tokens are left out.
+    /// Returns the flags that another etcdctl command needs to reach the same cluster as the same user.
+    /// Passwords and tokens are omitted.
     pub fn connection_flags(&self) -> Vec<String> {
         let global = &self.global;
         let user = global.user.split(':').next().filter(|_| global.password.is_empty());
@@ -190,7 +196,7 @@ impl Context {
             .collect()
     }
 
-    /// Whether `--endpoints` had an empty entry, as from a variable that is not set.
+    /// Whether `--endpoints` had an empty entry, as an unset shell variable would cause.
     pub fn has_empty_endpoint(&self) -> bool {
         self.given.has_empty_endpoint
     }
@@ -214,8 +220,8 @@ impl Context {
         }
     }
 
-    /// The domain of `--discovery-srv`, which server certificates have to be for: a forged SRV record could
-    /// name any host. `--insecure-discovery` switches this check off.
+    /// Returns the name that server certificates must be valid for with `--discovery-srv`: the domain itself,
+    /// because a forged SRV record could name any host. `--insecure-discovery` disables this check.
     pub fn discovery_server_name(&self) -> Option<String> {
         let domain = &self.global.discovery_srv;
         (!domain.is_empty() && !self.global.insecure_discovery).then(|| domain.clone())
@@ -264,13 +270,14 @@ impl Context {
             tls: credentials.tls()?,
             server_name: credentials.server_name.clone(),
             user: credentials.user()?,
-            // `--dial-timeout=0` sets no limit of its own, so that of the command applies.
+            // `--dial-timeout=0` means no separate limit for dialing, so the command timeout applies.
             dial_timeout: match global.dial_timeout {
                 Duration::ZERO if has_timeout => global.command_timeout,
                 timeout => timeout,
             },
             call_timeout: has_timeout.then_some(global.command_timeout),
-            // A cluster without a leader gets the whole timeout to elect one.
+            // Let only the timeout limit retries, so that a cluster without a leader has all of that time to
+            // elect one.
             max_attempts: if has_timeout { u32::MAX } else { defaults.max_attempts },
             keep_alive_interval: Some(global.keepalive_time).filter(|time| !time.is_zero()),
             keep_alive_timeout: global.keepalive_timeout,
@@ -313,7 +320,7 @@ impl Credentials<'_> {
             Some((name, password)) => (name, password.to_owned()),
             None => (self.user, self.prompt_once()?),
         };
-        // A user without a password can't log in.
+        // A user without a password cannot log in, so connect without a login.
         Ok((!password.is_empty()).then(|| User::Password { name: name.to_owned(), password }))
     }
 
@@ -340,7 +347,8 @@ pub fn print(text: impl AsRef<[u8]>) -> Result<(), Failure> {
     }
 }
 
-/// Prints a line that scripts search for in the log of etcd's etcdctl. A terminal does not show it.
+/// Prints a JSON log line like those of etcd's etcdctl, which scripts search for. It is omitted if standard
+/// error is a terminal.
 pub fn print_log_line(level: &str, message: &str, (name, value): (&str, &str)) {
     if !io::stderr().is_terminal() {
         let value = serde_json::Value::from(value);

@@ -64,7 +64,7 @@ pub async fn run(context: &Context, arguments: &Diff) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The position in [`KINDS`].
+/// Returns the index in [`KINDS`] that describes this difference.
 fn kind(difference: &Difference) -> usize {
     match (&difference.before, &difference.after) {
         (None, _) => 0,
@@ -89,7 +89,7 @@ fn text(difference: &Difference, arguments: &Diff, in_hex: bool) -> String {
     text + &of_values(key, [&old, &new], Secrets::shown_if(arguments.show_secrets), in_hex)
 }
 
-/// The difference between an earlier and a later value, for people.
+/// Formats a unified diff between a key's earlier and later value.
 pub fn of_values(key: &[u8], [old, new]: [&[u8]; 2], secrets: Secrets, in_hex: bool) -> String {
     let is_masked =
         || secrets == Secrets::Masked && [old, new].iter().any(|it| kubernetes::is_secret(key, it));

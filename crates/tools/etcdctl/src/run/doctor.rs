@@ -13,7 +13,7 @@ use crate::failure::Failure;
 use crate::output::{Diagnosis, Output};
 use crate::parse::print_variable_notes;
 
-/// Exit statuses for the gravest finding. Those below are errors of the command itself.
+/// The exit statuses for the most severe finding. Lower statuses mean that the command itself has failed.
 const STATUS_WARNING: u8 = 10;
 const STATUS_CRITICAL: u8 = 20;
 

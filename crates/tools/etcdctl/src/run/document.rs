@@ -1,4 +1,5 @@
-//! Prints an object with one long list as JSON or YAML. The list is printed while it grows.
+//! Streams an object that contains one long list as JSON or YAML, printing the list's items as they are
+//! added.
 
 use super::context::print;
 use crate::failure::Failure;
@@ -9,7 +10,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 
 const YAML_START: &str = "---\n";
 
-/// Standard output for many short texts.
+/// A buffer for standard output, which combines many short writes.
 #[derive(Default)]
 pub struct Buffered(Vec<u8>);
 
@@ -32,7 +33,8 @@ pub struct Document {
 }
 
 impl Document {
-    /// Returns `None` for the format `simple`, and fails for those that have no such output.
+    /// Starts a document. Returns `None` for the format `simple`, and fails for other formats that are
+    /// neither JSON nor YAML.
     pub fn new(style: Style, list_name: &'static str) -> Result<Option<Self>, Failure> {
         Document::after(Vec::new(), style, list_name)
     }
@@ -69,7 +71,7 @@ impl Document {
         self.out.write(&self.style.render_tree(&Value::List(vec![item]))?[YAML_START.len()..])
     }
 
-    /// Adds the fields after the list. There must be at least one.
+    /// Ends the list, and writes the fields that follow it. `fields` must not be empty.
     pub fn finish(mut self, fields: Vec<(&str, Value)>) -> Result<(), Failure> {
         let (end_of_list, start) = match self.style.format {
             Format::Json => ("],".to_owned(), "{"),

@@ -1,4 +1,4 @@
-//! The command `history`: the changes of keys, with their times. They are printed while they are read.
+//! The command `history`: prints the changes of keys with their times, streaming them as they are read.
 
 use std::collections::HashMap;
 use std::ops::{ControlFlow, RangeInclusive};
@@ -20,14 +20,17 @@ use crate::arguments::History;
 use crate::failure::Failure;
 use crate::output::{Format, Output, Style, Value, hex, quoted};
 
-/// The times of lines up to this width are aligned.
+/// The times at the end of lines are aligned in one column. Lines wider than this are ignored when choosing
+/// that column.
 const ALIGNED_WIDTH_MAX: usize = 88;
-/// Changes that are printed together, by number and by size. The first batch determines the column of the times.
+/// The limits of a batch of changes that are printed together, by count and by size. The first batch
+/// determines the column in which times are aligned.
 const BATCH_CHANGES_MAX: usize = 1000;
 const BATCH_BYTES_MAX: usize = 4 << 20;
-/// A longer value is shortened in its line.
+/// The maximum number of bytes of a value that a line shows, unless `--full-values` is set.
 const VALUE_BYTES_MAX: usize = 200;
-/// Values that `--diff` remembers. Beyond this size they are forgotten, and the next version of each key is shown whole.
+/// The maximum total size of the previous values that `--diff` keeps. Beyond it they are all dropped, and the
+/// next version of each key is shown in full.
 const REMEMBERED_BYTES_MAX: usize = 64 << 20;
 
 pub async fn run(context: &Context, arguments: &History) -> Result<(), Failure> {
@@ -87,13 +90,13 @@ struct Printer<'a> {
     count: u64,
     batch: Vec<Change>,
     batch_bytes: usize,
-    /// Empty until it is known.
+    /// The response header to print. Its revision is 0 until the header is known.
     header: ResponseHeader,
-    /// The fields of the response that `document` has before its events.
+    /// The number of response fields that were already written to `document` before the events.
     leading_fields: usize,
-    /// The output in JSON or YAML, from the first batch on.
+    /// The JSON or YAML output. It is created when the first batch is printed.
     document: Option<Document>,
-    /// The column of the times, from the first change with a time on.
+    /// The column at which times are printed. It is set by the first batch in which a change has a time.
     width: Option<usize>,
     has_objects: bool,
     /// The last value of each key, for `--diff`.
@@ -126,7 +129,8 @@ impl<'a> Printer<'a> {
         if self.header.revision == 0 {
             self.header = change.header;
         }
-        // In the other formats, a further batch is a further response.
+        // The other formats print each batch as a separate response, so for them only the size limit starts a
+        // new batch.
         if self.batch_bytes >= BATCH_BYTES_MAX || (is_tree_or_text && self.batch.len() >= BATCH_CHANGES_MAX) {
             self.print_batch()?;
         }
@@ -175,7 +179,8 @@ impl<'a> Printer<'a> {
         Ok(())
     }
 
-    /// The time is last, where it does not move the columns that scripts read.
+    /// Prints one line per change. The time comes last, so that it does not shift the columns that scripts
+    /// read.
     fn print_lines(&mut self, changes: &[Change]) -> Result<(), Failure> {
         let style = LineStyle {
             with_key: self.with_keys,
@@ -209,7 +214,8 @@ impl<'a> Printer<'a> {
         out.flush()
     }
 
-    /// Returns the value before the change, which is empty if it is not known.
+    /// Stores the key's new value for `--diff`, and returns the previous one, which is empty if it is
+    /// unknown.
     fn remember(&mut self, change: &Change) -> Bytes {
         let (key, value) = (&change.kv.key, &change.kv.value);
         let before = self.values.remove(key);
@@ -233,7 +239,8 @@ struct LineStyle {
     secrets: Secrets,
 }
 
-/// Revision, event type, version, key and value. An object of Kubernetes has its name in place of both.
+/// Formats a change as revision, event type, version, key and value. For a Kubernetes object, its name
+/// replaces both key and value.
 fn line(change: &Change, style: LineStyle) -> String {
     let (kv, in_hex) = (&change.kv, style.in_hex);
     let is_masked = style.secrets == Secrets::Masked && kubernetes::is_secret(&kv.key, &kv.value);
@@ -266,7 +273,7 @@ fn shortened(value: &[u8], style: LineStyle) -> String {
     if let Err(error) = str::from_utf8(start)
         && error.error_len().is_none()
     {
-        // The last character is not complete.
+        // The cut has split a UTF-8 character, so drop the partial character.
         start = &start[..error.valid_up_to()];
     }
     format!("{}... ({})", show(start), size(value.len() as u64))
@@ -301,7 +308,7 @@ fn as_watch(changes: &[Change], header: ResponseHeader) -> Output {
     })
 }
 
-/// The name of the list in a watch response.
+/// The name of the field that holds the events in a watch response.
 const EVENTS: &str = "Events";
 
 /// The fields of a watch response other than its events. The header is the first.
@@ -312,7 +319,8 @@ fn response_fields(style: Style, header: ResponseHeader) -> Vec<(String, Value)>
     }
 }
 
-/// The events of a watch response, with times and the names of objects.
+/// Extracts the events from a watch response, and adds to each its time and the name of its Kubernetes
+/// object.
 fn detailed_events(response: Value, changes: &[Change]) -> Vec<Value> {
     let Value::Map(fields) = response else {
         return Vec::new();

@@ -25,7 +25,8 @@ pub struct Response {
     pub body: String,
 }
 
-/// Requests a path of the member at an endpoint. `token` is the header `Authorization`, if one is needed.
+/// Sends a GET request for `path` to the member at `endpoint`. `token` is the value of the `Authorization`
+/// header, if one is needed.
 pub async fn get(
     context: &Context,
     endpoint: &str,
@@ -59,7 +60,8 @@ pub async fn report(context: &Context, endpoint: &str, authorization: Option<&st
     Some(serde_json::from_str::<Insight>(&response.body).ok()?.member)
 }
 
-/// The header `Authorization` for a user. It needs no leader, and outlasts a restart of the member.
+/// Returns the `Authorization` header for a user. A password is sent as Basic authentication, which needs no
+/// leader and stays valid when the member restarts.
 pub fn authorization(user: User) -> String {
     match user {
         User::Password { name, password } => {
@@ -89,7 +91,8 @@ fn server_at(context: &Context, endpoint: &str) -> Result<http_probe::Server, St
     server(context, target, tls, server_name).map_err(|error| error.to_string())
 }
 
-/// A server to connect to within `--dial-timeout`. Its certificate must have `server_name`, or else its host.
+/// Describes an HTTP server that is dialed with `--dial-timeout`. With TLS, its certificate must be valid for
+/// `server_name`, or for the target's host if that is `None`.
 pub fn server(
     context: &Context,
     target: Target,

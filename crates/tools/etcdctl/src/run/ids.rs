@@ -9,12 +9,12 @@ use proto::etcdserverpb::{Member, MemberListRequest};
 use super::context::{one_argument, text};
 use crate::failure::Failure;
 
-/// Parses a hexadecimal number, or a decimal one if its digits are too many for a hexadecimal `u64`.
+/// Parses an ID as hexadecimal, or as decimal if it has too many digits for a hexadecimal `u64`.
 fn number(word: &str) -> Option<u64> {
     match word.strip_prefix("0x").or_else(|| word.strip_prefix("0X")) {
         Some(digits) if !digits.starts_with('+') => u64::from_str_radix(digits, 16).ok(),
         None if !word.starts_with('+') => u64::from_str_radix(word, 16).ok().or_else(|| word.parse().ok()),
-        // These functions would accept the sign.
+        // Reject a leading `+`, which `from_str_radix` and `parse` would accept.
         _ => None,
     }
 }
@@ -36,7 +36,7 @@ pub async fn member_argument(client: &Client, word: &OsString) -> Result<u64, Fa
     let request = MemberListRequest { linearizable: false };
     let listed = match client.member_list(request).await {
         Ok(listed) => listed.members,
-        // The command itself will return the error.
+        // A numeric ID works without the list. The command's own request will report the error.
         Err(_) if number(&word).is_some() => Vec::new(),
         Err(error) => return Err(error.into()),
     };
@@ -46,7 +46,8 @@ pub async fn member_argument(client: &Client, word: &OsString) -> Result<u64, Fa
 fn member(word: &str, members: &[Member]) -> Result<u64, Failure> {
     let bad =
         |why: &str| Failure::arguments(format!("bad member ID arg ({word:?} {why}), expecting ID in Hex"));
-    // A member that has not started has an empty name, and so has a script's variable that is not set.
+    // An empty argument, as from an unset shell variable, must not match the empty name of a member that has
+    // not started.
     if word.is_empty() {
         return Err(bad("is empty").advice("`etcdctl member list` shows the IDs."));
     }

@@ -39,7 +39,8 @@ impl Signals {
     }
 }
 
-/// Runs `work` until a signal arrives. Then `work` is dropped, which removes its temporary files.
+/// Runs `work` until it finishes or a signal arrives. On a signal, `work` is dropped, which removes its
+/// temporary files.
 pub async fn interruptible<T>(
     work: impl Future<Output = Result<T, impl Into<Failure>>>,
 ) -> Result<T, Failure> {

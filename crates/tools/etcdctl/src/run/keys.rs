@@ -15,8 +15,8 @@ use crate::failure::{ExitReason, Failure};
 use crate::output::{Format, Output, Style, count, quoted};
 use crate::ranges;
 
-/// How long `del` waits before it deletes a range that was given without `--range`, so that the user can
-/// interrupt it.
+/// The delay before `del` deletes a range that was given without `--range`. It gives the user time to
+/// interrupt the command.
 const DELETE_DELAY: Duration = Duration::from_secs(2);
 
 pub async fn get(context: &Context, get: &Get) -> Result<(), Failure> {
@@ -137,7 +137,7 @@ pub async fn put(context: &Context, put: &Put) -> Result<(), Failure> {
     context.show(&Output::Put(response))
 }
 
-/// If the value is not among the arguments, `read_value` supplies it.
+/// Builds the request for `put`. If the value is not among the arguments, `read_value` supplies it.
 pub fn put_request(put: &Put, read_value: impl FnOnce() -> Option<Vec<u8>>) -> Result<PutRequest, Failure> {
     const NEEDS: &str = "put command needs 1 argument and input from stdin or 2 arguments";
     let key = match &put.words[..] {
@@ -231,7 +231,7 @@ pub async fn compaction(context: &Context, compaction: &Compaction) -> Result<()
     let request = CompactionRequest { revision, physical: compaction.physical };
     let work = async {
         match client.compact(request).await {
-            // With `--current`, a store that is already compacted that far is the wanted result.
+            // With `--current`, it is not an error if the store is already compacted to this revision.
             Err(error) if compaction.current && error.kind() == Some(ErrorKind::Compacted) => {
                 Ok(Default::default())
             }

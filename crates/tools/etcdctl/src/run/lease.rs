@@ -47,7 +47,8 @@ pub async fn run(context: &Context, lease: Lease) -> Result<(), Failure> {
     }
 }
 
-/// For any error of these commands, etcd's etcdctl exits with the status for connections.
+/// Converts an error of `lease timetolive`, `list` or `keep-alive`. For these commands, etcd's etcdctl always
+/// exits with the status for connection errors.
 fn connection_failure(error: client::Error) -> Failure {
     Failure { status: ExitReason::Connection as u8, ..error.into() }
 }

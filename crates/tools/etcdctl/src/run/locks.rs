@@ -30,14 +30,15 @@ pub async fn lock(context: &Context, lock: &Lock) -> Result<(), Failure> {
     };
     let client = context.connect_for_long_job().await?;
     let session = Session::new(&client, lock.ttl).await?;
-    // Signals are handled until after the release, because `timeout` sends each signal twice.
+    // Keep handling signals until the lock is released, because the `timeout` utility sends each signal
+    // twice.
     let mut signals = Signals::new()?;
     let held = hold_lock(context, &client, &session, &bytes(name), command, &mut signals).await;
     release(context, session, &mut signals, held, lost).await
 }
 
-/// Closes the session, which releases what it holds. If the lease is gone already, the lock or the leadership
-/// was lost earlier, and `lost` gives the error. After a signal, the cluster has `--command-timeout` to respond.
+/// Closes the session, which releases its lock or leadership. If the lease is already gone, that was lost
+/// earlier, and `lost` supplies the error. After a signal, the cluster has `--command-timeout` to respond.
 async fn release(
     context: &Context,
     session: Session,
@@ -92,8 +93,8 @@ async fn hold_lock(
     }
 }
 
-/// Runs a command while the lock is held, and exits with its status. As in etcd, the command has no standard
-/// input, which may be that of a loop around etcdctl.
+/// Runs a command while the lock is held, and exits with its status. As in etcd, the command gets no standard
+/// input, because a shell loop around etcdctl may be reading from it.
 async fn execute(session: &Session, command: &[OsString], key: &Bytes, revision: i64) -> Result<(), Failure> {
     let mut process = Command::new(&command[0]);
     let process = process

@@ -36,10 +36,11 @@ pub struct Responding {
     pub notices: Vec<String>,
 }
 
-/// Finds all members. A member is called at the endpoint of `--endpoints` that leads to it, since this may be
-/// a tunnel or a forwarded port, or else at the client URLs that it announces.
+/// Finds all members and queries their status. An endpoint from `--endpoints` that leads to a member is
+/// preferred, since it may be a tunnel or a forwarded port. Other members are called at their advertised
+/// client URLs.
 ///
-/// Also returns the servers at the endpoints that the member list lacks.
+/// Also returns the servers that respond at a given endpoint but are not in the member list.
 pub async fn find(client: &Client) -> Result<(Vec<FoundMember>, Vec<Responding>), client::Error> {
     let endpoints = client.endpoints();
     let responses = join_all(endpoints.iter().map(|endpoint| call(client, endpoint))).await;
@@ -50,8 +51,8 @@ pub async fn find(client: &Client) -> Result<(Vec<FoundMember>, Vec<Responding>)
             responding.push(response);
         }
     }
-    // Any voter can list the others, and one that has responded does not hang. A serializable request also works
-    // while there is no leader.
+    // Get the member list from a voter that has just responded, so that the call does not hang. A
+    // serializable request also works while there is no leader.
     let voters = responding.iter().filter(|member| !member.status.is_learner);
     let lister = match voters.max_by_key(|member| member.status.raft_applied_index) {
         Some(member) => client.at(&member.endpoint)?,
@@ -59,7 +60,8 @@ pub async fn find(client: &Client) -> Result<(Vec<FoundMember>, Vec<Responding>)
     };
     let request = MemberListRequest { linearizable: false };
     let list = lister.member_list(request).await?;
-    // A server of another cluster has the same member ID if it has the same URL and token.
+    // Compare the cluster ID too: a server of another cluster has the same member ID if it has the same peer
+    // URL and cluster token.
     let cluster_id = list.header.unwrap_or_default().cluster_id;
     let found = list.members.into_iter().map(|member| {
         let known = responding

@@ -79,8 +79,8 @@ struct Mirror {
 }
 
 impl Mirror {
-    /// Copies changes from revision `first` on until an error occurs. If `first` is 1 or less, copies all
-    /// current keys before.
+    /// Copies changes from revision `first` on until an error occurs. If `first` is 1 or less, it begins by
+    /// copying all current keys.
     async fn run(&mut self, first: i64) -> Result<(), Failure> {
         let next = match first {
             ..=1 => self.copy_current_keys().await? + 1,
@@ -120,7 +120,8 @@ impl Mirror {
         Ok(revision)
     }
 
-    /// Copies events. Those of one revision go into one transaction, unless that would become too large.
+    /// Applies events to the destination. The events of one revision share a transaction, unless that would
+    /// become too large.
     async fn copy_events(&mut self, events: Vec<Event>) -> Result<(), Failure> {
         let revision = |event: &Event| event.kv.as_ref().map_or(0, |pair| pair.mod_revision);
         for together in events.chunk_by(|left, right| revision(left) == revision(right)) {
@@ -175,7 +176,7 @@ impl Mirror {
         }))
     }
 
-    /// The key at the destination.
+    /// Maps a source key to its destination key by replacing the prefix.
     fn dest_key(&self, key: &[u8]) -> Vec<u8> {
         [&self.dest_prefix, key.strip_prefix(&self.prefix[..]).unwrap_or(key)].concat()
     }
@@ -191,9 +192,9 @@ fn is_too_large(error: &client::Error) -> bool {
         || matches!(error.kind(), Some(ErrorKind::TooManyOps | ErrorKind::RequestTooLarge))
 }
 
-/// The last event of each key, in reverse order. A transaction of ours may change a key only once, but the
-/// source can send two events of one revision for it: etcd accepts a transaction that deletes a range and
-/// then writes a key in it.
+/// Returns the last event of each key, in reverse order. A transaction sent to the destination may change a
+/// key only once, but the source can have two events for a key in one revision: etcd accepts a transaction
+/// that deletes a range and then writes a key in it.
 fn last_event_of_each_key(events: &[Event]) -> Vec<&Event> {
     let mut seen = HashSet::new();
     let key = |event: &Event| event.kv.as_ref().map(|pair| pair.key.clone());

@@ -16,7 +16,8 @@ use crate::ranges;
 
 pub const OTHER_SOURCES: &str = "--from reads a backup, a data directory, or the URL of an archive.";
 
-/// Like [`selection`], but first refuses keys that may be a part of one of the times.
+/// Like [`selection`], but first rejects key arguments that may be the rest of an unquoted time in one of the
+/// flags in `times`.
 pub fn checked_selection(
     command: &str,
     keys: &Keys,
@@ -50,7 +51,8 @@ pub fn selection(command: &str, keys: &Keys) -> Result<Selection, Failure> {
     }
 }
 
-/// The moment of `--at` or `--rev`, if one is given. The names of both flags begin with `prefix`.
+/// Returns the moment that `--at` or `--rev` selects, if either is set. `prefix` is prepended to the flags'
+/// names in errors, as in `--to-at`.
 pub fn moment(prefix: &str, at: Option<&str>, revision: i64) -> Result<Option<Moment>, Failure> {
     match at {
         Some(_) if revision != 0 => Err(Failure::arguments(format!(
@@ -69,12 +71,13 @@ pub fn time(flag: &str, text: &str) -> Result<Moment, Failure> {
     Ok(Moment::Time(secs.map_err(|why| Failure::arguments(format!("--{flag}: {why}")))?))
 }
 
-/// A time selects the start of its second, but `now` must include the writes since then.
+/// Maps the word `now` to the latest revision. Parsed as a time, it would select the start of the current
+/// second and miss the writes since then.
 pub fn present(text: &str) -> Option<Moment> {
     text.trim().eq_ignore_ascii_case("now").then_some(Moment::Latest)
 }
 
-/// The source that `--from` or a flag like it names; the cluster if there is none.
+/// Returns the source that `place`, the value of `--from` or `--to`, names. The default is the cluster.
 pub async fn source(context: &Context, place: Option<&str>, past: &Past) -> Result<Source, Failure> {
     use_temp_dir(past);
     Ok(match place {
@@ -102,7 +105,7 @@ fn is_url(place: &str) -> bool {
     scheme.is_some_and(|scheme| !scheme.contains('/'))
 }
 
-/// Refuses the flags for an archive if none of the places is one.
+/// Rejects `--archive-key-file` and `--history` unless `--from` or `other_place` is the URL of an archive.
 pub fn check_archive_flags(past: &Past, other_place: Option<&str>) -> Result<(), Failure> {
     let has_archive = past.from.as_deref().into_iter().chain(other_place).any(is_url);
     if !has_archive && (past.archive_key_file.is_some() || past.history.is_some()) {
@@ -112,7 +115,7 @@ pub fn check_archive_flags(past: &Past, other_place: Option<&str>) -> Result<(),
     }
 }
 
-/// The state that `get`, `ls` or `tree` reads.
+/// Opens the state of the keys that `get`, `ls` or `tree` reads, as selected by `--at`, `--rev` and `--from`.
 pub async fn state(
     context: &Context,
     selection: &Selection,
@@ -129,7 +132,8 @@ pub async fn state(
     Ok(state)
 }
 
-/// The earlier moment of `diff` or `undo`. `None` if the source or the namespace determines it.
+/// Returns the moment that `diff` compares from or `undo` goes back to. Returns `None` if it is implied by
+/// `--from` or by the deletion of the selected namespace.
 pub fn earlier_moment(selection: &Selection, past: &Past, revision: i64) -> Result<Option<Moment>, Failure> {
     let moment = moment("", past.at.as_deref(), revision)?;
     if revision < 0 || (moment.is_none() && past.from.is_none() && selection.namespace().is_none()) {
@@ -169,7 +173,7 @@ pub fn warn(warning: Option<&str>) {
     }
 }
 
-/// For example `revision 12 (2026-12-26 14:05:00 +01:00) of the archive`.
+/// Describes a state for messages, for example `revision 12 (2026-12-26 14:05:00 +01:00) of the archive`.
 pub fn describe(state: &KeyState, source: &Source, moment: Moment) -> String {
     let time = match moment {
         Moment::Time(secs) => format!(" ({})", human_time::format(secs)),
@@ -184,12 +188,13 @@ pub fn describe(state: &KeyState, source: &Source, moment: Moment) -> String {
     format!("revision {}{time}{place}", state.revision)
 }
 
-/// The name of a key for people: kind and name for an object of Kubernetes.
+/// Formats a key for display. A Kubernetes object is shown by its kind and name instead.
 pub fn label(key: &[u8], object: Option<&str>, in_hex: bool) -> String {
     undo::harmless(&printable(object.filter(|_| !in_hex).map_or(key, str::as_bytes), in_hex))
 }
 
-/// A sentence about what may have been meant by a selection without keys. It begins with a space, or is empty.
+/// Returns a hint at what the user may have meant by a selection that matches no keys. The hint begins with a
+/// space, or is empty.
 pub fn other_selection(selection: &Selection) -> &'static str {
     match selection.likely_meant() {
         Some(_) if matches!(selection.form(), Form::Key(key) if !key.contains(&b'*')) => {

@@ -1,5 +1,6 @@
-//! The commands of etcdctl 3.5 that have moved to `etcdutl`. Recovery scripts still call them, often after they have
-//! removed the data directory, so this process becomes `etcdutl`. Each function returns only if that fails.
+//! Forwards the commands of etcdctl 3.5 that have moved to `etcdutl`. Recovery scripts still call them, often
+//! after they have removed the data directory, so this process replaces itself with `etcdutl` by `exec`. Each
+//! function returns only if that fails.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::process::CommandExt;
@@ -40,7 +41,8 @@ fn flag(name: &str, value: impl AsRef<OsStr>) -> OsString {
     flag
 }
 
-/// Uses the `etcdutl` beside this binary, which has the same release, or else searches `PATH`.
+/// Executes `etcdutl`. The one beside this binary is preferred because it is of the same release. Otherwise
+/// `PATH` is searched.
 fn run(command: &str, flags: impl IntoIterator<Item = OsString>, files: &[OsString]) -> Failure {
     eprintln!("Deprecated: Use `etcdutl {command}` instead.");
     let program = std::env::current_exe()

@@ -6,7 +6,7 @@ use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use crate::failure::Failure;
 use crate::ranges::Range;
 
-/// Keys per page. With values of usual size, a page has some hundred kilobytes.
+/// The number of keys per page. With values of typical size, a page is a few hundred kilobytes.
 const PAGE_KEYS: i64 = 1000;
 
 pub struct Pages<'a> {

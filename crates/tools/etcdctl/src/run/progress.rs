@@ -31,8 +31,8 @@ pub async fn wait_with_progress<T>(
         while let Some(stream) = &mut responses {
             match stream.next().await {
                 Some(Ok(update)) => return update,
-                // The job has not begun yet. Or the reports were about a job of the same kind that another
-                // client requested or that runs on another member.
+                // The stream ended, so subscribe again. Either the job has not begun yet, or the reports were
+                // about another job of the same kind, started by another client or on another member.
                 None => {
                     sleep(RETRY_INTERVAL).await;
                     responses = Some(client.progress(job));

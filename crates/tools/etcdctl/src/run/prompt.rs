@@ -7,8 +7,8 @@ use std::os::fd::AsFd;
 use rustix::process::{Signal, getpid, kill_process};
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr};
 
-/// The longest password that is read from a pipe, which is also the longest line of a terminal. The rest of a
-/// longer line stays unread.
+/// The maximum length of a password read from a pipe, equal to the longest line that a terminal accepts. The
+/// rest of a longer line stays unread.
 const LINE_MAX: usize = 4096;
 
 /// Prompts for a password. At a terminal the input is not shown. From a pipe exactly one line is read.
@@ -21,7 +21,8 @@ pub fn password(prompt: &str) -> io::Result<String> {
 fn read_from_pipe(prompt: &str) -> io::Result<Vec<u8>> {
     print!("{prompt}");
     let mut line = Vec::new();
-    // Rust's buffered standard input would also take what follows the line, which others may want to read.
+    // Read unbuffered: Rust's `Stdin` would also consume the input after this line, which other readers may
+    // need.
     let mut input = File::from(io::stdin().as_fd().try_clone_to_owned()?);
     let mut byte = [0];
     while line.len() < LINE_MAX && input.read(&mut byte)? == 1 && byte != *b"\n" {
@@ -33,7 +34,8 @@ fn read_from_pipe(prompt: &str) -> io::Result<Vec<u8>> {
 
 fn read_from_terminal(prompt: &str) -> io::Result<Vec<u8>> {
     let mut terminal = File::from(io::stdin().as_fd().try_clone_to_owned()?);
-    // A process that a tool has started at a pseudoterminal may have no controlling terminal.
+    // Fall back to standard error: a process that a tool has started on a pseudoterminal may have no
+    // controlling terminal.
     let mut screen: Box<dyn Write> = match OpenOptions::new().write(true).open("/dev/tty") {
         Ok(screen) => Box::new(screen),
         Err(_) => Box::new(io::stderr()),
@@ -41,11 +43,11 @@ fn read_from_terminal(prompt: &str) -> io::Result<Vec<u8>> {
     let before = tcgetattr(&terminal)?;
     let interrupt = before.special_codes[SpecialCodeIndex::VINTR];
     let mut without_echo: Termios = before.clone();
-    // If Ctrl-C killed the process here, the terminal would no longer show input. So Ctrl-C only ends the
-    // line, and the process sends itself the signal after it has restored the terminal.
+    // If Ctrl-C killed the process here, echo would stay off. So Ctrl-C only ends the line, and the process
+    // sends itself the signal after it has restored the terminal.
     without_echo.local_modes.remove(LocalModes::ECHO | LocalModes::ISIG);
     without_echo.special_codes[SpecialCodeIndex::VEOL] = interrupt;
-    // Input is not discarded, because scripts send the password before the prompt.
+    // Do not discard pending input, because scripts send the password before the prompt appears.
     tcsetattr(&terminal, OptionalActions::Now, &without_echo)?;
     let line = screen.write_all(prompt.as_bytes()).and_then(|()| read_line(&mut terminal));
     tcsetattr(&terminal, OptionalActions::Now, &before)?;
@@ -66,7 +68,7 @@ fn read_line(terminal: &mut File) -> io::Result<Vec<u8>> {
     Ok(line)
 }
 
-/// Asks a question on standard error. Returns whether the response is `y` or `yes`.
+/// Prints a question to standard error, and returns whether the user answers `y` or `yes`.
 pub fn confirm(question: &str) -> io::Result<bool> {
     eprint!("{question} [y/N] ");
     io::stderr().flush()?;

@@ -1,4 +1,5 @@
-//! `endpoint refetch` and `endpoint keep`: an operator's decisions about the data of a member.
+//! The commands `endpoint refetch` and `endpoint keep`, with which an operator decides whether a member
+//! replaces its data or keeps it.
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -37,7 +38,7 @@ pub async fn refetch(
          data; `etcdctl endpoint status` then shows whether it still differs.\n"
     );
     context::print(text)?;
-    // The report is not available at a Unix socket.
+    // Without the member's report, which is not available over a Unix socket, the outcome cannot be awaited.
     let Some(before) = before else { return Ok(()) };
     let started = |report: &MemberReport| report.time - report.uptime_secs as i64;
     loop {
@@ -46,7 +47,8 @@ pub async fn refetch(
         if now.set_aside.iter().any(|it| before.set_aside.iter().all(|old| old.path != it.path)) {
             return Ok(());
         }
-        // Both times are rounded, and a fetch takes longer than that to fail.
+        // A later start time means that the member has restarted without replacing its store. Allow one
+        // second because both times are rounded; a fetch takes longer than that to fail.
         if started(&now) > started(&before) + 1 {
             let failure = Failure::error(format!("{endpoint} has not got the state, and keeps its own"));
             return Err(failure
@@ -76,7 +78,8 @@ pub async fn keep(context: &Context, endpoints: Vec<String>) -> Result<(), Failu
     result
 }
 
-/// A member that has halted refuses the client's usual connection, so this does not wait for one.
+/// Sends the `Keep` request without first waiting for a connection, because a halted member refuses the
+/// client's usual connection.
 async fn keep_at(context: &Context, endpoint: &str) -> Result<KeepResponse, Failure> {
     let config = context.config(vec![endpoint.to_owned()], true, &context.credentials())?;
     Ok(connection::create(config).await?.keep(KeepRequest {}).await?)

@@ -1,7 +1,7 @@
 //! `member replace`: gives a member that has lost its data a new ID, by ordinary membership requests. A
 //! Keelson server does the same for itself; this command also works for members of etcd.
 //!
-//! A removal can't be undone, so all that could make the rest fail is checked before it.
+//! A removal cannot be undone, so everything that could make the later steps fail is checked first.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -26,7 +26,8 @@ use crate::output::Output;
 const CONNECTIONS_END_WITHIN: Duration = Duration::from_secs(10);
 /// Pause between attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// Attempts to add the member. The cluster may count connections as unhealthy until they are 5 s old.
+/// The maximum number of attempts to add the member. Retries are needed because the cluster may count
+/// connections as unhealthy until they are 5 s old.
 const ADD_ATTEMPTS: u32 = 60;
 
 pub async fn replace(context: &Context, words: &[OsString]) -> Result<(), Failure> {
@@ -62,9 +63,10 @@ pub async fn replace(context: &Context, words: &[OsString]) -> Result<(), Failur
     promote(context, &client, new_id).await
 }
 
-/// The IDs of the members that run. Fails unless `lost` is known not to be one of them.
+/// Returns the IDs of the running members. Fails unless `lost` is known to be stopped.
 ///
-/// The other members are asked too, because the client URLs of a healthy member may be out of reach from here.
+/// The other members' connections to `lost` are checked too, because a healthy member's client URLs may be
+/// unreachable from this machine.
 async fn running_without(
     context: &Context,
     responding: &[Responding],
@@ -107,16 +109,17 @@ async fn running_without(
 
 async fn metrics_of(context: &Context, member: &Responding) -> Option<Metrics> {
     let metrics = http::metrics(context, &member.endpoint).await.ok()?;
-    // A proxy has other metrics.
+    // Ignore metrics without a server ID: they come from a proxy, not from a member.
     metrics.all("etcd_server_id").next()?;
     Some(metrics)
 }
 
-/// Whether no member has received a message from `id` between two reports, although the leader is among them. A running
-/// member responds to each heartbeat.
+/// Whether no member has received a message from `id` between two readings of the metrics. The leader must be
+/// among the members read, because a running member responds to each of its heartbeats.
 ///
-/// A Go member that has joined a cluster can count another one as connected for ever: it counts the connection that it
-/// used before it knew the membership, and never closes that one.
+/// The connection metrics alone are not enough. A Go member that has joined a cluster can count a peer as
+/// connected forever: it counts the connection that it used before it knew the membership, and never closes
+/// it.
 fn was_silent(id: u64, before: &[Option<Metrics>], after: &[Option<Metrics>]) -> bool {
     let from = format!("{id:x}");
     let received = |metrics: &Metrics| {
@@ -136,7 +139,8 @@ fn was_silent(id: u64, before: &[Option<Metrics>], after: &[Option<Metrics>]) ->
 fn check_quorum(members: &[Member], running: &BTreeSet<u64>, lost: &Member) -> Result<(), Failure> {
     let voters: Vec<&Member> = members.iter().filter(|member| !member.is_learner).collect();
     let running = voters.iter().filter(|member| running.contains(&member.id)).count();
-    // A cluster counts a new member as a voter that is down, unless it has only one voter.
+    // When adding a member, the cluster counts it as a voter that is down, unless the cluster has only one
+    // voter.
     let counted = voters.len() + usize::from(lost.is_learner && voters.len() > 1);
     let quorum = counted / 2 + 1;
     if running >= quorum {
@@ -177,7 +181,7 @@ async fn check_room_for_learner(
     )))
 }
 
-/// The value of `--max-learners` of a member, if it shows it.
+/// Returns a member's `--max-learners` setting, if the member exposes it.
 async fn learners_max(context: &Context, client: &Client, member: &Responding) -> Option<usize> {
     const FLAG: &str = "max-learners";
     let token = client.current_token();
@@ -191,7 +195,7 @@ async fn learners_max(context: &Context, client: &Client, member: &Responding) -
     doctor::setting(&command_line, &[], FLAG)?.parse().ok()
 }
 
-/// The commands that replace a member without the checks.
+/// Returns advice with the commands that replace the member manually, without this command's checks.
 fn steps(lost: &Member) -> String {
     format!(
         "run `etcdctl member remove {:x}` and `etcdctl member add {} --learner --promote --peer-urls={}`",
@@ -241,7 +245,7 @@ async fn promote(context: &Context, client: &Client, id: u64) -> Result<(), Fail
             Ok(response) => return context.show(&Output::MemberPromote(id, response)),
             Err(error) => match error.kind() {
                 Some(ErrorKind::LearnerNotReady | ErrorKind::Unhealthy) => sleep(RETRY_PAUSE).await,
-                // A leader in Go or of an older release may not have applied the addition yet.
+                // A leader that runs etcd or an older Keelson release may not have applied the addition yet.
                 Some(ErrorKind::MemberNotFound) if is_member(client, id).await? => sleep(RETRY_PAUSE).await,
                 // An earlier attempt succeeded, but its response was lost.
                 Some(ErrorKind::MemberNotLearner) => return Ok(()),

@@ -1,7 +1,8 @@
-//! `member set`: adds, promotes and removes members until the cluster has those of a list.
+//! `member set`: adds, promotes and removes members until the membership matches a given list.
 //!
-//! Each step is [decided](plan) from the current state of the cluster and its refusals. So the command can be interrupted and
-//! repeated, and a request whose response is lost needs no special care.
+//! Each step is [decided](plan) anew from the cluster's current state and from the requests that it has
+//! refused. The command can therefore be interrupted and repeated, and a lost response needs no special
+//! handling.
 
 mod plan;
 
@@ -24,11 +25,11 @@ use crate::failure::{ExitReason, Failure};
 use crate::output::Output;
 use plan::{ListedMember, MemberStep, Slip};
 
-/// Pause before a step that was not possible is decided again.
+/// The pause after a step could not be taken, before the next step is chosen.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// The refusals in a row after which a cluster counts as unhealthy. A healthy one refuses changes for 5 s after a member
-/// has connected.
+/// The number of consecutive refusals after which the cluster counts as unhealthy. Even a healthy cluster
+/// refuses changes for 5 s after a member has connected.
 const REFUSALS_MAX: u32 = 14;
 
 const SYNTAX: &str = "List all members as in --initial-cluster: NAME=PEER_URL,NAME=PEER_URL.";
@@ -44,7 +45,7 @@ pub async fn run(
     };
     let wanted = parse(&text(list)?)?;
     let began = Instant::now();
-    // The members may start after this command, as the pods of a chart do.
+    // Wait for the cluster, because its members may start after this command, as the pods of a Helm chart do.
     let while_down = if dry_run { Duration::ZERO } else { timeout };
     let client = context.connect_within(while_down).await?;
     if dry_run {
@@ -77,7 +78,7 @@ fn parse(list: &str) -> Result<InitialCluster, Failure> {
     Ok(wanted)
 }
 
-/// Takes steps until none is left. Returns the members.
+/// Takes steps until the membership matches `wanted`, and returns the final member list.
 async fn reach(
     client: &Client,
     wanted: &InitialCluster,
@@ -92,7 +93,8 @@ async fn reach(
                 let Some(step) = plan::next_step(wanted, &members, refusals >= REFUSALS_MAX)? else {
                     return Ok(observed.list);
                 };
-                // The members at the given endpoints may all be removed.
+                // Add the other voters as endpoints, because all members at the given endpoints may get
+                // removed.
                 let found = observed
                     .voters()
                     .map(|voter| voter.endpoint.clone())
@@ -121,7 +123,7 @@ async fn take(
     wanted: &InitialCluster,
     step: &MemberStep,
 ) -> Result<(), client::Error> {
-    // Only the leader accepts a handover. Any voter forwards the other requests.
+    // Only the leader accepts a leadership transfer. Any voter forwards the other requests.
     let client = observed.client_of_leader_or_voter(client)?;
     match step {
         MemberStep::Add(name) => {
@@ -146,7 +148,8 @@ async fn take(
     Ok(())
 }
 
-/// Whether the cluster is not ready for a step, or has changed since the step was decided.
+/// Whether a step should be planned again after this error: the cluster is not ready for it, or has changed
+/// since the step was chosen.
 fn is_temporary(error: &client::Error) -> bool {
     use ErrorKind::*;
     let changed = [
@@ -182,7 +185,8 @@ impl Observed {
             responding: members::responding(&found).cloned().collect(),
             others,
         };
-        // The list by which they were found may lack the previous step.
+        // Read the list again, linearizably: the one that `members::find` used may not reflect the previous
+        // step yet.
         let lister = observed.client_of_leader_or_voter(client)?;
         observed.list = lister.member_list(MemberListRequest { linearizable: true }).await?;
         Ok(observed)

@@ -22,8 +22,8 @@ use crate::failure::{ExitReason, Failure};
 /// Length of the SHA-256 at the end of a backup.
 const CHECKSUM_BYTES: usize = 32;
 
-/// The default time that a backup waits for a server that is down. That covers a restart. etcd's etcdctl waits
-/// without end, so that a job that runs regularly never reports its failure.
+/// The default time that `snapshot save` waits for a server that is down, long enough for a restart. etcd's
+/// etcdctl waits forever, so a scheduled backup job would never report its failure.
 const SERVER_WAIT: Duration = Duration::from_secs(60);
 
 pub async fn run(context: &Context, snapshot: Snapshot) -> Result<(), Failure> {
@@ -77,9 +77,10 @@ async fn save(context: &Context, path: &Path) -> Result<(), Failure> {
 /// The destination of a backup.
 #[derive(Clone)]
 enum Target {
-    /// A temporary file, which gets its name when the backup is complete.
+    /// A regular file. The backup is written to the temporary file `part`, which is renamed when it is
+    /// complete.
     File { part: PathBuf },
-    /// A FIFO or a device, which must not be replaced.
+    /// A FIFO or a device, which is written directly because it must not be replaced.
     Special(PathBuf),
     /// Standard output: `-`, or a path such as `/dev/stdout`.
     Stdout,
@@ -88,7 +89,8 @@ enum Target {
 impl Target {
     fn of(path: &Path) -> Result<Self, Failure> {
         let stdout = stdout().and_then(|stdout| stdout.metadata());
-        // A regular file that standard output is redirected to is still replaced as a whole.
+        // Only a symbolic link or a FIFO counts as standard output. A regular file is replaced as usual, even
+        // if standard output is redirected to it.
         let is_stdout = |found: &std::fs::Metadata| {
             let is_same = stdout.as_ref().is_ok_and(|it| (it.dev(), it.ino()) == (found.dev(), found.ino()));
             is_same && (path.is_symlink() || found.file_type().is_fifo())
@@ -120,7 +122,7 @@ impl Target {
         }
     }
 
-    /// `bytes` is the size of the backup, once that is known.
+    /// Converts a write error into a failure. `bytes` is the size of the backup, if already known.
     fn failure(&self, error: &io::Error, bytes: Option<u64>) -> Failure {
         match self {
             Target::File { part } => write_failure(part, error, bytes),
@@ -135,7 +137,8 @@ fn stdout() -> io::Result<File> {
     io::stdout().as_fd().try_clone_to_owned().map(File::from)
 }
 
-/// Runs `work` on another thread, so that the connection and the timeout are served while a pipe is full.
+/// Runs `work` on another thread, so that the connection and the timeout keep working while a write blocks on
+/// a full pipe.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     spawn_blocking(work).await?
 }
@@ -157,7 +160,7 @@ fn write_failure(path: &Path, error: &io::Error, bytes: Option<u64>) -> Failure 
 
 fn publish(part: &Path, path: &Path) -> io::Result<()> {
     match disk::publish(&RealDisk, &*RealDisk.open(part)?, part, path, IfTaken::Replace) {
-        // A directory that may be written but not read cannot be synced.
+        // The rename succeeded, but a directory without read permission cannot be synced. Accept that.
         Err(error) if error.kind() == ErrorKind::PermissionDenied && !part.exists() => Ok(()),
         published => published,
     }
@@ -195,7 +198,7 @@ async fn receive(client: &Client, target: &Target) -> Result<String, Failure> {
     Ok(version)
 }
 
-/// Computes the SHA-256 of all bytes but the last 32, which are the expected value.
+/// Verifies a backup as it streams in: hashes all bytes but the last 32, which hold the expected SHA-256.
 #[derive(Default)]
 struct Checksum {
     hash: Sha256,

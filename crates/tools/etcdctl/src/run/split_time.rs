@@ -1,10 +1,12 @@
-//! Recognizes a time that has lost its quotes. In `KEY --at 2026-12-26 14:05`, the last word would be the end of a range.
+//! Detects a time that the shell has split because it was not quoted. In `KEY --at 2026-12-26 14:05`, the
+//! last word would otherwise be taken as the end of a key range.
 
 use std::ffi::OsString;
 
 use crate::failure::Failure;
 
-/// The other reading of a command line.
+/// An alternative interpretation of a command line, in which some positional arguments belong to a flag's
+/// time.
 #[derive(Debug, PartialEq)]
 pub struct SplitTime {
     /// The words that may belong to the time.
@@ -15,7 +17,7 @@ pub struct SplitTime {
     pub words: Vec<OsString>,
 }
 
-/// Fails if the time of one of these flags may continue in the arguments.
+/// Fails if positional arguments may be the rest of an unquoted time in one of the flags in `times`.
 pub fn refuse(times: &[(&str, &Option<String>)], words: &[OsString], needs_key: bool) -> Result<(), Failure> {
     for (flag, time) in times {
         if let Some(split) = time.as_ref().and_then(|time| SplitTime::find(flag, time, words, needs_key)) {
@@ -30,7 +32,8 @@ pub fn refuse(times: &[(&str, &Option<String>)], words: &[OsString], needs_key: 
 }
 
 impl SplitTime {
-    /// `words` are the arguments that are no flags. `needs_key` says that one of them must be a key.
+    /// Looks for arguments that may continue `time`, the value of `flag`. `words` are the positional
+    /// arguments. If `needs_key` is set, one of them must remain as the key.
     pub fn find(flag: &str, time: &str, words: &[OsString], needs_key: bool) -> Option<SplitTime> {
         SplitTime::find_in(&Vec::from_iter(std::env::args_os()), flag, time, words, needs_key)
     }
@@ -52,7 +55,8 @@ impl SplitTime {
         let continues = |rest: &[OsString]| human_time::is_time(&format!("{time} {}", joined(rest)));
         let spare = after.len().min(words.len().saturating_sub(needs_key.into()));
         let rest = (1..=spare).rev().map(|count| &after[..count]).find(|rest| continues(rest));
-        // A time of day counts even if it is not next to its date.
+        // Also catch a time of day that is given as the second argument but does not directly follow its
+        // date.
         let rest = rest.or_else(|| {
             let end = words.get(1..).filter(|end| end.len() == 1)?;
             let is_figure = joined(end).starts_with(|it: char| it.is_ascii_digit());

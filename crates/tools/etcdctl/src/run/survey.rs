@@ -1,7 +1,8 @@
 //! Finds the members for `doctor` and `top`, even if authentication fails.
 //!
-//! While authentication is on, the status and the list of members need a token, and a new token needs a leader.
-//! Without one, the members at the given endpoints are described by their metrics, which need no login.
+//! With authentication enabled, the status and the member list need a token, and getting a token needs a
+//! leader. If there is no leader, the members at the given endpoints are described from their metrics, which
+//! need no login.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -19,16 +20,17 @@ use super::http;
 use super::members::{self, FoundMember, NoResponse, Responding};
 use crate::failure::Failure;
 
-/// Stands for the leader of a follower, because its metrics do not say which member that is.
+/// A placeholder for a follower's leader ID. The follower's metrics show that it has a leader, but not which
+/// member that is.
 const SOME_LEADER: u64 = u64::MAX;
 
 pub struct Survey<'a> {
     context: &'a Context,
     /// `None` until a login has succeeded.
     client: Option<Client>,
-    /// Whether no endpoint had a leader last time, so that an attempt to log in would only wait for its timeout.
+    /// Whether no endpoint had a leader at the last check. A login would then only run into its timeout.
     is_leaderless: bool,
-    /// Whether the members are asked for their hashes, which is too expensive to repeat often.
+    /// Whether to request the members' key-value hashes, which is too expensive to repeat often.
     pub wants_hashes: bool,
 }
 
@@ -36,7 +38,8 @@ pub struct Members {
     pub found: Vec<FoundMember>,
     /// Servers at the given endpoints that the member list lacks.
     pub unlisted: Vec<Responding>,
-    /// Whether these are only the members at the given endpoints. They are named after the endpoints.
+    /// Whether the member list was unavailable, so that `found` has only the members at the given endpoints,
+    /// named after those endpoints.
     pub is_partial: bool,
 }
 
@@ -58,7 +61,8 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// The header `Authorization` for HTTP routes. Keelson's members check a password there without a leader.
+    /// Returns the `Authorization` header for HTTP routes: the login token, or the password if no login was
+    /// possible. Keelson members can check a password on these routes without a leader.
     pub fn authorization(&self, members: &Members) -> Option<String> {
         match self.context.user().ok()?? {
             User::Password { .. } if !members.is_partial => self.client.as_ref()?.current_token(),
@@ -66,7 +70,8 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// Replaces the token if a member does not accept it any more: a call that needs one makes the client do that.
+    /// Renews the token if the member no longer accepts it. Any authenticated call makes the client do that,
+    /// so this sends a cheap read.
     pub async fn refresh_token(&self, endpoint: &str) {
         let read = RangeRequest { key: "health".into(), serializable: true, ..Default::default() };
         let client = self.client.as_ref().filter(|client| client.current_token().is_some());
@@ -75,7 +80,8 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// The IDs in a server's own member list. A learner does not return it.
+    /// Returns the IDs in a server's own member list. Returns `None` for a learner, which does not serve the
+    /// list.
     pub async fn ids_listed_by(&self, server: &Responding) -> Option<BTreeSet<u64>> {
         if server.status.is_learner || self.is_leaderless {
             return None;
@@ -85,7 +91,8 @@ impl<'a> Survey<'a> {
         Some(list.members.iter().map(|member| member.id).collect())
     }
 
-    /// A member's hash of all keys at this revision. It needs the role `root`, and reads the whole store.
+    /// Requests a member's hash of all keys at `revision`. The call needs the role `root`, and reads the
+    /// whole store.
     pub async fn hash_of(&self, endpoint: &str, revision: i64) -> Option<Result<KeyHash, client::Error>> {
         let client = self.client.as_ref()?.at(endpoint).ok()?;
         let response = client.hash_kv(HashKvRequest { revision }).await;
@@ -110,7 +117,8 @@ impl<'a> Survey<'a> {
         Ok(members::find(client).await?)
     }
 
-    /// The members at the given endpoints, if one of them has no leader. Otherwise a failure has another cause.
+    /// Describes the members at the given endpoints from their metrics. Returns `None` unless one of them has
+    /// no leader, because otherwise the failure to list the members has another cause.
     async fn without_login(&mut self) -> Option<Members> {
         let endpoints = self.context.endpoints().await.ok()?;
         let mut found = join_all(endpoints.iter().map(|endpoint| describe(self.context, endpoint))).await;

@@ -1,9 +1,9 @@
 //! The command `top`: shows live what a cluster is doing.
 //!
-//! * [`insight`] is what a member reports, and how it is computed for members of etcd.
-//! * [`sampler`] requests it from all members.
-//! * [`report`] puts it together.
-//! * [`view`] turns it into lines.
+//! * [`insight`] defines a member's load report, and computes it from metrics for members that run etcd.
+//! * [`sampler`] requests these reports from all members.
+//! * [`report`] combines them into one report for the cluster.
+//! * [`view`] renders that report as lines.
 
 mod insight;
 mod report;
@@ -27,7 +27,7 @@ use report::{Sort, TopReport};
 use sampler::Sampler;
 use view::{Panel, View};
 
-/// Length of the queue of keys. While it is full, no more input is read.
+/// The capacity of the queue of key presses. While it is full, no more input is read.
 const KEYS_MAX: usize = 16;
 
 /// Width of the output if it is not a terminal.
@@ -48,7 +48,7 @@ pub async fn run(context: &Context, arguments: &Top) -> Result<(), Failure> {
     }
 }
 
-/// Prints reports, one after each interval or only one.
+/// Prints a report after each interval, or a single one with `--once`.
 async fn print(
     context: &Context,
     mut sampler: Sampler<'_>,
@@ -81,7 +81,7 @@ fn printed(context: &Context, report: &TopReport) -> Result<String, Failure> {
 
 /// Draws reports on the terminal until the user quits.
 async fn draw(sampler: Sampler<'_>, sort: Sort, filter: &str) -> Result<(), Failure> {
-    // Every signal that would end the process only ends this function, which restores the terminal.
+    // Catch the signals that would end the process and return instead, so that the terminal is restored.
     let mut ends = pin!(end_signal()?);
     let mut resized = signal(SignalKind::window_change())?;
     let mut view = View { sort, filter: filter.to_owned(), ..Default::default() };
@@ -122,7 +122,7 @@ async fn draw(sampler: Sampler<'_>, sort: Sort, filter: &str) -> Result<(), Fail
     }
 }
 
-/// Waits for the next report. Returns the sampler as well, so that it can go on.
+/// Waits for the next report. The future owns the sampler, and returns it for the next call.
 async fn sample(mut sampler: Sampler<'_>) -> (Sampler<'_>, Result<TopReport, Failure>) {
     let report = sampler.next().await;
     (sampler, report)
@@ -165,7 +165,7 @@ fn end_signal() -> Result<impl Future<Output = ()>, Failure> {
     })
 }
 
-/// Reads keys on a thread of its own, since reading can't be interrupted.
+/// Reads key presses on a separate thread, because a blocking read cannot be cancelled.
 fn read_input() -> Receiver<Key> {
     let (sender, receiver) = channel(KEYS_MAX);
     thread::spawn(move || {

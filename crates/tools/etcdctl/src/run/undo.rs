@@ -1,4 +1,5 @@
-//! The command `undo`: shows a plan that puts keys back to an earlier moment, asks, and carries it out.
+//! The command `undo`: shows a plan that restores keys to an earlier moment, prompts for confirmation, and
+//! carries it out.
 
 pub mod command_line;
 mod report;
@@ -38,7 +39,7 @@ pub async fn run(context: &Context, undo: &Undo) -> Result<(), Failure> {
         };
     }
     let file = plan.save(undo.plan_file.as_deref())?;
-    // The terminal keeps this if the process is killed.
+    // Print the path before writing, so that the user has it even if the process is killed.
     eprintln!("The plan, with the old and the new values, is kept in {}", file.path().display());
     let (mut execution, mut reasons) = (plan.execute(&client, file.clone()), Vec::new());
     let done = interruptible(execute(&mut execution, writes, &mut report, &mut reasons)).await;
@@ -83,7 +84,8 @@ fn not_written(keys: u64) -> Failure {
     Failure::new(ExitReason::Interrupted, text)
 }
 
-/// Other commands end successfully when the reader closes their output, but an undo has work left.
+/// Turns the silent success for a closed standard output into an error. Other commands may just end then, but
+/// an undo still has writes to make.
 fn unfinished(failure: Failure) -> Failure {
     match failure.status {
         0 => Failure::new(ExitReason::Interrupted, "the undo has stopped because standard output is closed"),
@@ -91,7 +93,8 @@ fn unfinished(failure: Failure) -> Failure {
     }
 }
 
-/// Makes the plan, shows it, and gets the permission for its writes. A plan from a file has no selection.
+/// Makes the plan, shows it, and gets the user's confirmation. The returned selection is `None` for a plan
+/// that was read from a file.
 async fn prepare(
     context: &Context,
     undo: &Undo,
@@ -118,7 +121,8 @@ async fn prepare(
     Ok((client, plan, selection))
 }
 
-/// Refuses words that select many more keys than their author can have meant.
+/// Returns the selected keys. Rejects arguments that are probably mistakes and would select far more keys
+/// than the user meant.
 fn checked_selection(undo: &Undo, commands: &Commands) -> Result<Selection, Failure> {
     let keys = &undo.keys;
     if let Some(at) = &undo.past.at
@@ -212,12 +216,13 @@ async fn from_file(context: &Context, undo: &Undo) -> Result<(Client, UndoPlan),
     Ok((client, plan))
 }
 
-/// Waits on another thread, so that this one keeps the connection alive.
+/// Prompts for confirmation on another thread, so that this thread can keep the connection alive.
 async fn is_confirmed() -> std::io::Result<bool> {
     tasks::run_blocking(|| prompt::confirm("Continue?")).await.unwrap_or(Ok(false))
 }
 
-/// `reasons` gets the reason of each write that fails. An object that its controller has created is no failure.
+/// Carries out the plan, and adds the reason for each failed write to `reasons`. An object that its
+/// Kubernetes controller has recreated does not count as a failure.
 async fn execute(
     execution: &mut Execution,
     writes: u64,

@@ -35,7 +35,7 @@ pub async fn run(context: Context, watch: Watch) -> Result<(), Failure> {
     Err(follow(&context, &mut watcher, &watch.exec).await)
 }
 
-/// The key and the range end from environment variables.
+/// Returns the key and the range end from `ETCDCTL_WATCH_KEY` and `ETCDCTL_WATCH_RANGE_END`.
 fn from_variables(look: impl Fn(&str) -> Option<OsString>) -> Result<Vec<OsString>, Failure> {
     let variable = |name| look(name).filter(|value| !value.is_empty());
     match (variable("ETCDCTL_WATCH_KEY"), variable("ETCDCTL_WATCH_RANGE_END")) {
@@ -87,7 +87,7 @@ async fn follow(context: &Context, watcher: &mut Watcher, exec: &[OsString]) -> 
     Failure::new(ExitReason::Interrupted, "watch is canceled by the server")
 }
 
-/// Why a watch has ended, and the response to print for that.
+/// The error that ended a watch, and the final response to print for it.
 struct End {
     error: client::Error,
     response: WatchResponse,
@@ -184,7 +184,7 @@ async fn interactive(context: Context, default_words: Vec<OsString>) -> Result<(
     let client = context.connect_for_long_job().await?.requiring_leader();
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     let (events, mut shown) = mpsc::channel(WAITING_MAX);
-    // The progress of the client covers all its watches, so it is enough to request it from the latest one.
+    // A progress request covers all watches of the client, so it is enough to send it through the latest one.
     let mut progress: Option<mpsc::Sender<()>> = None;
     loop {
         tokio::select! {
@@ -196,7 +196,7 @@ async fn interactive(context: Context, default_words: Vec<OsString>) -> Result<(
                         tokio::spawn(forward(client.clone(), request, exec, progress_requests, events.clone()));
                     }
                     Ok(TypedLine::Progress) => if let Some(progress_sender) = &progress {
-                        // If a request is pending already, it is enough.
+                        // If the channel is full, a progress request is already pending, which is enough.
                         let _ = progress_sender.try_send(());
                     },
                     Err(why) => eprintln!("Invalid command {line} ({why})"),

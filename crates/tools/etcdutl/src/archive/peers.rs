@@ -1,4 +1,5 @@
-//! Finds out whether the other members of a cluster run, so that one without data can join them.
+//! Checks whether the other members of a cluster are running, in which case a member without data can join
+//! them.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -7,12 +8,12 @@ use std::time::Duration;
 use data_dir::restore::Restore;
 use initial_cluster::Url;
 
-/// For connecting to a peer, and again for its response.
+/// The timeout for connecting to a peer, and again for its response.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The first byte of an alert of TLS.
+/// The first byte of a TLS alert record.
 const TLS_ALERT: u8 = 21;
 
-/// Whether the other members of the request's cluster respond, and are a quorum of it.
+/// Whether enough of the other members in `request.initial_cluster` respond to form a quorum.
 pub fn have_quorum(request: &Restore) -> bool {
     let running = request
         .initial_cluster
@@ -22,7 +23,8 @@ pub fn have_quorum(request: &Restore) -> bool {
     running.count() > request.initial_cluster.len() / 2
 }
 
-/// An accepted connection is no proof, because proxies accept them for members that are down.
+/// Whether a member responds to an HTTP request at this peer URL. An accepted connection alone proves
+/// nothing, because proxies accept connections for members that are down.
 fn responds(url: &Url) -> bool {
     let Some(Ok(addresses)) = url.port().map(|port| dialer::blocking::addresses(url.host(), port)) else {
         return false;
@@ -32,7 +34,7 @@ fn responds(url: &Url) -> bool {
         stream.set_read_timeout(Some(TIMEOUT))?;
         write!(stream, "GET /members HTTP/1.0\r\nHost: {}\r\n\r\n", url.address())?;
         let mut start = Vec::new();
-        // A server of TLS resets the connection after its alert.
+        // Ignore read errors: a TLS server resets the connection after sending its alert.
         let _ = stream.take("HTTP/1.0 200".len() as u64).read_to_end(&mut start);
         std::io::Result::Ok(start)
     };
@@ -40,7 +42,8 @@ fn responds(url: &Url) -> bool {
     addresses.iter().any(|address| query(address).is_ok_and(is_member))
 }
 
-/// This tool has no certificate, so a port with TLS can only show itself by refusing the request. Go does so with 400.
+/// Whether a response comes from a running member. This tool has no certificate and sends plain HTTP, so a
+/// TLS port can only be recognized by how it refuses the request: with a TLS alert, or in Go with status 400.
 fn is_of_member(response: &[u8], is_tls: bool) -> bool {
     if is_tls {
         response.first() == Some(&TLS_ALERT) || response.ends_with(b" 400")

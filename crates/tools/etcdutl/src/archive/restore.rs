@@ -1,4 +1,4 @@
-//! `archive restore`.
+//! The command `archive restore`: creates a data directory or a backup from an archive.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
@@ -27,8 +27,8 @@ use crate::database::scratch;
 use crate::owner::KeepOwner;
 use crate::{Failure, restore_failure, restore_request};
 
-/// The unit of a bump, as in `recover`: more revisions than the old cluster can have created after the
-/// restored one.
+/// Default revision bumps are multiples of this number. As in `recover`, it is more revisions than the old
+/// cluster can have created after the restored one.
 const BUMP_STEP: u64 = 1_000_000_000;
 
 pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
@@ -68,13 +68,14 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
     }
     let selection = match select(source, target, &progress) {
         Err(Error::Empty) if flags.if_empty => {
-            // An endpoint that is no storage may respond with something that reads as an empty list.
+            // Verify that the endpoint really is an object store. Another server's response may look like an
+            // empty listing.
             source.open()?.probe(RandomState::new().hash_one(&request.name))?;
             return skipped("the archive is empty");
         }
         selection => selection?,
     };
-    // The other members may have started meanwhile, and the selected history may be theirs.
+    // Check again: the other members may have started meanwhile, and the selected history may be theirs.
     if joins() {
         return skipped(JOINS);
     }
@@ -85,7 +86,8 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
     let is_same_place = |fork: &Fork| (fork.parent, fork.revision) == (restored.history, revision);
     let sibling = selection.restored.iter().rfind(|it| is_same_place(&it.fork));
     if let (Some(sibling), None) = (sibling, request.bump_revision) {
-        // A cluster may have served some revisions before its history began.
+        // Derive the bump of the cluster that was already restored from this point. Round it down to a whole
+        // step, because that cluster may have served some revisions before its history in the archive began.
         let bump = sibling.first_revision.abs_diff(revision);
         request.bump_revision = Some(if bump < BUMP_STEP { bump } else { bump / BUMP_STEP * BUMP_STEP });
         let joining = command(source, target, &restored, &request, &request.name);
@@ -144,8 +146,9 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
     Ok(report(format, done.json, done.text))
 }
 
-/// An init container often shares the variables of its server. Returns a flag and its variable, if the server
-/// would not find the restored data without that flag, or each member would become a cluster of its own.
+/// Finds a flag that is missing although the server's environment variable for it is set, and returns both
+/// names. An init container often shares its server's variables, but this tool reads only flags. Without the
+/// flag, the server would not find the restored data, or each member would become a cluster of its own.
 fn lacking_flag(
     member: &NewMember,
     variable: impl Fn(&str) -> String,
@@ -171,8 +174,9 @@ fn lacking_flag(
     }
 }
 
-/// The bump after which no revision of any history comes again. It changes rarely, so members that are
-/// restored at different times get the same. Half a step covers the revisions that `highest` does not show.
+/// Returns a revision bump large enough that no revision of any history is reused. It is rounded up to a
+/// multiple of `BUMP_STEP`, so it rarely changes and members restored at different times get the same bump. A
+/// margin of half a step covers revisions that `highest` does not include.
 fn bump_above(revision: i64, highest: i64) -> u64 {
     let distance = highest.saturating_sub(revision).max(0).unsigned_abs();
     (distance + BUMP_STEP / 2).next_multiple_of(BUMP_STEP)
@@ -208,7 +212,7 @@ fn select(source: &ArchiveSource, target: Target, progress: &Interruptible) -> R
     archive.select(source.history.as_deref(), target)
 }
 
-/// Loads a moment into a temporary store below `scratch`.
+/// Restores the state at `target` into a temporary store under `scratch`.
 fn load(
     selection: &Selection,
     (target, last_section): (Target, Option<u64>),
@@ -269,7 +273,8 @@ impl Done {
     }
 }
 
-/// The command that restores the same state for a member, whatever is added to the archive meanwhile.
+/// Returns the command that restores exactly the same state for the member `name`, even if the archive grows
+/// meanwhile.
 fn command(
     source: &ArchiveSource,
     target: Target,
@@ -301,7 +306,7 @@ fn command(
     format!("etcdutl archive restore {}", words.join(" "))
 }
 
-/// A word as a shell reads it.
+/// Quotes a word for a shell, if necessary.
 fn quoted(word: &str) -> String {
     if word.chars().all(|it| it.is_ascii_alphanumeric() || "-_=+:/.,@%".contains(it)) {
         return word.to_owned();
@@ -309,7 +314,7 @@ fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
-/// Shows the progress, and turns a signal into an error, so that the files are removed.
+/// Shows progress, and turns a signal into an error so that the incomplete files are cleaned up.
 struct Interruptible {
     progress: Steps,
     is_interrupted: Arc<AtomicBool>,
@@ -336,8 +341,9 @@ impl Interruptible {
     }
 }
 
-/// Writes a file at `path`, and publishes it as `name`, which must be free. `export` sends its pieces, each
-/// with the number of bytes that follow it, until one is refused.
+/// Writes a temporary file at `path` and publishes it as `name`, which must not exist. `export` passes each
+/// chunk to its callback, with the number of bytes that remain after it, and stops when the callback returns
+/// false.
 fn write_file<E: std::error::Error>(
     path: &Path,
     name: &Path,

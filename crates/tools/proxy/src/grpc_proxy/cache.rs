@@ -1,10 +1,10 @@
 //! A cache for the responses to serializable reads.
 //!
-//! A response is valid until this proxy changes one of its keys. Changes by other clients of the cluster are
-//! not noticed, as in etcd's proxy: serializable reads may be old by definition. Responses are stored for
-//! each token, so that no user sees what only others may read. Some responses are not cached: those that were
-//! in progress during a change, and those with keys that have a lease, because the end of a lease changes the
-//! keys without a request.
+//! A response stays cached until a call through this proxy changes one of its keys. As in etcd's proxy,
+//! changes by other clients of the cluster go unnoticed: serializable reads may be stale by definition.
+//! Responses are cached per token, so that no user sees what only others may read. A response is not cached
+//! if its read overlapped a change, or if it has keys with a lease, because a lease's expiry deletes keys
+//! without a request.
 
 use std::num::NonZeroUsize;
 
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 
-/// The limit for cached responses; etcd's number.
+/// The maximum number of cached responses, as in etcd.
 const ENTRIES_MAX: NonZeroUsize = NonZeroUsize::new(2048).unwrap();
 /// The limit for the size of a cached response. All of them together can't be larger than half a gigabyte.
 const ENTRY_BYTES_MAX: usize = 256 << 10;
@@ -27,7 +27,7 @@ pub struct Cache(Mutex<Entries>);
 
 struct Entries {
     entries: LruCache<CacheKey, Entry>,
-    /// The number of changes so far.
+    /// The number of invalidations so far. A read that overlaps one is not cached.
     changes: u64,
     hits: u64,
     misses: u64,
@@ -45,7 +45,7 @@ struct Entry {
     end: Bytes,
 }
 
-/// The numbers for the metrics.
+/// The cache's statistics, for the proxy's metrics.
 pub struct Counts {
     pub keys: usize,
     pub hits: u64,
@@ -53,8 +53,8 @@ pub struct Counts {
 }
 
 impl Cache {
-    /// The cached response. If there is none, the error is the number of changes so far, which
-    /// [`add`](Self::add) needs.
+    /// Returns the cached response. On a miss, `Err` holds the current count of changes, to be passed to
+    /// [`add`](Self::add).
     pub fn get(&self, token: Option<&[u8]>, request: &RangeRequest) -> Result<RangeResponse, u64> {
         let mut entries = self.0.lock();
         let found = entries.entries.get(&cache_key(token, request));
@@ -66,12 +66,14 @@ impl Cache {
         Ok(response)
     }
 
-    /// The number of changes so far.
+    /// Returns the count of changes. Read it before a request is sent, and pass it to `add` with the
+    /// response.
     pub fn changes(&self) -> u64 {
         self.0.lock().changes
     }
 
-    /// Caches a response, unless there was a change after `changes` was read.
+    /// Caches a response, unless there was a change after `changes` was read, a key has a lease, or the
+    /// response is too large.
     pub fn add(&self, token: Option<&[u8]>, request: &RangeRequest, response: &RangeResponse, changes: u64) {
         let mut entries = self.0.lock();
         let has_lease = response.kvs.iter().any(|kv| kv.lease != 0);
@@ -122,8 +124,8 @@ impl<F: Fn()> Drop for OnDrop<F> {
     }
 }
 
-/// The key of a request in the cache. Linearizable and serializable requests have the same one, because a
-/// linearizable response is valid for both.
+/// Returns the cache key of a request. It ignores the flag `serializable`, because the response to a
+/// linearizable read is also valid for a serializable one.
 fn cache_key(token: Option<&[u8]>, request: &RangeRequest) -> CacheKey {
     let request = RangeRequest { serializable: true, ..request.clone() };
     (token.map(<[u8]>::to_vec), request.encode_to_vec())

@@ -41,7 +41,7 @@ struct Counted {
 
 enum Side {
     Request,
-    /// With the final status code, if it is known yet.
+    /// The body of a response, with the call's final status code once that is known.
     Response(Option<Code>),
 }
 

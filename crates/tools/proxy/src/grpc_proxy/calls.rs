@@ -11,7 +11,7 @@ pub fn for_call<T>(client: &Client, request: &Request<T>) -> Client {
     if requires_leader(request) { client.requiring_leader() } else { client }
 }
 
-/// Whether the caller prefers an error to waiting for a member that has no leader.
+/// Whether the caller has set `hasleader`, to get an error instead of waiting when the member has no leader.
 pub fn requires_leader<T>(request: &Request<T>) -> bool {
     let value = request.metadata().get("hasleader");
     value.is_some_and(|value| value == "true")

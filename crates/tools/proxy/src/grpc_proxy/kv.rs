@@ -17,7 +17,7 @@ use super::order::Order;
 
 pub struct KvService {
     pub client: Client,
-    /// Set if this proxy owns keys, which it reads from memory.
+    /// The leasing cache, if enabled. It serves reads of the keys that this proxy owns from memory.
     pub leasing: Option<Leasing>,
     pub cache: Arc<Cache>,
     /// Set if the revision of responses must not decrease.
@@ -46,7 +46,7 @@ impl Kv for KvService {
             }
         };
         let found = match &self.order {
-            // A linearizable read is never older than a previous one.
+            // A linearizable read is never older than a previous read, so only record its revision.
             Some(order) if !range.serializable => order.record(read().await.map_err(status)?),
             Some(order) => order.read_current(client.endpoints().len(), read).await?,
             None => read().await.map_err(status)?,
@@ -113,7 +113,7 @@ impl Kv for KvService {
 }
 
 impl KvService {
-    /// The leasing client for a call, if this proxy owns keys. It reads those from memory.
+    /// Returns the leasing cache, if enabled, set up to make its calls through `client`.
     fn leasing(&self, client: &Client) -> Option<Leasing> {
         Some(self.leasing.as_ref()?.by(client))
     }

@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::cache::Cache;
 use super::calls::{for_call, response, status};
 
-/// The limit for concurrent renewals on one stream. Further ones wait.
+/// The limit for concurrent renewals from one client stream. Further ones wait.
 const RENEWALS_MAX: usize = 64;
 
 pub struct LeaseService {
@@ -64,7 +64,7 @@ impl Lease for LeaseService {
 
 async fn renew(client: &Client, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
     match client.keep_alive_once(id).await {
-        // The cluster responds in the same way, with a TTL of 0.
+        // Report a missing lease as the cluster does: with a response whose TTL is 0.
         Err(Error::LeaseGone { .. }) => {
             Ok(LeaseKeepAliveResponse { id, ..LeaseKeepAliveResponse::default() })
         }

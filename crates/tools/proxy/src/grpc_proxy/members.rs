@@ -1,5 +1,5 @@
-//! The list of members. If the proxy has an address to advertise, the list contains the proxies instead, so
-//! that clients which take their endpoints from it stay with them.
+//! The cluster service. If the proxy has an address to advertise, `MemberList` returns the proxies instead of
+//! the members, so that clients that sync their endpoints from the list keep using the proxies.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use tracing::{info, warn};
 
 use super::calls::{for_call, response};
 
-/// The wait before this proxy is registered again.
+/// The wait before this proxy registers again, after a failure or an expired session.
 const REGISTER_PAUSE: Duration = Duration::from_secs(1);
 
-/// The registration of proxies in the cluster.
+/// Settings with which a proxy registers its address as a key in the cluster.
 #[derive(Clone, Debug)]
 pub struct Register {
     /// The prefix of the keys, which is the same for all proxies of a cluster.
@@ -90,7 +90,7 @@ impl ClusterService {
             ..RangeRequest::default()
         };
         let found = self.client.range(range).await?;
-        // Other clients may have written anything there.
+        // Skip values that don't parse, because other clients may write anything under the prefix.
         let updates = found.kvs.iter().filter_map(|kv| serde_json::from_slice(&kv.value).ok());
         Ok(updates.map(|Update { addr, metadata, .. }| member(meta_name(&metadata), addr)).collect())
     }
@@ -137,7 +137,7 @@ async fn register_once(client: &Client, register: &Register, address: &str) -> R
     Ok(session)
 }
 
-/// Both types that are passed here can be written as JSON.
+/// Serializes `Meta` or `Update`, neither of which can fail.
 fn json(value: &impl Serialize) -> String {
     serde_json::to_string(value).unwrap_or_default()
 }

@@ -12,7 +12,7 @@ use tonic::Status;
 
 use super::calls::status;
 
-/// How often each member is asked, on average, before the read fails because all of them are behind.
+/// The average number of attempts per member before a read fails because all members are behind.
 const READS_PER_MEMBER: usize = 5;
 
 /// The newest revision that was seen.
@@ -27,7 +27,8 @@ impl Order {
         found
     }
 
-    /// Repeats a read, for which `members` take turns, until the response is not older than a previous one.
+    /// Repeats `read` until its response is at least as new as all previous ones. Attempts go to the members
+    /// round-robin, and `members` is their number.
     pub async fn read_current<F>(&self, members: usize, read: impl Fn() -> F) -> Result<RangeResponse, Status>
     where
         F: Future<Output = Result<RangeResponse, Error>>,

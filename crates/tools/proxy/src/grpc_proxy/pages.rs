@@ -29,14 +29,15 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout for the metrics of a member.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Metrics are requested by HTTP/1, because members without TLS accept only gRPC calls by HTTP/2.
+/// Metrics are requested over HTTP/1, because a member without TLS accepts only gRPC calls over HTTP/2.
 pub const HTTP1: tls::Alpn = &[b"http/1.1"];
 
 const METRICS_TYPE: &str = "text/plain; version=0.0.4";
 
 pub struct Pages {
     pub client: Client,
-    /// A client for the proxy itself, if its address is configured.
+    /// A client that connects to this proxy itself, for `/proxy/health`. Set if the proxy has an advertised
+    /// address.
     pub own: Option<Client>,
     pub tls: Option<tls::Client>,
     pub profiles: bool,
@@ -67,8 +68,8 @@ impl Pages {
             let query = request.uri.query().unwrap_or_default();
             return tokio::select! {
                 page = diagnostics::page(name, query) => page,
-                // A profile takes as long as the request says, and the next one has to wait for it. Therefore
-                // it ends when the client disconnects.
+                // Stop profiling when the client disconnects. A profile runs for as long as the request
+                // specifies, and the next one has to wait for it.
                 () = half_closed(request.extensions.get::<HalfClose>()) => not_found(),
             };
         }
@@ -99,7 +100,8 @@ impl Pages {
         }
     }
 
-    /// The proxy's own metrics. etcd's proxy also shows the names of its servers' metrics, all of them zero.
+    /// Renders the proxy's own metrics. Unlike etcd's proxy, this omits the server metrics, which are all
+    /// zero there.
     fn metrics(&self) -> String {
         let counts = self.cache.counts();
         let numbers = [
@@ -169,13 +171,13 @@ impl Pages {
     }
 }
 
-/// Removes the metrics by prefix. The member shows these parts of keys to the proxy, which has a certificate, but not
-/// to everybody who can reach the proxy's port for metrics.
+/// Removes the `keelson_prefix_*` metrics, which reveal key prefixes. The member shows them to the proxy
+/// because it has a certificate, but they are not meant for everyone who can reach the proxy's metrics port.
 fn without_prefixes(metrics: &str) -> String {
     metrics.split_inclusive('\n').filter(|line| !line.starts_with("keelson_prefix_")).collect()
 }
 
-/// Checks that the cluster responds to a read. If the permission is denied, that is a response as well.
+/// Checks that the cluster responds to a read. "Permission denied" also counts as healthy.
 async fn read(client: &Client) -> Result<(), String> {
     let range = RangeRequest { key: Bytes::from_static(b"a"), ..RangeRequest::default() };
     match client.with_timeout(READ_TIMEOUT).range(range).await {
@@ -187,7 +189,7 @@ async fn read(client: &Client) -> Result<(), String> {
 
 fn health_page(health: Result<(), String>) -> HttpResponse {
     let text = |health, reason| {
-        // This type can be written as JSON.
+        // Serializing `Health` can't fail.
         serde_json::to_string(&Health { health, reason }).unwrap_or_default()
     };
     match health {

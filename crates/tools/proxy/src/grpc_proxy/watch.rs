@@ -1,17 +1,18 @@
 //! Watches. Many watchers of the same keys need only one watcher in the cluster.
 //!
-//! For each range that is watched there is one *source*, which is a watcher in the cluster. Its events go to
-//! all *followers*. Each follower knows the next revision that it has to send. So it can leave the source at
-//! any time and continue with its own watcher in the cluster, which it does if it can't keep up or if the
-//! source ends. Watchers that start in the past have their own from the beginning.
+//! Each watched range has one *source*, which is a watcher in the cluster. Its events go to all *followers*,
+//! which are the clients' watchers. Each follower knows the next revision that it has to send, so it can
+//! leave the source at any time and continue with its own watcher in the cluster. It does so if it can't keep
+//! up, or if the source ends. A follower that starts at a past revision has its own watcher from the
+//! beginning.
 //!
-//! For each watcher the proxy reads the same keys with the caller's token, which checks the caller's
-//! permission. The revision of this read is also the start of a watcher that has no start revision. So it
-//! doesn't receive writes that were acknowledged before.
+//! For each new watcher, the proxy first reads the watched keys with the caller's token, to check the
+//! caller's permission. A watcher without a start revision starts after the revision of this read, so that it
+//! doesn't receive writes that were acknowledged before its creation.
 //!
-//! No watcher ends silently. If the cause concerns only this watcher, such as a compaction, it is canceled with
-//! the reason. If a new stream may succeed, at another proxy or with a new token, the whole stream ends with
-//! code `Unavailable`, after which clients resume their watchers.
+//! No watcher ends silently. If the cause concerns only this watcher, such as a compaction, it is canceled
+//! with the reason. If a new stream may succeed, at another proxy or with a new token, the whole stream ends
+//! with code `Unavailable`, after which clients resume their watchers.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -53,7 +54,7 @@ pub struct WatchService {
     pub sources: Arc<Sources>,
 }
 
-/// All sources, and how many responses they have saved.
+/// The shared watchers in the cluster, by key range, and a count of the responses that sharing has saved.
 #[derive(Default)]
 pub struct Sources {
     ranges: Mutex<HashMap<SourceKey, Weak<Source>>>,
@@ -66,15 +67,16 @@ pub struct Sources {
 struct SourceKey {
     key: Bytes,
     range_end: Bytes,
-    /// Only a source that requires a leader notices that the member has lost it.
+    /// Part of the key because only a source that requires a leader notices when its member loses the leader.
     requires_leader: bool,
 }
 
 /// A watcher in the cluster that is shared by followers.
 struct Source {
-    /// All events up to this revision were sent to those who followed at that time.
+    /// The revision up to which the source has broadcast all events. A new follower receives only later ones.
     seen: Arc<Mutex<i64>>,
-    /// The task has the only sender, so that followers notice its end.
+    /// Weak, because the source's task must hold the only strong sender: followers then notice when the task
+    /// ends.
     events: broadcast::WeakSender<Arc<WatchResponse>>,
     /// Notified when a follower needs a progress report.
     progress_requested: Arc<Notify>,
@@ -116,25 +118,26 @@ type Responses = mpsc::Sender<Result<WatchResponse, Status>>;
 
 /// The watchers of one stream.
 struct Watchers {
-    /// Sends the token of the client that opened the stream.
+    /// A client that sends the token of the caller that opened the stream.
     client: Client,
     requires_leader: bool,
     sources: Arc<Sources>,
     responses: Responses,
     watchers: HashMap<i64, Running>,
-    /// The IDs of watchers that have ended by themselves since the last creation.
+    /// A channel with the IDs of watchers that have ended by themselves. It is drained when the next watcher
+    /// is created.
     ended: (mpsc::UnboundedSender<i64>, mpsc::UnboundedReceiver<i64>),
     next: i64,
     /// Progress requests that wait for the cluster.
     progress: JoinSet<()>,
 }
 
-/// A watcher that is running. Dropping this ends it.
+/// The handle of a running watcher's task. Dropping it aborts the task.
 struct Running {
     task: JoinHandle<()>,
     /// The latest progress report for this watcher.
     latest_progress: watch::Receiver<Progress>,
-    /// Requests a new report.
+    /// Notified to request a new progress report from the watcher.
     progress_requested: Arc<Notify>,
 }
 
@@ -227,9 +230,10 @@ impl Watchers {
         }
     }
 
-    /// Removes the watchers that have reported their end, without looking at the others.
+    /// Removes the watchers that have reported their end through `ended`, which avoids scanning all watchers.
     fn remove_ended(&mut self) {
-        // The client may have canceled a watcher and reused its ID. A follower that has ended has dropped its sender.
+        // Check that the watcher under this ID has really ended, because the client may have canceled the old
+        // one and reused its ID. An ended follower has dropped its progress sender.
         let has_ended = |running: &Running| running.latest_progress.has_changed().is_err();
         while let Ok(id) = self.ended.1.try_recv() {
             if self.watchers.get(&id).is_some_and(has_ended) {
@@ -238,7 +242,8 @@ impl Watchers {
         }
     }
 
-    /// The ID for a new watcher; `None` if the client wants one that is in use.
+    /// Returns the ID for a new watcher: `wanted`, or the next free one if `wanted` is 0. Returns `None` if
+    /// `wanted` is in use.
     fn id(&mut self, wanted: i64) -> Option<i64> {
         if wanted != 0 {
             return (!self.watchers.contains_key(&wanted)).then_some(wanted);
@@ -291,7 +296,8 @@ impl Watchers {
         let feed = match subscription {
             Some(subscription) if is_from_now || subscription.seen < next => {
                 if is_from_now {
-                    // The source may have received events that are newer than the read.
+                    // The source may already have broadcast events that are newer than the read, so start
+                    // after those.
                     follower.next = next.max(subscription.seen + 1);
                     header.revision = follower.next - 1;
                 }
@@ -355,12 +361,13 @@ impl Watchers {
 struct Subscription {
     events: broadcast::Receiver<Arc<WatchResponse>>,
     source: Arc<Source>,
-    /// Events up to this revision were sent before the subscription.
+    /// The source broadcast the events up to this revision before the subscription began, so the follower
+    /// won't get them.
     seen: i64,
 }
 
 impl Sources {
-    /// The number of watchers that need none in the cluster, because they share the source of another one.
+    /// The number of cluster watchers that sharing saves: for each source, all its followers but one.
     pub fn coalescing(&self) -> usize {
         let ranges = self.ranges.lock();
         ranges
@@ -400,8 +407,8 @@ impl Sources {
     }
 }
 
-/// Removes unused entries if the next insertion would grow the map. It leaves room for as many entries as remain, so the
-/// cost for each insertion is constant on average.
+/// Removes unused entries if the next insertion would grow the map. It leaves room for as many entries as
+/// remain, so the cost for each insertion is constant on average.
 fn sweep_if_full<K: Eq + Hash, V>(map: &mut HashMap<K, V>, mut is_used: impl FnMut(&V) -> bool) {
     if map.len() == map.capacity() {
         map.retain(|_, value| is_used(value));
@@ -414,14 +421,15 @@ fn sweep_if_full<K: Eq + Hash, V>(map: &mut HashMap<K, V>, mut is_used: impl FnM
 impl Source {
     /// Subscribes to the source, unless it has ended.
     fn follow(self: &Arc<Self>) -> Option<Subscription> {
-        // The source sends no events while this is locked.
+        // Hold the lock while subscribing. The source broadcasts under the same lock, so `seen` matches the
+        // subscription.
         let seen = self.seen.lock();
         Some(Subscription { events: self.events.upgrade()?.subscribe(), seen: *seen, source: self.clone() })
     }
 }
 
-/// Sends the cluster's responses to all followers. Ends after an error. Then the followers continue with
-/// their own watchers.
+/// Broadcasts the cluster's responses to all followers of a source. Returns after an error, and the followers
+/// then continue with their own watchers.
 async fn feed(
     mut watcher: Watcher,
     events: broadcast::Sender<Arc<WatchResponse>>,
@@ -437,12 +445,12 @@ async fn feed(
                 };
                 let mut seen = seen.lock();
                 *seen = (*seen).max(last_revision(&response));
-                // If there are no followers, the source is about to end.
+                // Sending fails if there are no followers, in which case the source is about to be dropped.
                 let followers = events.send(Arc::new(response)).unwrap_or(0) as u64;
                 saved.fetch_add(followers.saturating_sub(1), Ordering::Relaxed);
             }
             () = progress_requested.notified() => {
-                // If the watcher has ended, `next` reports it.
+                // Ignore errors: if the watcher has ended, `watcher.next()` reports that.
                 let _ = watcher.request_progress().await;
             }
         }
@@ -456,9 +464,9 @@ fn last_revision(response: &WatchResponse) -> i64 {
     last.map_or(header, |kv| kv.mod_revision)
 }
 
-/// The source of a watcher's events.
+/// The origin of a follower's events: a shared source, or its own watcher in the cluster.
 enum Feed {
-    /// A source, which exists as long as it has followers.
+    /// A subscription to a shared source, which keeps the source alive.
     Source(Subscription),
     Own(Watcher),
 }
@@ -485,7 +493,7 @@ impl Feed {
         }
     }
 
-    /// Requests a progress report. If the feed has ended, `next` reports it.
+    /// Requests a progress report. Errors are ignored: if the feed has ended, `next` reports that.
     async fn request_progress(&self) {
         match self {
             Feed::Source(subscription) => subscription.source.progress_requested.notify_one(),
@@ -502,7 +510,8 @@ struct Follower {
     responses: Responses,
     /// The first revision that has not been sent.
     next: i64,
-    /// The latest progress report, for the stream's progress.
+    /// Publishes this watcher's latest progress report, from which the progress of the whole stream is
+    /// computed.
     latest_progress: watch::Sender<Progress>,
     /// Notified when the client requests the progress.
     progress_requested: Arc<Notify>,
@@ -582,7 +591,8 @@ impl Follower {
         };
         if is_wanted {
             response.watch_id = self.id;
-            // With a long backlog, etcd names a revision up to which events are still to come.
+            // Set the header to the last revision that this response covers. With a long backlog, etcd puts a
+            // later revision there, whose events are still to come.
             if let Some(header) = &mut response.header {
                 header.revision = seen;
             }
@@ -622,7 +632,8 @@ fn refused(cancel_reason: String) -> WatchResponse {
     WatchResponse { created: true, cancel_reason, ..canceled(-1) }
 }
 
-/// The last response of a watcher, or the error that ends its stream.
+/// Converts a watcher's error into its final cancel response, or into a status that ends the whole stream if
+/// a new stream may succeed.
 fn ended(id: i64, error: Error) -> Result<WatchResponse, Status> {
     if error.is_transient() || needs_new_token(&error) {
         return Err(Status::unavailable(status(error).message()));
@@ -636,14 +647,14 @@ fn ended(id: i64, error: Error) -> Result<WatchResponse, Status> {
     Ok(ended)
 }
 
-/// Whether the token with which a stream was opened is not enough any more, for instance because the member
-/// has restarted. Only the client can log in again.
+/// Whether the error means that the stream's token is no longer valid, for instance because the member has
+/// restarted. The proxy can't renew it; only the client can log in again.
 fn needs_new_token(error: &Error) -> bool {
     let kinds = [ErrorKind::InvalidAuthToken, ErrorKind::AuthOldRevision, ErrorKind::UserEmpty];
     error.kind().is_some_and(|kind| kinds.contains(&kind))
 }
 
-/// An error's text as etcd's servers write it into responses.
+/// Formats an error as etcd's servers do in `cancel_reason`.
 fn reason(error: Error) -> String {
     let status = status(error);
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())

@@ -730,7 +730,7 @@ async fn grpc_proxy_limits_pings_if_configured() {
     assert_eq!(ping(at(&strict), &[], 100).await, Err("too_many_pings".into()));
 }
 
-/// After each write through one of the proxies, all of them read the same. etcd's own proxy and ours share
+/// After each write through one of the proxies, all of them read the same. etcd's proxy and Keelson's share
 /// the keys by which they agree on who caches a key. With Keelson's server, the third proxy is Keelson's as
 /// well.
 async fn grpc_proxy_leasing_caches_stay_consistent(program: &Path) {

@@ -1,10 +1,10 @@
 //! Decides which requests the console serves.
 //!
-//! * The path begins with a random secret, which keeps out other users of the machine. A cookie would not: browsers
-//!   send it to every port of a host.
-//! * The host is a loopback name, so a site whose name resolves to this machine gets nothing (DNS rebinding). The port
-//!   may differ, as with an SSH tunnel.
-//! * A request that names its origin comes from the page itself.
+//! * The path must begin with a random secret, which keeps out other users of the machine. A cookie would not
+//!   do that, because browsers send it to every port of a host.
+//! * The `Host` header must be a loopback name, which blocks a site whose name resolves to this machine (DNS
+//!   rebinding). The port may differ, as with an SSH tunnel.
+//! * An `Origin` header, if present, must be that of the console's own page.
 
 use hyper::header::{HOST, ORIGIN};
 use hyper::http::request::Parts;
@@ -33,12 +33,13 @@ impl Entrance {
         Ok(Entrance { secret })
     }
 
-    /// The path of the page.
+    /// The URL path of the console's page, which contains the secret.
     pub fn path(&self) -> String {
         format!("/{}/", self.secret)
     }
 
-    /// The path below the page, or the reason for a refusal. `None` if the slash after the secret is missing.
+    /// Checks a request's host, origin and secret. Returns the part of the path after the secret, or `None`
+    /// if the slash after the secret is missing. The error is the reason for a refusal.
     pub fn admit<'a>(&self, request: &'a Parts) -> Result<Option<&'a str>, &'static str> {
         let host = request.headers.get(HOST).map_or(&[][..], |host| host.as_bytes());
         let authority = Authority::try_from(host).map_err(|_| WRONG_HOST)?;

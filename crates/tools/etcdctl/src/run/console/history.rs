@@ -1,12 +1,14 @@
-//! The changes of selected keys over time, and the differences between two moments.
+//! Serves the console's requests for the changes of selected keys over time, and for the differences between
+//! two moments.
 //!
 //! | path | response |
 //! |---|---|
 //! | `past?kind=&text=&since=&until=&only=` | the newest changes in a period; `only` is `deletions`, `all`, or empty for all but renewals and events |
 //! | `diff?kind=&text=&since=&until=&secrets=` | the keys that differ between its start and its end |
 //!
-//! `text`, in Base64, is a prefix, a key, a pattern or a namespace, as `kind` says. A moment is a revision or a time. The page
-//! shows all times with one offset from UTC, and sends that as `offset`, in seconds.
+//! `text` is encoded in Base64. Depending on `kind`, it is a prefix, a key, a pattern or a namespace. A
+//! moment is a revision or a time. The page shows all times with the same offset from UTC, which it sends as
+//! `offset`, in seconds.
 
 use std::time::SystemTime;
 
@@ -23,15 +25,16 @@ use super::permissions::readable;
 use crate::failure::Failure;
 use crate::run::moments::present;
 
-/// Changes in a response. The page requests older ones with an earlier end.
+/// The maximum number of changes in a response. The page gets older ones by requesting an earlier `until`.
 const CHANGES_MAX: usize = 500;
-/// Differences in a response. Further ones are only counted.
+/// The maximum number of differing keys in a response. Further keys are only counted.
 const DIFFERENCES_MAX: usize = 100;
-/// Lines of one difference. Further ones are only counted.
+/// The maximum number of lines in the diff of one key. Further lines are only counted.
 const LINES_MAX: usize = 1000;
-/// A longer line of a difference is shortened.
+/// The maximum length of a line in a diff. Longer lines are truncated.
 const LINE_CHARACTERS_MAX: usize = 2000;
-/// The length of a period that has no start, because a longer one may have to be read from the archive.
+/// The length of the period if the request specifies none. It is limited because a longer period may have to
+/// be read from the archive.
 const DEFAULT_PERIOD_SECS: i64 = 3600;
 
 pub fn selection(query: &Query, kubernetes_prefix: &str) -> Result<Selection, Failure> {
@@ -49,7 +52,8 @@ pub fn selection(query: &Query, kubernetes_prefix: &str) -> Result<Selection, Fa
     })
 }
 
-/// The parts of a selection that the user may read. Only a prefix is divided.
+/// Splits a prefix selection into the ranges that the user may read. Other kinds of selection are returned
+/// unchanged.
 pub async fn readable_parts(
     client: &Client,
     user: Option<&str>,
@@ -72,7 +76,8 @@ pub fn zone(query: &Query) -> Result<Zone, Failure> {
         .ok_or_else(|| Failure::arguments("no time zone has this offset"))
 }
 
-/// The moment in a parameter; `None` if that is empty. A number is a revision, unless the cluster has none so high.
+/// Parses the query parameter `name` as a revision or a time, or returns `None` if it is empty. A number is
+/// taken as a revision unless it exceeds the cluster's current one.
 pub async fn moment_in(
     client: &Client,
     selection: &Selection,
@@ -100,7 +105,8 @@ pub async fn moment_in(
     }))
 }
 
-/// Reads the period of a query. By default it is the last hour, or everything if the cluster records no times.
+/// Calls `read` with the period that the query specifies. The default is the last hour, or the whole history
+/// if the cluster does not record times.
 pub async fn in_period<T>(
     client: &Client,
     selection: &Selection,
@@ -200,7 +206,8 @@ pub async fn differences(client: &Client, selection: &Selection, query: &Query) 
     }))
 }
 
-/// The difference between an earlier and a later value, which are `None` if the key does not exist.
+/// Returns the JSON diff between a key's earlier and later value. A value is `None` if the key did not exist
+/// at that moment.
 pub fn difference(key: &[u8], values: [Option<&[u8]>; 2], query: &Query) -> Value {
     let kind = match values {
         [None, _] => "added",

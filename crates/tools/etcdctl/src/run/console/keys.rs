@@ -1,4 +1,4 @@
-//! Responds to the page's requests about keys, which crate [`console_page`] describes.
+//! Serves the page's requests about keys. Crate [`console_page`] documents these requests.
 
 use std::time::Duration;
 
@@ -15,15 +15,19 @@ use super::permissions::readable;
 use crate::failure::Failure;
 use crate::ranges::{self, Range};
 
-/// Keys per call for the list of a directory. Those after the first of a subdirectory are wasted.
+/// The number of keys per range request when listing a directory. Only the first key of each subdirectory is
+/// needed, so a large batch would be mostly wasted.
 const LIST_BATCH_KEYS: i64 = 201;
-/// Keys per call for a search.
+/// The number of keys per range request when searching.
 const SEARCH_BATCH_KEYS: i64 = 10_000;
-/// Revisions whose changes one request reads. Of more, it reads the newest ones.
+/// The maximum number of revisions whose changes one request reads. If there are more, only the newest are
+/// read.
 const CHANGED_REVISIONS_MAX: i64 = 5000;
-/// Interval of progress requests to a watch. The server ignores them while the watch is catching up.
+/// The interval between progress requests on a watch. They are repeated because the server ignores them while
+/// the watch is catching up.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
-/// The time that one request waits for changes. Those that have not arrived then are left out.
+/// The time that a request waits for the changes of a key range. Changes that have not arrived by then are
+/// omitted.
 const CHANGES_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn refused(error: ErrorKind) -> Failure {
@@ -126,7 +130,7 @@ pub async fn changes(client: &Client, user: Option<&str>, query: &Query) -> Resu
     Ok(changes)
 }
 
-/// Adds the changes from the revision `start` up to that of `changes`.
+/// Watches `range`, and adds its events from revision `start` up to `changes.revision` to `changes`.
 async fn add_changes(
     client: &Client,
     range: &KeyRange,
@@ -140,7 +144,8 @@ async fn add_changes(
         let response = tokio::select! {
             response = watcher.next() => response.unwrap_or(Err(client::Error::Closed))?,
             _ = progress_interval.tick() => {
-                // This fails if the watch has ended, and then its next item says why.
+                // Ignore the error: it means that the watch has ended, and the watcher's next item gives the
+                // reason.
                 let _ = watcher.request_progress().await;
                 continue;
             }
@@ -160,7 +165,7 @@ async fn add_changes(
     }
 }
 
-/// Writes a value, or deletes the key if there is none.
+/// Writes `value` to the key, or deletes the key if `value` is `None`.
 pub async fn write(client: &Client, query: &Query, value: Option<Bytes>) -> Result<Written, Failure> {
     let key = query.bytes("key").map_err(refused)?;
     let response = client.txn(guarded_write(key, query.number("revision"), value)).await?;

@@ -1,5 +1,5 @@
-//! The response to `lost`: keys that were deleted in a period and are still missing, or are being deleted. The request has
-//! the parameters of `past`.
+//! Serves the request `lost`, which lists keys that were deleted in a period and are still missing, or are
+//! being deleted. It takes the same parameters as the request `past`.
 
 use std::collections::{BTreeMap, HashSet};
 use std::ops::{ControlFlow, RangeInclusive};
@@ -14,9 +14,10 @@ use undo::{Change, Selection, Source};
 use super::history::in_period;
 use crate::failure::Failure;
 
-/// Deleted keys that are remembered. Of more, the first ones are counted.
+/// The maximum number of deleted keys to track. Beyond it, further deletions are not counted, except those of
+/// namespaces.
 const KEYS_MAX: usize = 100_000;
-/// Losses in a response.
+/// The maximum number of losses listed in a response.
 const LOSSES_MAX: usize = 12;
 
 pub async fn losses(
@@ -57,9 +58,9 @@ struct Deletion {
     object: Option<String>,
 }
 
-/// Deleted keys that one undo brings back.
+/// A group of deleted keys that a single undo can restore.
 struct Loss {
-    /// This field and `text` form a selection of the page.
+    /// `kind` and `text` together select the keys, in the form of the page's query parameters.
     kind: &'static str,
     text: Vec<u8>,
     count: usize,
@@ -69,7 +70,7 @@ struct Loss {
 struct Missing<'a> {
     kubernetes_prefix: &'a str,
     keys: BTreeMap<Bytes, Deletion>,
-    /// The keys whose last write had a lease. They are meant to disappear.
+    /// The keys whose last write had a lease. They are expected to expire, so their deletion is not a loss.
     leased: HashSet<Bytes>,
 }
 
@@ -83,7 +84,8 @@ impl<'a> Missing<'a> {
             return;
         }
         let was_leased = self.leased.remove(&kv.key);
-        // The deletion of an object begins before its key is deleted.
+        // Kubernetes marks an object as being deleted before it deletes the key. Count that mark as the
+        // deletion.
         let is_deletion = is_deletion || kubernetes::is_being_deleted(&kv.key, &kv.value);
         if is_deletion && self.keys.contains_key(&kv.key) {
             return;
@@ -98,8 +100,9 @@ impl<'a> Missing<'a> {
         }
     }
 
-    /// Namespaces come first, and then the newest. Keys that were deleted together have one prefix, and so have those that
-    /// were deleted from one directory.
+    /// Groups the deleted keys into losses, sorted with namespaces first and then newest first. Keys that
+    /// were deleted in one revision are grouped under their common directory, and groups with the same
+    /// directory are merged.
     fn into_losses(mut self) -> Vec<Loss> {
         let namespaces = self
             .keys

@@ -1,6 +1,7 @@
-//! The state for the page's overview.
+//! Provides the cluster state that the console's overview page shows.
 //!
-//! Keelson's members serve it to root. Otherwise it is made from what `doctor` collects, and has no charts and events.
+//! Keelson members serve this state to the user root. If no member serves it, it is built from the facts that
+//! `doctor` collects, and then has no charts or events.
 
 use std::time::Duration;
 
@@ -19,26 +20,27 @@ use crate::run::survey::Survey;
 
 const PATH: &str = "/keelson/overview";
 
-/// After this time, a better source is searched again. That takes many requests, as do the facts of `doctor`.
+/// The time for which a fallback source is used before searching for a better one. Both the search and
+/// collecting the facts of `doctor` take many requests.
 const SUBSTITUTE_AGE_MAX: Duration = Duration::from_secs(5);
 
 pub struct Overview<'a> {
     context: &'a Context,
     survey: Survey<'a>,
-    /// The ID of the member that the page has chosen, or empty.
+    /// The ID of the member that the user has chosen on the page, or empty.
     wanted: String,
     source: Option<Source>,
-    /// Set if the source is not the wanted member.
+    /// The time at which to search for a source again. It is `None` while the source is the wanted member.
     expires: Option<Instant>,
 }
 
-/// The source of the last state.
+/// The place from which the last state was obtained.
 enum Source {
     Member {
         endpoint: String,
         authorization: Option<String>,
     },
-    /// The state as JSON.
+    /// The state that was built from the facts of `doctor`, cached as JSON.
     Facts(String),
 }
 
@@ -49,7 +51,8 @@ impl<'a> Overview<'a> {
         Ok(Overview { context, survey, wanted: String::new(), source: None, expires: None })
     }
 
-    /// The state as JSON: from the member that the query names if possible, or else from another.
+    /// Returns the state as JSON. It comes from the member that the query names if possible, else from a
+    /// fallback source.
     pub async fn state(&mut self, query: &Query) -> Result<String, Failure> {
         let (path, wanted) = (format!("{PATH}?since={}", query.number("since")), query.text("member"));
         let is_valid = wanted == self.wanted && self.expires.is_none_or(|expires| Instant::now() < expires);
@@ -105,7 +108,8 @@ impl<'a> Overview<'a> {
     }
 }
 
-/// `reason` says why the rest is missing.
+/// Builds a reduced overview from the facts of `doctor`. `reason` explains to the page why the details are
+/// missing.
 fn state_from(facts: &ClusterFacts, reason: &str) -> Value {
     let statuses = || facts.members.iter().filter_map(|member| member.status.as_ref());
     let leader = statuses().filter(|status| status.leader != 0).max_by_key(|status| status.term);

@@ -1,4 +1,5 @@
-//! Finds the keys that the user may read, so that a list can leave out the others. The cluster still checks each call.
+//! Finds the key ranges that the user may read, so that listings can omit all others. The cluster still
+//! checks the permissions of each call.
 
 use client::{Client, User};
 use proto::authpb::permission::Type;
@@ -11,7 +12,7 @@ use crate::failure::Failure;
 use crate::ranges;
 use crate::run::context::Context;
 
-/// The name of `--user`, or else the common name of `--cert`.
+/// Returns the user name from `--user`, or else the common name in the certificate of `--cert`.
 pub fn user_name(context: &Context) -> Option<String> {
     match context.user().ok()? {
         Some(User::Password { name, .. }) => Some(name),
@@ -23,9 +24,11 @@ pub fn user_name(context: &Context) -> Option<String> {
     }
 }
 
-/// Ranges that contain all readable keys with the prefix, and no other keys with it.
+/// Returns ranges that cover exactly the readable keys under `prefix`. They may also extend beyond the
+/// prefix.
 pub async fn readable(client: &Client, user: Option<&str>, prefix: &[u8]) -> Result<Vec<KeyRange>, Failure> {
-    // The permission is checked first, and a future revision is refused before any key is read.
+    // Test the permission cheaply by reading at a future revision: the server checks the permission first,
+    // and then rejects the revision without reading any key.
     let probe = RangeRequest {
         revision: i64::MAX,
         count_only: true,

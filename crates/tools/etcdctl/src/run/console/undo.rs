@@ -1,4 +1,5 @@
-//! Puts keys back, in two steps: the page shows a plan, and the user confirms exactly that plan.
+//! The console's undo, which restores keys in two steps: the page shows a plan, and the user confirms exactly
+//! that plan.
 //!
 //! | request | effect |
 //! |---|---|
@@ -27,14 +28,16 @@ use crate::failure::{ExitReason, Failure};
 use crate::run::context::Context;
 use crate::run::undo::command_line;
 
-/// Steps in a response: so many writes, and so many keys that are left out. The summary counts all.
+/// The maximum number of steps in a response, applied separately to writes and to skipped keys. The summary
+/// counts all steps.
 const STEPS_MAX: usize = 200;
 
 #[derive(Default)]
 pub struct Undo {
-    /// The number of plans so far, and the last one unless it was started.
+    /// The number of plans made so far, which is also the ID of the latest, and the latest plan until it is
+    /// started.
     plans: RefCell<(i64, Option<UndoPlan>)>,
-    /// Confirmed, and not yet taken by [`execute`](Self::execute).
+    /// A confirmed plan that [`execute`](Self::execute) has not picked up yet.
     confirmed: RefCell<Option<Execution>>,
     has_confirmed: Notify,
     report: RefCell<UndoState>,
@@ -48,7 +51,7 @@ pub struct UndoState {
     written: u64,
     left_out_count: u64,
     left_out: Vec<Value>,
-    /// The file of the plan.
+    /// The file to which the plan was saved.
     file: PathBuf,
     /// Whether a transaction was sent whose outcome is not known.
     is_in_doubt: bool,
@@ -99,7 +102,8 @@ impl Undo {
         Ok(response)
     }
 
-    /// The values are those in the plan, so this shows what is written even after a compaction.
+    /// Returns the diff that one step of the latest plan would make. The values come from the plan itself, so
+    /// this works even after a compaction.
     pub fn step(&self, query: &Query) -> Result<Value, Failure> {
         let (id, last) = &*self.plans.borrow();
         let plan = last.as_ref().filter(|_| *id == query.number("plan")).ok_or_else(outdated)?;
@@ -126,7 +130,7 @@ impl Undo {
             file: file.path().to_owned(),
             ..UndoState::default()
         });
-        // The terminal keeps this if the page or this process is closed.
+        // Print the commands to the terminal, where they remain if the page is closed or this process ends.
         eprintln!(
             "An undo writes {} of the keys. To continue it, or to take it back:\n  {}\n  {}",
             plan.summary.writes(),
@@ -169,7 +173,7 @@ impl Undo {
         }
     }
 
-    /// Fails if an undo is running, which the end of the process interrupts.
+    /// Fails if an undo is still running. Called before the process exits, which interrupts that undo.
     pub fn check_finished(&self) -> Result<(), Failure> {
         let report = self.report.borrow();
         let text = format!("an undo was interrupted after {} of {} keys", report.written, report.planned);
@@ -217,7 +221,8 @@ fn describe(plan: &UndoPlan, query: &Query) -> Result<Value, Failure> {
     }))
 }
 
-/// The page has no selection for a range, and none is offered to it.
+/// Converts a suggested alternative to the plan into JSON. Returns null for a key range, because the page
+/// cannot select ranges. No such alternative is offered to the page.
 fn alternative(alternative: &Alternative) -> Value {
     let (kind, text) = match alternative.selection.form() {
         Form::Key(key) => ("key", key),

@@ -1,7 +1,7 @@
-//! The file that `doctor --bundle` writes for people who help: findings, facts and metrics as JSON.
+//! Writes the support bundle of `doctor --bundle`: findings, facts and metrics as JSON.
 //!
-//! It must not contain secrets. So metrics are included only with labels that are known to have harmless
-//! values: others may contain keys or users.
+//! The bundle must not contain secrets. A metric is therefore included only if all its labels are known to
+//! have harmless values, because other labels may contain keys or user names.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -47,7 +47,7 @@ struct Bundle<'a> {
     etcdctl: &'a str,
     findings: &'a [Finding],
     facts: &'a ClusterFacts,
-    /// The samples of each member that are not zero.
+    /// The non-zero metric samples of each member.
     metrics: BTreeMap<&'a str, Vec<&'a str>>,
 }
 

@@ -25,7 +25,8 @@ use crate::run::http::{self, Response};
 use crate::run::members::{FoundMember, NoResponse, Responding, responding};
 use crate::run::survey::Survey;
 
-/// A member closes the connection to a silent peer after `--raft-read-timeout`, by default 5 seconds. The rest is a margin.
+/// The time to wait until members have dropped their connections to a dead peer. They do so after
+/// `--raft-read-timeout`, 5 seconds by default, and the rest is a margin.
 const STALE_CONNECTION_WAIT: Duration = Duration::from_secs(7);
 
 pub struct Collected {
@@ -54,7 +55,7 @@ pub async fn collect(context: &Context) -> Result<Collected, Failure> {
     collect_with(context, &mut survey).await
 }
 
-/// Collects the facts once. `survey` keeps the connection and the login of an earlier call.
+/// Collects the facts once. `survey` lets repeated calls reuse the connection and the login.
 pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<Collected, Failure> {
     let found = survey.members().await?;
     let survey = &*survey;
@@ -67,7 +68,8 @@ pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<
         revisions.clear();
     }
     revisions.sort_unstable();
-    // Among equal members, a linearizable read is never behind an earlier one.
+    // Read from one member after another. If they have the same data, no linearizable read returns a lower
+    // revision than an earlier one, so any shortfall is missing revisions.
     let (mut newest, mut missing) = (0, BTreeMap::new());
     for (_, endpoint) in revisions.iter().rev() {
         if let Some(revision) = survey.revision_of(endpoint).await {
@@ -123,7 +125,7 @@ pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<
     Ok(collected)
 }
 
-/// The alarms that the member with the newest state knows.
+/// Returns the alarms that the member with the highest applied index reports.
 fn alarms(members: &[FoundMember]) -> Vec<Alarm> {
     let errors = responding(members)
         .max_by_key(|member| member.status.raft_applied_index)
@@ -132,7 +134,8 @@ fn alarms(members: &[FoundMember]) -> Vec<Alarm> {
     errors.filter_map(|error| Alarm::from_status_error(error)).collect()
 }
 
-/// The flags of a member that does not report them, as far as they can be seen.
+/// Reconstructs a member's flags from its command line, environment and metrics, for members that do not
+/// report their flags.
 fn shown_flags(
     command_line: &[String],
     variables: Option<&[String]>,
@@ -200,7 +203,8 @@ async fn member(
     (facts, http)
 }
 
-/// A server that the member list lacks. Its endpoint stands for its name, which a member may have too.
+/// Returns the facts about a server that is not in the member list. It is named by its endpoint, because a
+/// listed member may have the same name.
 async fn unlisted(survey: &Survey<'_>, server: Responding) -> MemberFacts {
     let listed = survey.ids_listed_by(&server).await;
     MemberFacts {
@@ -234,14 +238,15 @@ async fn health_problem(context: &Context, endpoint: &str) -> Option<String> {
     Some(health["reason"].as_str().filter(|_| health["health"] == "false")?.to_owned())
 }
 
-/// Reads the HTTP routes of a member. What it does not serve stays unknown.
+/// Reads the HTTP routes of a member. Facts from routes that the member does not serve are left empty.
 async fn http_facts(context: &Context, responding: &Responding, authorization: Option<&str>) -> HttpFacts {
     let get = async |path: &str| {
         let response = http::get(context, &responding.endpoint, path, None).await.ok();
         response.filter(|response| response.status.is_success())
     };
     let sent = unix_time().as_secs_f64();
-    // The small response first, since the time that a response takes is the error of the clock.
+    // Measure the clock first, with a small response, because the round-trip time is the error of that
+    // measurement.
     let clock = get("/version").await.and_then(|response| clock(&response, sent, unix_time().as_secs_f64()));
     let (metrics, command_line, insight) = tokio::join!(
         get("/metrics"),
@@ -270,10 +275,10 @@ async fn probe_url(context: &Context, url: &str, port: Port) -> Result<Vec<Certi
         is_name_unknown: matches!(error, http_probe::Error::UnknownName(_)),
     };
     let Some(target) = Target::parse(url) else {
-        // A Unix socket, which only its own machine has.
+        // The URL is a Unix socket, which can be reached only from the member's own machine.
         return Ok(Vec::new());
     };
-    // An expired certificate is to be read as well.
+    // Skip verification, so that an expired certificate can be read too.
     let tls = target.is_secure.then(|| tls::Settings {
         trust: tls::Trust::Anyone,
         ..context.tls().ok().flatten().unwrap_or_default()

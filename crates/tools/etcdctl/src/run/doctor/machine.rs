@@ -1,4 +1,4 @@
-//! The members that run on this machine, and the disks with their data.
+//! Inspects members that run on this machine, and the file systems that hold their data.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,7 +11,8 @@ use tokio::time::timeout;
 
 /// Local observations of a member that runs on this machine.
 pub struct LocalMember {
-    /// Its environment, as `NAME=value`. That of another user's process can be read by root only.
+    /// The process's environment, as `NAME=value` entries. Only root can read the environment of another
+    /// user's process.
     pub variables: Option<Vec<String>>,
     pub directories: Vec<Directory>,
 }
@@ -27,14 +28,15 @@ pub async fn examine(command_line: Vec<String>, limit: Duration) -> Option<Local
             variables,
         })
     };
-    // Calls to a file system that hangs never return. The runtime would wait for one of its own threads.
+    // Use a detached thread: calls to a hung file system never return, and the runtime would wait for its own
+    // blocking threads.
     thread::Builder::new().spawn(move || drop(done.send(examine()))).ok()?;
     timeout(limit, result).await.ok()?.ok()?
 }
 
 /// A process, which may be a member.
 struct Process {
-    /// Its directory in `/proc`.
+    /// The process's directory in `/proc`.
     proc: PathBuf,
     command_line: Vec<String>,
 }
@@ -49,7 +51,7 @@ fn processes() -> impl Iterator<Item = Process> {
     })
 }
 
-/// Reads a file of texts that each end with a zero byte.
+/// Reads a file of NUL-terminated strings.
 fn words(file: &Path) -> Option<Vec<String>> {
     let bytes = fs::read(file).ok()?;
     let text = String::from_utf8_lossy(&bytes);
@@ -59,11 +61,13 @@ fn words(file: &Path) -> Option<Vec<String>> {
 impl Process {
     /// Whether this is the process of a member with this command line.
     fn is_running(&self, command_line: &[String]) -> bool {
-        // A command line without flags doesn't identify a member: others may have been started with the same.
+        // A command line without flags does not identify a member, because other processes may have the same
+        // one.
         command_line.len() > 1 && self.command_line == command_line
     }
 
-    /// The file systems with the member's data. Those of other users and containers can be read by root only.
+    /// Returns the file system statistics of the member's data and WAL directories. For processes of other
+    /// users or in containers, only root can read them.
     fn directories(&self, variables: &[String]) -> Vec<Directory> {
         let flag = |name: &str| setting(&self.command_line, variables, name).filter(|path| !path.is_empty());
         let name = flag("name").unwrap_or_else(|| "default".to_owned());
@@ -73,7 +77,8 @@ impl Process {
     }
 
     fn directory(&self, path: &str) -> Option<Directory> {
-        // The path is the one that the process sees: relative to its working directory, or in its container.
+        // Resolve the path as the process sees it: relative to its working directory, or to its root, which
+        // may be that of a container.
         let seen = match Path::new(path).strip_prefix("/") {
             Ok(absolute) => self.proc.join("root").join(absolute),
             Err(_) => self.proc.join("cwd").join(path),

@@ -1,13 +1,15 @@
-//! Decides the next step towards a list of members.
+//! Chooses the next membership change that brings the cluster closer to the wanted list of members.
 //!
 //! The order keeps as many running voters as possible:
 //!
 //! 1. Unlisted learners are removed.
 //! 2. Listed members are added as learners and promoted, one at a time.
-//! 3. Unlisted voters are removed, if a majority of the listed ones responds. The leader is last, and hands over first.
+//! 3. Unlisted voters are removed, if a majority of the listed ones responds. An unlisted leader is removed
+//!    last, after it has transferred the leadership.
 //!
-//! A cluster refuses new members while a voter is down. Only then is an unlisted voter that does not respond removed
-//! before step 2, because its silence may also mean that this machine can't reach its client URL.
+//! There is one exception. A cluster refuses new members while a voter is down, and if it keeps refusing, an
+//! unlisted voter that does not respond is removed before step 2. Silence alone is not enough, because this
+//! machine may just be unable to reach the voter's client URL.
 
 use std::fmt;
 
@@ -28,7 +30,7 @@ pub struct ListedMember {
 pub enum MemberStep {
     /// Adds the listed member with this name as a learner.
     Add(String),
-    /// The leader refuses this until the learner has caught up.
+    /// Promotes a learner. The leader refuses this until the learner has caught up.
     Promote(ListedMember),
     /// Makes this member the leader.
     HandOver(ListedMember),
@@ -39,7 +41,7 @@ pub enum MemberStep {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     Leader,
-    /// A majority of the voters that a removal would leave responds.
+    /// Wait until a majority of the voters that would remain after a removal responds.
     Quorum,
 }
 
@@ -51,8 +53,8 @@ pub enum Slip {
     OtherName { listed: String, actual: String },
 }
 
-/// Returns `None` if the cluster has exactly the listed members, and all of them vote. `is_unhealthy` is whether the
-/// cluster keeps refusing the current step because a voter is down.
+/// Returns the next step, or `None` if the cluster has exactly the listed members and all of them vote.
+/// `is_unhealthy` is true if the cluster keeps refusing the current step because a voter is down.
 pub fn next_step(
     wanted: &InitialCluster,
     members: &[ListedMember],
@@ -100,7 +102,7 @@ pub fn next_step(
     Ok(Some(step))
 }
 
-/// All steps up to the first wait, if each succeeds and new members start.
+/// Predicts all steps up to the first wait, assuming that each step succeeds and that new members start.
 pub fn all_steps(wanted: &InitialCluster, mut members: Vec<ListedMember>) -> Result<Vec<MemberStep>, Slip> {
     let mut steps = Vec::new();
     while !matches!(steps.last(), Some(MemberStep::Wait(_)))
@@ -151,7 +153,7 @@ fn has_quorum<'a>(members: impl Iterator<Item = &'a ListedMember>) -> bool {
     voters.iter().filter(|voter| voter.responds).count() > voters.len() / 2
 }
 
-/// Changes the members as a successful step does.
+/// Updates `members` as if `step` had succeeded.
 fn predict(wanted: &InitialCluster, members: &mut Vec<ListedMember>, step: &MemberStep) {
     match step {
         MemberStep::Add(name) => {
@@ -182,7 +184,8 @@ fn predict(wanted: &InitialCluster, members: &mut Vec<ListedMember>, step: &Memb
 }
 
 impl ListedMember {
-    /// The valid peer URLs, sorted as those in a list are.
+    /// Returns the member's valid peer URLs, sorted so that they can be compared with those in an
+    /// `InitialCluster`.
     fn urls(&self) -> Vec<Url> {
         let mut urls: Vec<_> = self.peer_urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
         urls.sort();
@@ -193,7 +196,8 @@ impl ListedMember {
         self.urls() == urls
     }
 
-    /// The name under which the list has this member. Only URLs identify it, because it may have no name yet.
+    /// Returns this member's name in the wanted list. It is matched by its peer URLs, because it may have no
+    /// name yet.
     fn listed_name<'a>(&self, wanted: &'a InitialCluster) -> Option<&'a str> {
         wanted.iter().find(|(_, urls)| self.has_urls(urls)).map(|(name, _)| name.as_str())
     }

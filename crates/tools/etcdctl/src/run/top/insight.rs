@@ -1,7 +1,8 @@
 //! A member's report about its load. Keelson serves it as JSON at `/keelson/insight`; for members of etcd
 //! it is computed from their metrics, which lack prefixes, users and single requests.
 //!
-//! The types here are also the output of `top -w json`. Unlike the server's, they print unknown values as `null`.
+//! The types here are also the output of `top -w json`. Unlike the server's, they print unknown values as
+//! `null`.
 
 use std::time::Duration;
 
@@ -10,12 +11,12 @@ use doctor::metrics::Metrics;
 use proto::etcdserverpb::StatusResponse;
 use serde::{Deserialize, Serialize};
 
-/// Every field may be missing.
+/// A member's load report. Any field may be missing from the JSON.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Insight {
     pub member: MemberInsight,
-    /// While authentication is on, only root gets prefixes, callers and slow requests.
+    /// With authentication enabled, only root receives prefixes, callers and slow requests.
     pub prefixes: Option<Vec<Prefix>>,
     pub requests: Vec<Requests>,
     pub callers: Vec<CallerRate>,
@@ -28,7 +29,7 @@ pub struct MemberInsight {
     pub id: String,
     pub name: String,
     pub version: String,
-    /// Both servers report the same `version`.
+    /// Distinguishes Keelson from etcd, which report the same `version`.
     pub server: Option<Server>,
     /// Unknown for members of etcd, and of Keelson before 0.3.0.
     pub keelson_version: Option<String>,
@@ -67,11 +68,11 @@ pub struct Prefix {
     pub writes_per_sec: f64,
     pub reads_per_sec: f64,
     pub watchers: u64,
-    /// The change within the last hour. Unknown in the first minute of a member.
+    /// The change in size within the last hour. It is unknown during the first minute after a member starts.
     pub growth_bytes_per_hour: Option<f64>,
 }
 
-/// Requests of one kind.
+/// The rates and latencies of one gRPC method.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Requests {
@@ -83,8 +84,8 @@ pub struct Requests {
 }
 
 impl Insight {
-    /// From the status and the metrics of a member of etcd. `earlier` are its metrics some time ago, from
-    /// which rates are computed. Without them, the rates are zero.
+    /// Builds a report from the status and metrics of a member that runs etcd. Rates are computed from
+    /// `earlier`, the previous metrics and the time since then. Without `earlier`, they are zero.
     pub fn from_metrics(
         status: &StatusResponse,
         now_secs: f64,
@@ -128,8 +129,9 @@ impl Insight {
     }
 }
 
-/// A quantile of the durations since the earlier metrics, or of all if there were none since. Only series
-/// with a label of this name and value count, unless the name is empty.
+/// Returns a quantile of the histogram `name`, over the observations since `earlier`, or over all
+/// observations if there are no new ones. Unless `label` is empty, only series in which it equals `value`
+/// count.
 fn quantile(
     metrics: &Metrics,
     earlier: Option<(&Metrics, Duration)>,
@@ -146,8 +148,8 @@ fn quantile(
         .or_else(|| all.quantile(share))
 }
 
-/// The requests by method. The metrics count a stream when it ends, so for streams the sent messages are
-/// shown.
+/// Computes the rates and latencies of each gRPC method. The metrics count a stream only when it ends, so the
+/// rate of a streaming method is that of its sent messages.
 fn requests(metrics: &Metrics, earlier: Option<(&Metrics, Duration)>) -> Vec<Requests> {
     const HANDLED: &str = "grpc_server_handled_total";
     const SENT: &str = "grpc_server_msg_sent_total";
@@ -168,7 +170,7 @@ fn requests(metrics: &Metrics, earlier: Option<(&Metrics, Duration)>) -> Vec<Req
             return 0.0;
         };
         let since = total(metrics, name, method, only_errors) - total(earlier, name, method, only_errors);
-        // The counters of a restarted process begin at zero.
+        // The difference is negative if the process has restarted, which resets its counters.
         since.max(0.0) / passed.as_secs_f64().max(0.001)
     };
     let mut methods: Vec<&str> = metrics
@@ -181,8 +183,8 @@ fn requests(metrics: &Metrics, earlier: Option<(&Metrics, Duration)>) -> Vec<Req
     let requests = methods.into_iter().map(|method| {
         let is_stream = is_stream(metrics, method);
         let latency = |share| {
-            // Only `--metrics=extensive` has the first one. The second one is about the work behind a call,
-            // and names compactions differently.
+            // The gRPC handling histogram exists only with `--metrics=extensive`. The fallback measures the
+            // server's work behind a call, and labels `Compact` as `Compaction`.
             let calls = "grpc_server_handling_seconds";
             let call = quantile(metrics, earlier, calls, ("grpc_method", method), share);
             let kind = if method == "Compact" { "Compaction" } else { method };

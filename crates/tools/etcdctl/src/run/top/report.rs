@@ -1,4 +1,4 @@
-//! The load of a whole cluster: what its members report, put together.
+//! Combines the members' reports into the load of the whole cluster.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use super::insight::{Insight, MemberInsight, Prefix, Requests};
 /// The maximum number of slow requests.
 const SLOW_MAX: usize = 50;
 
-/// What `top` shows, and prints as JSON.
+/// The report that `top` displays, or prints as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct TopReport {
     pub members: Vec<MemberReport>,
@@ -21,7 +21,7 @@ pub struct TopReport {
     /// Whether there are prefixes, callers and slow requests, which members of etcd do not report.
     #[serde(skip)]
     pub has_accounts: bool,
-    /// Why something is not shown, if there is a reason that the user can change.
+    /// A hint that explains why some details are missing, if the user can change the cause.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
 }
@@ -31,9 +31,9 @@ pub struct MemberReport {
     #[serde(flatten)]
     pub member: MemberInsight,
     pub is_leader: bool,
-    /// Log entries that it has not applied yet, compared with the longest log.
+    /// The number of entries by which this member's applied index trails the longest log in the cluster.
     pub lag: u64,
-    /// Why it does not respond, if it does not.
+    /// The reason why the member did not respond, or `None` if it did.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
 }
@@ -69,7 +69,8 @@ impl Sort {
 }
 
 impl TopReport {
-    /// Puts together what the members report, or why they do not respond.
+    /// Combines the members' reports. Each member comes with its report, or with the reason why it did not
+    /// respond.
     pub fn new(members: Vec<(MemberInsight, Result<Insight, String>)>) -> Self {
         let longest = members
             .iter()
@@ -109,7 +110,8 @@ impl TopReport {
                 Some(known) => {
                     known.per_sec += new.per_sec;
                     known.errors_per_sec += new.errors_per_sec;
-                    // The quantile of all lies between those of the members. The worst is the one to look at.
+                    // Quantiles cannot be merged exactly. The cluster's lies between those of its members, so
+                    // show the worst.
                     known.p50_secs = larger(known.p50_secs, new.p50_secs);
                     known.p99_secs = larger(known.p99_secs, new.p99_secs);
                 }
@@ -147,9 +149,9 @@ impl TopReport {
         self.slow.extend(insight.slow.iter().cloned());
     }
 
-    /// Sorts everything but the members, which stay where they are.
+    /// Sorts the requests, prefixes and callers. Members and slow requests keep their order.
     pub fn sort(&mut self, sort: Sort) {
-        // Names first: what is equal otherwise stays in this order.
+        // Sort by name first. The later sorts are stable, so ties stay in name order.
         self.requests.sort_by(|a, b| a.method.cmp(&b.method));
         self.prefixes.sort_by(|a, b| a.prefix.cmp(&b.prefix));
         self.callers.sort_by(|a, b| (&a.user, &a.address).cmp(&(&b.user, &b.address)));
@@ -181,18 +183,19 @@ impl TopReport {
         report
     }
 
-    /// Requests a second of the whole cluster.
+    /// The requests per second of the whole cluster.
     pub fn per_sec(&self) -> f64 {
         self.requests.iter().map(|requests| requests.per_sec).sum()
     }
 
-    /// The number of leaders, by the ID of the leader that each member reports.
+    /// Returns the member that most responding members report as their leader.
     pub fn leader(&self) -> Option<&MemberReport> {
         let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
         for member in self.members.iter().filter(|member| member.failure.is_none()) {
             *votes.entry(&member.member.leader).or_default() += 1;
         }
-        // Members without a leader name none, or 0. That is also the ID of an endpoint that has never responded.
+        // A member without a leader reports an empty ID or 0. Drop these votes, because 0 is also the ID of
+        // an endpoint that has never responded.
         votes.retain(|id, _| !matches!(*id, "" | "0"));
         let (id, _) = votes.into_iter().max_by_key(|(_, count)| *count)?;
         self.members.iter().find(|member| member.member.id == id)

@@ -16,10 +16,10 @@ use crate::run::http;
 use crate::run::members::{FoundMember, Responding};
 use crate::run::survey::{Members, Survey};
 
-/// Shorter intervals would make the requests for reports a load of their own.
+/// The shortest refresh interval. More frequent sampling would itself put a load on the cluster.
 const INTERVAL_MIN: Duration = Duration::from_millis(250);
 
-// Why there are no prefixes, users and slow requests.
+// Hints that explain why a report lacks prefixes, users and slow requests.
 const NEEDS_ROOT: &str = "More is shown to root only: --user=root";
 const NEEDS_LEADER: &str = "No login: only --endpoints are shown";
 const NEEDS_KEELSON: &str = "Members of etcd report no more than this";
@@ -30,15 +30,16 @@ type Reading = (Instant, Metrics);
 pub struct Sampler<'a> {
     context: &'a Context,
     survey: Survey<'a>,
-    /// The members for the first report.
+    /// The members that `new` has found, which the first report reuses.
     first: Option<Members>,
     interval: Duration,
-    /// When the next report is due; none for the first one.
+    /// The time at which the next report is due, or `None` before the first one.
     due: Option<Instant>,
     readings: HashMap<u64, Reading>,
 }
 
-/// The report of one member, and the reading to compare the next one with.
+/// The report of one member. For a member that runs etcd, `reading` has the metrics from which the next
+/// report computes rates.
 struct Sampled {
     insight: Insight,
     is_keelson: bool,
@@ -50,7 +51,8 @@ impl<'a> Sampler<'a> {
         let mut survey = Survey::new(context);
         Ok(Self {
             context,
-            // A password prompt or an error appears before the screen is switched.
+            // Connect now, so that a password prompt or an error appears before the terminal switches to full
+            // screen.
             first: Some(survey.members().await?),
             survey,
             interval: interval.max(INTERVAL_MIN),
@@ -59,8 +61,8 @@ impl<'a> Sampler<'a> {
         })
     }
 
-    /// The next report, after the interval. The first one has no rates for members of etcd, so it is complete
-    /// only after a second reading.
+    /// Waits for the interval, and returns the next report. Rates of members that run etcd need two readings,
+    /// so with such members the first call samples twice.
     pub async fn next(&mut self) -> Result<TopReport, Failure> {
         let is_first = self.due.is_none();
         if let Some(due) = self.due {
@@ -124,9 +126,11 @@ impl<'a> Sampler<'a> {
     ) -> Result<Sampled, String> {
         let endpoint = &responding.endpoint;
         let response = http::get(self.context, endpoint, http::INSIGHT, authorization).await;
-        // A member of an earlier release checks a password only with a leader. Its metrics need neither.
+        // On an error, fall back to the metrics, which need neither a password nor a leader. A member of an
+        // earlier release needs a leader to check a password.
         let response = response.ok();
-        // Without the role `root`, Keelson may refuse the route, while etcd does not have it.
+        // Only a 404 identifies etcd, which lacks the route. Keelson may refuse the route to users without
+        // the role `root`.
         let is_keelson = response.as_ref().is_none_or(|response| response.status != StatusCode::NOT_FOUND);
         let insight = response
             .filter(|response| response.status.is_success())

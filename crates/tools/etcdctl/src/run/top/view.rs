@@ -7,7 +7,7 @@ use types::print::size;
 use super::insight::Server;
 use super::report::{MemberReport, Sort, TopReport};
 
-/// A table of the report, which can fill the screen.
+/// One of the report's tables, which the user can expand to fill the screen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Panel {
     Requests,
@@ -22,16 +22,16 @@ pub struct View {
     pub sort: Sort,
     /// The table that fills the screen, or `None` for all.
     pub panel: Option<Panel>,
-    /// The number of rows of this table above the visible ones.
+    /// The scroll position: the number of table rows above the visible ones.
     pub offset: usize,
     pub is_paused: bool,
-    /// See [`TopReport::filtered`].
+    /// The text by which rows are filtered; see [`TopReport::filtered`].
     pub filter: String,
-    /// Whether keys go to the filter.
+    /// Whether key presses are being typed into the filter.
     pub is_typing: bool,
 }
 
-/// A column of a table: its title and its width. The first column takes what the others leave.
+/// A table column's title and width. The first column gets the width that the others leave.
 type Column = (&'static str, usize);
 
 struct Table {
@@ -41,13 +41,13 @@ struct Table {
     empty: &'static str,
 }
 
-/// Rows of each table where there is no limit by the terminal.
+/// The maximum number of rows per table in printed reports, where no terminal height limits them.
 const ROWS_MAX: usize = 20;
 
 impl Panel {
     pub const ALL: [Panel; 4] = [Panel::Requests, Panel::Prefixes, Panel::Callers, Panel::Slow];
 
-    /// The next one in turn; after the last one, all are shown.
+    /// Returns the next panel in the cycle. After the last one comes `None`, which shows all tables.
     pub fn next(panel: Option<Self>) -> Option<Self> {
         match panel {
             None => Some(Self::ALL[0]),
@@ -80,11 +80,11 @@ pub fn text(report: &TopReport, width: usize) -> Vec<Line> {
     lines
 }
 
-/// The screen for a terminal of this size. The last line shows the keys.
+/// Renders the full screen for a terminal of this size. The last line shows the key bindings.
 pub fn screen(report: &TopReport, view: &View, width: usize, height: usize) -> Vec<Line> {
     let mut lines = vec![summary(report)];
     lines.extend(members(report, width));
-    // A large cluster must leave room for the rest.
+    // Limit the member list to half of the screen, so that a large cluster leaves room for the other tables.
     lines.truncate((height / 2).max(3));
     let room = height.saturating_sub(lines.len() + 1);
     let tables: Vec<Table> = match view.panel {
@@ -102,8 +102,9 @@ pub fn screen(report: &TopReport, view: &View, width: usize, height: usize) -> V
     lines
 }
 
-/// The number of rows for each table. Each also needs an empty line and a header, and small tables leave their
-/// room to the others. Tables for which there is no room are left out.
+/// Divides `room` lines among tables with these lengths, and returns the number of rows for each. Each table
+/// also needs an empty line and a header. Short tables leave their share to the others, and tables that do
+/// not fit are omitted.
 fn share(lengths: &[usize], room: usize) -> Vec<usize> {
     let mut rows = vec![0; lengths.len().min(room / 3)];
     let mut left = room - 2 * rows.len();
@@ -143,7 +144,7 @@ fn summary(report: &TopReport) -> Line {
     }
 }
 
-/// The table of members. One that does not respond has the reason instead of figures.
+/// Renders the table of members. For a member that does not respond, the reason replaces the figures.
 fn members(report: &TopReport, width: usize) -> Vec<Line> {
     // Narrow terminals show fewer columns, so that names remain readable.
     let mut columns = vec![
@@ -237,7 +238,7 @@ fn prefixes(report: &TopReport) -> Table {
     let row = |prefix: &super::insight::Prefix| {
         vec![
             match prefix.prefix.as_str() {
-                // All others end with a slash.
+                // The empty prefix stands for the remaining keys. All other prefixes end with a slash.
                 "" => "(other keys)".to_owned(),
                 prefix => prefix.to_owned(),
             },
@@ -300,7 +301,8 @@ fn slow(report: &TopReport) -> Table {
     }
 }
 
-/// The name of a certificate is in parentheses, unless it is the user's.
+/// Formats a caller as user, certificate name in parentheses, and address. The certificate name is omitted if
+/// it equals the user.
 fn who(user: &str, certificate: &str, address: &str) -> String {
     let certificate = if certificate.is_empty() || certificate == user {
         String::new()
@@ -342,14 +344,14 @@ fn first_width(columns: &[Column], width: usize) -> usize {
 fn header(columns: &[Column], first: usize) -> Line {
     let (name, _) = columns[0];
     let titles = columns[1..].iter().map(|(title, width)| match *title {
-        // Texts are aligned to the left, as their cells are.
+        // Left-align the title of this text column, like its cells.
         "STATE" => format!(" {}", pad(title, *width)),
         title => format!(" {}", pad_left(title, *width)),
     });
     Line::styled(&format!("{}{}", pad(name, first), titles.collect::<String>()), Style::Reverse)
 }
 
-/// A text that is cut if it is too long for its column.
+/// Truncates a text that is too long for its column.
 fn pad_short(text: &str, width: usize) -> String {
     if terminal::display_width(text) > width { pad(text, width) } else { text.to_owned() }
 }
@@ -377,7 +379,7 @@ fn footer(report: &TopReport, view: &View) -> Line {
     }
 }
 
-/// A rate with one decimal below ten.
+/// Formats a rate. Rates below 10 get one decimal place.
 fn rate(per_sec: f64) -> String {
     match per_sec {
         rate if rate < 0.05 => "0".to_owned(),
@@ -387,7 +389,7 @@ fn rate(per_sec: f64) -> String {
     }
 }
 
-/// A duration with two or three digits.
+/// Formats a duration with two or three digits.
 fn duration(secs: Option<f64>) -> String {
     let Some(secs) = secs else {
         return "-".to_owned();

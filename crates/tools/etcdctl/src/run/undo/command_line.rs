@@ -1,5 +1,6 @@
-//! The commands that `undo` prints, quoted for a shell. They name revisions, because a time such as `10m ago` moves, and they
-//! have no `--yes`, so each shows its own plan.
+//! Builds the follow-up commands that `undo` prints, quoted for a shell. They use revisions, because a
+//! relative time such as `10m ago` changes its meaning. They omit `--yes`, so that each shows its own plan
+//! first.
 
 use std::os::unix::ffi::OsStrExt;
 use std::time::SystemTime;
@@ -10,7 +11,7 @@ use undo::{Alternative, Form, PlanFile, Scope, Selection};
 use crate::arguments::Undo;
 use crate::run::context::Context;
 
-/// Makes commands with the source and the options of an undo.
+/// Builds commands that have the same source and options as the current undo.
 pub struct Commands<'a> {
     pub context: &'a Context,
     pub undo: &'a Undo,
@@ -21,7 +22,8 @@ impl Commands<'_> {
         self.command(selection, flag("rev", revision.to_string()), self.undo.deleted_only)
     }
 
-    /// Puts all selected keys back to a revision of the cluster. Unlike [`taken_back`], it needs no file.
+    /// Returns a command that restores all selected keys to a revision of the cluster. Unlike [`taken_back`],
+    /// it needs no plan file.
     pub fn reverted(&self, selection: &Selection, revision: i64) -> String {
         self.with_selection(selection, vec![flag("rev", revision.to_string())])
     }
@@ -35,7 +37,7 @@ impl Commands<'_> {
         self.command(&alternative.selection, flag("rev", alternative.revision.to_string()), is_deleted_only)
     }
 
-    /// The meaning of an alternative, and below it its command.
+    /// Formats a suggested alternative: its description, and its command on the next line.
     pub fn offer(&self, alternative: &Alternative) -> String {
         let now = human_time::secs(SystemTime::now());
         let time = alternative
@@ -103,7 +105,7 @@ fn flag(name: &str, value: impl AsRef<[u8]>) -> String {
     format!("--{name}={}", quote(value.as_ref()))
 }
 
-/// Bytes that a terminal can't show are escaped within `$'…'`.
+/// Quotes a word for a shell. Bytes that a terminal cannot show are escaped within `$'…'`.
 fn quote(word: &[u8]) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/._-=:,+@".contains(byte);
     match str::from_utf8(word) {

@@ -11,7 +11,7 @@ use crate::output::{Value, count, map};
 use crate::run::document::{Buffered, Document};
 use crate::run::moments::label;
 
-/// Writes that are listed before the question. `--dry-run` lists all.
+/// The maximum number of writes that are listed before the confirmation prompt. `--dry-run` lists all.
 const LISTED_WRITES_MAX: u64 = 200;
 
 pub struct UndoReport<'a> {
@@ -30,7 +30,8 @@ impl<'a> UndoReport<'a> {
         })
     }
 
-    /// The statement follows the steps, so that it is on the screen with the question.
+    /// Prints the plan. Its description and summary follow the steps, so that they are still on the screen at
+    /// the confirmation prompt.
     pub fn plan(&mut self, plan: &UndoPlan, lists_all: bool) -> Result<(), Failure> {
         let lists_all = lists_all || self.document.is_some();
         let mut writes = 0;

@@ -1,4 +1,5 @@
-//! Recognizes arguments that may be a part of a flag. In `KEY prefix`, the last word would be the end of a range.
+//! Detects positional arguments that were probably meant as part of a flag. In `KEY prefix`, the last word
+//! would otherwise be taken as the end of a key range.
 
 use std::ffi::OsString;
 
@@ -7,18 +8,21 @@ use undo::Allow;
 
 use crate::arguments::Undo;
 
-/// `words` are the arguments that are no flags. `has_time` says that `--at` is set.
+/// Whether one of the positional arguments in `words` looks like part of a flag. `has_time` is true if `--at`
+/// is set.
 pub fn is_among(words: &[OsString], has_time: bool) -> bool {
     is_in(&Vec::from_iter(std::env::args_os()), words, has_time)
 }
 
 fn is_in(line: &[OsString], words: &[OsString], has_time: bool) -> bool {
-    // A word that is apart from the key may continue the time in a way that is not understood, as in `--at 14:05 Berlin`.
+    // A second argument that is not next to the key may be an unrecognized part of the time, as in
+    // `--at 14:05 Berlin`.
     let are_apart = words.len() == 2 && !line.windows(2).any(|pair| pair == words);
     (has_time && are_apart) || words.iter().any(|word| is_part_of_flag(&word.to_string_lossy()))
 }
 
-/// Whether a word is a value of `--allow`, or a flag that has lost its hyphens or got a typographic dash for them.
+/// Whether a word is a value of `--allow`, or a flag whose hyphens are missing or were replaced by a
+/// typographic dash.
 fn is_part_of_flag(word: &str) -> bool {
     let name = word.split(['=', ',']).next().unwrap_or_default();
     let command = Undo::augment_args(clap::Command::new("undo"));
