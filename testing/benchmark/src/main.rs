@@ -5,9 +5,6 @@
 //! processes are given by `--server-pid`, or found by their ports if they run on this machine. `--counts`
 //! adds figures that hardly depend on the machine (`counts`).
 
-// A load generator reads the clock all the time.
-#![allow(clippy::disallowed_methods)]
-
 mod abuse;
 mod backup;
 mod connect;

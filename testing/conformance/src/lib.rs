@@ -32,9 +32,6 @@
 //! KEELSON_ETCD=$PWD/target/reference/etcd cargo test -p conformance    tests the test code: compares etcd with itself
 //! ```
 
-// This crate uses processes, sockets, files and clocks.
-#![allow(clippy::disallowed_methods)]
-
 pub mod browser;
 pub mod cluster;
 pub mod command;

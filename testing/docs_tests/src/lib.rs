@@ -11,9 +11,6 @@
 //! The tests are in `tests/docs_tests`. Those of packages take longer and need more tools, which `cargo xtask deploy`
 //! installs.
 
-// This crate drives processes and files; the rules of the core are not for it.
-#![allow(clippy::disallowed_methods)]
-
 pub mod members;
 pub mod needs;
 pub mod page;

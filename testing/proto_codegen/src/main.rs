@@ -4,9 +4,6 @@
 //! this program writes the directories in [`OUTPUTS`]. `cargo fmt` leaves them as they are, because they are
 //! included as text and not as modules.
 
-// It reads and writes files of the repository.
-#![allow(clippy::disallowed_methods)]
-
 mod kubernetes;
 
 use std::error::Error;

@@ -2,9 +2,6 @@
 //! test builds only what it needs; `server` also has `http`, `metrics`, `ports`, `relay` and `eventually`,
 //! and `raw_http2` has `limits`.
 
-// Tests use processes, files and clocks.
-#![allow(clippy::disallowed_methods)]
-
 #[cfg(feature = "binaries")]
 pub mod binaries;
 #[cfg(feature = "certificates")]

@@ -1,8 +1,5 @@
 //! Development tasks of this project: `cargo xtask <task>`.
 
-// The tasks start processes, and one reads the clock.
-#![allow(clippy::disallowed_methods)]
-
 mod mutants;
 
 use std::path::{Path, PathBuf};

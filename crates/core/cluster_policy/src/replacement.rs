@@ -179,7 +179,7 @@ impl Replacement {
             let mut urls = member.peer_urls.iter();
             urls.any(|url| self.new.peer_urls.contains(url))
         };
-        match (find(self.new.id), find(self.lost)) {
+        let step = match (find(self.new.id), find(self.lost)) {
             (_, Some(lost)) => self.remove(seen, limits, lost),
             (Some(new), None) if !new.is_learner || self.new.is_learner => ReplacementStep::Done,
             (Some(_), None) => self.promote(seen),
@@ -196,7 +196,11 @@ impl Replacement {
                     ..self.new.clone()
                 })),
             },
+        };
+        if let ReplacementStep::Change(MemberChange::Remove(id)) = step {
+            assert!(id == self.lost && !seen.lost_id_is_used, "only a lost member that is silent is removed");
         }
+        step
     }
 
     fn remove(&self, seen: &Observation, limits: Limits, lost: &Member) -> ReplacementStep {

@@ -257,7 +257,7 @@ impl Consensus {
     /// [`apply_conf_change`](Self::apply_conf_change).
     pub fn applied(&mut self, index: Index) {
         let log = &self.node.raft.raft_log;
-        debug_assert!(index <= log.committed, "applied {index} before it was committed");
+        assert!(index <= log.committed, "applied {index} before it was committed");
         let index = index.min(log.committed).min(log.persisted);
         if index > log.applied {
             self.node.advance_apply_to(index);

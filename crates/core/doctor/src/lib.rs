@@ -2,9 +2,9 @@
 //! the same findings, because both call [`examine`].
 //!
 //! ```
-//! let member = |name: &str| doctor::Member { name: name.into(), ..Default::default() };
+//! let member = |name: &str| doctor::MemberFacts { name: name.into(), ..Default::default() };
 //! let members = vec![member("etcd1"), member("etcd2")];
-//! let findings = doctor::examine(&doctor::Facts { members, ..Default::default() });
+//! let findings = doctor::examine(&doctor::ClusterFacts { members, ..Default::default() });
 //! assert_eq!(findings[0].id, "even-members");
 //! println!("{}", findings[0].text(doctor::Language::English).cure);
 //! ```

@@ -183,7 +183,7 @@ pub(crate) struct Reader<'a> {
 
 /// Keys found in the index.
 pub(crate) struct Gathered {
-    pub found: Vec<FoundKeys>,
+    pub found: Vec<FoundKey>,
     /// Number of keys to collect.
     pub limit: usize,
     /// Whether the result contains keys without values, so that no values need to be read.
@@ -192,7 +192,7 @@ pub(crate) struct Gathered {
     keys: Vec<u8>,
 }
 
-pub(crate) struct FoundKeys {
+pub(crate) struct FoundKey {
     pub meta: KeyMeta,
     key: Range<usize>,
 }
@@ -307,7 +307,7 @@ impl Reader<'_> {
     /// Reads values in the order in which they are stored, and returns them in the order of `found`. The
     /// values of adjacent keys that were overwritten are scattered in the files, so in key order each would
     /// take its own system call.
-    fn fetch_in_revision_order(&self, found: &[FoundKeys]) -> Result<Vec<Bytes>, RangeError> {
+    fn fetch_in_revision_order(&self, found: &[FoundKey]) -> Result<Vec<Bytes>, RangeError> {
         let mut order: Vec<_> = found.iter().map(|found| found.meta.mod_rev).zip(0..).collect();
         order.sort_unstable();
         let (mut kvs, mut read, mut bytes) = (vec![Bytes::new(); found.len()], vec![], 0);
@@ -409,7 +409,7 @@ impl Reader<'_> {
         Ok(kvs)
     }
 
-    fn fetch_piece(&self, found: &[FoundKeys], wait: Wait, out: &mut Vec<Bytes>) -> Result<(), RangeError> {
+    fn fetch_piece(&self, found: &[FoundKey], wait: Wait, out: &mut Vec<Bytes>) -> Result<(), RangeError> {
         let revs: Vec<_> = found.iter().map(|found| found.meta.mod_rev).collect();
         self.values(&revs, wait, out)
     }
@@ -481,7 +481,7 @@ impl Gathered {
         if self.wants_keys {
             key.write_to(&mut self.keys);
         }
-        self.found.push(FoundKeys { meta, key: start..self.keys.len() });
+        self.found.push(FoundKey { meta, key: start..self.keys.len() });
     }
 
     /// Sorts by everything except the value. Equal elements stay in key order.
@@ -505,13 +505,13 @@ impl Gathered {
 
     /// Bytes of memory that the result takes without its values.
     pub fn overhead(&self) -> u64 {
-        (self.keys.len() + self.found.len() * (size_of::<FoundKeys>() + size_of::<Bytes>())) as u64
+        (self.keys.len() + self.found.len() * (size_of::<FoundKey>() + size_of::<Bytes>())) as u64
     }
 
     /// The result of a keys-only range. The index has all fields except the lease, which etcd leaves out too.
     fn key_values(&self) -> Vec<Bytes> {
         let mut arena = BytesMut::with_capacity(self.keys.len() + 24 * self.found.len());
-        let encode = |found: &FoundKeys| {
+        let encode = |found: &FoundKey| {
             let KeyMeta { mod_rev, create_rev, version } = found.meta;
             let key = &self.keys[found.key.clone()];
             KvFields { key, create_rev, mod_rev: mod_rev.main, version, value: &[], lease: 0 }

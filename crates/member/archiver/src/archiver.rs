@@ -313,7 +313,7 @@ impl Archiver {
             }
             !(is_long && is_stopping())
         };
-        let barrier = async || tokio::time::timeout(CATCH_UP_TIMEOUT, replica.read_barrier()).await;
+        let barrier = async || tokio::time::timeout(CATCH_UP_TIMEOUT, replica.reads().barrier()).await;
         let member = ArchivingMember {
             id: replica.id.0,
             cluster_id: replica.cluster_id.0,
@@ -329,7 +329,7 @@ impl Archiver {
             is_connected: &|id| replica.peers.active_since(MemberId(id)).is_some(),
             records: &|| self.query_peers(),
             proceed: &proceed,
-            clock: &|| Now { secs: human_time::secs(SystemTime::now()), uptime: replica.started.elapsed() },
+            clock: &|| Now { secs: human_time::secs(SystemTime::now()), uptime: replica.uptime() },
         };
         work(&member)
     }

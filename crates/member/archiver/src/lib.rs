@@ -1,9 +1,6 @@
 //! Records the [`times`] of a member's revisions, and runs the [`Archiver`] that sends the revisions to
 //! object storage. Crate [`archive`] has the format and the steps; this crate runs them for a [`replica`].
 
-// This crate does I/O, so it needs threads, clocks and files.
-#![allow(clippy::disallowed_methods)]
-
 mod archiver;
 pub mod times;
 

@@ -131,7 +131,7 @@ pub async fn keep(keeper: Timekeeper) {
     loop {
         tokio::time::sleep(SECOND - delay(since_1970())).await;
         if keeper.replica.status.raft().leader.is_some()
-            && let Some(secs) = confirmed_second(keeper.replica.read_barrier(), since_1970).await
+            && let Some(secs) = confirmed_second(keeper.replica.reads().barrier(), since_1970).await
             && add_mark(&keeper, secs)
         {
             let keeper = keeper.clone();

@@ -159,13 +159,15 @@ pub struct Access {
     pub replica: Arc<Replica>,
     pub tokens: TokenProvider,
     pub passwords: Passwords,
+    /// Whether the name in a client's certificate identifies a user.
+    pub client_cert_auth: bool,
 }
 
 impl Access {
-    pub fn new(replica: Arc<Replica>, tokens: TokenProvider) -> Self {
+    pub fn new(config: &Config, replica: Arc<Replica>, tokens: TokenProvider) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let passwords = Passwords::new(replica.config.bcrypt_cost, cores);
-        Access { replica, tokens, passwords }
+        let passwords = Passwords::new(config.bcrypt_cost, cores);
+        Access { replica, tokens, passwords, client_cert_auth: config.client_tls.client_cert_auth }
     }
 
     /// Checks a call that learners reject. It also fails if the client requires a leader and there is none.
@@ -237,7 +239,7 @@ impl Access {
     }
 
     fn identify_certificate(&self, head: &CallHead) -> Principal {
-        let client_cert_auth = self.replica.config.client_tls.client_cert_auth;
+        let client_cert_auth = self.client_cert_auth;
         match client_cert_auth.then(|| common_name(head)).flatten() {
             Some(name) => self.replica.status.auth().identity(name),
             None => Principal::default(),
@@ -343,6 +345,6 @@ impl Access {
     /// Combines a user with the state needed to check requests that affect more than one range.
     #[inline]
     pub fn caller<'a>(&'a self, auth: &'a Auth, identity: &'a Principal) -> Caller<'a> {
-        Caller { auth, identity, lessor: &self.replica.lessor }
+        self.replica.leases().caller(auth, identity)
     }
 }

@@ -139,9 +139,8 @@ impl AuditRecord {
         let (method, kind) = methods::audited(path)?;
         let tls = extensions.get::<TlsClient>();
         let certificate = tls.and_then(|tls| tls.common_name.clone());
-        let may_name_user = via == Via::Grpc
-            && log.access.replica.config.client_tls.client_cert_auth
-            && !headers.contains_key(access::GATEWAY_KEY);
+        let may_name_user =
+            via == Via::Grpc && log.access.client_cert_auth && !headers.contains_key(access::GATEWAY_KEY);
         let credential = match access::token_in(headers) {
             // A login ignores any token, because its user is the one whose password was right.
             _ if method == "Authenticate" => None,

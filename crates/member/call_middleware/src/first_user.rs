@@ -51,19 +51,23 @@ fn is_pending(first: &FirstUser) -> bool {
     RealDisk.exists(&marker(first)).unwrap_or(false)
 }
 
+/// The path is that of the file which records the interrupted bootstrap.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the bootstrap of this cluster was interrupted before user root was created; set a valid ETCD_ROOT_PASSWORD or \
+     ETCD_ROOT_PASSWORD_FILE again. To serve without authentication, unset both and delete {0} if it exists"
+)]
+pub struct PasswordMissing(PathBuf);
+
 /// Refuses to start if the bootstrap was interrupted and the password is no longer set, because the member
 /// would then serve every client without authentication.
-pub fn check(first: &FirstUser) -> Result<(), String> {
+pub fn check(first: &FirstUser) -> Result<(), PasswordMissing> {
     let config = &first.replica.config;
     let is_due = is_pending(first) || first.is_bootstrap_member && config.is_root_password_invalid;
     if !is_due || config.root_password.is_some() || config.leaves_root_to_script {
         return Ok(());
     }
-    Err(format!(
-        "the bootstrap of this cluster was interrupted before user root was created; set a valid ETCD_ROOT_PASSWORD or \
-         ETCD_ROOT_PASSWORD_FILE again. To serve without authentication, unset both and delete {} if it exists",
-        marker(first).display()
-    ))
+    Err(PasswordMissing(marker(first)))
 }
 
 /// Records that `root` has to be created. This must precede the member's publication.
@@ -115,9 +119,9 @@ pub fn is_password_unused(replica: &Replica) -> bool {
 }
 
 async fn attempt(first: &FirstUser, password: &Password) -> Result<(), ErrorKind> {
-    first.replica.read_barrier().await?;
+    first.replica.reads().barrier().await?;
     let auth_changes = first.replica.status.auth().revision() - Auth::default().revision();
-    let is_used = first.replica.mvcc.current() > Revision::FIRST || !first.replica.lessor.lock().is_empty();
+    let is_used = first.replica.mvcc.current() > Revision::FIRST || !first.replica.leases().view().is_empty();
     if is_used || auth_changes > AUTH_CHANGES || first.replica.status.auth_enabled() {
         return Ok(());
     }
@@ -164,8 +168,12 @@ async fn propose<R: Subject>(
     let mut entry = InternalRaftRequest::default();
     *field(&mut entry) = Some(request);
     let witness = record.as_ref().map(|record| record as &dyn Witness);
-    let result =
-        first.replica.propose_as(Proposer::user(Principal::default(), witness), entry).await.map(drop);
+    let result = first
+        .replica
+        .proposals()
+        .propose_as(Proposer::user(Principal::default(), witness), entry)
+        .await
+        .map(drop);
     if let Some(record) = &record {
         record.end_with(&result.map_err(status));
     }

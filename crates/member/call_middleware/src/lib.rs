@@ -8,9 +8,6 @@
 //! | Was it slow? | [`slow_requests`] |
 //! | How do other crates reach the handlers? | [`services`] |
 
-// This crate does I/O, so it needs threads, clocks and sockets.
-#![allow(clippy::disallowed_methods)]
-
 pub mod access;
 pub mod admission;
 pub mod audit;

@@ -21,7 +21,7 @@ use replica::{Replica, data_dir_of};
 use state_machine::Member;
 use state_transfer::{Contents, ContentsError};
 use tasks::join_all;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 use types::{Index, MemberId};
 
 use crate::member_client::MemberClient;
@@ -67,7 +67,7 @@ enum Reply {
 
 /// Requests and does comparisons, as long as the member runs.
 pub async fn run(replica: Arc<Replica>) {
-    let now = || replica.started.elapsed();
+    let now = || replica.uptime();
     let mut schedule = Schedule::new(now(), random_seed());
     let stored = RealDisk.open(&difference_file(&replica)).and_then(|file| disk::read_file(&*file));
     if let Some(text) =
@@ -89,10 +89,10 @@ pub async fn run(replica: Arc<Replica>) {
                 }
             }
             () = replica.comparisons.wait_until_due() => schedule.on_install(now()),
-            () = sleep_until((replica.started + schedule.due()).into()) => {
+            () = sleep(schedule.due().saturating_sub(now())) => {
                 // The barrier keeps a member that lags or has no leader from filling the log with requests.
-                if replica.read_barrier().await.is_ok() && !replica.comparisons.has_next() {
-                    let _ = replica.propose(comparison::request()).await;
+                if replica.reads().barrier().await.is_ok() && !replica.comparisons.has_next() {
+                    let _ = replica.proposals().propose(comparison::request()).await;
                 }
                 schedule.on_request(now());
             }

@@ -36,6 +36,7 @@ use settings::Gate;
 use tasks::join_all;
 use types::{ErrorKind, Index, MemberId};
 
+use crate::Unfit;
 use crate::member_client::MemberClient;
 use crate::{list, response};
 
@@ -163,11 +164,11 @@ fn comparable_hashes(
 
 /// Runs the initial check of a restarted member. Fails if its data differs from that of others, unless a
 /// quorum has the same data.
-pub fn check_at_start(replica: &Replica) -> LocalBoxFuture<'_, Result<(), String>> {
+pub fn check_at_start(replica: &Replica) -> LocalBoxFuture<'_, Result<(), Unfit>> {
     Box::pin(async move {
         tracing::info!("local-member-id" = %replica.id, "starting initial corruption check");
         let own = own_hash(replica, 0).await;
-        let own = own.map_err(|error| format!("{} failed to fetch hash ({error})", replica.id))?;
+        let own = own.map_err(|error| Unfit::NoHash(replica.id, error))?;
         let peers = peer_hashes(replica, own.revision).await;
         let inconsistent = match compare_members(
             &comparable_hashes((replica.id, own), &peers, |_| false),
@@ -185,7 +186,7 @@ pub fn check_at_start(replica: &Replica) -> LocalBoxFuture<'_, Result<(), String
             }
         };
         if inconsistent {
-            return Err(format!("{} found data inconsistency with peers", replica.id));
+            return Err(Unfit::Inconsistent(replica.id));
         }
         tracing::info!("local-member-id" = %replica.id, "initial corruption checking passed; no corruption");
         Ok(())
@@ -229,7 +230,7 @@ async fn compare_with_peers(replica: &Replica, own: HashKv, mismatch: &str) -> b
     for round in 0.. {
         let peers = peer_hashes(replica, own.revision).await;
         // After this barrier, this member has applied everything that the others had when they responded.
-        if let Err(error) = replica.read_barrier().await {
+        if let Err(error) = replica.reads().barrier().await {
             tracing::warn!(%error, "failed to check hash KV");
             break;
         }
@@ -294,7 +295,7 @@ async fn raise_alarm(replica: &Replica, what: &str, verdict: Verdict) {
             cure,
             "{what}; raising alarm CORRUPT"
         );
-        if let Err(error) = replica.propose(alarm_request(AlarmAction::Activate, raised)).await {
+        if let Err(error) = replica.proposals().propose(alarm_request(AlarmAction::Activate, raised)).await {
             tracing::warn!(error = %error, "failed to raise alarm CORRUPT");
         }
     }
@@ -305,7 +306,7 @@ pub fn state_hash(replica: &Replica, body: &[u8]) -> Response<Bytes> {
     let Ok(from) = serde_json::from_slice(body) else {
         return response::malformed_request();
     };
-    let marks = replica.state_hashes.lock().marks(from);
+    let marks = replica.comparisons.state_hash_marks(from);
     response::json(replica, &marks)
 }
 
@@ -325,7 +326,7 @@ pub async fn check_state_hashes(replica: Arc<Replica>) {
         let requests = members.iter().map(async |member| {
             let from = compared.get(&member.id).unwrap_or(&0).to_string();
             let marks: Vec<PartialSum> = client.get_json(member, STATE_HASH_PATH, from.into()).await.ok()?;
-            Some((member.id, replica.state_hashes.lock().compare(&marks)?))
+            Some((member.id, replica.comparisons.compare_state_hashes(&marks)?))
         });
         let results = join_all(requests).await;
         for (id, (last, difference)) in results.into_iter().flatten() {

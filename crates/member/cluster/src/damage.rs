@@ -41,7 +41,8 @@ pub async fn monitor(replica: Arc<Replica>) {
         if !stays_damaged || Instant::now() < transfer_at {
             continue;
         }
-        let Some(to) = successor(replica.id, &replica.progress().await.unwrap_or_default()) else {
+        let Some(to) = successor(replica.id, &replica.raft_group().progress().await.unwrap_or_default())
+        else {
             continue;
         };
         tracing::warn!(
@@ -49,7 +50,7 @@ pub async fn monitor(replica: Arc<Replica>) {
             "the store of this member is damaged; transferring the leadership"
         );
         // After a failure, this member still leads and tries again.
-        let _ = replica.transfer_leader(to).await;
+        let _ = replica.raft_group().transfer_leader(to).await;
         pause = (2 * pause).min(TRANSFER_PAUSE_MAX);
         transfer_at = Instant::now() + pause;
     }

@@ -46,7 +46,7 @@ pub async fn records(replica: &Arc<Replica>, headers: &HeaderMap, body: Bytes) -
 /// its log too, and can't detect that without its store.
 pub async fn state(replica: &Arc<Replica>, headers: &HeaderMap, body: Bytes) -> HttpResponse {
     let is_same_lineage = replica.lineages.is_same(headers.get(LINEAGE_HEADER));
-    let is_current = is_same_lineage && replica.read_barrier().await.is_ok();
+    let is_current = is_same_lineage && replica.reads().barrier().await.is_ok();
     respond(replica, headers, move |replica| {
         if !is_same_lineage {
             return Err((StatusCode::FORBIDDEN, "the history is not known to be the same".to_owned()));

@@ -60,7 +60,7 @@ async fn raise_alarm(replica: &Replica, space: DiskSpace) {
         "free-log-bytes" = space.appendable_bytes,
         "the disk is full and no quorum has free space, raising alarm NOSPACE"
     );
-    if let Err(error) = replica.raise_nospace_alarm().await {
+    if let Err(error) = replica.proposals().raise_nospace_alarm().await {
         tracing::warn!(error = %error, "failed to raise alarm NOSPACE; will try again");
     }
 }

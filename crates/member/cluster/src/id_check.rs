@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 use std::slice;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use cluster_policy::id_check::{
@@ -117,7 +116,7 @@ impl<'a> IdCheck<'a> {
         }
         // Once this process has published itself, any member may report that, and it looks like the
         // publication of an earlier process. So the reports can no longer refuse the ID.
-        if replica.may_have_published.load(Ordering::SeqCst) {
+        if replica.may_have_published() {
             replica.lineages.confirmers().make_all_final();
         } else {
             confirm(member, &reports)?;
@@ -204,7 +203,7 @@ pub fn wait_for_stalled_bootstrap(replica: &Replica) -> LocalBoxFuture<'_, ()> {
         while replica.lineages.identity().is_bootstrapping() {
             let leaderless = replica.status.wait_leaderless(replica.request_timeout());
             let is_leaderless = tokio::time::timeout(2 * replica.request_timeout(), leaderless).await.is_ok();
-            let has_published = replica.may_have_published.load(Ordering::SeqCst);
+            let has_published = replica.may_have_published();
             if is_leaderless && has_published && replica.lineages.identity().is_bootstrapping() {
                 tracing::info!(
                     "the bootstrap of the cluster has stalled; restarting to check this member's ID again"
@@ -238,51 +237,5 @@ fn log_delay(member: &UnconfirmedMember, own: LineageIdentity, received: &Report
             cure = if has_other_origin { OTHER_ORIGIN } else { cure },
             "waiting for another member to confirm this member's ID"
         ),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use proto::raftpb::{Message, MessageType};
-    use replica::background;
-    use replica::loops::raft::Input;
-    use settings::{Config, parse_initial_cluster};
-
-    use super::*;
-
-    /// The leader drops the proposal, as it does until it has confirmed the sender. No task expires proposals
-    /// here, so a bootstrap member that waited for the request timeout would never repeat it.
-    #[tokio::test]
-    async fn bootstrap_member_repeats_a_dropped_publication_before_the_request_timeout() {
-        let dir = tempfile::tempdir().unwrap();
-        let bootstrap_members = "default=http://localhost:2380,leader=http://127.0.0.1:1";
-        let running = crate::test_member::start(Config {
-            data_dir: dir.path().join("data"),
-            initial_cluster: parse_initial_cluster(bootstrap_members).unwrap(),
-            ..Config::default()
-        });
-        let replica = &running.replica;
-        let bootstrap_members = crate::bootstrap::bootstrap_of(&replica.config).members;
-        let leader = bootstrap_members.iter().find(|member| member.id != replica.id).unwrap();
-        let heartbeat = Message {
-            r#type: MessageType::MsgHeartbeat.into(),
-            from: leader.id.0,
-            to: replica.id.0,
-            term: 2,
-            ..Message::default()
-        };
-        replica.take_part();
-        tokio::spawn(background::publish(replica.clone()));
-        let mut proposed_at = BTreeSet::new();
-        let repeated = async {
-            while proposed_at.len() < 2 {
-                replica.raft.send(Input::Message(heartbeat.clone()).into());
-                proposed_at.extend(replica.pending.oldest_ms());
-                tokio::time::sleep(ROUND_PAUSE).await;
-            }
-        };
-        let hang_guard = Duration::from_secs(60);
-        tokio::time::timeout(hang_guard, repeated).await.unwrap();
-        running.stop();
     }
 }

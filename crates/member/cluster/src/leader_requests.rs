@@ -59,19 +59,19 @@ pub(crate) async fn try_renew(node: &Replica, id: LeaseId) -> Result<i64, Attemp
 /// `NotPrimary` if it no longer is, `LeaseNotFound`, `TimeoutWaitAppliedIndex`.
 pub async fn renew_here(node: &Replica, id: LeaseId) -> Result<i64, ErrorKind> {
     // A renewal does not wait for apply, because the lease could expire meanwhile.
-    check_leadership(node, node.confirm_leader().await)?;
+    check_leadership(node, node.reads().confirm_leader().await)?;
     loop {
         let applied = node.status.applied();
-        let renewed = node.lessor.lock().renew(id, node.now_ms());
+        let renewed = node.leases().renew(id);
         match renewed {
             Ok(renewed) => {
                 failpoint::hit_async("beforeCheckpointInLeaseRenew").await;
                 if renewed.clear_checkpoint {
                     // Before the client gets the response, because the next leader would use the checkpoint.
                     let term = node.status.raft().term;
-                    node.propose_as(Proposer::Leader(term), lease_checkpoints([(id, 0)])).await?;
+                    node.proposals().propose_as(Proposer::Leader(term), lease_checkpoints([(id, 0)])).await?;
                 }
-                if node.lessor.lock().get(id).is_none() {
+                if node.leases().view().get(id).is_none() {
                     // It was revoked in the meantime.
                     return Err(ErrorKind::LeaseNotFound);
                 }
@@ -132,11 +132,11 @@ pub async fn time_to_live_here(
     node: &Replica,
     LeaseTimeToLiveRequest { id, keys }: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, ErrorKind> {
-    check_leadership(node, node.read_barrier().await)?;
-    if node.lessor.lock().get(LeaseId(id)).is_none() {
+    check_leadership(node, node.reads().barrier().await)?;
+    if node.leases().view().get(LeaseId(id)).is_none() {
         catch_up(node).await?;
     }
-    let lessor = node.lessor.lock();
+    let lessor = node.leases().view();
     let lease = lessor.time_to_live(LeaseId(id), node.now_ms())?;
     let keys =
         if keys { lessor.keys(LeaseId(id)).map(|key| key.to_vec().into()).collect() } else { Vec::new() };
@@ -205,7 +205,7 @@ where
 
 /// Checks that this member is the leader that a quorum has just `confirmed`, and that its clock counts for leases.
 pub(crate) fn check_leadership(node: &Replica, confirmed: Result<(), ErrorKind>) -> Result<(), ErrorKind> {
-    if confirmed.is_ok() && node.status.raft().leads && node.lessor.lock().is_primary() {
+    if confirmed.is_ok() && node.status.raft().leads && node.leases().view().is_primary() {
         Ok(())
     } else {
         Err(ErrorKind::NotPrimary)
@@ -274,7 +274,7 @@ mod tests {
         replica.status.wait_leader().await;
         let lease_grant = Some(LeaseGrantRequest { ttl: 600, id: LEASE.0 });
         let request = InternalRaftRequest { lease_grant, ..Default::default() };
-        replica.propose(request).await.unwrap();
+        replica.proposals().propose(request).await.unwrap();
         running
     }
 
@@ -283,7 +283,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let running = member_with_lease(dir.path()).await;
         let replica = &running.replica;
-        let left = || replica.lessor.lock().get(LEASE).unwrap().remaining_secs;
+        let left = || replica.leases().view().get(LEASE).unwrap().remaining_secs;
         assert_eq!(left(), 0);
         while left() == 0 {
             checkpoint_all(replica, Duration::from_secs(1)).await.unwrap();

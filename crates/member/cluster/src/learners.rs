@@ -54,7 +54,7 @@ pub async fn promote_when_ready(replica: Arc<Replica>, context: Context) {
 
 /// As the leader, promotes a learner that has caught up.
 async fn promote_next(replica: &Replica) -> Result<Option<MemberId>, ErrorKind> {
-    let progress = replica.progress().await?;
+    let progress = replica.raft_group().progress().await?;
     let own = progress.get(&replica.id).ok_or(ErrorKind::NotLeader)?;
     let matched = |id| Some(progress.get(&id).filter(|it| it.recently_active)?.matched);
     let replicated = replica.status.replicated();
@@ -96,11 +96,11 @@ pub fn promote_learner(
 }
 
 async fn promote(replica: &Replica, id: MemberId) -> Result<Vec<etcdserverpb::Member>, ErrorKind> {
-    let progress = replica.progress().await?;
+    let progress = replica.raft_group().progress().await?;
     let own = progress.get(&replica.id).ok_or(ErrorKind::NotLeader)?;
     if replica.status.replicated().membership.get(id).is_none() {
         // A follower can acknowledge the addition of a member before the leader has applied it.
-        replica.read_barrier().await?;
+        replica.reads().barrier().await?;
     }
     let replicated = replica.status.replicated();
     match replicated.membership.get(id) {
@@ -115,7 +115,7 @@ async fn promote(replica: &Replica, id: MemberId) -> Result<Vec<etcdserverpb::Me
     if replica.config.strict_reconfig_check {
         replicated.membership.may_promote()?;
     }
-    match replica.change_members(&MemberChange::Promote(id)).await?.outcome {
+    match replica.proposals().change_members(&MemberChange::Promote(id)).await?.outcome {
         Outcome::Members(members) => Ok(members),
         _ => Err(ErrorKind::ProposalDropped),
     }

@@ -23,9 +23,6 @@
 //!
 //! `docs/formats/peer.md` lists the requests. `PeerEndpoints` in crate `server` routes them to these modules.
 
-// This crate uses clocks and sockets.
-#![allow(clippy::disallowed_methods)]
-
 pub mod affiliation;
 pub mod bootstrap;
 pub mod comparison;
@@ -52,6 +49,7 @@ pub mod response;
 pub mod scale_down;
 #[cfg(test)]
 mod test_member;
+mod unfit;
 pub mod versions;
 pub mod waiting;
 
@@ -61,6 +59,7 @@ use replica::Replica;
 use settings::Config;
 use state_machine::MemberChange;
 
+pub use crate::unfit::Unfit;
 use crate::waiting::Waiting;
 
 const OTHER_URLS: &str = "the stored peer URLs of this member differ from --initial-advertise-peer-urls, and members \

@@ -31,7 +31,7 @@ pub fn learn_identity(replica: &Arc<Replica>) -> LocalBoxFuture<'_, ()> {
 
 /// Adopts the identity that the other members have, or proposes one if none of them has any.
 async fn query_members(replica: &Arc<Replica>) {
-    if replica.read_barrier().await.is_err() {
+    if replica.reads().barrier().await.is_err() {
         return;
     }
     let began = replica.lineages.begin_query();

@@ -152,10 +152,7 @@ fn set_meetings(replica: &Replica, meetings: Vec<Meeting>) {
     if replica.status.is_halted() && !halts {
         // No client could renew a lease during the halt. So all leases get their full time again, as after a
         // lost quorum.
-        let mut lessor = replica.lessor.lock();
-        if lessor.is_primary() {
-            lessor.promote(replica.now_ms(), replica.config.election_timeout.as_millis() as u64);
-        }
+        replica.leases().restart_all();
     }
     replica.status.set_halted(halts);
     replica.lineages.set_meetings(meetings);

@@ -78,7 +78,7 @@ pub async fn clear_when_all_have_room(replica: Arc<Replica>) {
 async fn clear(replica: &Replica, term: Term, alarms: Vec<AlarmMember>) -> Result<(), ErrorKind> {
     for alarm in alarms {
         let request = alarm_request(AlarmAction::Deactivate, alarm);
-        replica.propose_as(Proposer::Leader(term), request).await?;
+        replica.proposals().propose_as(Proposer::Leader(term), request).await?;
     }
     Ok(())
 }

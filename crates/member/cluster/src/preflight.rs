@@ -14,15 +14,14 @@ use replica::{StartError, data_dir_of, unconfirmed_member};
 use crate::bootstrap::{JOIN_PAUSE, other_peer_urls};
 use crate::member_client::MemberClient;
 use crate::reports::{ReportQuery, STARTING_TIMEOUT};
-use crate::{Context, versions};
+use crate::{Context, Unfit, versions};
 
 /// The timeout for finding out whether the cluster has replaced this member. It is short, because it delays
 /// the start if all other members hang.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Checks a start with `--force-new-cluster`, or from a directory of etcd. The error is a message for the
-/// operator.
-pub fn check(context: &Context) -> LocalBoxFuture<'_, Result<(), String>> {
+/// Checks a start with `--force-new-cluster`, or from a directory of etcd.
+pub fn check(context: &Context) -> LocalBoxFuture<'_, Result<(), Unfit>> {
     Box::pin(async move {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let dir = data_dir_of(&context.config);
@@ -78,7 +77,7 @@ pub async fn make_room_for_successor(context: &Context) -> Result<(), StartError
 
 /// Refuses `--force-new-cluster` while the other members have a quorum. A flag that was left in place by
 /// mistake would otherwise remove the healthy members, and lose the writes that this one lacks.
-async fn check_force(context: &Context, logged: &LoggedCluster) -> Result<(), String> {
+async fn check_force(context: &Context, logged: &LoggedCluster) -> Result<(), Unfit> {
     let query = ReportQuery::before_start(context, STARTING_TIMEOUT, true);
     let reports = query.send(&logged.other_peer_urls()).await.reports;
     let counts_on_this =
@@ -93,17 +92,13 @@ async fn check_force(context: &Context, logged: &LoggedCluster) -> Result<(), St
     };
     match reports.iter().find(|report| report.is_current || is_quorum(report)) {
         None => Ok(()),
-        Some(report) => Err(format!(
-            "--force-new-cluster would remove the other members, but they have a quorum, as {} reports; nothing was \
-             changed. Remove the flag, and start it again. To continue with this member's data alone, stop the others first",
-            report.url
-        )),
+        Some(report) => Err(Unfit::ForcedBesideQuorum { url: report.url.clone() }),
     }
 }
 
 /// Fails if the cluster would refuse this member. That must be known before its directory is converted,
 /// because etcd can't start from a converted one.
-async fn check_conversion(context: &Context, logged: &LoggedCluster) -> Result<(), String> {
+async fn check_conversion(context: &Context, logged: &LoggedCluster) -> Result<(), Unfit> {
     let config = &context.config;
     let client = MemberClient::new(logged.cluster_id, context.client.clone());
     versions::check_none_is_too_old(&client, &logged.others()).await?;
@@ -118,7 +113,7 @@ async fn check_conversion(context: &Context, logged: &LoggedCluster) -> Result<(
     let query = ReportQuery { recorded_urls, ..ReportQuery::before_start(context, STARTING_TIMEOUT, false) };
     let member = unconfirmed_member(config, logged.id, logged.cluster_id, data);
     match confirm(&member, &query.send(&urls).await.reports) {
-        Err(refusal) if logged.members.len() > 1 => Err(refusal.to_string()),
+        Err(refusal) if logged.members.len() > 1 => Err(Unfit::Id(refusal.into())),
         _ => Ok(()),
     }
 }

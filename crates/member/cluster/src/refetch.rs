@@ -61,7 +61,8 @@ pub fn order(replica: &Replica, donor: MemberId) -> BoxFuture<'_, Result<FetchSt
         let own = replica.lineages.identity();
         let can_provide =
             |report: &PeerReport| report.is_current && own.lineage().is_some() && report.lineage == Some(own);
-        let others = replica.connected_since(Instant::now()) - usize::from(!replica.is_learner());
+        let others =
+            replica.raft_group().connected_since(Instant::now()) - usize::from(!replica.is_learner());
         let problem = if !reports.iter().any(can_provide) {
             "it does not respond, has no quorum, or runs etcd or a release before 0.3.0"
         } else if others <= replicated.membership.voters().count() / 2 {

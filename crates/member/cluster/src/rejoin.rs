@@ -424,10 +424,10 @@ async fn become_voter(replica: &Replica, context: &Context, replacement: &Replac
     loop {
         // After a read barrier, this member has applied all membership changes, so it can decide by its own
         // list of members.
-        let has_caught_up = replica.read_barrier().await.is_ok();
+        let has_caught_up = replica.reads().barrier().await.is_ok();
         if has_caught_up {
             match replacement.next_step(&observe(replica), limits(&replica.config)) {
-                ReplacementStep::Change(change) => match replica.change_members(&change).await {
+                ReplacementStep::Change(change) => match replica.proposals().change_members(&change).await {
                     Ok(_) => (context.audit)(&change),
                     // The leader has promoted this member first.
                     Err(ErrorKind::MemberNotLearner) => {}
@@ -475,7 +475,8 @@ fn observe(replica: &Replica) -> Observation {
     let members: Vec<Member> = replicated.membership.members().cloned().collect();
     let ids = members.iter().map(|member| member.id);
     let since = Instant::now().checked_sub(CONNECTED_FOR);
-    let is_connected = |id: &MemberId| since.is_some_and(|since| replica.is_connected_since(*id, since));
+    let is_connected =
+        |id: &MemberId| since.is_some_and(|since| replica.raft_group().is_connected_since(*id, since));
     Observation {
         responding: ids.filter(is_connected).collect(),
         members,

@@ -136,11 +136,10 @@ async fn send_singles(replica: Arc<Replica>, mut queue: mpsc::Receiver<Renewal>)
 
 /// Returns a TTL for each lease that was renewed, or nothing if this member is not the leader.
 async fn renew_batch_here(replica: &Replica, ids: Vec<i64>) -> Option<Vec<Option<i64>>> {
-    check_leadership(replica, replica.confirm_leader().await).ok()?;
-    let (mut lessor, now_ms) = (replica.lessor.lock(), replica.now_ms());
+    check_leadership(replica, replica.reads().confirm_leader().await).ok()?;
     let renew = |id| {
         // A checkpoint has to be cleared through the log first.
-        let renewed = lessor.renew(LeaseId(id), now_ms).ok().filter(|renewed| !renewed.clear_checkpoint)?;
+        let renewed = replica.leases().renew(LeaseId(id)).ok().filter(|renewed| !renewed.clear_checkpoint)?;
         replica.metrics.debugging_lease_renewed_total.inc();
         Some(renewed.ttl_secs)
     };

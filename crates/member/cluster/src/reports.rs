@@ -8,6 +8,7 @@
 //!   that are connected to it. Only Keelson has it.
 
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,6 +19,7 @@ use futures_util::stream::FuturesUnordered;
 use http::{Request, Response, StatusCode};
 use initial_cluster::{Url, has_peer_urls, peer_urls};
 use replica::Replica;
+use replica::request_ids::random_seed;
 use serde::{Deserialize, Serialize};
 use state_machine::Member;
 use types::{ClusterId, MemberId};
@@ -42,6 +44,9 @@ const OTHERS_TIMEOUT: Duration = Duration::from_millis(500);
 pub const STARTING_TIMEOUT: Duration = Duration::from_millis(300);
 /// The timeout for members that should be running.
 pub const RUNNING_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A random number that identifies this process, so that it can recognize a response from itself.
+static PROCESS: LazyLock<u64> = LazyLock::new(random_seed);
 
 /// The other members that a member has heard from.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -135,7 +140,7 @@ impl<'a> ReportQuery<'a> {
             client: replica.peers.client(),
             peer_urls: &replica.config.initial_advertise_peer_urls,
             recorded_urls: &[],
-            process: Some(replica.process),
+            process: Some(*PROCESS),
             timeout,
             wants_current,
             wants_all: false,
@@ -216,12 +221,12 @@ pub fn contacts(replica: &Replica) -> Response<Bytes> {
     let replicated = replica.status.replicated();
     let members = replicated.members.iter().map(|member| member.id);
     let contacts = Contacts {
-        process: replica.process,
+        process: *PROCESS,
         id: Some(replica.id.0),
         promised_by: replica.peers.promised_by().iter().map(|id| id.0).collect(),
         connected: members.filter(|id| replica.peers.active_since(MemberId(*id)).is_some()).collect(),
         lineage: Some(replica.lineages.identity()),
-        has_replayed: Some(replica.status.applied() >= replica.commit_at_start),
+        has_replayed: Some(replica.has_replayed()),
     };
     response::json(replica, &contacts)
 }

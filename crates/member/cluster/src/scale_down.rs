@@ -38,7 +38,7 @@ pub async fn linger(replica: &Replica, context: &Context) {
     while Instant::now() < until {
         match is_held(&url).await {
             Some(true) => {
-                if replica.read_barrier().await.is_ok() && may_leave(replica) {
+                if replica.reads().barrier().await.is_ok() && may_leave(replica) {
                     leave(replica, context).await;
                 }
                 until = until.max(Instant::now() + HOLD);
@@ -71,7 +71,8 @@ fn may_leave(replica: &Replica) -> bool {
     let replicated = replica.status.replicated();
     let membership = &replicated.membership;
     let since = Instant::now().checked_sub(CONNECTED_FOR);
-    let is_connected = |it: &Member| since.is_some_and(|since| replica.is_connected_since(it.id, since));
+    let is_connected =
+        |it: &Member| since.is_some_and(|since| replica.raft_group().is_connected_since(it.id, since));
     let last = membership.members().max_by_key(|it| &it.name);
     last.is_some_and(|it| it.id == replica.id)
         && membership.members().all(is_connected)
@@ -80,9 +81,9 @@ fn may_leave(replica: &Replica) -> bool {
 
 async fn leave(replica: &Replica, context: &Context) {
     tracing::info!("this member leaves the cluster, because its pod was scaled away");
-    replica.transfer_leader_on_shutdown().await;
+    replica.raft_group().transfer_leader_on_shutdown().await;
     let change = MemberChange::Remove(replica.id);
-    match replica.change_members(&change).await {
+    match replica.proposals().change_members(&change).await {
         Ok(_) => (context.audit)(&change),
         Err(error) => tracing::info!(%error, "this member has not left the cluster yet"),
     }

@@ -18,6 +18,6 @@ pub fn start(config: Config) -> Running {
         bootstrap: crate::bootstrap::new_cluster(&config),
     };
     let running = replica::start(Arc::new(config), options).unwrap();
-    tokio::spawn(running.replica.pending.clone().deliver_results(0));
+    tokio::spawn(running.replica.proposals().pending().deliver_results(0));
     running
 }

@@ -30,6 +30,7 @@ use state_machine::{Member, Version};
 use tasks::join_all;
 use types::{ErrorKind, Term};
 
+use crate::Unfit;
 use crate::member_client::MemberClient;
 use crate::response;
 
@@ -104,7 +105,7 @@ async fn update_cluster_version(replica: &Replica, term: Term) -> Result<(), Err
     let set = ClusterVersionSetRequest { ver: version.to_string() };
     let request = InternalRaftRequest { cluster_version_set: Some(set), ..Default::default() };
     // A later leader may have decided otherwise since, so the request must not be forwarded to it.
-    let outcome = replica.propose_as(Proposer::Leader(term), request).await.map(|_| ());
+    let outcome = replica.proposals().propose_as(Proposer::Leader(term), request).await.map(|_| ());
     match &outcome {
         Ok(()) => tracing::info!("cluster-version" = version.major_minor(), "cluster version is updated"),
         Err(error) => tracing::warn!(error = %error, "failed to update cluster version"),
@@ -127,7 +128,9 @@ pub async fn end_downgrade(replica: Arc<Replica>) {
         if versions.is_downgraded(server_versions(&replica).await) {
             let target = &versions.downgrade().target_version;
             tracing::info!("cluster-version" = target, "the cluster has been downgraded");
-            if let Err(error) = replica.propose_as(Proposer::Leader(raft.term), set_downgrade(None)).await {
+            if let Err(error) =
+                replica.proposals().propose_as(Proposer::Leader(raft.term), set_downgrade(None)).await
+            {
                 tracing::warn!(error = %error, "failed to cancel downgrade");
             }
         }
@@ -172,7 +175,7 @@ async fn fetch_versions(client: &MemberClient, member: &Member) -> Option<Member
 
 /// Fails if another member is too old to understand the entries that this one writes to the log, because it
 /// would stop when it reads them. Sends no requests if the cluster version already excludes that.
-pub fn check_other_members(replica: &Replica) -> LocalBoxFuture<'_, Result<(), String>> {
+pub fn check_other_members(replica: &Replica) -> LocalBoxFuture<'_, Result<(), Unfit>> {
     Box::pin(async move {
         let replicated = replica.status.replicated();
         if replicated.versions.version().map(Version::minor_version) > Some(state_machine::NEWEST) {
@@ -188,16 +191,11 @@ pub fn check_other_members(replica: &Replica) -> LocalBoxFuture<'_, Result<(), S
     })
 }
 
-pub(crate) async fn check_none_is_too_old(client: &MemberClient, others: &[Member]) -> Result<(), String> {
+pub(crate) async fn check_none_is_too_old(client: &MemberClient, others: &[Member]) -> Result<(), Unfit> {
     let versions = others.iter().map(async |member| (member.id, fetch_versions(client, member).await));
     for (id, versions) in join_all(versions).await {
         if let Some(versions) = versions.filter(MemberVersions::is_too_old) {
-            return Err(format!(
-                "member {id} runs etcd {}, which cannot read this member's log entries; upgrade all members \
-                 to {} first, or stop older ones until they are replaced",
-                versions.etcdserver,
-                state_machine::OLDEST.major_minor()
-            ));
+            return Err(Unfit::OtherMemberTooOld { id, version: versions.etcdserver });
         }
     }
     Ok(())
@@ -245,7 +243,7 @@ async fn is_downgrading(client: &MemberClient, members: &[Member]) -> bool {
 
 /// Serves `GET /downgrade/enabled` on the peer port.
 pub async fn downgrade_enabled(replica: &Replica) -> Response<Bytes> {
-    let reply = match replica.read_barrier().await {
+    let reply = match replica.reads().barrier().await {
         Ok(()) => {
             let enabled = replica.status.replicated().versions.downgrade().enabled;
             response::typed(StatusCode::OK, "text/plain", enabled.to_string())
@@ -298,17 +296,17 @@ pub fn downgrade<'a>(
                 Some(check_downgrade(replica, version).await?)
             }
             DowngradeAction::Cancel => {
-                replica.read_barrier().await?;
+                replica.reads().barrier().await?;
                 None
             }
         };
         let versions = replica.status.replicated().versions.clone();
         let found = versions.version().ok_or(ErrorKind::ClusterVersionUnavailable)?;
         match action {
-            DowngradeAction::Enable => replica.propose(set_downgrade(target)).await.map(drop)?,
+            DowngradeAction::Enable => replica.proposals().propose(set_downgrade(target)).await.map(drop)?,
             // Canceling also succeeds if no downgrade is enabled.
             DowngradeAction::Cancel if versions.downgrade().enabled => {
-                replica.propose(set_downgrade(None)).await.map(drop)?
+                replica.proposals().propose(set_downgrade(None)).await.map(drop)?
             }
             DowngradeAction::Cancel | DowngradeAction::Validate => {}
         }
@@ -322,7 +320,7 @@ async fn check_downgrade(replica: &Replica, version: &str) -> Result<Version, Er
         return Err(ErrorKind::ClusterVersionUnavailable);
     }
     // The decision must not be based on outdated versions.
-    replica.read_barrier().await?;
+    replica.reads().barrier().await?;
     let versions = replica.status.replicated().versions.clone();
     match versions.check_downgrade(target) {
         Err(ErrorKind::DowngradeInProcess)

@@ -84,7 +84,7 @@ impl archive_server::Archive for ArchiveCalls {
             return Err(status(ErrorKind::EmptyKey));
         }
         // Catch up first: a partitioned member may not know that a permission was revoked.
-        calls.replica.read_barrier().await.map_err(status)?;
+        calls.replica.reads().barrier().await.map_err(status)?;
         let identity = calls.access.identify(&head).await.map_err(status)?;
         let range = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
         calls.access.may_read(&identity, &range).map_err(status)?;

@@ -25,6 +25,7 @@ use crate::responses::unexpected_outcome;
 pub struct Auth {
     pub replica: Arc<Replica>,
     pub access: Arc<Access>,
+    pub password_length_min: usize,
 }
 
 /// Implements a method that proposes its request in the given field and returns only a header.
@@ -61,12 +62,12 @@ impl Auth {
         request: InternalRaftRequest,
         witness: Option<&dyn Witness>,
     ) -> Result<(Option<ResponseHeader>, auth::Response), Status> {
-        let done = self.replica.propose_as(Proposer::user(identity, witness), request).await;
+        let done = self.replica.proposals().propose_as(Proposer::user(identity, witness), request).await;
         match done.map_err(status)? {
             Done { outcome: Outcome::Auth(response), revision, .. } => {
                 Ok((Some(self.replica.header(revision)), response))
             }
-            other => Err(unexpected_outcome(other)),
+            _ => Err(unexpected_outcome()),
         }
     }
 
@@ -77,7 +78,7 @@ impl Auth {
     ) -> Result<(Option<ResponseHeader>, Vec<String>), Status> {
         match self.propose(head, request).await? {
             (header, auth::Response::Names(names)) => Ok((header, names)),
-            (_, other) => Err(unexpected_response(&other)),
+            _ => Err(unexpected_outcome()),
         }
     }
 
@@ -89,7 +90,7 @@ impl Auth {
                 "etcdserver: the password contains a zero byte; bcrypt may ignore everything after it",
             ));
         }
-        let least = self.replica.config.auth_min_password_length;
+        let least = self.password_length_min;
         if password.chars().count() < least {
             return Err(Status::invalid_argument(format!(
                 "etcdserver: the password has fewer than {least} characters (--auth-min-password-length)"
@@ -110,7 +111,7 @@ impl Auth {
         request: AuthRoleGrantPermissionRequest,
     ) -> Reply<AuthRoleGrantPermissionResponse> {
         self.access.admit(head)?;
-        self.replica.read_barrier().await.map_err(status)?;
+        self.replica.reads().barrier().await.map_err(status)?;
         let granted = request.perm.clone().unwrap_or_default();
         if self.replica.status.auth().grant_leaves_other(&request.name, &granted) {
             let revocation = AuthRoleRevokePermissionRequest {
@@ -123,7 +124,7 @@ impl Auth {
             // The revocation is proposed without an audit witness, because the audit log should record the
             // result of the grant.
             let identity = self.access.identify(head).await.map_err(status)?;
-            match self.replica.propose_as(Proposer::user(identity, None), revocation).await {
+            match self.replica.proposals().propose_as(Proposer::user(identity, None), revocation).await {
                 // Another client may have revoked the permission in the meantime.
                 Ok(_) | Err(ErrorKind::PermissionNotGranted) => {}
                 Err(error) => return Err(status(error)),
@@ -169,16 +170,10 @@ impl Auth {
                     return Ok((header, token.map_err(status)?));
                 }
                 (_, auth::Response::Authenticated { .. }) => {}
-                (_, other) => return Err(unexpected_response(&other)),
+                _ => return Err(unexpected_outcome()),
             }
         }
     }
-}
-
-/// The error for a state machine response whose type does not match the request. That is a bug, but must not
-/// stop the server.
-fn unexpected_response(response: &auth::Response) -> Status {
-    Status::internal(format!("keelson: unexpected result type: {response:?}"))
 }
 
 #[tonic::async_trait]
@@ -198,7 +193,7 @@ impl auth_server::Auth for Auth {
             (header, auth::Response::Status { enabled, revision }) => {
                 Ok(Response::new(AuthStatusResponse { header, enabled, auth_revision: revision }))
             }
-            (_, other) => Err(unexpected_response(&other)),
+            _ => Err(unexpected_outcome()),
         }
     }
 
@@ -209,7 +204,7 @@ impl auth_server::Auth for Auth {
         let attempt = LoginAttempt::new(&name, access::address(&head));
         // Check the login rate limit first, so that rejected attempts cost little.
         self.access.passwords.admit(attempt, self.replica.now_ms()).await.map_err(LoginError::status)?;
-        match self.replica.read_barrier().await {
+        match self.replica.reads().barrier().await {
             // A member that has halted because it met two lineages still accepts logins, so that an operator
             // can run `etcdctl endpoint keep`.
             Ok(()) | Err(ErrorKind::TwoLineages) => {}
@@ -260,7 +255,7 @@ impl auth_server::Auth for Auth {
         let (head, mut user) = audit::split(request);
         self.access.admit_root(&head).await?;
         let password = std::mem::take(&mut user.password);
-        user.hashed_password = if password.is_empty() && self.replica.config.auth_min_password_length == 0 {
+        user.hashed_password = if password.is_empty() && self.password_length_min == 0 {
             String::new()
         } else {
             self.hash(password).await?
@@ -295,7 +290,7 @@ impl auth_server::Auth for Auth {
             (header, auth::Response::Permissions(perm)) => {
                 Ok(Response::new(AuthRoleGetResponse { header, perm }))
             }
-            (_, other) => Err(unexpected_response(&other)),
+            _ => Err(unexpected_outcome()),
         }
     }
 

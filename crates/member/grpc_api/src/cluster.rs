@@ -35,6 +35,8 @@ const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 pub struct Cluster {
     pub replica: Arc<Replica>,
     pub access: Arc<Access>,
+    /// Whether a change that may cost the quorum is refused.
+    pub checks_quorum: bool,
 }
 
 #[tonic::async_trait]
@@ -43,7 +45,7 @@ impl cluster_server::Cluster for Cluster {
         let (head, request) = access::split(request);
         self.access.refuse_learner()?;
         if request.linearizable {
-            self.replica.read_barrier().await.map_err(status)?;
+            self.replica.reads().barrier().await.map_err(status)?;
         }
         self.access.require_user(&head).await.map_err(status)?;
         let members = self.replica.status.replicated().members.clone();
@@ -59,7 +61,9 @@ impl cluster_server::Cluster for Cluster {
         let MemberAddRequest { peer_ur_ls, is_learner, promote_when_ready } = request;
         let peer_urls = peer_urls(&peer_ur_ls).map_err(status)?;
         self.access.require_root(&head).await.map_err(status)?;
-        may_add(&self.replica, is_learner).map_err(status)?;
+        if self.checks_quorum {
+            may_add(&self.replica, is_learner).map_err(status)?;
+        }
         let member = Member {
             id: member_id(&peer_urls, "", Some(tasks::unix_time().as_secs())),
             peer_urls,
@@ -81,7 +85,9 @@ impl cluster_server::Cluster for Cluster {
         let (head, request) = audit::split(request);
         self.access.admit_root(&head).await?;
         let id = MemberId(request.id);
-        may_remove(&self.replica, id).map_err(status)?;
+        if self.checks_quorum {
+            may_remove(&self.replica, id).map_err(status)?;
+        }
         let members = change(&self.replica, MemberChange::Remove(id)).await?;
         Ok(Response::new(MemberRemoveResponse {
             header: Some(self.replica.header_without_revision()),
@@ -122,10 +128,10 @@ impl cluster_server::Cluster for Cluster {
 }
 
 async fn change(replica: &Replica, change: MemberChange) -> Result<Vec<etcdserverpb::Member>, Status> {
-    let done = replica.change_members(&change).await.map_err(status)?;
+    let done = replica.proposals().change_members(&change).await.map_err(status)?;
     match done.outcome {
         Outcome::Members(members) => Ok(members),
-        _ => Err(unexpected_outcome(done)),
+        _ => Err(unexpected_outcome()),
     }
 }
 
@@ -142,9 +148,6 @@ fn peer_urls(urls: &[String]) -> Result<Vec<String>, ErrorKind> {
 }
 
 fn may_add(replica: &Replica, is_learner: bool) -> Result<(), ErrorKind> {
-    if !replica.config.strict_reconfig_check {
-        return Ok(());
-    }
     let replicated = replica.status.replicated();
     if !is_learner {
         replicated.membership.may_add_voter()?;
@@ -156,9 +159,6 @@ fn may_add(replica: &Replica, is_learner: bool) -> Result<(), ErrorKind> {
 }
 
 fn may_remove(replica: &Replica, id: MemberId) -> Result<(), ErrorKind> {
-    if !replica.config.strict_reconfig_check {
-        return Ok(());
-    }
     let replicated = replica.status.replicated();
     let membership = &replicated.membership;
     match membership.get(id) {
@@ -167,7 +167,7 @@ fn may_remove(replica: &Replica, id: MemberId) -> Result<(), ErrorKind> {
         Some(member) if member.is_learner => return Ok(()),
         Some(_) => membership.may_remove(id)?,
     }
-    if !replica.is_connected_since(id, Instant::now()) {
+    if !replica.raft_group().is_connected_since(id, Instant::now()) {
         return Ok(());
     }
     // The member to remove is connected, so it counts in `healthy`. The others must form a quorum without it.
@@ -182,7 +182,7 @@ fn quorum(voters: usize) -> usize {
 /// The number of voters that have been connected for at least `HEALTHY_AFTER`, including this member.
 fn healthy(replica: &Replica) -> usize {
     match Instant::now().checked_sub(HEALTHY_AFTER) {
-        Some(since) => replica.connected_since(since),
+        Some(since) => replica.raft_group().connected_since(since),
         None => 1,
     }
 }

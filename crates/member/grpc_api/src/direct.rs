@@ -155,7 +155,7 @@ impl DirectService for DirectHandlers {
             DirectMethod::Txn => {
                 let kv = self.kv.clone();
                 Box::pin(async move {
-                    state_machine::check::encoded_txn(&message, kv.replica.config.max_txn_ops)
+                    state_machine::check::encoded_txn(&message, kv.txn_ops_max)
                         .map_err(call_middleware::status)?;
                     let response =
                         kv.call(&head, client.as_deref()).txn(grpc::decode_request(message)?).await?;

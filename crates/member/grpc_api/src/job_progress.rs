@@ -19,7 +19,7 @@ impl progress_server::Progress for Maintenance {
         let (head, request) = access::split(request);
         self.access.admit_root_on_learner(&head).await?;
         let job = match request.job() {
-            Job::Defragmentation => &self.replica.defragmentation,
+            Job::Defragmentation => &*self.defragmentation,
             Job::Compaction => &self.replica.compactions.progress,
             Job::Unspecified => return Err(Status::invalid_argument("keelson: no such job")),
         };

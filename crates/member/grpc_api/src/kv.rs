@@ -63,17 +63,17 @@ impl kv_server::Kv for Kv {
         check::range_stream(&request).map_err(status)?;
         let _span = traces::begin_span(&head, "range_streaming", || range_attributes(&request));
         if !request.serializable {
-            self.replica.read_barrier().await.map_err(status)?;
+            self.replica.reads().barrier().await.map_err(status)?;
         }
         let identity = self.access.identify(&head).await.map_err(status)?;
         let options = state_machine::range_options(&request);
         self.access.may_read(&identity, &options.range).map_err(status)?;
-        let bytes = chunks::reserved_bytes(&self.replica.config);
+        let bytes = chunks::reserved_bytes(self.request_bytes_max);
         let call = self.call(&head, None);
         let requester = || call.requester(&identity, TurnKind::RangeStream);
         let reservation = call.reserve(requester, bytes).await?;
         self.replica.metrics.mvcc_range_total.inc();
-        let chunks = RangeChunks::new(self.access.clone(), identity, options).await?;
+        let chunks = RangeChunks::new(self.access.clone(), identity, options, self.request_bytes_max).await?;
         let stream = futures_util::stream::try_unfold(Some(chunks), |chunks| async move {
             match chunks {
                 Some(chunks) => chunks.next().await.map(Some),
@@ -107,7 +107,8 @@ impl kv_server::Kv for Kv {
             [("is_physical", Value::BoolValue(physical)), ("rev", Value::IntValue(compact_revision))]
         });
         let compaction = InternalRaftRequest { compaction: Some(request), ..Default::default() };
-        let proposal = self.replica.propose_as(Proposer::user(identity, audit::witness(&head)), compaction);
+        let proposal =
+            self.replica.proposals().propose_as(Proposer::user(identity, audit::witness(&head)), compaction);
         let revision = span.record_proposal(proposal).await.map_err(status)?.revision;
         if physical {
             self.replica.compactions.wait(compact_revision).await;

@@ -47,14 +47,14 @@ impl lease_server::Lease for Leases {
     ) -> Result<Response<LeaseGrantResponse>, Status> {
         let (head, mut grant) = audit::split(request);
         self.access.admit(&head)?;
-        self.replica.check_quota(check::LEASE_COST_BYTES).await.map_err(status)?;
+        self.replica.proposals().check_quota(check::LEASE_COST_BYTES).await.map_err(status)?;
         let identity = self.access.require_user(&head).await.map_err(status)?;
         let requester = || Requester::new(TurnKind::LeaseGrant, &identity, &head, None);
         let _write = self.admission.writes.begin(false, requester).await.map_err(status)?;
         let is_chosen = grant.id != 0;
         loop {
             if !is_chosen {
-                grant.id = self.replica.new_lease_id().0;
+                grant.id = self.replica.leases().new_id().0;
             }
             match propose_grant(&self.replica, &head, identity.clone(), grant).await {
                 // Another request has just used the same random ID, so try again with a new one.
@@ -67,7 +67,7 @@ impl lease_server::Lease for Leases {
                         error: String::new(),
                     }));
                 }
-                Ok(other) => return Err(unexpected_outcome(other)),
+                Ok(_) => return Err(unexpected_outcome()),
                 Err(error) => return Err(status(error)),
             }
         }
@@ -85,7 +85,9 @@ impl lease_server::Lease for Leases {
         let mut span = traces::begin_span(&head, "lease_revoke", || [("id", Value::IntValue(request.id))]);
         let revoke = InternalRaftRequest { lease_revoke: Some(request), ..Default::default() };
         let done = span
-            .record_proposal(self.replica.propose_as(Proposer::user(identity, audit::witness(&head)), revoke))
+            .record_proposal(
+                self.replica.proposals().propose_as(Proposer::user(identity, audit::witness(&head)), revoke),
+            )
             .await
             .map_err(status)?;
         Ok(Response::new(LeaseRevokeResponse { header: Some(self.replica.header(done.revision)) }))
@@ -121,7 +123,7 @@ impl lease_server::Lease for Leases {
         let (head, request) = access::split(request);
         self.access.admit(&head)?;
         if request.keys && self.replica.status.auth_enabled() {
-            self.replica.read_barrier().await.map_err(status)?;
+            self.replica.reads().barrier().await.map_err(status)?;
         }
         let identity = self.access.require_user(&head).await.map_err(status)?;
         let response = leader_requests::time_to_live(&self.replica, request).await.map_err(status)?;
@@ -137,7 +139,7 @@ impl lease_server::Lease for Leases {
         let (head, _) = access::split(request);
         self.access.admit(&head)?;
         let identity = self.access.require_user(&head).await.map_err(status)?;
-        let leases = self.replica.lessor.lock().list();
+        let leases = self.replica.leases().view().list();
         may_list(&self.access, &identity, &leases).map_err(status)?;
         let leases = leases.into_iter().map(|id| LeaseStatus { id: id.0 }).collect();
         Ok(Response::new(LeaseLeasesResponse { header: Some(self.replica.header(0)), leases }))
@@ -154,7 +156,10 @@ async fn propose_grant(
         [("id", Value::IntValue(grant.id)), ("ttl", Value::IntValue(grant.ttl))]
     });
     let grant = InternalRaftRequest { lease_grant: Some(grant), ..Default::default() };
-    span.record_proposal(replica.propose_as(Proposer::user(identity, audit::witness(head)), grant)).await
+    span.record_proposal(
+        replica.proposals().propose_as(Proposer::user(identity, audit::witness(head)), grant),
+    )
+    .await
 }
 
 /// Checks that the caller may write all keys of a lease, which is the condition for renewing it.
@@ -168,7 +173,7 @@ async fn may_renew(access: &Access, head: &CallHead, id: LeaseId) -> Result<(), 
     {
         return Ok(());
     }
-    access.replica.read_barrier().await?;
+    access.replica.reads().barrier().await?;
     may_write_keys(access, head, id).await
 }
 

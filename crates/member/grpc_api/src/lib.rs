@@ -4,9 +4,6 @@
 //! Each service has a file, and a struct with the parts of the member that it uses. [`Services`] routes calls
 //! to them.
 
-// Handlers read the clock.
-#![allow(clippy::disallowed_methods)]
-
 mod archive_calls;
 mod auth;
 mod cluster;

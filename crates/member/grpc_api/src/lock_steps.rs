@@ -240,7 +240,12 @@ impl QueueEntry {
         if let Some(id) = self.own_lease {
             let revoke =
                 InternalRaftRequest { lease_revoke: Some(LeaseRevokeRequest { id }), ..Default::default() };
-            return match self.replica.propose_as(Proposer::user(self.replica.root(), None), revoke).await {
+            return match self
+                .replica
+                .proposals()
+                .propose_as(Proposer::user(self.replica.root(), None), revoke)
+                .await
+            {
                 Ok(_) | Err(ErrorKind::LeaseNotFound) => Ok(()),
                 Err(error) => Err(error),
             };
@@ -249,7 +254,8 @@ impl QueueEntry {
         while let LockStep::Txn(txn) = self.contender.step() {
             // Propose the transaction even if it only reads, so that it sees all writes of this call.
             let txn = InternalRaftRequest { txn: Some(*txn), ..Default::default() };
-            let done = self.replica.propose_as(Proposer::user(self.replica.root(), None), txn).await?;
+            let done =
+                self.replica.proposals().propose_as(Proposer::user(self.replica.root(), None), txn).await?;
             if let Outcome::Txn(response) = done.outcome {
                 self.contender.responded(decoded(&response).unwrap_or_default());
             }

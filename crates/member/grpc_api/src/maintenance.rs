@@ -15,6 +15,7 @@ use proto::etcdserverpb::{
     InternalRaftRequest, MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse,
     StatusRequest, StatusResponse,
 };
+use replica::job_progress::JobProgress;
 use replica::pending::Done;
 use replica::snapshot_stream::{Aborted, send_piece};
 use replica::{Proposer, Replica};
@@ -43,6 +44,10 @@ static BACKUPS: logging::Limit = logging::Limit::new("backups being sent", "take
 pub struct Maintenance {
     pub replica: Arc<Replica>,
     pub access: Arc<Access>,
+    /// The progress of a running defragmentation.
+    pub defragmentation: Arc<JobProgress>,
+    /// Held during a defragmentation. As in etcd, a second request waits until the first one is finished.
+    pub defragmentation_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[tonic::async_trait]
@@ -70,6 +75,7 @@ impl maintenance_server::Maintenance for Maintenance {
         }
         match self
             .replica
+            .proposals()
             .propose_as(
                 Proposer::user(identity, audit::witness(&head)),
                 InternalRaftRequest { alarm: Some(alarm), ..Default::default() },
@@ -79,7 +85,7 @@ impl maintenance_server::Maintenance for Maintenance {
             Ok(Done { outcome: Outcome::Alarm(alarms), revision, .. }) => {
                 Ok(Response::new(AlarmResponse { header: Some(self.replica.header(revision)), alarms }))
             }
-            Ok(other) => Err(unexpected_outcome(other)),
+            Ok(_) => Err(unexpected_outcome()),
             Err(error) => Err(status(error)),
         }
     }
@@ -114,8 +120,8 @@ impl maintenance_server::Maintenance for Maintenance {
             storage_version: self.replica.storage_version().unwrap_or_default(),
             db_size_quota: self
                 .replica
-                .config
-                .quota_backend_bytes
+                .store_size()
+                .quota_bytes
                 .map_or(DEFAULT_QUOTA_BYTES, |quota| quota as i64),
             downgrade_info: Some(DowngradeInfo {
                 enabled: downgrade.enabled,
@@ -131,15 +137,15 @@ impl maintenance_server::Maintenance for Maintenance {
     async fn defragment(&self, request: Request<DefragmentRequest>) -> Reply<DefragmentResponse> {
         let (head, _) = access::split(request);
         self.access.admit_root_on_learner(&head).await?;
-        let replica = self.replica.clone();
-        let turn = replica.defragmentation_lock.clone().lock_owned().await;
+        let (replica, job) = (self.replica.clone(), self.defragmentation.clone());
+        let turn = self.defragmentation_lock.clone().lock_owned().await;
         // The work continues even if the client disconnects.
         let outcome = blocking(move || {
             let injected =
                 failpoint::error("defragOpenFileError").or_else(|| failpoint::error("defragdbFail"));
             let outcome = match injected {
                 Some(error) => Err(error),
-                None => defragment(&replica).map_err(|error| error.to_string()),
+                None => defragment(&replica, &job).map_err(|error| error.to_string()),
             };
             drop(turn);
             outcome
@@ -209,7 +215,7 @@ impl maintenance_server::Maintenance for Maintenance {
         let (head, request) = audit::split(request);
         self.access.admit_root(&head).await?;
         let target = MemberId(request.target_id);
-        self.replica.transfer_leader(target).await.map_err(status)?;
+        self.replica.raft_group().transfer_leader(target).await.map_err(status)?;
         Ok(Response::new(MoveLeaderResponse::default()))
     }
 
@@ -224,10 +230,10 @@ impl maintenance_server::Maintenance for Maintenance {
 
 /// Notices for operators that are not errors of this member. The texts are ASCII.
 fn notices(replica: &Replica) -> impl Iterator<Item = String> {
-    let progress = replica.received.progress(replica.mvcc.current());
+    let progress = replica.raft_group().incoming_transfer();
     let own = progress.map(|progress| format!("receiving missing changes: {progress}"));
     let meeting = cluster::meetings::notice(replica).filter(|_| replica.leader().is_some());
-    own.into_iter().chain(replica.transfers.describe()).chain(meeting)
+    own.into_iter().chain(replica.raft_group().outgoing_transfers()).chain(meeting)
 }
 
 /// Blocks until the backup is sent, or the client is gone.
@@ -254,8 +260,8 @@ fn send_backup(
 }
 
 /// Rewrites the store, and reports the progress in metrics and to `keelson.v1.Progress`.
-fn defragment(replica: &Replica) -> Result<(), store::RewriteError> {
-    let (started, job) = (Instant::now(), &replica.defragmentation);
+fn defragment(replica: &Replica, job: &JobProgress) -> Result<(), store::RewriteError> {
+    let started = Instant::now();
     replica.metrics.disk_defrag_inflight.set(1);
     failpoint::hit("defragBeforeCopy");
     let outcome = replica.store.rewrite_all(|done, total| job.report(done, total));

@@ -33,7 +33,7 @@ impl<S> RequireLeader<S> {
         let lost = requires_leader(head).then(|| -> Lost {
             let replica = replica.clone();
             Box::pin(async move {
-                replica.status.wait_leaderless(LOST_AFTER_ELECTIONS * replica.config.election_timeout).await
+                replica.status.wait_leaderless(LOST_AFTER_ELECTIONS * replica.election_timeout()).await
             })
         });
         RequireLeader { responses, lost }

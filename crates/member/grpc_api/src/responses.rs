@@ -6,7 +6,6 @@ use call_middleware::status;
 use mvcc::RangeError;
 use proto::etcdserverpb::ResponseHeader;
 use replica::Replica;
-use replica::pending::Done;
 use tonic::Status;
 use types::ErrorKind;
 
@@ -34,8 +33,8 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 
 /// The error for an outcome whose type does not match the request. That is a bug, but must not stop the
 /// server.
-pub fn unexpected_outcome(done: Done) -> Status {
-    Status::internal(format!("keelson: unexpected result type: {:?}", done.outcome))
+pub fn unexpected_outcome() -> Status {
+    Status::internal("keelson: unexpected result type")
 }
 
 /// The status for a failed read. If a value can't be read, the member's data files are damaged. The read

@@ -42,7 +42,7 @@ use parking_lot::Mutex;
 use proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse, TxnRequest};
 use proto::raw;
 use replica::Replica;
-use settings::GRPC_OVERHEAD_BYTES;
+use settings::{Config, GRPC_OVERHEAD_BYTES};
 use tonic::body::Body;
 use tonic::{Code, Status};
 use types::ErrorKind;
@@ -94,11 +94,11 @@ pub struct Services {
 }
 
 impl Services {
-    pub fn new(parts: HandlerParts) -> Self {
+    pub fn new(config: &Config, parts: HandlerParts) -> Self {
         let HandlerParts { slow_requests, times, archiver, refetch_order, .. } = parts;
         let (replica, access) = (|| parts.replica.clone(), || parts.access.clone());
-        let max = parts.replica.config.max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES);
-        let limit = parts.replica.config.memory_limit;
+        let max = config.max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES);
+        let limit = config.memory_limit;
         let refusal = call_middleware::status(ErrorKind::TooManyRequests);
         let request_memory = limit
             .requests_bytes()
@@ -108,6 +108,9 @@ impl Services {
             access: access(),
             admission: parts.admission.clone(),
             slow_requests,
+            slow_after: config.warning_unary_request_duration,
+            txn_ops_max: config.max_txn_ops,
+            request_bytes_max: config.max_request_bytes,
             change_limits: ChangeLimits::default(),
         });
         let leases = Arc::new(Leases {
@@ -117,7 +120,11 @@ impl Services {
             renewals: parts.renewals,
         });
         let watches = Arc::new(Watches { replica: replica(), access: access() });
-        let auth = Arc::new(Auth { replica: replica(), access: access() });
+        let auth = Arc::new(Auth {
+            replica: replica(),
+            access: access(),
+            password_length_min: config.auth_min_password_length,
+        });
         let calls = Arc::new(ArchiveCalls { replica: replica(), access: access(), times, archiver });
         let steps = Arc::new(LockSteps {
             replica: replica(),
@@ -125,8 +132,14 @@ impl Services {
             kv: kv.clone(),
             leases: leases.clone(),
         });
-        let cluster = Cluster { replica: replica(), access: access() };
-        let maintenance = Arc::new(Maintenance { replica: replica(), access: access() });
+        let cluster =
+            Cluster { replica: replica(), access: access(), checks_quorum: config.strict_reconfig_check };
+        let maintenance = Arc::new(Maintenance {
+            replica: replica(),
+            access: access(),
+            defragmentation: Arc::default(),
+            defragmentation_lock: Arc::default(),
+        });
         let repair = Repair { replica: replica(), access: access(), refetch_order };
         Services {
             kv: KvServer::from_arc(kv.clone()).max_decoding_message_size(max),
@@ -221,7 +234,7 @@ impl Services {
     fn call_kv(&self, mut request: Request<CallRequest>) -> GrpcFuture {
         let admission = self.handlers.kv.admission.clone();
         if request.uri().path().ends_with("/Txn") {
-            let ops_max = self.handlers.kv.replica.config.max_txn_ops;
+            let ops_max = self.handlers.kv.txn_ops_max;
             let check = move |txn: &[u8]| {
                 state_machine::check::encoded_txn(txn, ops_max).map_err(call_middleware::status)
             };

@@ -123,7 +123,7 @@ fn is_in_future(replica: &Replica, start_revision: i64) -> bool {
 /// Warns about a watcher that starts at a future revision and so misses the next changes. Catches up first,
 /// because this member may only be lagging behind the revision that the client has seen.
 async fn warn_of_future_start(replica: Arc<Replica>, start_revision: i64, address: Option<IpAddr>) {
-    if replica.read_barrier().await.is_ok() && is_in_future(&replica, start_revision) {
+    if replica.reads().barrier().await.is_ok() && is_in_future(&replica, start_revision) {
         tracing::warn!(
             "start-revision" = start_revision,
             "current-revision" = replica.mvcc.current(),

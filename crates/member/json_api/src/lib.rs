@@ -11,9 +11,6 @@
 //! because it does not identify the user of a call through the gateway (CVE-2018-16886). The client's
 //! address, the counters of its connection and the record for the audit log are passed on.
 
-// Deadlines need a clock.
-#![allow(clippy::disallowed_methods)]
-
 mod websocket;
 
 use std::convert::Infallible;

@@ -11,9 +11,6 @@
 //! | what operators see of the load | [`insight`] |
 //! | the console in the browser | `console` |
 
-// This crate does I/O, so it needs clocks, files and sockets.
-#![allow(clippy::disallowed_methods)]
-
 mod console;
 pub mod console_address;
 mod early;

@@ -63,7 +63,7 @@ pub async fn identify(
     let header = header.to_str().unwrap_or_default();
     let check = check_header(access, audit, header, request);
     let identity = if let Route::Console(ConsoleRoute::Keys(_)) = route {
-        access.replica.read_barrier().await?;
+        access.replica.reads().barrier().await?;
         check.await?
     } else {
         let limit = if header.starts_with(BASIC) { PASSWORD_TIMEOUT } else { TOKEN_TIMEOUT };
@@ -83,7 +83,7 @@ pub async fn identify(
 fn certificate_user<'a>(access: &Access, request: &'a Parts) -> Option<&'a str> {
     let name = request.extensions.get::<TlsClient>()?.common_name.as_deref()?;
     let is_from_page = request.headers.contains_key(ORIGIN);
-    (access.replica.config.client_tls.client_cert_auth && !is_from_page && !name.is_empty()).then_some(name)
+    (access.client_cert_auth && !is_from_page && !name.is_empty()).then_some(name)
 }
 
 fn with_login(access: &Access, identity: Principal) -> Result<(Login, Principal), LoginError> {

@@ -47,7 +47,7 @@ impl MemberStatus for RunningMember {
     }
 
     fn waits_for(&self) -> Option<String> {
-        match (self.waiting.reason()?.as_str(), self.replica.received.progress(self.replica.mvcc.current())) {
+        match (self.waiting.reason()?.as_str(), self.replica.raft_group().incoming_transfer()) {
             // Return nothing here, because the health check's read fails with the reason why the member is
             // out of service.
             _ if self.replica.status.out_of_service().is_some() => None,
@@ -62,7 +62,7 @@ impl MemberStatus for RunningMember {
     }
 
     async fn probe(&self, linearizable: bool) -> Result<(), ErrorKind> {
-        self.replica.probe(linearizable).await
+        self.replica.reads().probe(linearizable).await
     }
 
     fn cluster_version(&self) -> Option<String> {
@@ -123,7 +123,7 @@ impl MemberStatus for RunningMember {
 
 /// The state of raft, with etcd's names. `None` while the member stops.
 async fn raft_status(replica: &Replica) -> Option<RaftStatus> {
-    let (status, progress) = replica.raft_status().await.ok()?;
+    let (status, progress) = replica.raft_group().status().await.ok()?;
     let id = |id: Option<MemberId>| id.unwrap_or_default().to_string();
     let progress = progress.into_iter().map(|(id, progress)| {
         let state = match progress {

@@ -63,11 +63,11 @@ pub async fn publish(replica: Arc<Replica>) {
                 // A leader that is still bootstrapping drops the proposals of members that have not confirmed
                 // its ID yet. So the proposal is repeated after an election timeout.
                 let proposed = propose_publication(&replica, Some(origin));
-                timeout(replica.config.election_timeout, proposed)
+                timeout(replica.election_timeout(), proposed)
                     .await
                     .map_or(Ok(false), |result| result.map(|_| true))
             }
-            _ if is_known() => replica.read_barrier().await.map(|()| is_known()),
+            _ if is_known() => replica.reads().barrier().await.map(|()| is_known()),
             _ => propose_publication(&replica, None).await.map(|_| true),
         };
         match published {
@@ -102,7 +102,7 @@ pub async fn propose_publication(replica: &Replica, origin: Option<Origin>) -> P
         lineage: origin.map(|origin| Lineage { id: random_seed(), bootstrap_secs: now.as_secs(), origin }),
     };
     replica.may_have_published.store(true, Ordering::SeqCst);
-    replica.propose(publication).await
+    replica.proposals().propose(publication).await
 }
 
 fn attributes(replica: &Replica) -> Attributes {
@@ -149,4 +149,66 @@ pub async fn wait_for_removal(replica: Arc<Replica>) {
         sleep(REMOVAL_GRACE).await;
     }
     replica.peers.stop();
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use initial_cluster::Bootstrap;
+    use metrics::Metrics;
+    use proto::raftpb::{Message, MessageType};
+    use settings::{Config, parse_initial_cluster};
+
+    use super::*;
+    use crate::StartOptions;
+    use crate::loops::raft::Input;
+
+    /// The leader drops the proposal, as it does until it has confirmed the sender. No task expires proposals
+    /// here, so a bootstrap member that waited for the request timeout would never repeat it.
+    #[tokio::test]
+    async fn bootstrap_member_repeats_a_dropped_publication_before_the_request_timeout() {
+        let dir = tempfile::tempdir().unwrap();
+        let members = "default=http://localhost:2380,leader=http://127.0.0.1:1";
+        let config = Config {
+            data_dir: dir.path().join("data"),
+            initial_cluster: parse_initial_cluster(members).unwrap(),
+            ..Config::default()
+        };
+        let bootstrap =
+            Bootstrap::of_new_cluster(&config.name, &config.initial_cluster, &config.initial_cluster_token);
+        let options = StartOptions {
+            metrics: Arc::new(Metrics::new(&config)),
+            runtimes: 1,
+            peer_runtime: tokio::runtime::Handle::current(),
+            client: peer::Client::new(None, Duration::from_secs(1)),
+            tls: None,
+            tokens: None,
+            bootstrap: Some(bootstrap.clone()),
+        };
+        let running = crate::start(Arc::new(config), options).unwrap();
+        let replica = &running.replica;
+        tokio::spawn(replica.pending.clone().deliver_results(0));
+        let leader = bootstrap.members.iter().find(|member| member.id != replica.id).unwrap();
+        let heartbeat = Message {
+            r#type: MessageType::MsgHeartbeat.into(),
+            from: leader.id.0,
+            to: replica.id.0,
+            term: 2,
+            ..Message::default()
+        };
+        replica.take_part();
+        tokio::spawn(publish(replica.clone()));
+        let mut proposed_at = BTreeSet::new();
+        let repeated = async {
+            while proposed_at.len() < 2 {
+                replica.raft.send(Input::Message(heartbeat.clone()).into());
+                proposed_at.extend(replica.pending.oldest_ms());
+                sleep(Duration::from_millis(50)).await;
+            }
+        };
+        let hang_guard = Duration::from_secs(60);
+        timeout(hang_guard, repeated).await.unwrap();
+        running.stop();
+    }
 }

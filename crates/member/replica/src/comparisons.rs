@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use cluster_policy::state_hash::{PartialSum, StateHashes, Window};
 use parking_lot::Mutex;
 use state_transfer::Contents;
 use store::Snapshot;
@@ -13,8 +14,9 @@ use types::Index;
 /// stores before they request them.
 const REMEMBERED_MAX: usize = 16;
 
-#[derive(Default)]
 pub struct Comparisons {
+    /// Running hashes of the applied entries, to be compared with those of other members.
+    state_hashes: Mutex<StateHashes>,
     state: Mutex<State>,
     requested: Notify,
     due: Notify,
@@ -43,6 +45,29 @@ pub enum Digest {
 }
 
 impl Comparisons {
+    pub(crate) fn new(applied: Index) -> Self {
+        let state_hashes = Mutex::new(StateHashes::new(applied));
+        Comparisons { state_hashes, state: Mutex::default(), requested: Notify::new(), due: Notify::new() }
+    }
+
+    /// Adds the digests of applied entries to the running hashes.
+    pub(crate) fn add_applied(&self, digests: &[(Index, u64)]) {
+        let mut state_hashes = self.state_hashes.lock();
+        for (index, digest) in digests {
+            state_hashes.push(*index, *digest);
+        }
+    }
+
+    /// See [`StateHashes::marks`].
+    pub fn state_hash_marks(&self, from: Index) -> Vec<PartialSum> {
+        self.state_hashes.lock().marks(from)
+    }
+
+    /// See [`StateHashes::compare`].
+    pub fn compare_state_hashes(&self, marks: &[PartialSum]) -> Option<(Index, Option<Window>)> {
+        self.state_hashes.lock().compare(marks)
+    }
+
     /// Queues a comparison, replacing one that has not begun yet. So at most two snapshots are kept, and all
     /// members do the latest comparison.
     pub fn request(&self, requested: Requested) {

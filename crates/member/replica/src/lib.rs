@@ -15,9 +15,6 @@
 //! * [`prefix_counts`] counts keys, reads and writes by prefix, for operators.
 //! * [`lineages`] keeps members with another lineage out.
 
-// This crate uses clocks, threads and sockets.
-#![allow(clippy::disallowed_methods)]
-
 pub mod background;
 mod changes_sender;
 pub mod compactions;
@@ -44,7 +41,7 @@ pub mod snapshot_sender;
 pub mod snapshot_stream;
 mod start;
 
-pub use replica::{Proposer, Replica, Witness, alarm_request};
+pub use replica::{Leases, Proposals, Proposer, RaftGroup, Reads, Replica, Witness, alarm_request};
 pub use start::{
     Running, StartError, StartOptions, data_dir_of, start, state_options_of, unconfirmed_member,
 };

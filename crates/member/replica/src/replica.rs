@@ -1,5 +1,6 @@
 //! [`Replica`], the handle of a running member.
 
+mod leases;
 mod propose;
 mod raft_group;
 mod read;
@@ -11,7 +12,6 @@ use std::time::{Duration, Instant};
 use auth::Principal;
 use cluster_policy::full_disk::DiskSpace;
 use cluster_policy::quota::StoreSize;
-use cluster_policy::state_hash::StateHashes;
 use lease::Lessor;
 use metrics::Metrics;
 use mvcc::Mvcc;
@@ -19,11 +19,10 @@ use parking_lot::Mutex;
 use proto::etcdserverpb::{AlarmMember, ResponseHeader};
 use settings::{Config, MemoryLimit};
 use state_machine::Member;
-use types::{ClusterId, ErrorKind, Index, LeaseId, MemberId};
+use types::{ClusterId, ErrorKind, Index, MemberId};
 
 use crate::compactions::Compactions;
 use crate::comparisons::Comparisons;
-use crate::job_progress::JobProgress;
 use crate::lineages::Lineages;
 use crate::loops::raft::{Command, RaftLoop};
 use crate::loops::watch::{Request, WatchHandle};
@@ -36,9 +35,14 @@ use crate::queue::Refused;
 use crate::request_ids::RequestIds;
 use crate::shared_status::SharedStatus;
 
-pub use propose::{Proposer, Witness, alarm_request};
+pub use leases::Leases;
+pub use propose::{Proposals, Proposer, Witness, alarm_request};
+pub use raft_group::RaftGroup;
+pub use read::Reads;
 
-/// This member, for request handlers and background tasks.
+/// This member, for request handlers and background tasks. Raft, the lessor and the queues are reached only
+/// through [`reads`](Self::reads), [`proposals`](Self::proposals), [`leases`](Self::leases) and
+/// [`raft_group`](Self::raft_group).
 pub struct Replica {
     pub config: Arc<Config>,
     pub id: MemberId,
@@ -48,47 +52,67 @@ pub struct Replica {
     pub mvcc: Arc<Mvcc>,
     /// The files with the keys.
     pub store: Arc<store::Store>,
-    /// It prepares the raft log's next segment, and knows how much space the log has left.
-    pub log_preparer: wal::Preparer,
-    /// Changes that another member is sending because this one lags.
-    pub received: Arc<state_transfer::Received>,
-    /// Data transfers to lagging and new members.
-    pub transfers: OutgoingTransfers,
-    pub lessor: Arc<Mutex<Lessor>>,
-    /// Proposals whose result is awaited.
-    pub pending: Arc<PendingRequests>,
-    /// For proposals and other commands to raft.
-    pub raft: Arc<RaftLoop>,
     pub peers: Arc<Peers>,
     pub lineages: Arc<Lineages>,
-    /// The members that the cluster reported, if this process has joined it.
-    pub joined_members: Vec<Member>,
     pub watches: WatchHandle,
     pub metrics: Arc<Metrics>,
-    pub prefix_counts: Arc<PrefixCounts>,
+    pub prefix_counts: PrefixCounts,
     pub compactions: Arc<Compactions>,
-    /// The progress of a running defragmentation.
-    pub defragmentation: JobProgress,
-    /// Held during a defragmentation. As in etcd, a second request waits until the first one is finished.
-    pub defragmentation_lock: Arc<tokio::sync::Mutex<()>>,
-    /// Running hashes of the applied entries, to be compared with those of other members.
-    pub state_hashes: Arc<Mutex<StateHashes>>,
-    pub comparisons: Arc<Comparisons>,
-    pub ids: RequestIds,
-    /// A random number that identifies this process, so that it can recognize a response that comes from
-    /// itself.
-    pub process: u64,
-    /// This is set just before this process first proposes its name and client URLs.
-    pub may_have_published: AtomicBool,
+    pub comparisons: Comparisons,
+
+    /// Prepares the raft log's next segment, and knows how much space the log has left.
+    pub(crate) log_preparer: wal::Preparer,
+    /// Changes that another member is sending because this one lags.
+    pub(crate) received: Arc<state_transfer::Received>,
+    /// Data transfers to lagging and new members.
+    pub(crate) transfers: OutgoingTransfers,
+    pub(crate) lessor: Arc<Mutex<Lessor>>,
+    /// Proposals whose result is awaited.
+    pub(crate) pending: Arc<PendingRequests>,
+    pub(crate) raft: Arc<RaftLoop>,
+    /// The members that the cluster reported, if this process has joined it.
+    pub(crate) joined_members: Vec<Member>,
+    pub(crate) ids: RequestIds,
+    pub(crate) may_have_published: AtomicBool,
     /// The commit index that the log had when the process started.
-    pub commit_at_start: Index,
+    pub(crate) commit_at_start: Index,
     /// The revision at which this member has last caught up: after its start, a snapshot, or a lag.
-    pub backlog_end: AtomicI64,
+    pub(crate) backlog_end: AtomicI64,
     /// When the process started. Lease times count from here.
-    pub started: Instant,
+    pub(crate) started: Instant,
 }
 
 impl Replica {
+    pub fn reads(&self) -> Reads<'_> {
+        Reads(self)
+    }
+
+    pub fn proposals(&self) -> Proposals<'_> {
+        Proposals(self)
+    }
+
+    pub fn leases(&self) -> Leases<'_> {
+        Leases(self)
+    }
+
+    pub fn raft_group(&self) -> RaftGroup<'_> {
+        RaftGroup(self)
+    }
+
+    /// Whether this process has proposed its name and client URLs, or is about to.
+    pub fn may_have_published(&self) -> bool {
+        self.may_have_published.load(Ordering::SeqCst)
+    }
+
+    /// Whether this member has applied all entries that it knew to be committed when it started.
+    pub fn has_replayed(&self) -> bool {
+        self.status.applied() >= self.commit_at_start
+    }
+
+    pub fn uptime(&self) -> Duration {
+        self.started.elapsed()
+    }
+
     /// Makes this member take part in raft: it receives the messages of other members, and may campaign.
     pub fn take_part(&self) {
         let raft = Arc::downgrade(&self.raft);
@@ -103,6 +127,10 @@ impl Replica {
     /// member could compress them, which the quota check allows for.
     pub(crate) fn end_backlog(&self) {
         self.backlog_end.store(self.mvcc.current(), Ordering::Relaxed);
+    }
+
+    pub fn election_timeout(&self) -> Duration {
+        self.config.election_timeout
     }
 
     /// The timeout of a request. Two elections fit into it.
@@ -207,17 +235,6 @@ impl Replica {
     /// The version of the stored data, such as `3.7.0`.
     pub fn storage_version(&self) -> Option<String> {
         Some(self.status.replicated().versions.storage()?.to_string())
-    }
-
-    /// A positive ID for a lease whose client did not choose one. This member knows no other lease with it.
-    pub fn new_lease_id(&self) -> LeaseId {
-        let lessor = self.lessor.lock();
-        loop {
-            let id = LeaseId((self.ids.next() & i64::MAX as u64) as i64);
-            if id.0 != 0 && lessor.get(id).is_none() {
-                return id;
-            }
-        }
     }
 
     /// The identity for requests that this member proposes itself.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{
     AtomicBool, AtomicU64,
-    Ordering::{AcqRel, Acquire, Relaxed, Release, SeqCst},
+    Ordering::{Acquire, Relaxed, Release, SeqCst},
 };
 use std::time::Duration;
 
@@ -21,22 +21,13 @@ use crate::request_time::LoopTimes;
 
 #[derive(Default)]
 pub struct SharedStatus {
-    term: AtomicU64,
-    leader: AtomicU64,
-    last: AtomicU64,
-    committed: AtomicU64,
+    raft: RwLock<RaftStatus>,
     applied: AtomicU64,
     /// An upper bound for the index of the log's last entry that may create data.
     last_write: AtomicU64,
     logged_bytes: AtomicU64,
     is_disk_full: AtomicBool,
     is_halted: AtomicBool,
-    leads: AtomicBool,
-    lone_leader: AtomicBool,
-    learner: AtomicBool,
-    contradicted: AtomicBool,
-    /// The value of `RaftStatus::leader_since_ms` plus one, so that 0 can stand for `None`.
-    leader_since: AtomicU64,
     stall: RwLock<Option<Stall>>,
     replicated: RwLock<Arc<Replicated>>,
     has_alarms: AtomicBool,
@@ -88,35 +79,18 @@ pub struct RaftStatus {
 
 impl SharedStatus {
     pub fn set_raft(&self, raft: RaftStatus) {
-        // This comes first: as soon as there is another voter, reads must no longer skip the read index.
-        self.lone_leader.store(raft.lone_leader, SeqCst);
-        self.leads.store(raft.leads, Release);
-        self.term.store(raft.term, Release);
-        self.last.store(raft.last, Release);
-        self.committed.store(raft.committed, Release);
-        self.learner.store(raft.learner, Release);
-        self.set_reason(&self.contradicted, raft.contradicted);
-        let since = raft.leader_since_ms.map_or(0, |since| since + 1);
-        self.leader_since.store(since, Release);
-        let leader = raft.leader.map_or(0, |id| id.0);
-        if self.leader.swap(leader, AcqRel) != leader {
+        let before = std::mem::replace(&mut *self.raft.write(), raft);
+        if raft.contradicted != before.contradicted {
+            self.service_changed.notify_waiters();
+        }
+        if raft.leader != before.leader {
             self.leader_changed.notify_waiters();
         }
     }
 
+    /// The state of raft after one round of its loop. All fields are from the same round.
     pub fn raft(&self) -> RaftStatus {
-        let leader = self.leader.load(Acquire);
-        RaftStatus {
-            term: self.term.load(Acquire),
-            leader: (leader != 0).then_some(MemberId(leader)),
-            last: self.last.load(Acquire),
-            committed: self.committed.load(Acquire),
-            leads: self.leads.load(Acquire),
-            lone_leader: self.lone_leader.load(SeqCst),
-            learner: self.learner.load(Acquire),
-            contradicted: self.contradicted.load(Acquire),
-            leader_since_ms: self.leader_since.load(Acquire).checked_sub(1),
-        }
+        *self.raft.read()
     }
 
     pub fn set_stall(&self, stall: Option<Stall>) {
@@ -130,7 +104,7 @@ impl SharedStatus {
 
     /// Only the thread that applies entries may call this. The index must never decrease.
     pub fn set_applied(&self, index: Index) {
-        debug_assert!(index >= self.applied(), "the applied index goes back");
+        assert!(index >= self.applied(), "the applied index never goes back");
         self.applied.store(index, Release);
         self.wake_waiters_for_applied();
     }
@@ -149,7 +123,8 @@ impl SharedStatus {
     /// entries, because a member that it has just promoted or removed may have applied and acknowledged one
     /// of them first.
     pub fn has_every_acknowledged_write(&self) -> bool {
-        self.lone_leader.load(SeqCst) && self.committed.load(Acquire) <= self.applied()
+        let raft = self.raft();
+        raft.lone_leader && raft.committed <= self.applied()
     }
 
     /// Notes the last entry that may create data. Only the raft loop may call this. The entries replace all
@@ -200,7 +175,7 @@ impl SharedStatus {
         match () {
             () if self.is_removed() => Some(ErrorKind::Stopped),
             () if self.is_halted() => Some(ErrorKind::TwoLineages),
-            () if self.contradicted.load(SeqCst) => Some(ErrorKind::LogsContradict),
+            () if self.raft().contradicted => Some(ErrorKind::LogsContradict),
             () => None,
         }
     }

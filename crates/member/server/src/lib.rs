@@ -11,9 +11,6 @@
 //! Module `ports` binds the sockets, and routes the requests that crate [`connections`] receives. Module
 //! `confine` limits the files that the process may open.
 
-// This crate does I/O, so it needs threads, clocks and sockets.
-#![allow(clippy::disallowed_methods)]
-
 #[cfg_attr(not(target_os = "linux"), path = "unconfined.rs")]
 mod confine;
 mod memory;

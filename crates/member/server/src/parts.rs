@@ -43,7 +43,7 @@ impl MemberParts {
         waiting: Waiting,
         audit_log: Option<Arc<QueuedLog>>,
     ) -> Self {
-        let access = Arc::new(Access::new(replica.clone(), tokens));
+        let access = Arc::new(Access::new(&replica.config, replica.clone(), tokens));
         let audit = Audit::new(audit_log, access.clone());
         let times = Arc::new(Times::open(&replica.config));
         let renewals = Arc::new(Renewals::start(replica.clone(), &runtime));
@@ -55,20 +55,23 @@ impl MemberParts {
         let insight =
             Arc::new(Insight::new(replica.clone(), audit.clone(), archiver.clone(), waiting.clone()));
         let refetch_order = Arc::new(OrderSlot::default());
-        let services = Arc::new(Services::new(grpc_api::HandlerParts {
-            replica: replica.clone(),
-            access: access.clone(),
-            admission: Arc::new(Admission::new(
-                large_reads,
-                replica.request_timeout(),
-                replica.config.memory_limit.responses_bytes(),
-            )),
-            slow_requests: insight.slow_requests.clone(),
-            times: times.clone(),
-            archiver: archiver.clone(),
-            refetch_order: refetch_order.clone(),
-            renewals,
-        }));
+        let services = Arc::new(Services::new(
+            &replica.config,
+            grpc_api::HandlerParts {
+                replica: replica.clone(),
+                access: access.clone(),
+                admission: Arc::new(Admission::new(
+                    large_reads,
+                    replica.request_timeout(),
+                    replica.config.memory_limit.responses_bytes(),
+                )),
+                slow_requests: insight.slow_requests.clone(),
+                times: times.clone(),
+                archiver: archiver.clone(),
+                refetch_order: refetch_order.clone(),
+                renewals,
+            },
+        ));
         let console = Console {
             replica: replica.clone(),
             access: access.clone(),

@@ -43,7 +43,11 @@ pub enum RunError {
     /// Returned only when checking the configuration. A real start continues even if the archive is unusable.
     #[error("--archive-url: {0}")]
     Archive(#[from] archive::Error),
-    /// The server can't continue.
+    #[error(transparent)]
+    Unfit(#[from] cluster::Unfit),
+    #[error(transparent)]
+    FirstUser(#[from] call_middleware::first_user::PasswordMissing),
+    /// A loop has failed, or the store is unusable and no other member has provided its state.
     #[error("{0}")]
     Failed(String),
 }

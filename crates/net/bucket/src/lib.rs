@@ -10,9 +10,6 @@
 //! A bucket has its own tokio runtime, which runs only while a call blocks on it. Its methods must therefore
 //! not be called from an async task.
 
-// This crate uses the network and reads the environment.
-#![allow(clippy::disallowed_methods)]
-
 mod errors;
 mod location;
 mod variables;

@@ -31,8 +31,6 @@
 //! tokio runtime on which it was created.
 
 #![warn(missing_docs)]
-// The client needs the clock and random numbers. Only the deterministic core crates must not use them.
-#![allow(clippy::disallowed_methods)]
 
 mod answers;
 mod call;

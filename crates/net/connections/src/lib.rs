@@ -16,9 +16,6 @@
 //! make no progress; HTTP/2 frames without content ([`http2::Budget`]); the size of headers.
 //! `docs/reference/limits.md` lists all limits.
 
-// This crate does I/O, so it needs threads, clocks and sockets.
-#![allow(clippy::disallowed_methods)]
-
 mod accept;
 mod address_limit;
 mod client;

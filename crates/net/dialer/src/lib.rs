@@ -16,9 +16,6 @@
 //! since etcd lacks them too; a cache; and the options `rotate`, `trust-ad` and `no-reload` of `resolv.conf`,
 //! which change no result.
 
-// This crate reads files of the system and uses the network.
-#![allow(clippy::disallowed_methods)]
-
 pub mod blocking;
 mod dial;
 mod dns;

@@ -14,9 +14,6 @@
 //! discovery service (`--discovery`), which etcd has removed too, and the SRV records of client ports, which
 //! only clients use.
 
-// This crate does I/O, so it needs a clock and sockets.
-#![allow(clippy::disallowed_methods)]
-
 mod registry;
 pub mod service;
 pub mod srv;

@@ -10,9 +10,6 @@
 //! * A client may send messages compressed with `gzip`, and then receives compressed responses. The size
 //!   limit applies to a decompressed message, and decompression stops at that limit.
 
-// Deadlines need a clock.
-#![allow(clippy::disallowed_methods)]
-
 mod codec;
 mod counter;
 mod deadline;

@@ -40,9 +40,6 @@
 //! Source: etcd's `server/etcdserver/api/rafthttp` for the protocol. Deliberately missing: streams of
 //! versions before 3.0.
 
-// The disallowed methods read clocks and open sockets. This crate does the I/O between members.
-#![allow(clippy::disallowed_methods)]
-
 mod changes;
 mod client;
 pub mod codec;

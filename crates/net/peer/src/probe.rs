@@ -52,8 +52,8 @@ fn check_drift(peer: &Peer, peer_time: Option<Timestamp>, took: Duration) {
     if drift > DRIFT {
         tracing::warn!(
             "remote-peer-id" = %peer.id,
-            "clock-drift" = ?drift,
-            "rtt" = ?took,
+            "clock-drift" = %types::go::duration(drift),
+            "rtt" = %types::go::duration(took),
             "prober found high clock drift"
         );
     }

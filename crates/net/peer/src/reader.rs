@@ -119,7 +119,7 @@ async fn read_messages(peer: &Arc<Peer>, codec: Codec, mut body: Incoming) -> St
     let read_timeout = shared.config.read_timeout;
     loop {
         let frame = match timeout(read_timeout, body.frame()).await {
-            Err(_) => return format!("no data for {read_timeout:?}"),
+            Err(_) => return format!("no data for {}", types::go::duration(read_timeout)),
             Ok(None) => return "the peer closed the stream".to_owned(),
             Ok(Some(Err(error))) => return error.to_string(),
             Ok(Some(Ok(frame))) => frame,

@@ -312,7 +312,7 @@ impl Transport {
                     "remote-snapshot-sender-id" = %from,
                     "incoming-snapshot-index" = index,
                     "incoming-snapshot-size-bytes" = len,
-                    "download-took" = ?began.elapsed(),
+                    "download-took" = %types::go::duration(began.elapsed()),
                     "received and saved database snapshot"
                 );
                 match self.shared.incoming.snapshot_received(message, path) {

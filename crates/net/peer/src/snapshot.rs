@@ -92,7 +92,7 @@ pub(crate) async fn send(peer: Arc<Peer>, message: Message, len: u64, body: mpsc
                 "snapshot-index" = index,
                 "remote-peer-id" = %peer.id,
                 bytes = len,
-                took = ?took,
+                took = %types::go::duration(took),
                 "sent database snapshot"
             );
         }

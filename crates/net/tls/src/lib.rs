@@ -19,9 +19,6 @@
 //!
 //! Deliberately missing: TLS 1.0 and 1.1, and cipher suites without forward secrecy.
 
-// The disallowed methods read files and the clock. Certificates need both.
-#![allow(clippy::disallowed_methods)]
-
 mod address;
 mod certificate;
 mod chain;

@@ -56,7 +56,8 @@ impl<T: Send + Sync + 'static> Reloading<T> {
         let read = Contents::read(&self.files);
         if read != last.read {
             if let Some((newest, used)) = self.make_from_usable(read.clone(), &last.used) {
-                tracing::info!(files = ?self.files, "TLS files have changed and are used from now on");
+                let files: Vec<_> = self.files.iter().map(|file| file.to_string_lossy()).collect();
+                tracing::info!(files = files.join(","), "TLS files have changed and are used from now on");
                 self.newest.send_replace(Arc::new(newest));
                 last.used = used;
             }

@@ -1,7 +1,7 @@
 //! Writes a bbolt file sequentially. It needs the sizes of all elements first, and then their content.
 //!
 //! ```
-//! let mut plan = bbolt::Plan::new();
+//! let mut plan = bbolt::FileLayout::new();
 //! plan.bucket("alarm", std::iter::empty());
 //! plan.bucket("key", [(1, 3), (1, 5)]);
 //! let mut file = Vec::new();

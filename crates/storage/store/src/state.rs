@@ -103,6 +103,7 @@ impl StoreState {
         for dead in self.tail.mark_synced(keep) {
             self.open.mark_dead(dead);
         }
+        assert!(self.synced.revision <= batch.commit.revision, "batches are synced in order");
         self.synced = batch.commit.clone();
     }
 

@@ -120,7 +120,7 @@ impl Store {
             hold.add_rows(&batch);
         }
         let mut state = self.state.write();
-        debug_assert!(state.appended.revision <= batch.commit.revision);
+        assert!(state.appended.revision <= batch.commit.revision, "the revision never goes back");
         state.appended = batch.commit.clone();
         state.tail.push(batch);
         Backlog { bytes: state.tail.unsynced_bytes() }

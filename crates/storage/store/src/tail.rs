@@ -53,7 +53,7 @@ impl Tail {
     pub fn push(&mut self, batch: SealedBatch) {
         let before = self.batches.back().map_or(Revision::default(), |recent| recent.last);
         let last = batch.changes.last().map_or(before, |change| change.rev);
-        debug_assert!(batch.changes.first().is_none_or(|change| before < change.rev), "revisions ascend");
+        assert!(batch.changes.first().is_none_or(|change| before < change.rev), "revisions ascend");
         self.unsynced_bytes += batch.bytes.len() as u64;
         self.batches.push_back(Recent { batch: Arc::new(batch), last });
     }

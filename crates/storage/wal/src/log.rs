@@ -238,6 +238,7 @@ impl Wal {
     pub fn append(&mut self, entries: &[raftpb::Entry], hard_state: Option<&raftpb::HardState>) {
         let mut head = Vec::new();
         for entry in entries {
+            assert!(entry.index <= self.last + 1, "the log has no gap");
             replay::encode_entry_head(entry, &mut head);
             self.push(WalRecordType::Entry, &[&head, entry.data.as_deref().unwrap_or_default()]);
             self.must_sync = true;

@@ -1,9 +1,6 @@
 //! Shows the progress of a long job on standard error: as a bar if that is a terminal, else as a line every
 //! few seconds.
 
-// Progress is reported at intervals of real time, so this module reads the clock directly.
-#![allow(clippy::disallowed_methods)]
-
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 

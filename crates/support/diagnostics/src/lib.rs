@@ -6,10 +6,6 @@
 //! process as metrics ([`process`]). Passwords are removed from settings before they are shown ([`secrets`]).
 //! A server reads its memory limit from its [`cgroup`].
 
-// This crate reads `/proc` and cgroup files and profiles in real time, so it may use files and clocks
-// directly.
-#![allow(clippy::disallowed_methods)]
-
 pub mod cgroup;
 mod cpu;
 mod pages;

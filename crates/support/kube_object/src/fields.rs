@@ -143,7 +143,6 @@ fn unknown_bytes(bytes: &[u8], depth: usize) -> Value {
 }
 
 #[cfg(test)]
-#[allow(clippy::disallowed_methods, reason = "it reads samples")]
 mod tests {
     use super::*;
 

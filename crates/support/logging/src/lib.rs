@@ -16,9 +16,6 @@
 //!
 //! The audit log has the same outputs and rotation, behind a [`QueuedLog`].
 
-// This crate writes files and reads the clock.
-#![allow(clippy::disallowed_methods)]
-
 pub mod fields;
 mod journal;
 mod limit;

@@ -14,7 +14,6 @@ fn rest_of_period(now: Duration, period: Duration) -> Duration {
 }
 
 /// The time since 1970.
-#[allow(clippy::disallowed_methods, reason = "this is the clock of the crates that do I/O")]
 pub fn unix_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }

@@ -17,9 +17,6 @@
 //! When the demo ends, also by a signal, it kills the members and removes the directory. If the demo itself
 //! is killed, the kernel kills the members, and the next demo removes the directory.
 
-// This crate starts processes, and uses threads, clocks and files.
-#![allow(clippy::disallowed_methods)]
-
 mod cluster;
 mod erase;
 mod input;

@@ -5,9 +5,6 @@
 //! and for a failed start. After SIGTERM or SIGINT the process shuts down gracefully and then ends by that
 //! same signal, as supervisors expect. As process 1 of a container it exits with 0 instead.
 
-// This crate does I/O, so it may use clocks, threads and files directly.
-#![allow(clippy::disallowed_methods)]
-
 mod allocator;
 mod check;
 mod config;

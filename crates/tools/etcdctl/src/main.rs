@@ -4,9 +4,6 @@
 //! sends its requests and passes the response to [`output`], which prints it in the chosen format. An error
 //! becomes a [`failure`] with etcd's exit status and, where [`advice`] has any, with advice for the user.
 
-// A command line tool reads clocks and files directly.
-#![allow(clippy::disallowed_methods)]
-
 mod advice;
 mod arguments;
 mod debug;

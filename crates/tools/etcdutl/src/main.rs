@@ -3,9 +3,6 @@
 //! [`arguments`] defines the command line, and [`output`] prints the results. The work itself is done by the
 //! crates `snapshot_db`, for single files, and `data_dir`, for whole directories.
 
-// This tool calls `thread::sleep` directly while it waits for a directory lock.
-#![allow(clippy::disallowed_methods)]
-
 mod archive;
 mod arguments;
 mod backup;
@@ -40,7 +37,7 @@ use types::VERSION;
 use types::go;
 
 /// Commands that etcd's etcdutl lacks.
-const ADDED: [&str; 5] = ["archive", "backup", "convert", "man", "recover"];
+const ADDED: [&str; 6] = ["archive", "backup", "convert", "man", "recover", "set-aside"];
 
 /// Interval between attempts when another process has locked the directory.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(100);

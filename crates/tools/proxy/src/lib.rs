@@ -6,9 +6,6 @@
 //!
 //! A proxy does not start if one of its endpoints is the proxy itself.
 
-// The clippy lint forbids opening sockets and sleeping, and proxies need both.
-#![allow(clippy::disallowed_methods)]
-
 mod accept;
 mod endpoints;
 pub mod gateway;

@@ -34,9 +34,6 @@
 //! # }
 //! ```
 
-// This crate reads the clock and temporary files. Only the core has to do without them.
-#![allow(clippy::disallowed_methods)]
-
 mod archived;
 mod backlog;
 mod cluster;

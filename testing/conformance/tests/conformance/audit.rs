@@ -371,17 +371,24 @@ async fn abandoned(tools: &Tools) -> Result<(), String> {
         pair[1 - leader].freeze()?;
         let (message, headers) = (uncompressed(&put(key.clone())), [("grpc-timeout", "200m")]);
         // The server may reset the stream at the deadline.
-        let _ = raw_grpc::call(pair[leader].address(), PUT, &headers, &[message], false, 1).await;
+        let response = raw_grpc::call(pair[leader].address(), PUT, &headers, &[message], false, 1).await;
         pair[1 - leader].thaw()?;
         let line = log.has(json!({"method": "Put"})).await?;
-        if line["result"] != "OK" || line["abandoned"] != true {
-            continue;
-        }
         let get = format!("get {key} -w json");
         let stored = eventually("a read", async || run(tools, &pair[leader], &get).await).await?;
         let stored: Value = serde_json::from_str(&stored).map_err(text)?;
-        let is_exact = line["revision"].is_number() && line["revision"] == stored["kvs"][0]["mod_revision"];
-        check(is_exact && line["keys"] == puts(&[&key]), "the revision of the write", (&line, &stored))?;
+        let revision = &stored["kvs"][0]["mod_revision"];
+        let is_timed_out = |it: &raw_grpc::Response| it.grpc_status().0 == "4";
+        if revision.is_null() || response.is_ok_and(|it| !is_timed_out(&it)) {
+            continue;
+        }
+        let is_exact =
+            line["result"] == "OK" && line["revision"] == *revision && line["keys"] == puts(&[&key]);
+        check(
+            is_exact && line["abandoned"] == true,
+            "an abandoned write with its revision",
+            (&line, &stored),
+        )?;
 
         pair[1 - leader].kill();
         eventually("no leader", async || {

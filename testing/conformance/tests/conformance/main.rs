@@ -2,9 +2,6 @@
 //!
 //! The names of the trials begin with their group: `cargo test -p conformance -- cluster::` runs one group.
 
-// The trials use processes, files and clocks.
-#![allow(clippy::disallowed_methods)]
-
 mod access;
 mod archive;
 mod audit;

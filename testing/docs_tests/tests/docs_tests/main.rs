@@ -1,8 +1,5 @@
 //! Tests of the documentation, the files of `deploy/`, packages and binaries.
 
-// The tests use files and processes.
-#![allow(clippy::disallowed_methods)]
-
 mod deploy;
 mod docs;
 mod packages;

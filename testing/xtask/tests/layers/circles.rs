@@ -1,8 +1,6 @@
 //! The files of a crate must not import each other in a large circle: none of them could be read without all
 //! others.
 
-#![allow(clippy::disallowed_methods, reason = "it reads the sources")]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;

@@ -109,7 +109,6 @@ fn code_map_lists_every_crate_and_its_users() {
 
 /// Checks the table "Where is it handled?", whose cells are lists such as `` `file`: `name`, `Type::name`; `file`: … ``.
 #[test]
-#[allow(clippy::disallowed_methods, reason = "it reads the sources")]
 fn map_names_only_items_that_exist() {
     let (_, table) = ARCHITECTURE.split_once("## Where is it handled?").expect("the map");
     let (table, _) = table.split_once("\n## ").expect("a further section");

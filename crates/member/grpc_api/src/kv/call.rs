@@ -23,6 +23,10 @@ pub struct Kv {
     pub access: Arc<Access>,
     pub admission: Arc<Admission>,
     pub slow_requests: Arc<Mutex<SlowRequests>>,
+    /// A request that takes this long is recorded as slow.
+    pub slow_after: Duration,
+    pub txn_ops_max: usize,
+    pub request_bytes_max: usize,
     pub change_limits: ChangeLimits,
 }
 
@@ -78,7 +82,7 @@ impl KvCall<'_> {
 
     /// Adds a slow request to the list that operators can view. `key` is the first key of the request.
     pub(super) fn record_if_slow(&self, method: &'static str, key: &[u8], took: Duration) {
-        if took >= self.kv.replica.config.warning_unary_request_duration {
+        if took >= self.kv.slow_after {
             let in_head = || self.head.extensions().get::<Arc<ClientLoad>>().map(|client| &**client);
             let mut slow_requests = self.kv.slow_requests.lock();
             slow_requests.add(SystemTime::now(), method, key, took, self.client.or_else(in_head));

@@ -97,19 +97,19 @@ impl Kv {
         if keys.is_empty() {
             return Ok(None);
         }
-        let lessor = &self.replica.lessor;
+        let leases = self.replica.leases();
         let measure_room = || {
             if self.needs_compaction(limit) {
                 return 0;
             }
-            let (count, key_bytes) = lessor.lock().attached();
+            let (count, key_bytes) = leases.view().attached();
             let bytes_max = self.replica.memory_limit().changes_bytes_max();
             free_bytes(bytes_max, limit, used_bytes()).saturating_sub(deletion_bytes(count, key_bytes))
         };
         let bytes = deletion_bytes(keys.len(), keys.iter().map(|key| key.len()).sum());
         let in_flight = self.change_limits.leased_puts.admit(bytes, measure_room);
         // Keys that already have a lease are still allowed, because they add nothing to the cost of expiries.
-        if in_flight.is_none() && keys.iter().any(|key| lessor.lock().lease_of(key).is_none()) {
+        if in_flight.is_none() && keys.iter().any(|key| leases.view().lease_of(key).is_none()) {
             return Err(Status::resource_exhausted(
                 "etcdserver: too many leased keys for the member's memory limit: their expiry would not fit; revoke \
                  leases and compact, or raise the limit",
@@ -140,7 +140,7 @@ impl Kv {
         };
         // Let earlier changes finish before measuring. The permit does not cover those proposed by another
         // member, or by a caller that has given up.
-        self.replica.read_barrier().await.map_err(status)?;
+        self.replica.reads().barrier().await.map_err(status)?;
         self.replica.wait_for_large_changes().await;
         let room = free_bytes(bytes_max, limit, used_bytes()).min(bytes_max);
         if self.changes_exceed(txn, room).await? {

@@ -8,7 +8,6 @@ use call_middleware::access::Access;
 use call_middleware::status;
 use mvcc::{Cursor, RangeError, RangeOptions, ReadError, SortTarget, View, Wait, sort_piece};
 use proto::raw;
-use settings::Config;
 use tonic::Status;
 
 use crate::responses::{blocking, range_failed};
@@ -23,8 +22,8 @@ const STREAM_CHUNK_MAX: usize = 100_000;
 
 /// The memory that a stream reserves. It holds one message at a time, and reserves twice the target size of a
 /// message.
-pub fn reserved_bytes(config: &Config) -> u64 {
-    (config.max_request_bytes as u64).saturating_mul(2)
+pub fn reserved_bytes(message_bytes: usize) -> u64 {
+    (message_bytes as u64).saturating_mul(2)
 }
 
 /// A range that is read and sent in chunks, all at the same revision.
@@ -41,6 +40,8 @@ pub struct RangeChunks {
     /// Number of keys that are still to be sent.
     remaining: i64,
     chunk: usize,
+    /// The intended size of a message.
+    message_bytes: usize,
 }
 
 impl RangeChunks {
@@ -48,6 +49,7 @@ impl RangeChunks {
         access: Arc<Access>,
         identity: Principal,
         mut options: RangeOptions,
+        message_bytes: usize,
     ) -> Result<Self, Status> {
         let (view, current_revision) = match options.revision {
             ..=0 => {
@@ -82,6 +84,7 @@ impl RangeChunks {
             cursor: Cursor::default(),
             count,
             remaining,
+            message_bytes,
             chunk: STREAM_FIRST_CHUNK,
         })
     }
@@ -110,12 +113,11 @@ impl RangeChunks {
     async fn read(&mut self, mut keys: usize) -> Result<Vec<Bytes>, Status> {
         let (range, target) = (&self.options.range, self.options.target);
         let keys_only = self.options.keys_only && target != SortTarget::Value;
-        let config = &self.access.replica.config;
         // `keys` was chosen from the sizes of earlier values, and the next ones may be much larger. Under a
         // memory limit, reduce it so that the message fits its reservation.
         if self.access.replica.memory_limit().0.is_some() {
             let (view, range, cursor) = (self.view.clone(), range.clone(), self.cursor.clone());
-            let max_bytes = reserved_bytes(config);
+            let max_bytes = reserved_bytes(self.message_bytes);
             let measure = move || view.chunk_limit(&range, keys_only, &cursor, keys, max_bytes);
             keys = blocking(measure).await?.map_err(range_failed)?;
             self.chunk = keys;
@@ -140,10 +142,9 @@ impl RangeChunks {
     /// Doubles the number of keys per message while messages are small, and halves it when they are too
     /// large.
     fn adapt_chunk(&mut self, bytes: usize) {
-        let target = self.access.replica.config.max_request_bytes;
-        if bytes < target / 2 {
+        if bytes < self.message_bytes / 2 {
             self.chunk = (self.chunk * 2).min(STREAM_CHUNK_MAX);
-        } else if bytes / 2 > target {
+        } else if bytes / 2 > self.message_bytes {
             self.chunk = (self.chunk / 2).max(1);
         }
     }

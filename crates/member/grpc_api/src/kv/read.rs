@@ -72,7 +72,7 @@ impl KvCall<'_> {
     ) -> Result<RangeReply, Status> {
         let Kv { replica, access, admission, .. } = self.kv;
         if !request.serializable {
-            replica.read_barrier().await.map_err(status)?;
+            replica.reads().barrier().await.map_err(status)?;
         }
         let identity = self.identify().await?;
         let began = Instant::now();
@@ -97,7 +97,7 @@ impl KvCall<'_> {
             if encoder == Encoder::Direct && options.is_in_key_order() && bytes > limit.whole_range_bytes() {
                 // Boxed, so that this rarely needed future does not add to the size of every call's future.
                 let range = Box::pin(LongRange::measure(self.kv, requester(), options)).await;
-                replica.measure_range(began - received, began.elapsed(), range.is_ok());
+                replica.reads().measure_range(began - received, began.elapsed(), range.is_ok());
                 access.check_auth_revision(&identity).map_err(status)?;
                 let range = Box::new(range?);
                 replica.metrics.mvcc_range_total.inc();
@@ -114,7 +114,7 @@ impl KvCall<'_> {
             }
             options.max_bytes = bytes.min(bytes_max);
         };
-        replica.measure_range(began - received, began.elapsed(), found.is_ok());
+        replica.reads().measure_range(began - received, began.elapsed(), found.is_ok());
         access.check_auth_revision(&identity).map_err(status)?;
         let (found, bytes) = found.map_err(range_failed)?;
         replica.metrics.mvcc_range_total.inc();
@@ -151,7 +151,7 @@ impl KvCall<'_> {
     async fn read_txn(self, request: TxnRequest) -> Result<(raw::TxnResponse, Option<Reservation>), Status> {
         let Kv { replica, access, admission, .. } = self.kv;
         if !check::is_serializable(&request) {
-            replica.read_barrier().await.map_err(status)?;
+            replica.reads().barrier().await.map_err(status)?;
         }
         let identity = self.identify().await?;
         if replica.status.auth_enabled() {

@@ -17,7 +17,6 @@ use proto::otlp::any_value::Value;
 use proto::raw;
 use replica::Proposer;
 use replica::pending::Done;
-use settings::Config;
 use state_machine::{Outcome, Proposable, check, read, wrapped};
 use tonic::Status;
 use types::{ErrorKind, KeyRange};
@@ -50,7 +49,7 @@ impl KvCall<'_> {
             witness: audit::witness(self.head),
             on_slow: &|key, took| self.record_if_slow(W::METHOD, key, took),
         };
-        let proposal = replica.propose_as(proposer, request.into_entry(is_wrapped));
+        let proposal = replica.proposals().propose_as(proposer, request.into_entry(is_wrapped));
         let done = span.record_proposal(proposal).await.map_err(status)?;
         let mut response = W::response(done, is_wrapped)?;
         complete_header(W::header(&mut response), replica);
@@ -79,8 +78,8 @@ impl KvCall<'_> {
         let Kv { replica, access, .. } = self.kv;
         audit::describe(self.head, request);
         access.admit(self.head)?;
-        replica.check_quota(request.cost()).await.map_err(status)?;
-        request.check(&replica.config).map_err(status)?;
+        replica.proposals().check_quota(request.cost()).await.map_err(status)?;
+        request.check(self.kv.txn_ops_max).map_err(status)?;
         Ok(request.begin_span(self.head))
     }
 }
@@ -96,7 +95,7 @@ pub trait Write: Subject + Send + Sync + Sized + 'static {
     /// The bytes that the request counts against the quota. 0 if it adds no data.
     fn cost(&self) -> u64;
 
-    fn check(&self, config: &Config) -> Result<(), ErrorKind>;
+    fn check(&self, txn_ops_max: usize) -> Result<(), ErrorKind>;
 
     fn begin_span(&self, head: &CallHead) -> HandlerSpan;
 
@@ -146,7 +145,7 @@ impl Write for PutRequest {
         check::put_cost(self)
     }
 
-    fn check(&self, _: &Config) -> Result<(), ErrorKind> {
+    fn check(&self, _: usize) -> Result<(), ErrorKind> {
         check::put(self)
     }
 
@@ -180,7 +179,7 @@ impl Write for PutRequest {
     fn response(done: Done, _: bool) -> Result<Self::Response, Status> {
         match done.outcome {
             Outcome::Put(response) => Ok(response),
-            _ => Err(unexpected_outcome(done)),
+            _ => Err(unexpected_outcome()),
         }
     }
 
@@ -200,7 +199,7 @@ impl Write for DeleteRangeRequest {
         0
     }
 
-    fn check(&self, _: &Config) -> Result<(), ErrorKind> {
+    fn check(&self, _: usize) -> Result<(), ErrorKind> {
         check::delete_range(self)
     }
 
@@ -238,7 +237,7 @@ impl Write for DeleteRangeRequest {
     fn response(done: Done, _: bool) -> Result<Self::Response, Status> {
         match done.outcome {
             Outcome::DeleteRange(response) => Ok(response),
-            _ => Err(unexpected_outcome(done)),
+            _ => Err(unexpected_outcome()),
         }
     }
 
@@ -266,8 +265,8 @@ impl Write for TxnRequest {
         check::txn_cost(self)
     }
 
-    fn check(&self, config: &Config) -> Result<(), ErrorKind> {
-        check::txn(self, config.max_txn_ops)
+    fn check(&self, txn_ops_max: usize) -> Result<(), ErrorKind> {
+        check::txn(self, txn_ops_max)
     }
 
     fn begin_span(&self, head: &CallHead) -> HandlerSpan {
@@ -319,7 +318,7 @@ impl Write for TxnRequest {
         match done.outcome {
             Outcome::Txn(response) if is_wrapped => Ok(wrapped::unwrap(response)),
             Outcome::Txn(response) => Ok(response),
-            _ => Err(unexpected_outcome(done)),
+            _ => Err(unexpected_outcome()),
         }
     }
 

@@ -109,5 +109,6 @@ pub async fn respond(insight: &Insight, request: &Parts, hidden: Option<Denial>)
 /// Whether a linearizable read succeeds. The read is skipped if there is no leader, because it would only
 /// wait for one.
 async fn can_read(replica: &Replica) -> bool {
-    replica.leader().is_some() && tokio::time::timeout(PROBE_TIMEOUT, replica.probe(true)).await == Ok(Ok(()))
+    replica.leader().is_some()
+        && tokio::time::timeout(PROBE_TIMEOUT, replica.reads().probe(true)).await == Ok(Ok(()))
 }

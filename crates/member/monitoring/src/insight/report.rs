@@ -140,7 +140,7 @@ pub fn member_report(insight: &Insight) -> MemberReport {
         future_watch: insight.replica.watches.counts().future_start,
         is_root_password_unused: call_middleware::first_user::is_password_unused(&insight.replica),
         audit_dropped: insight.audit.dropped_lines(),
-        leases: insight.replica.lessor.lock().len() as u64,
+        leases: insight.replica.leases().view().len() as u64,
         two_histories,
         archive: insight.archiver.as_ref().map(|archiver| archiver.facts()),
         damage: cluster::damage::notice(&insight.replica),

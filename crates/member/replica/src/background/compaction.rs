@@ -95,7 +95,11 @@ async fn compact_to(replica: &Replica, revision: i64) -> bool {
         return true;
     }
     let request = CompactionRequest { revision, physical: false };
-    match replica.propose(InternalRaftRequest { compaction: Some(request), ..Default::default() }).await {
+    match replica
+        .proposals()
+        .propose(InternalRaftRequest { compaction: Some(request), ..Default::default() })
+        .await
+    {
         Ok(_) | Err(ErrorKind::Compacted) => {
             tracing::info!("revision" = revision, "completed auto compaction");
             true

@@ -55,7 +55,7 @@ fn may_revoke_together(replica: &Replica, leases: &[LeaseId]) -> bool {
 async fn revoke(replica: &Replica, term: Term, lease: LeaseId, report: &impl Fn(LeaseId, &ProposalResult)) {
     let request =
         InternalRaftRequest { lease_revoke: Some(LeaseRevokeRequest { id: lease.0 }), ..Default::default() };
-    let result = replica.propose_as(Proposer::Leader(term), request).await;
+    let result = replica.proposals().propose_as(Proposer::Leader(term), request).await;
     match &result {
         Ok(_) => replica.metrics.debugging_server_lease_expired_total.inc(),
         // The client has revoked the lease, another member leads, or this one is stopping. After any other
@@ -91,7 +91,7 @@ pub async fn checkpoint_all(replica: &Replica, interval: Duration) -> Result<(),
         };
         after = Some(last);
         if !left.is_empty() {
-            replica.propose_as(Proposer::Leader(term), lease_checkpoints(left)).await?;
+            replica.proposals().propose_as(Proposer::Leader(term), lease_checkpoints(left)).await?;
         }
     }
 }

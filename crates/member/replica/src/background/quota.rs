@@ -52,7 +52,7 @@ pub async fn mark_backlogs(replica: Arc<Replica>) {
         status.backlog_index.store(u64::MAX, Relaxed);
         status.wait_leader().await;
         // If the backlog lasts longer than this barrier, the leader's later messages show the lag.
-        let _ = replica.read_barrier().await;
+        let _ = replica.reads().barrier().await;
         status.backlog_index.store(0, Relaxed);
     }
 }

@@ -300,7 +300,10 @@ impl MaintenanceLoop {
         if let Err(error) = self.replica.received.remove_installed(&self.replica.store) {
             warn!(%error, "failed to remove received changes that are no longer needed");
         }
-        debug_assert!(self.replica.store.synced().applied_index >= metadata.index);
+        assert!(
+            self.replica.store.synced().applied_index >= metadata.index,
+            "the log keeps what the store has not synced"
+        );
         info!(
             "local-member-applied-index" = metadata.index,
             "snapshot-forced" = drops_all_entries,

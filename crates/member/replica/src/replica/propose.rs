@@ -82,19 +82,22 @@ pub fn alarm_request(
     InternalRaftRequest { alarm: Some(AlarmRequest { action, member_id, alarm }), ..Default::default() }
 }
 
-impl Replica {
+#[derive(Clone, Copy)]
+pub struct Proposals<'a>(pub(super) &'a Replica);
+
+impl<'a> Proposals<'a> {
     /// Proposes a request of this member itself, and waits until it is applied.
     pub fn propose<R: Proposable>(
-        &self,
+        self,
         request: R,
-    ) -> impl Future<Output = ProposalResult> + Send + use<'_, R> {
+    ) -> impl Future<Output = ProposalResult> + Send + use<'a, R> {
         self.propose_as(Proposer::Member, request)
     }
 
     /// Proposes a request, and waits until this member has applied it.
     #[inline]
-    pub fn propose_as<'a, R: Proposable>(
-        &'a self,
+    pub fn propose_as<R: Proposable>(
+        self,
         proposer: Proposer<'a>,
         request: R,
     ) -> impl Future<Output = ProposalResult> + Send + use<'a, R> {
@@ -102,17 +105,17 @@ impl Replica {
         // become ready.
         let (identity, bytes_max, only_in, witness, on_slow) = match proposer {
             Proposer::Member => (Principal::default(), usize::MAX, None, None, IGNORE_SLOW),
-            Proposer::Leader(term) => (self.root(), usize::MAX, Some(term), None, IGNORE_SLOW),
+            Proposer::Leader(term) => (self.0.root(), usize::MAX, Some(term), None, IGNORE_SLOW),
             Proposer::User { identity, witness, on_slow } => {
-                (identity, self.config.max_request_bytes, None, witness, on_slow)
+                (identity, self.0.config.max_request_bytes, None, witness, on_slow)
             }
         };
         self.submit_and_wait(self.encode(identity, request, bytes_max), only_in, on_slow, witness)
     }
 
     /// Proposes a membership change, and waits until this member has applied it.
-    pub async fn change_members(&self, change: &MemberChange) -> ProposalResult {
-        let id = self.ids.next();
+    pub async fn change_members(self, change: &MemberChange) -> ProposalResult {
+        let id = self.0.ids.next();
         let change = consensus::ConfChange::V1(change.to_conf_change(id));
         self.submit_proposal(id, Payload::ConfChange(change), true, None, Instant::now())?.await
     }
@@ -120,22 +123,22 @@ impl Replica {
     /// Refuses a write that would take the store over its quota, and raises the NOSPACE alarm, which stops
     /// writes on all members. The size of the store differs between members, so it is checked here and never
     /// in apply.
-    pub async fn check_quota(&self, cost: u64) -> Result<(), ErrorKind> {
-        let Some(quota) = self.config.quota_backend_bytes else {
+    pub async fn check_quota(self, cost: u64) -> Result<(), ErrorKind> {
+        let Some(quota) = self.0.config.quota_backend_bytes else {
             return Ok(());
         };
-        if cost == 0 || self.store.size() + cost < quota {
+        if cost == 0 || self.0.store.size() + cost < quota {
             return Ok(());
         }
         // Data that this member has applied as a backlog but not compressed yet does not count. The other
         // members have compressed it already, and it fitted their quota.
-        let backlog = self.store.uncompressed_bytes(self.backlog_end.load(Ordering::Relaxed));
-        if self.store.size() + cost < quota.saturating_add(backlog) {
+        let backlog = self.0.store.uncompressed_bytes(self.0.backlog_end.load(Ordering::Relaxed));
+        if self.0.store.size() + cost < quota.saturating_add(backlog) {
             return Ok(());
         }
         if !self.has_nospace_alarm() {
             tracing::warn!(
-                "database-size-bytes" = self.store.size(),
+                "database-size-bytes" = self.0.store.size(),
                 "quota-size-bytes" = quota,
                 "exceeded quota, raising alarm NOSPACE"
             );
@@ -145,33 +148,33 @@ impl Replica {
     }
 
     /// Whether alarm NOSPACE is active in the name of this member.
-    fn has_nospace_alarm(&self) -> bool {
-        self.alarms().contains(&self.nospace_alarm())
+    fn has_nospace_alarm(self) -> bool {
+        self.0.alarms().contains(&self.nospace_alarm())
     }
 
-    fn nospace_alarm(&self) -> AlarmMember {
-        AlarmMember { member_id: self.id.0, alarm: AlarmType::Nospace.into() }
+    fn nospace_alarm(self) -> AlarmMember {
+        AlarmMember { member_id: self.0.id.0, alarm: AlarmType::Nospace.into() }
     }
 
-    pub async fn raise_nospace_alarm(&self) -> ProposalResult {
+    pub async fn raise_nospace_alarm(self) -> ProposalResult {
         self.propose(alarm_request(AlarmAction::Activate, self.nospace_alarm())).await
     }
 
     /// While an alarm is active, refuses a request that apply would refuse because of the alarm or for lack
     /// of permission: see [`state_machine::admits`]. A refusal counts only if this member is up to date.
-    async fn check_alarms(&self, data: &Bytes) -> Result<(), ErrorKind> {
-        let admits = || state_machine::admits(data, &self.alarms(), &self.status.auth(), &self.lessor);
+    async fn check_alarms(self, data: &Bytes) -> Result<(), ErrorKind> {
+        let admits = || state_machine::admits(data, &self.0.alarms(), &self.0.status.auth(), &self.0.lessor);
         if admits().is_ok() {
             return Ok(());
         }
-        self.read_barrier().await?;
+        self.0.reads().barrier().await?;
         admits()
     }
 
     /// Encodes a request for the log. Only the encoded form is held while waiting: `InternalRaftRequest` has
     /// a field for every kind of request, and each nested future would contain it twice.
-    fn encode(&self, identity: Principal, request: impl Proposable, bytes_max: usize) -> Proposal {
-        let id = self.ids.next();
+    fn encode(self, identity: Principal, request: impl Proposable, bytes_max: usize) -> Proposal {
+        let id = self.0.ids.next();
         let header = RequestHeader { id, username: identity.user, auth_revision: identity.revision };
         Proposal {
             id,
@@ -183,16 +186,16 @@ impl Replica {
     }
 
     async fn submit_and_wait(
-        &self,
+        self,
         proposal: Proposal,
         only_in: Option<Term>,
         on_slow: OnSlow<'_>,
         witness: Option<&dyn Witness>,
     ) -> ProposalResult {
-        let start = self.status.loop_times.start_request();
+        let start = self.0.status.loop_times.start_request();
         let is_leaders_own = only_in.is_some();
         let mut submitted_at = start.at;
-        if !is_leaders_own && self.status.has_alarms() {
+        if !is_leaders_own && self.0.status.has_alarms() {
             Box::pin(self.check_alarms(&proposal.data)).await?;
             // The check may have waited for a new leader. With the earlier time, the proposal could count as
             // lost.
@@ -200,7 +203,7 @@ impl Replica {
         }
         let backlog_max =
             if !proposal.urgent { raft_node::BACKLOG_MAX } else { raft_node::URGENT_BACKLOG_MAX };
-        if self.status.raft().committed > self.status.applied() + backlog_max {
+        if self.0.status.raft().committed > self.0.status.applied() + backlog_max {
             return Err(super::backlog_is_full());
         }
         let (kind, data) = (proposal.kind, &proposal.data);
@@ -218,10 +221,10 @@ impl Replica {
             Err(error) => Err(error),
         };
         let took = start.elapsed();
-        self.metrics.measure_request(kind, took, result.is_ok());
-        if !is_leaders_own && took >= self.config.warning_unary_request_duration {
+        self.0.metrics.measure_request(kind, took, result.is_ok());
+        if !is_leaders_own && took >= self.0.config.warning_unary_request_duration {
             let returned_at = result.as_ref().ok().map(|done| done.returned_at);
-            let spent = self.status.loop_times.time_spent(&start, returned_at, Instant::now());
+            let spent = self.0.status.loop_times.time_spent(&start, returned_at, Instant::now());
             log_slow_request(kind, data.len(), &spent, result.as_ref().err());
             on_slow(&keys::first_of_entry(data), took);
         }
@@ -229,60 +232,66 @@ impl Replica {
     }
 
     fn submit_proposal(
-        &self,
+        self,
         id: RequestId,
         payload: Payload,
         urgent: bool,
         only_in: Option<Term>,
         began: Instant,
-    ) -> Result<PendingProposal<'_>, ErrorKind> {
-        match self.status.out_of_service() {
+    ) -> Result<PendingProposal<'a>, ErrorKind> {
+        match self.0.status.out_of_service() {
             // Logins are allowed during a halt, because the operator has to log in to end it.
             Some(ErrorKind::TwoLineages) if is_login(&payload) => {}
             Some(reason) => return Err(reason),
             None => {}
         }
-        let began_ms = (began - self.started).as_millis() as u64;
+        let began_ms = (began - self.0.started).as_millis() as u64;
         let proposal = PendingProposal {
-            pending: &self.pending,
+            pending: &self.0.pending,
             id,
-            result: self.pending.register(id, began_ms),
+            result: self.0.pending.register(id, began_ms),
             is_completed: false,
             witness: None,
         };
-        self.submit(Command::Propose(raft_node::Proposal { id, began_ms, payload, urgent, only_in }))?;
+        self.0.submit(Command::Propose(raft_node::Proposal { id, began_ms, payload, urgent, only_in }))?;
         Ok(proposal)
+    }
+
+    /// The proposals that wait for results. Each runtime that serves clients delivers its own.
+    pub fn pending(self) -> Arc<PendingRequests> {
+        self.0.pending.clone()
     }
 
     /// Fails the proposals that get no result in time, and never returns. One timer for all costs less than
     /// one for each.
-    pub async fn expire_proposals(self: Arc<Self>) {
+    pub async fn expire(self) {
         loop {
-            let timeout = match self.leader() {
-                Some(_) => self.request_timeout(),
-                None => self.request_timeout() + self.config.heartbeat_interval * LEADERLESS_DELAY_TICKS,
+            let timeout = match self.0.leader() {
+                Some(_) => self.0.request_timeout(),
+                None => self.0.request_timeout() + self.0.config.heartbeat_interval * LEADERLESS_DELAY_TICKS,
             };
-            let (timeout_ms, now_ms) = (timeout.as_millis() as u64, self.now_ms());
+            let (timeout_ms, now_ms) = (timeout.as_millis() as u64, self.0.now_ms());
             let failed = self
+                .0
                 .pending
                 .fail(|_, began_ms| (began_ms + timeout_ms < now_ms).then(|| self.timeout_error(began_ms)));
-            self.metrics.server_proposals_failed_total.add(failed);
-            let next_ms = self.pending.oldest_ms().unwrap_or(now_ms) + timeout_ms;
+            self.0.metrics.server_proposals_failed_total.add(failed);
+            let next_ms = self.0.pending.oldest_ms().unwrap_or(now_ms) + timeout_ms;
             tokio::time::sleep(Duration::from_millis(next_ms.saturating_sub(now_ms)) + EXPIRY_DELAY).await;
         }
     }
 
     /// The error for a request that got no result in time. It may be in a log, even if there is no leader
     /// now.
-    fn timeout_error(&self, started_ms: u64) -> ErrorKind {
-        let raft = self.status.raft();
+    fn timeout_error(self, started_ms: u64) -> ErrorKind {
+        let raft = self.0.status.raft();
         let status = raft_node::Status {
             leader: raft.leader,
             leader_since_ms: raft.leader_since_ms,
             ..Default::default()
         };
-        let election_timeout_ms = self.config.election_timeout.as_millis() as u64;
-        status.timeout(started_ms, election_timeout_ms, self.was_connected_since(started_ms))
+        let election_timeout_ms = self.0.election_timeout().as_millis() as u64;
+        status.timeout(started_ms, election_timeout_ms, self.0.raft_group().was_connected_since(started_ms))
     }
 }
 

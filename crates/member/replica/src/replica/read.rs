@@ -14,41 +14,44 @@ use crate::loops::raft::Command;
 /// A slower request for a read index is logged. The raft node repeats the request about as often.
 const SLOW_READ_INDEX: Duration = Duration::from_millis(500);
 
-impl Replica {
+#[derive(Clone, Copy)]
+pub struct Reads<'a>(pub(super) &'a Replica);
+
+impl Reads<'_> {
     /// Waits until a read on this member sees every write that was acknowledged before the call.
-    pub fn read_barrier(&self) -> impl Future<Output = Result<(), ErrorKind>> + Send {
-        self.barrier(true)
+    pub fn barrier(self) -> impl Future<Output = Result<(), ErrorKind>> + Send {
+        self.wait(true)
     }
 
     /// Waits until a quorum has confirmed the leader. Unlike a read, it does not wait for entries to be
     /// applied.
-    pub fn confirm_leader(&self) -> impl Future<Output = Result<(), ErrorKind>> + Send {
-        self.barrier(false)
+    pub fn confirm_leader(self) -> impl Future<Output = Result<(), ErrorKind>> + Send {
+        self.wait(false)
     }
 
-    async fn barrier(&self, waits_for_apply: bool) -> Result<(), ErrorKind> {
-        if let Some(reason) = self.status.out_of_service() {
+    async fn wait(self, waits_for_apply: bool) -> Result<(), ErrorKind> {
+        if let Some(reason) = self.0.status.out_of_service() {
             return Err(reason);
         }
-        if self.status.has_every_acknowledged_write() {
+        if self.0.status.has_every_acknowledged_write() {
             return Ok(());
         }
         let barrier = async {
             let index = self.read_index(waits_for_apply).await.inspect_err(|error| {
                 if *error != ErrorKind::Stopped {
-                    self.metrics.server_read_indexes_failed_total.inc();
+                    self.0.metrics.server_read_indexes_failed_total.inc();
                 }
             })?;
             if waits_for_apply {
-                self.status.wait_applied(index).await;
+                self.0.status.wait_applied(index).await;
             }
             Ok(())
         };
-        let result = tokio::time::timeout(self.request_timeout(), barrier).await;
+        let result = tokio::time::timeout(self.0.request_timeout(), barrier).await;
         result.unwrap_or_else(|_| {
-            self.metrics.server_slow_read_indexes_total.inc();
+            self.0.metrics.server_slow_read_indexes_total.inc();
             warn!(
-                timeout = %go::duration(self.request_timeout()),
+                timeout = %go::duration(self.0.request_timeout()),
                 "timed out waiting for read index response (local node might have slow network)"
             );
             Err(ErrorKind::Timeout)
@@ -56,9 +59,9 @@ impl Replica {
     }
 
     /// Requests a read index. The raft node repeats the request by itself, so a slow response is only logged.
-    async fn read_index(&self, waits_for_apply: bool) -> Result<Index, ErrorKind> {
+    async fn read_index(self, waits_for_apply: bool) -> Result<Index, ErrorKind> {
         let (reply, mut index) = oneshot::channel();
-        self.submit(Command::ReadIndex { waits_for_apply, reply })?;
+        self.0.submit(Command::ReadIndex { waits_for_apply, reply })?;
         let index = match tokio::time::timeout(SLOW_READ_INDEX, &mut index).await {
             Ok(index) => index,
             Err(_) => {
@@ -75,26 +78,26 @@ impl Replica {
     /// Does the read of a health check, which succeeds if a range request would. A linearizable check also
     /// waits for the writes in progress, because a read index alone would not notice a hanging disk. The
     /// caller sets a timeout.
-    pub async fn probe(&self, linearizable: bool) -> Result<(), ErrorKind> {
+    pub async fn probe(self, linearizable: bool) -> Result<(), ErrorKind> {
         if linearizable {
-            if let Some(stall) = self.status.stall() {
+            if let Some(stall) = self.0.status.stall() {
                 return Err(stall.into());
             }
-            self.read_barrier().await?;
-            self.status.wait_log_applied().await;
+            self.barrier().await?;
+            self.0.status.wait_log_applied().await;
         }
         let first_key =
             RangeOptions { limit: 1, keys_only: true, ..RangeOptions::new(KeyRange::One("\0".into())) };
-        match self.mvcc.range(&first_key, Wait::No) {
+        match self.0.mvcc.range(&first_key, Wait::No) {
             Ok(_) | Err(RangeError::Read(mvcc::ReadError::WouldBlock)) => Ok(()),
             Err(error) => Err(error.kind().unwrap_or(ErrorKind::Corrupt)),
         }
     }
 
     /// Records how long a range request took. `waited` is the time before the read began.
-    pub fn measure_range(&self, waited: Duration, took: Duration, success: bool) {
-        self.metrics.measure_range(took, success);
-        if waited + took >= self.config.warning_unary_request_duration {
+    pub fn measure_range(self, waited: Duration, took: Duration, success: bool) {
+        self.0.metrics.measure_range(took, success);
+        if waited + took >= self.0.config.warning_unary_request_duration {
             warn!(
                 "time spent" = %go::duration(waited + took),
                 queue = %go::duration(waited),

@@ -4,8 +4,6 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster_policy::state_hash::StateHashes;
-use parking_lot::Mutex;
 use peer::Transport;
 use settings::{Config, GRPC_OVERHEAD_BYTES, VERSION};
 
@@ -15,8 +13,8 @@ use super::options::StartOptions;
 use super::threads::Channels;
 use crate::changes_sender::ChangeSources;
 use crate::compactions::Compactions;
+use crate::comparisons::Comparisons;
 use crate::gauges::register_gauges;
-use crate::job_progress::JobProgress;
 use crate::lineages::Lineages;
 use crate::loops::raft::{Driver, Outputs, RaftLoop};
 use crate::loops::watch::{self as watch_loop, WatchLoop};
@@ -106,14 +104,10 @@ pub fn create(
         joined_members: joined.map_or_else(Vec::new, |it| it.members.clone()),
         watches,
         metrics,
-        prefix_counts: Arc::default(),
+        prefix_counts: Default::default(),
         compactions,
-        defragmentation: JobProgress::default(),
-        defragmentation_lock: Arc::default(),
-        state_hashes: Arc::new(Mutex::new(StateHashes::new(data.commit.applied_index))),
-        comparisons: Arc::default(),
+        comparisons: Comparisons::new(data.commit.applied_index),
         ids,
-        process: random_seed(),
         may_have_published: false.into(),
         backlog_end: 0.into(),
         commit_at_start,

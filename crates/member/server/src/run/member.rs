@@ -47,7 +47,7 @@ enum End {
     /// One of the member's loops can't continue.
     Failed(FailureReason),
     /// A startup check has found that the member must not serve. Holds the reason.
-    Unfit(String),
+    Unfit(RunError),
     /// The member must not take part in raft under its ID. The URLs are those of the other members.
     Refused(IdRefusal, Vec<String>),
     /// The member leaves its empty cluster to join the cluster that this report describes.
@@ -163,7 +163,8 @@ async fn prepare(
         };
     }
     let Some(why) = fetch else {
-        return preflight::check(context).await.map(|()| None).map_err(RunError::Failed);
+        preflight::check(context).await?;
+        return Ok(None);
     };
     match (refetch::fetch_store(context, why).await, why) {
         (Ok(()), _) => {}
@@ -221,11 +222,12 @@ fn open(
     );
     waiting.set(CATCHING_UP);
     for number in 0..runtimes.count() {
-        runtimes.spawn_on(number, parts.replica.pending.clone().deliver_results(number));
-        runtimes.spawn_on(number, write_coalescing::enable(parts.replica.pending.clone()));
+        runtimes.spawn_on(number, parts.replica.proposals().pending().deliver_results(number));
+        runtimes.spawn_on(number, write_coalescing::enable(parts.replica.proposals().pending()));
         runtimes.spawn_on(number, parts.replica.watches.clone().wake_streams(number));
     }
-    runtimes.spawn(running.replica.clone().expire_proposals());
+    let replica = running.replica.clone();
+    runtimes.spawn(async move { replica.proposals().expire().await });
     Ok((running, parts))
 }
 
@@ -238,7 +240,7 @@ async fn serve(
     had_data: bool,
 ) -> End {
     if had_data && let Err(reason) = first_user::check(&parts.first_user) {
-        return End::Unfit(reason);
+        return End::Unfit(reason.into());
     }
     let unconfirmed = running.unconfirmed.clone();
     let mut id_check = unconfirmed.map(|member| IdCheck::new(&parts.replica, &shell.context.waiting, member));
@@ -304,7 +306,7 @@ async fn serve(
         end = wait_for_end(running, parts, id_check) => end,
     };
     if matches!(end, End::Stopped | End::Ordered(_)) && !parts.replica.status.is_removed() {
-        parts.replica.transfer_leader_on_shutdown().await;
+        parts.replica.raft_group().transfer_leader_on_shutdown().await;
     }
 
     tracing::info!(name = %parts.replica.config.name, "data-dir" = %parts.replica.config.data_dir.display(), "closing etcd server");
@@ -336,10 +338,10 @@ async fn check_data(replica: &Arc<Replica>, id_check: Option<&mut IdCheck<'_>>) 
     if replica.config.feature_gates.enabled(Gate::InitialCorruptCheck)
         && let Err(reason) = corruption::check_at_start(replica).await
     {
-        tracing::error!(error = reason, "checkInitialHashKV failed");
-        return Err(End::Unfit(reason));
+        tracing::error!(error = %reason, "checkInitialHashKV failed");
+        return Err(End::Unfit(reason.into()));
     }
-    versions::check_other_members(replica).await.map_err(End::Unfit)
+    versions::check_other_members(replica).await.map_err(|reason| End::Unfit(reason.into()))
 }
 
 /// Catches up, and then reports that clients may be served.
@@ -401,7 +403,8 @@ fn conclude(replica: &Replica, end: End) -> Result<Next, RunError> {
         End::Failed(reason) if reason.is_of_entry && replica.store.has_known_damage() => {
             return Ok(Next::Fetch(FetchStore::Unusable(reason.text)));
         }
-        End::Failed(FailureReason { text, .. }) | End::Unfit(text) => return Err(RunError::Failed(text)),
+        End::Failed(reason) => return Err(RunError::Failed(reason.text)),
+        End::Unfit(error) => return Err(error),
         End::Ordered(why) => return Ok(Next::Fetch(why)),
         End::BootstrapStalled => return Ok(Next::Restart),
         // A write arrived before the member halted, so its cluster is no longer empty. Restart with the data

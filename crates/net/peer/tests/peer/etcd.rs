@@ -1,8 +1,5 @@
 //! A cluster of two members: a transport and the original etcd.
 
-// The disallowed methods start a process.
-#![allow(clippy::disallowed_methods)]
-
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;

@@ -1,7 +1,5 @@
 //! Connections between members with TLS.
 
-#![allow(clippy::disallowed_methods, reason = "it writes certificates")]
-
 use std::path::PathBuf;
 use std::time::Duration;
 

@@ -12,8 +12,6 @@
 //! go run verdicts.go < /tmp/damaged > damaged.txt
 //! ```
 
-#![allow(clippy::disallowed_methods, reason = "it reads its table")]
-
 use std::fmt::Write;
 use std::path::Path;
 

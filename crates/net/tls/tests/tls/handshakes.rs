@@ -1,7 +1,5 @@
 //! Handshakes over pipes, between a server and clients with certificates of two authorities.
 
-#![allow(clippy::disallowed_methods, reason = "it writes certificates")]
-
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;

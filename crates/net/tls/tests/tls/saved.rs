@@ -1,8 +1,6 @@
 //! Files of keys, certificates and revocation lists in the forms that people save them in. The keys in
 //! `tests/saved/` are used only here.
 
-#![allow(clippy::disallowed_methods, reason = "it reads and writes files")]
-
 use std::path::Path;
 
 use base64::Engine;

@@ -1,7 +1,5 @@
 //! Handshakes with certificates that TLS libraries for the web reject and etcd accepts.
 
-#![allow(clippy::disallowed_methods, reason = "it writes certificates")]
-
 use std::path::Path;
 
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair as _};

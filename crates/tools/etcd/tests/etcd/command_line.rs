@@ -1,8 +1,5 @@
 //! Exit codes and output of the binary. None of these tests starts a server.
 
-// This test uses files.
-#![allow(clippy::disallowed_methods)]
-
 use std::process::{Command, Output};
 
 use serde_json::Value;

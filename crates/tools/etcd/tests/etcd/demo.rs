@@ -1,8 +1,5 @@
 //! Runs `etcd demo` as a user does: with lines on standard input, and once with keys at a terminal.
 
-// This test starts processes and threads.
-#![allow(clippy::disallowed_methods)]
-
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,5 @@
 //! `ETCD_ROOT_PASSWORD` creates `root` when a cluster is bootstrapped, and at no other time.
 
-// This test reads the audit log.
-#![allow(clippy::disallowed_methods)]
-
 use std::path::Path;
 
 use client::{Client, Config, User};

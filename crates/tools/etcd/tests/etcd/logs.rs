@@ -1,8 +1,5 @@
 //! What a running server logs, what it reports to systemd, and which signals it ignores.
 
-// This test uses files.
-#![allow(clippy::disallowed_methods)]
-
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;

@@ -1,8 +1,5 @@
 //! A server with unusual settings that etcd accepts.
 
-// This test reads a log file.
-#![allow(clippy::disallowed_methods)]
-
 use std::path::Path;
 
 use client::{Client, Config, User};

@@ -1,7 +1,5 @@
 //! Tests of how etcdctl connects, and of how long it waits for a server and for a leader.
 
-#![allow(clippy::disallowed_methods, reason = "it starts programs")]
-
 use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
 

@@ -1,7 +1,5 @@
 //! Tests of `etcdctl doctor` with a server in which a fault is planted.
 
-#![allow(clippy::disallowed_methods, reason = "it starts programs")]
-
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 

@@ -1,7 +1,5 @@
 //! `member set` with a cluster of processes.
 
-#![allow(clippy::disallowed_methods, reason = "it starts programs")]
-
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::Stdio;

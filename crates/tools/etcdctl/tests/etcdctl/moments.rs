@@ -1,7 +1,5 @@
 //! Tests of reading the past: `--at`, `--from`, `history` and `diff`.
 
-#![allow(clippy::disallowed_methods, reason = "it starts programs")]
-
 use std::process::Output;
 
 use client::{Client, Config};

@@ -1,7 +1,5 @@
 //! Tests of the password prompt at a terminal.
 
-#![allow(clippy::disallowed_methods, reason = "it starts programs")]
-
 use std::fs::File;
 use std::io::{Read, Write};
 use std::os::unix::process::ExitStatusExt;

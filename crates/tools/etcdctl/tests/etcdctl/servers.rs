@@ -1,7 +1,5 @@
 //! Tests of etcdctl with a server that need a terminal, a second server, or a command that etcdctl runs.
 
-#![allow(clippy::disallowed_methods, reason = "it starts programs")]
-
 use std::io::{Read, Write};
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};

@@ -1,7 +1,5 @@
 //! Tests of backups that go to, or come from, something else than a regular file.
 
-#![allow(clippy::disallowed_methods, reason = "it starts programs")]
-
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, symlink};
 use std::process::Command;

@@ -1,7 +1,5 @@
 //! Tests of `etcdctl top` at a terminal.
 
-#![allow(clippy::disallowed_methods, reason = "it starts programs")]
-
 use std::fs::File;
 use std::io::{Read, Write};
 use std::process::Command;

@@ -1,7 +1,5 @@
 //! Tests of `undo`, and of the plans behind it.
 
-#![allow(clippy::disallowed_methods, reason = "it starts programs")]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::os::unix::fs::PermissionsExt;

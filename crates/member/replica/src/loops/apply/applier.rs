@@ -171,11 +171,12 @@ impl Applier {
         if is_compared {
             self.replica.comparisons.set_digest(last.index, Digest::Pending);
         }
+        assert!(last.index <= self.replica.status.raft().committed, "only committed entries become visible");
         self.publish(last.index, last.term);
         if entries[0].index <= self.replica.status.backlog_index.load(Ordering::Relaxed) {
             self.replica.end_backlog();
         }
-        self.record_digests(&digests);
+        self.replica.comparisons.add_applied(&digests);
         let conf_changes: Vec<_> = effects
             .iter()
             .filter_map(|(index, effect)| match effect {
@@ -278,12 +279,5 @@ impl Applier {
         let is_compacted = self.replica.compactions.finished() >= self.head.compacted();
         let snapshot = is_compacted.then(|| self.replica.store.snapshot().ok()).flatten();
         self.replica.comparisons.request(Requested { index, snapshot });
-    }
-
-    fn record_digests(&self, digests: &[(Index, u64)]) {
-        let mut state_hashes = self.replica.state_hashes.lock();
-        for (index, digest) in digests {
-            state_hashes.push(*index, *digest);
-        }
     }
 }

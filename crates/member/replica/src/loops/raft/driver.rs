@@ -176,7 +176,13 @@ impl Driver {
                 }
                 Command::Input(input) => {
                     match &*input {
-                        Input::Persisted(number) => self.last_persisted = *number,
+                        Input::Persisted(number) => {
+                            assert!(
+                                (self.last_persisted..=self.last_append).contains(number),
+                                "appends are synced in order"
+                            );
+                            self.last_persisted = *number;
+                        }
                         Input::Applied { conf_changes, .. } => {
                             may_change_membership |= !conf_changes.is_empty()
                         }
@@ -345,6 +351,11 @@ impl Driver {
     /// Publishes the status, and logs a change of the term, the leader or the role.
     fn publish_status(&mut self, status: Status) {
         let leads = status.role == Role::Leader;
+        assert!(
+            status.applied <= status.committed && status.committed <= status.last,
+            "apply follows the commit"
+        );
+        assert!(leads || !status.lone_leader, "only a leader serves reads without a read index");
         self.outputs.status.set_raft(RaftStatus {
             term: status.term,
             leader: status.leader,

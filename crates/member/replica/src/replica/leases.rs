@@ -1,0 +1,48 @@
+//! The leases of a member. Other crates may read and renew them. Only the loops grant and revoke them.
+
+use std::ops::Deref;
+
+use auth::{Auth, Principal};
+use lease::{Lessor, RenewError, Renewed};
+use state_machine::authorize::Caller;
+use types::LeaseId;
+
+use super::Replica;
+
+#[derive(Clone, Copy)]
+pub struct Leases<'a>(pub(super) &'a Replica);
+
+impl<'a> Leases<'a> {
+    /// Read access to all leases. The apply loop waits until it is dropped.
+    pub fn view(self) -> impl Deref<Target = Lessor> + 'a {
+        self.0.lessor.lock()
+    }
+
+    /// Restarts the time of a lease. A quorum must have confirmed this leader since the request arrived.
+    pub fn renew(self, id: LeaseId) -> Result<Renewed, RenewError> {
+        self.0.lessor.lock().renew(id, self.0.now_ms())
+    }
+
+    /// If this member leads, gives all leases their full time again, as after an election.
+    pub fn restart_all(self) {
+        let mut lessor = self.0.lessor.lock();
+        if lessor.is_primary() {
+            lessor.promote(self.0.now_ms(), self.0.election_timeout().as_millis() as u64);
+        }
+    }
+
+    /// A positive ID for a lease whose client did not choose one. This member knows no other lease with it.
+    pub fn new_id(self) -> LeaseId {
+        loop {
+            let id = LeaseId((self.0.ids.next() & i64::MAX as u64) as i64);
+            if id.0 != 0 && self.view().get(id).is_none() {
+                return id;
+            }
+        }
+    }
+
+    /// The permission checks for a user. Those of a lease depend on its keys.
+    pub fn caller(self, auth: &'a Auth, identity: &'a Principal) -> Caller<'a> {
+        Caller { auth, identity, lessor: &self.0.lessor }
+    }
+}
