@@ -3,17 +3,13 @@
 //!
 //! Each connection has its own counters, so that connections don't wait for each other.
 
-use std::io::{self, IoSlice};
 use std::net::IpAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::client::{ClientAddress, TlsClient};
 
@@ -36,7 +32,7 @@ impl ClientLoad {
         self.requests.fetch_add(1, Relaxed);
     }
 
-    fn count_bytes(&self, bytes: usize) {
+    pub(crate) fn count_bytes(&self, bytes: usize) {
         self.bytes.fetch_add(bytes as u64, Relaxed);
     }
 
@@ -87,71 +83,5 @@ impl ClientLoads {
             is_open
         });
         loads.len()
-    }
-}
-
-/// A socket whose bytes are counted.
-pub struct CountedSocket<S> {
-    pub socket: S,
-    /// `None` if the load of this connection is not counted.
-    pub load: Option<Arc<ClientLoad>>,
-}
-
-impl<S> CountedSocket<S> {
-    fn count(&self, bytes: usize) {
-        if let Some(load) = &self.load {
-            load.count_bytes(bytes);
-        }
-    }
-}
-
-impl<S: AsyncRead + Unpin> AsyncRead for CountedSocket<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
-        let read = Pin::new(&mut self.socket).poll_read(context, buffer);
-        self.count(buffer.filled().len() - before);
-        read
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for CountedSocket<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        data: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.socket).poll_write(context, data);
-        if let Poll::Ready(Ok(bytes)) = written {
-            self.count(bytes);
-        }
-        written
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.socket).poll_write_vectored(context, slices);
-        if let Poll::Ready(Ok(bytes)) = written {
-            self.count(bytes);
-        }
-        written
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.socket.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_shutdown(context)
     }
 }

@@ -1,12 +1,10 @@
 //! Detects by the first bytes of a connection whether the client uses HTTP/2 or HTTP/1.
 
 use std::io;
-use std::pin::Pin;
-use std::task::{Context, Poll};
 
 use grpc_encoding::OPERATOR_MARK;
 use http2::PREFACE;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// Reads until the protocol is known. Returns whether it is HTTP/2, and the bytes that were read.
 pub async fn detect_http2(socket: &mut (impl AsyncRead + Unpin)) -> io::Result<(bool, Vec<u8>)> {
@@ -35,36 +33,4 @@ pub async fn detect_operator(socket: &mut (impl AsyncRead + Unpin), read: &mut V
     read.extend(head.iter().chain(&settings));
     let mark = [&MAX_CONCURRENT_STREAMS[..], &OPERATOR_MARK.to_be_bytes()].concat();
     Ok(settings.chunks(mark.len()).any(|setting| setting == mark))
-}
-
-/// A socket that first replays the bytes that protocol detection has already read.
-pub struct ReadAgain<S> {
-    first: Vec<u8>,
-    socket: S,
-}
-
-impl<S> ReadAgain<S> {
-    pub fn new(first: Vec<u8>, socket: S) -> Self {
-        ReadAgain { first, socket }
-    }
-}
-
-impl<S: AsyncRead + Unpin> AsyncRead for ReadAgain<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        if self.first.is_empty() {
-            return Pin::new(&mut self.socket).poll_read(context, buffer);
-        }
-        let count = self.first.len().min(buffer.remaining());
-        buffer.put_slice(&self.first[..count]);
-        self.first.drain(..count);
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for ReadAgain<S> {
-    tasks::forward_writes!(socket);
 }

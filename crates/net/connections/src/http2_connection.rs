@@ -24,11 +24,11 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::client::Client;
+use crate::client_socket::ClientSocket;
 use crate::limits::{self, Keepalive, Limits};
 use crate::request_body::Uploads;
 use crate::runtimes::{INLINE_BYTES_MAX, set_large_output};
 use crate::service::Service;
-use crate::timed_socket::TimedSocket;
 use calls::Calls;
 
 /// Maximum size of a read. All connections of a thread share the buffer.
@@ -73,8 +73,8 @@ impl From<ConnectionError> for Closed {
     }
 }
 
-pub struct Http2Connection<S> {
-    socket: TimedSocket<S>,
+pub struct Http2Connection {
+    socket: ClientSocket,
     calls: Calls,
     /// Bytes that were read but not handled, because the rest of a frame is missing.
     unread: Vec<u8>,
@@ -93,11 +93,11 @@ pub struct Http2Connection<S> {
     has_large_output: bool,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
+impl Http2Connection {
     /// `read` holds the bytes that protocol detection has consumed. `has_request` is set when the first
     /// request arrives.
     pub fn new(
-        socket: S,
+        socket: ClientSocket,
         read: Vec<u8>,
         limits: &Limits,
         service: Box<dyn Service>,
@@ -107,7 +107,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
     ) -> Self {
         let (now, keepalive) = (Instant::now(), limits.keepalive);
         Http2Connection {
-            socket: TimedSocket::new(socket, limits.stall_timeout),
+            socket,
             calls: Calls::new(limits.http2_settings(&*service), service, client, uploads),
             unread: read,
             started: now,

@@ -20,12 +20,12 @@ mod accept;
 mod address_limit;
 mod client;
 mod client_load;
+mod client_socket;
 mod detect;
 pub mod direct;
 mod drain_on_drop;
 mod guard;
 mod half_close;
-mod http1_socket;
 mod http2_connection;
 mod limits;
 mod network_body;
@@ -38,7 +38,6 @@ mod service;
 #[cfg(test)]
 mod slow_link;
 mod socket;
-mod timed_socket;
 
 pub use accept::{Acceptors, ConnectionLimit, Port};
 pub use client::{Client, ClientAddress, TlsClient, network};

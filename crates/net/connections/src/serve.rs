@@ -18,11 +18,10 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::client::{Client, ClientAddress};
-use crate::client_load::CountedSocket;
-use crate::detect::{ReadAgain, detect_http2, detect_operator};
+use crate::client_socket::ClientSocket;
+use crate::detect::{detect_http2, detect_operator};
 use crate::guard::{CloseReason, ConnectionGuard};
 use crate::half_close::HalfClose;
-use crate::http1_socket::Http1Socket;
 use crate::http2_connection::Http2Connection;
 use crate::limits::Limits;
 use crate::network_body::NetworkBody;
@@ -54,7 +53,7 @@ async fn serve(
     let may_stay_unused = client.may_stay_unused || limits.allows_unused_connections;
     let timeout = if may_stay_unused { limits.request_head_timeout } else { limits.first_request_timeout };
     let deadline = Instant::now() + timeout;
-    let mut socket = CountedSocket { socket, load: client.load.clone() };
+    let mut socket = ClientSocket::new(socket, client.load.clone(), limits.stall_timeout);
     let uploads = Uploads::new(limits.stall_timeout);
 
     let is_out_of_service = service.is_out_of_service();
@@ -86,7 +85,7 @@ async fn serve(
     if client.tls.as_ref().is_some_and(|tls| tls.selected_http2) {
         // The TLS handshake selected HTTP/2, but the client sent something else, so close the connection. An
         // error is ignored, since the client closes its side too.
-        let _closed = socket.shutdown().await;
+        let _closed = socket.into_inner().shutdown().await;
         return;
     }
     let service = ConnectionService {
@@ -97,7 +96,8 @@ async fn serve(
         guard,
         half_close: HalfClose::default(),
     };
-    let served = serve_http1(ReadAgain::new(read, socket), service, limits, deadline);
+    socket.begin_http1(read, service.half_close.clone());
+    let served = serve_http1(socket, service, limits, deadline);
     // Boxed, because the HTTP/1 future is many times larger than an idle HTTP/2 connection, whose task would
     // otherwise be as large.
     Box::pin(served).await;
@@ -105,7 +105,7 @@ async fn serve(
 
 /// Serves one HTTP/2 connection until it ends. The first request has to arrive before the deadline.
 async fn serve_http2(
-    connection: &mut Http2Connection<CountedSocket<AnySocket>>,
+    connection: &mut Http2Connection,
     address: Option<ClientAddress>,
     has_request: &AtomicBool,
     limits: &Limits,
@@ -125,16 +125,9 @@ async fn serve_http2(
 }
 
 /// Serves one HTTP/1 connection until it ends. The first request has to arrive before the deadline.
-async fn serve_http1(
-    socket: ReadAgain<CountedSocket<AnySocket>>,
-    service: ConnectionService,
-    limits: &Limits,
-    deadline: Instant,
-) {
+async fn serve_http1(socket: ClientSocket, service: ConnectionService, limits: &Limits, deadline: Instant) {
     let address = service.client.address;
     let (has_request, mut guard) = (Arc::clone(&service.has_request), service.guard.clone());
-    let half_close = service.half_close.clone();
-    let socket = Http1Socket::new(socket, limits.stall_timeout, half_close);
     let connection = limits.http1_builder(&*service.service).serve_connection(TokioIo::new(socket), service);
     let mut connection = pin!(connection.with_upgrades());
     let close_timeout = limits.first_request_timeout / CLOSE_TIMEOUT_DIVISOR;

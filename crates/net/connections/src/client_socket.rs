@@ -1,0 +1,190 @@
+//! The socket of a served connection. It counts the bytes, ends the connection if the client does not read,
+//! and detects a [`HalfClose`] of HTTP/1.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use logging::Limit;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Sleep, sleep};
+
+use crate::client_load::ClientLoad;
+use crate::half_close::HalfClose;
+use crate::socket::AnySocket;
+
+static BLOCKED_SOCKET: Limit =
+    Limit::new("a socket that accepts no data", "check the network, and whether the client hangs");
+
+pub struct ClientSocket {
+    socket: AnySocket,
+    /// `None` if the load of this connection is not counted.
+    load: Option<Arc<ClientLoad>>,
+    /// Writes fail once the socket has accepted no data for this long.
+    write_timeout: Duration,
+    /// Runs while a write is blocked; `None` otherwise.
+    timer: Option<Pin<Box<Sleep>>>,
+    /// Bytes that were read to detect the protocol or a half-close. The next reads return them.
+    ahead: Vec<u8>,
+    /// `None` unless the connection uses HTTP/1.
+    half_close: Option<HalfClose>,
+}
+
+impl ClientSocket {
+    pub fn new(socket: AnySocket, load: Option<Arc<ClientLoad>>, write_timeout: Duration) -> Self {
+        ClientSocket { socket, load, write_timeout, timer: None, ahead: Vec::new(), half_close: None }
+    }
+
+    /// Replays `read`, the bytes that protocol detection has consumed, and begins to detect a half-close.
+    pub fn begin_http1(&mut self, read: Vec<u8>, half_close: HalfClose) {
+        self.ahead = read;
+        self.half_close = Some(half_close);
+    }
+
+    pub fn into_inner(self) -> AnySocket {
+        self.socket
+    }
+
+    /// Whether the last write could not proceed because the socket accepts no data.
+    pub fn is_blocked(&self) -> bool {
+        self.timer.is_some()
+    }
+
+    fn count(&self, bytes: usize) {
+        if let Some(load) = &self.load {
+            load.count_bytes(bytes);
+        }
+    }
+
+    fn time<T>(&mut self, context: &mut Context<'_>, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if result.is_ready() {
+            self.timer = None;
+            return result;
+        }
+        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(self.write_timeout)));
+        timer.as_mut().poll(context).map(|()| {
+            BLOCKED_SOCKET.reached(None);
+            Err(io::ErrorKind::TimedOut.into())
+        })
+    }
+
+    /// Tries to read one byte to detect a half-close. This is needed because nothing else reads from the
+    /// socket while a response is being produced.
+    fn look_ahead(&mut self, context: &mut Context<'_>) {
+        let Some(half_close) = &self.half_close else { return };
+        if !half_close.is_watched() || !self.ahead.is_empty() || half_close.has_happened() {
+            return;
+        }
+        let mut byte = [0];
+        let mut buffer = ReadBuf::new(&mut byte);
+        if let Poll::Ready(read) = Pin::new(&mut self.socket).poll_read(context, &mut buffer) {
+            self.ahead.extend_from_slice(buffer.filled());
+            self.count(self.ahead.len());
+            if read.is_err() || self.ahead.is_empty() {
+                half_close.set_happened();
+            }
+        }
+    }
+}
+
+impl AsyncRead for ClientSocket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.half_close.as_ref().is_some_and(HalfClose::has_happened) {
+            return Poll::Ready(Ok(()));
+        }
+        if !self.ahead.is_empty() {
+            let count = self.ahead.len().min(buffer.remaining());
+            buffer.put_slice(&self.ahead[..count]);
+            self.ahead.drain(..count);
+            return Poll::Ready(Ok(()));
+        }
+        let before = buffer.filled().len();
+        let read = Pin::new(&mut self.socket).poll_read(context, buffer);
+        self.count(buffer.filled().len() - before);
+        read
+    }
+}
+
+impl AsyncWrite for ClientSocket {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        data: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.socket).poll_write(context, data);
+        let bytes = ready!(self.time(context, written))?;
+        self.count(bytes);
+        Poll::Ready(Ok(bytes))
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        data: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.socket).poll_write_vectored(context, data);
+        let bytes = ready!(self.time(context, written))?;
+        self.count(bytes);
+        Poll::Ready(Ok(bytes))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.socket.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let flushed = Pin::new(&mut self.socket).poll_flush(context);
+        ready!(self.time(context, flushed))?;
+        self.look_ahead(context);
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let closed = Pin::new(&mut self.socket).poll_shutdown(context);
+        self.time(context, closed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn http1_half_close_is_noticed_only_if_an_operation_waits_for_it() {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+        const REQUESTS: &[u8] = b"GET /a HTTP/1.1\r\n\r\nGET /b HTTP/1.1\r\n\r\n";
+        for is_watched in [false, true] {
+            let (mut client, socket) = duplex(1024);
+            let half_close = HalfClose::default();
+            let mut limited = ClientSocket::new(Box::new(socket), None, Duration::from_secs(30));
+            limited.begin_http1(Vec::new(), half_close.clone());
+            client.write_all(REQUESTS).await.unwrap();
+            let mut first = [0; REQUESTS.len() / 2];
+            limited.read_exact(&mut first).await.unwrap();
+            let mut happened = std::pin::pin!(half_close.happened());
+            if is_watched {
+                assert!(futures_util::poll!(happened.as_mut()).is_pending());
+            }
+            limited.flush().await.unwrap();
+            // The second request is read before the end of the stream, so the end is not noticed yet.
+            client.shutdown().await.unwrap();
+            limited.flush().await.unwrap();
+            assert!(!half_close.has_happened());
+            let mut second = [0; REQUESTS.len() / 2];
+            limited.read_exact(&mut second).await.unwrap();
+            assert_eq!([first, second].concat(), REQUESTS);
+            limited.flush().await.unwrap();
+            assert_eq!(half_close.has_happened(), is_watched);
+            if is_watched {
+                happened.await;
+            }
+            assert_eq!(limited.read(&mut [0]).await.unwrap(), 0);
+        }
+    }
+}
