@@ -22,8 +22,6 @@ pub struct RequestBody<B> {
     body: B,
     deadline: Option<Deadline>,
     decompression: Option<Messages>,
-    /// Trailers, which follow the last message.
-    last: Option<Frame<Bytes>>,
     memory: Option<Memory>,
 }
 
@@ -57,7 +55,7 @@ type BoxError = Box<dyn Error + Send + Sync>;
 
 impl<B> RequestBody<B> {
     pub(crate) fn new(body: B, deadline: Option<Deadline>, decompression: Option<Messages>) -> Self {
-        RequestBody { body, deadline, decompression, last: None, memory: None }
+        RequestBody { body, deadline, decompression, memory: None }
     }
 
     /// Makes a unary call reserve memory with `reserve` before it reads or decompresses a large message.
@@ -87,9 +85,6 @@ where
             {
                 return Poll::Ready(Some(Ok(Frame::data(piece))));
             }
-            if let Some(last) = this.last.take() {
-                return Poll::Ready(Some(Ok(last)));
-            }
             if let Some(memory) = &this.memory
                 && let Some(size) = memory.needed
             {
@@ -99,17 +94,15 @@ where
                 let has_passed = this.deadline.as_mut().is_some_and(|deadline| deadline.poll(context));
                 return if has_passed { Poll::Ready(Some(Err(exceeded().into()))) } else { Poll::Pending };
             };
-            if let (Some(memory), Some(Ok(frame))) = (&mut this.memory, &frame)
-                && let Some(data) = frame.data_ref()
-            {
+            let frame = frame.transpose().map_err(Into::into)?;
+            let data = frame.as_ref().and_then(Frame::data_ref);
+            if let (Some(memory), Some(data)) = (&mut this.memory, data) {
                 memory.count(data);
             }
-            match (&mut this.decompression, frame.transpose().map_err(Into::into)?) {
-                (Some(messages), Some(frame)) => match frame.into_data() {
-                    Ok(data) => messages.feed(&data),
-                    Err(trailers) => this.last = Some(trailers),
-                },
-                (_, frame) => return Poll::Ready(frame.map(Ok)),
+            // Trailers need not wait, because the body is polled only after all whole messages are passed on.
+            match (&mut this.decompression, data) {
+                (Some(messages), Some(data)) => messages.feed(data),
+                _ => return Poll::Ready(frame.map(Ok)),
             }
         }
     }

@@ -18,13 +18,11 @@ pub struct ResponseBody {
     body: Option<Body>,
     deadline: Option<Deadline>,
     compression: Option<Messages>,
-    /// Trailers, which follow the last message.
-    trailers: Option<Frame<Bytes>>,
 }
 
 impl ResponseBody {
     pub fn new(body: Body, deadline: Option<Deadline>, compression: Option<Messages>) -> Self {
-        ResponseBody { body: Some(body), deadline, compression, trailers: None }
+        ResponseBody { body: Some(body), deadline, compression }
     }
 
     /// Ends the body with this error.
@@ -43,19 +41,14 @@ impl ResponseBody {
             {
                 return Poll::Ready(Ok(Some(Frame::data(piece))));
             }
-            if let Some(trailers) = self.trailers.take() {
-                return Poll::Ready(Ok(Some(trailers)));
-            }
             let Some(body) = &mut self.body else {
                 return Poll::Ready(Ok(None));
             };
             let frame = ready!(Pin::new(body).poll_frame(context)).transpose()?;
-            match (&mut self.compression, frame) {
-                (Some(messages), Some(frame)) => match frame.into_data() {
-                    Ok(data) => messages.feed(&data),
-                    Err(trailers) => self.trailers = Some(trailers),
-                },
-                (_, frame) => return Poll::Ready(Ok(frame)),
+            // Trailers need not wait, because the body is polled only after all whole messages are passed on.
+            match (&mut self.compression, frame.as_ref().and_then(Frame::data_ref)) {
+                (Some(messages), Some(data)) => messages.feed(data),
+                _ => return Poll::Ready(Ok(frame)),
             }
         }
     }
@@ -85,7 +78,6 @@ impl HttpBody for ResponseBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        let is_done = self.compression.is_none() && self.trailers.is_none();
-        is_done && self.body.as_ref().is_none_or(HttpBody::is_end_stream)
+        self.compression.is_none() && self.body.as_ref().is_none_or(HttpBody::is_end_stream)
     }
 }
