@@ -3,6 +3,8 @@
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
+use http::Extensions;
+
 use crate::client_load::ClientLoad;
 
 /// Length of the IPv6 prefix that counts as one address. A client can usually choose the remaining bits
@@ -20,6 +22,21 @@ pub struct Client {
     /// Whether the connection may stay idle as long before its first request as between requests. This is
     /// granted to clients with a valid certificate.
     pub may_stay_unused: bool,
+}
+
+impl Client {
+    /// Adds what is known about the client to the extensions of a request.
+    pub(crate) fn add_to(&self, extensions: &mut Extensions) {
+        if let Some(address) = self.address {
+            extensions.insert(address);
+        }
+        if let Some(tls) = &self.tls {
+            extensions.insert(tls.clone());
+        }
+        if let Some(load) = &self.load {
+            extensions.insert(load.clone());
+        }
+    }
 }
 
 /// A request extension with the client's IP address. It is absent on Unix sockets.

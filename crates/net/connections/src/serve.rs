@@ -194,17 +194,10 @@ impl hyper::service::Service<Request<Incoming>> for ConnectionService {
 
     fn call(&self, mut request: Request<Incoming>) -> Self::Future {
         self.has_request.store(true, Relaxed);
-        let extensions = request.extensions_mut();
-        extensions.insert(self.half_close.clone());
-        if let Some(address) = self.client.address {
-            extensions.insert(address);
-        }
-        if let Some(tls) = &self.client.tls {
-            extensions.insert(tls.clone());
-        }
+        request.extensions_mut().insert(self.half_close.clone());
+        self.client.add_to(request.extensions_mut());
         if let Some(load) = &self.client.load {
             load.count_request();
-            extensions.insert(load.clone());
         }
         if request.headers().contains_key(UPGRADE) {
             request.extensions_mut().insert(self.guard.clone());

@@ -260,16 +260,7 @@ impl Calls {
 
     /// Passes a request to the service.
     fn begin_request(&mut self, stream: StreamId, mut request: Request<()>, is_end: bool) {
-        let extensions = request.extensions_mut();
-        if let Some(address) = self.client.address {
-            extensions.insert(address);
-        }
-        if let Some(tls) = &self.client.tls {
-            extensions.insert(tls.clone());
-        }
-        if let Some(load) = &self.client.load {
-            extensions.insert(load.clone());
-        }
+        self.client.add_to(request.extensions_mut());
         let may_pause = self.service.may_pause(request.uri().path());
         if may_pause {
             self.http2.allow_pauses(stream);
