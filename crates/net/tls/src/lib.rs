@@ -127,10 +127,7 @@ impl fmt::Display for Settings {
             (path(identity.map(|identity| &identity.cert)), path(identity.map(|identity| &identity.key)))
         };
         let ((cert, key), (client_cert, client_key)) = (of(&self.identity), of(&self.client_identity));
-        let authorities = match &self.trust {
-            Trust::Authorities(file) => path(Some(file)),
-            Trust::System | Trust::Anyone => String::new(),
-        };
+        let authorities = path(self.trust.file());
         write!(
             f,
             "cert = {cert}, key = {key}, client-cert={client_cert}, client-key={client_key}, \

@@ -132,17 +132,6 @@ fn load(
     contents: &Contents,
 ) -> Result<LoadedFiles, TlsError> {
     let revoked = Arc::new(settings.revoked(contents)?);
-    let config = Arc::new(config(settings, identity, alpn, contents, &revoked)?);
-    Ok(LoadedFiles { config, revoked })
-}
-
-fn config(
-    settings: &Settings,
-    identity: &Identity,
-    alpn: Alpn,
-    contents: &Contents,
-    revoked: &Arc<BTreeSet<Vec<u8>>>,
-) -> Result<ServerConfig, TlsError> {
     let provider = settings.protocols.provider();
     let identity = contents.identity(identity, &provider)?;
     let clients: Arc<dyn ClientCertVerifier> = if !settings.requires_certificate {
@@ -158,7 +147,7 @@ fn config(
         Arc::new(ClientVerifier::new(
             authorities,
             settings.allowed.clone(),
-            Arc::clone(revoked),
+            Arc::clone(&revoked),
             provider.clone(),
         ))
     };
@@ -170,7 +159,7 @@ fn config(
     config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
-    Ok(config)
+    Ok(LoadedFiles { config: Arc::new(config), revoked })
 }
 
 impl Settings {
