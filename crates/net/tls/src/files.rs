@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock, OnceLock};
-use std::time::SystemTime;
 
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
@@ -169,8 +168,7 @@ fn revoked_serials(der: &[u8]) -> Option<Vec<Vec<u8>>> {
 /// Logs a warning if a certificate is not valid now or has a weak key.
 fn warn_of_problems(file: &Path, certificate: &Certificate) {
     let (file, name) = (file.display(), certificate.name());
-    let now =
-        SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |time| time.as_secs() as i64);
+    let now = tasks::unix_time().as_secs() as i64;
     if let Err(refusal) = check_validity(certificate, now) {
         warn!(
             %file,

@@ -6,7 +6,6 @@
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
 use disk::RealDisk;
 
@@ -52,8 +51,7 @@ pub fn self_signed(dir: &Path, hosts: &[String], years: u64) -> Result<Identity,
         move |cause| SelfSignedError::Write { file, cause }
     };
     disk::create_dir(&RealDisk, dir).map_err(write_error(dir))?;
-    let now =
-        SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |time| time.as_secs() as i64);
+    let now = tasks::unix_time().as_secs() as i64;
     let end = now + YEAR * years.min(YEARS_MAX) as i64;
     let not_after = format_time(end);
     tracing::warn!("certificate-validity-bound-not-after" = not_after, "automatically generate certificates");
