@@ -16,7 +16,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tracing::{info, warn};
 use types::MemberId;
 
-use crate::client::{CallError, Client};
+use crate::client::{CallError, Client, post_request};
 use crate::codec::Codec;
 use crate::handshake::{self, CLUSTER_ID, LINEAGE_HEADER};
 use crate::outbox::{Outbox, Pushed, is_urgent};
@@ -381,10 +381,7 @@ impl Peer {
 
     /// Creates a POST request for the peer.
     pub fn request<B>(&self, path: &'static str, content_type: &'static str, body: B) -> Request<B> {
-        let mut request = Request::new(body);
-        *request.method_mut() = http::Method::POST;
-        *request.uri_mut() = http::Uri::from_static(path);
-        *request.headers_mut() = self.shared.headers();
+        let mut request = post_request(path, self.shared.headers(), body);
         let content_type = HeaderValue::from_static(content_type);
         request.headers_mut().insert(header::CONTENT_TYPE, content_type);
         request

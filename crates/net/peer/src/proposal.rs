@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Method, Request, StatusCode};
+use http::StatusCode;
 use prost::Message as _;
 use proto::raftpb::{ConfChange, Entry, EntryType, Message, MessageType};
 use types::{ClusterId, MemberId};
 
-use crate::client::Client;
+use crate::client::{Client, post_request};
 use crate::handshake;
 
 /// The limit for a response, which is one line.
@@ -53,10 +53,8 @@ impl Proposer {
             entries: vec![entry],
             ..Message::default()
         };
-        let mut request = Request::new(Bytes::from(message.encode_to_vec()));
-        *request.method_mut() = Method::POST;
-        *request.uri_mut() = http::Uri::from_static("/raft");
-        *request.headers_mut() = handshake::identity_headers(self.id, self.cluster_id, self.version);
+        let headers = handshake::identity_headers(self.id, self.cluster_id, self.version);
+        let request = post_request("/raft", headers, Bytes::from(message.encode_to_vec()));
         let response = client.call(url, request, timeout, RESPONSE_BYTES_MAX).await?;
         match response.status() {
             StatusCode::OK | StatusCode::NO_CONTENT => Ok(()),

@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use types::MemberId;
 
-use crate::client::{CallError, Client, Connector};
+use crate::client::{CallError, Client, Connector, post_request};
 use crate::codec::Codec;
 use crate::peer::{Peer, Shared};
 use crate::{Config, Incoming, Metrics, PeerMetrics, handshake, probe, reader, snapshot};
@@ -169,10 +169,7 @@ impl Transport {
     /// see [`Incoming::other_cluster`]. Only the headers matter: the request carries no message, and is
     /// refused.
     pub async fn introduce(&self, url: &str, timeout: Duration) {
-        let mut request = Request::new(Bytes::new());
-        *request.method_mut() = http::Method::POST;
-        *request.uri_mut() = http::Uri::from_static("/raft");
-        *request.headers_mut() = self.shared.headers();
+        let request = post_request("/raft", self.shared.headers(), Bytes::new());
         let _refused = self.call(url, request, timeout, 0).await;
     }
 
