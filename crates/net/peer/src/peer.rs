@@ -67,6 +67,12 @@ impl Shared {
         let shared = Arc::clone(self);
         tasks::spawn_on(&self.handle, async move { shared.incoming.unreachable(id) });
     }
+
+    /// Calls `Incoming::snapshot_sent` from a separate task, for a snapshot that can't be sent.
+    pub fn report_snapshot_failed(self: &Arc<Self>, id: MemberId) {
+        let shared = Arc::clone(self);
+        tasks::spawn_on(&self.handle, async move { shared.incoming.snapshot_sent(id, false) });
+    }
 }
 
 /// The URLs of a peer, and which one is in use.
@@ -285,7 +291,7 @@ impl Peer {
     /// caller has to wake the stream with the waker that is added to `wakers`.
     pub fn send(self: &Arc<Self>, message: Message, wakers: &mut Vec<Waker>) -> bool {
         if message.r#type() == MessageType::MsgSnap {
-            self.report_snapshot(false);
+            self.shared.report_snapshot_failed(self.id);
             return false;
         }
         let kind = message.r#type();
@@ -419,12 +425,6 @@ impl Peer {
             }
             other => format!("the peer refused the request: {other}"),
         }
-    }
-
-    /// Calls `Incoming::snapshot_sent` from a separate task.
-    pub fn report_snapshot(&self, arrived: bool) {
-        let (shared, id) = (self.shared.clone(), self.id);
-        tasks::spawn_on(&self.shared.handle, async move { shared.incoming.snapshot_sent(id, arrived) });
     }
 }
 

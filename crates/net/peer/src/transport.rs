@@ -113,11 +113,7 @@ impl Transport {
         let to = MemberId(message.to);
         match self.find(to) {
             Some(peer) => peer.spawn(snapshot::send(peer.clone(), message, len, body)),
-            None => {
-                let shared = self.shared.clone();
-                let report = async move { shared.incoming.snapshot_sent(to, false) };
-                tasks::spawn_on(&self.shared.handle, report);
-            }
+            None => self.shared.report_snapshot_failed(to),
         }
     }
 
