@@ -6,7 +6,7 @@ mod split;
 
 use std::collections::BTreeSet;
 
-use crate::facts::{Alarm, Certificate, ClusterFacts, MemberFacts, Port};
+use crate::facts::{Alarm, Certificate, ClusterFacts, MemberFacts, Port, UrlFailure};
 use crate::finding::{Finding, Gravity, Problem};
 use crate::flags::normalized;
 use crate::notice::Notice;
@@ -96,16 +96,9 @@ pub fn examine(facts: &ClusterFacts) -> Vec<Finding> {
 }
 
 fn damaged_stores(facts: &ClusterFacts) -> Vec<Finding> {
-    let is_damaged = |member: &&MemberFacts| {
-        let status = member.status.as_ref();
-        status.is_some_and(|status| Notice::DamagedStore.find(&status.errors).is_some())
-    };
-    facts
-        .members
-        .iter()
-        .filter(is_damaged)
-        .map(|member| about(member, Critical, Problem::DamagedStore))
-        .collect()
+    each_member(facts, |member| {
+        member.notice(Notice::DamagedStore).map(|_| (Critical, Problem::DamagedStore))
+    })
 }
 
 fn audit_log(facts: &ClusterFacts) -> Vec<Finding> {
@@ -121,15 +114,26 @@ fn about(member: &MemberFacts, gravity: Gravity, problem: Problem) -> Finding {
 }
 
 /// Calls `find` for each member, and turns each problem that it returns into a finding about that member.
-fn each_member(
-    facts: &ClusterFacts,
-    find: impl Fn(&MemberFacts) -> Option<(Gravity, Problem)>,
+fn each_member<'a, Problems: IntoIterator<Item = (Gravity, Problem)>>(
+    facts: &'a ClusterFacts,
+    find: impl Fn(&'a MemberFacts) -> Problems,
 ) -> Vec<Finding> {
-    facts
-        .members
-        .iter()
-        .filter_map(|member| find(member).map(|(gravity, problem)| about(member, gravity, problem)))
-        .collect()
+    let mut findings = Vec::new();
+    for member in &facts.members {
+        findings.extend(find(member).into_iter().map(|(gravity, problem)| about(member, gravity, problem)));
+    }
+    findings
+}
+
+/// Turns a problem of the whole cluster, if there is one, into a finding.
+fn about_cluster(gravity: Gravity, problem: Option<Problem>) -> Vec<Finding> {
+    Vec::from_iter(problem.map(|problem| Finding::of_cluster(gravity, problem)))
+}
+
+/// The gravity of using this much of a limit. `None` if enough is left.
+fn fullness(used: u64, limit: u64) -> Option<Gravity> {
+    let share = used as f64 / limit as f64;
+    (share >= NEARLY_FULL).then_some(if share >= ALMOST_FULL { Critical } else { Warning })
 }
 
 fn voters(facts: &ClusterFacts) -> impl Iterator<Item = &MemberFacts> {
@@ -174,8 +178,7 @@ fn are_enough_up(facts: &ClusterFacts) -> bool {
 /// Whether the cluster has a quorum, so that its membership can be changed. A known leader proves this, even
 /// if the observer can't reach enough members.
 fn has_quorum(facts: &ClusterFacts) -> bool {
-    let mut statuses = facts.members.iter().filter_map(|member| member.status.as_ref());
-    are_enough_up(facts) || statuses.any(|status| status.leader != 0)
+    are_enough_up(facts) || facts.statuses().any(|status| status.leader != 0)
 }
 
 fn responses(facts: &ClusterFacts) -> Vec<Finding> {
@@ -260,12 +263,8 @@ fn quota(facts: &ClusterFacts) -> Vec<Finding> {
             .filter(|quota| *quota > 0)
             .or(member.measurements.quota)
             .filter(|quota| *quota > 0)?;
-        let share = status.db_size as f64 / quota as f64;
-        let gravity = if share >= ALMOST_FULL { Critical } else { Warning };
-        (share >= NEARLY_FULL).then_some((
-            gravity,
-            Problem::QuotaNearlyFull { used: status.db_size, in_use: status.db_size_in_use, quota },
-        ))
+        let (used, in_use) = (status.db_size, status.db_size_in_use);
+        Some((fullness(used, quota)?, Problem::QuotaNearlyFull { used, in_use, quota }))
     })
 }
 
@@ -276,20 +275,13 @@ fn quota_for_etcd(facts: &ClusterFacts) -> Vec<Finding> {
         let (status, bytes) = (member.status.as_ref()?, member.plain_bytes.saturating_mul(2));
         (member.plain_bytes > status.db_size && (1..bytes).contains(&status.quota)).then_some(bytes)
     });
-    needed
-        .max()
-        .map(|bytes| Finding::of_cluster(Note, Problem::EtcdNeedsQuota { bytes }))
-        .into_iter()
-        .collect()
+    about_cluster(Note, needed.max().map(|bytes| Problem::EtcdNeedsQuota { bytes }))
 }
 
 fn certificates(facts: &ClusterFacts) -> Vec<Finding> {
-    let of_member = |member: &MemberFacts| {
-        let problems =
-            member.certificates.iter().filter_map(|certificate| validity(certificate, facts.now_secs));
-        problems.map(|(gravity, problem)| about(member, gravity, problem)).collect::<Vec<_>>()
-    };
-    facts.members.iter().flat_map(of_member).collect()
+    each_member(facts, |member| {
+        member.certificates.iter().filter_map(|certificate| validity(certificate, facts.now_secs))
+    })
 }
 
 fn validity(certificate: &Certificate, now: i64) -> Option<(Gravity, Problem)> {
@@ -325,9 +317,7 @@ fn disks(facts: &ClusterFacts) -> Vec<Finding> {
 fn memory(facts: &ClusterFacts) -> Vec<Finding> {
     each_member(facts, |member| {
         let (used, limit) = (member.measurements.memory_bytes?, member.measurements.memory_limit_bytes?);
-        let share = used as f64 / limit as f64;
-        let gravity = if share >= ALMOST_FULL { Critical } else { Warning };
-        (share >= NEARLY_FULL).then_some((gravity, Problem::MemoryNearlyFull { used, limit }))
+        Some((fullness(used, limit)?, Problem::MemoryNearlyFull { used, limit }))
     })
 }
 
@@ -370,12 +360,7 @@ fn clocks(facts: &ClusterFacts) -> Vec<Finding> {
 
 /// Entries that a member has not applied yet, compared with the longest log.
 fn entries_behind(facts: &ClusterFacts, member: &MemberFacts) -> Option<u64> {
-    let longest = facts
-        .members
-        .iter()
-        .filter_map(|member| member.status.as_ref())
-        .map(|status| status.raft_index)
-        .max()?;
+    let longest = facts.statuses().map(|status| status.raft_index).max()?;
     Some(longest.saturating_sub(member.status.as_ref()?.applied_index))
 }
 
@@ -398,11 +383,8 @@ fn learners(facts: &ClusterFacts) -> Vec<Finding> {
 
 fn member_count(facts: &ClusterFacts) -> Vec<Finding> {
     let voters = voters(facts).count();
-    if !facts.is_partial && voters.is_multiple_of(2) && has_quorum(facts) {
-        vec![Finding::of_cluster(Warning, Problem::EvenMembers { voters })]
-    } else {
-        Vec::new()
-    }
+    let is_even = !facts.is_partial && voters.is_multiple_of(2) && has_quorum(facts);
+    about_cluster(Warning, is_even.then_some(Problem::EvenMembers { voters }))
 }
 
 fn versions(facts: &ClusterFacts) -> Vec<Finding> {
@@ -415,11 +397,7 @@ fn versions(facts: &ClusterFacts) -> Vec<Finding> {
     let exact: BTreeSet<_> = versions.iter().map(|(_, version)| version).collect();
     let minors: BTreeSet<_> = versions.iter().map(|(_, version)| minor(version)).collect();
     let gravity = if minors.len() > 1 { Warning } else { Note };
-    if exact.len() > 1 {
-        vec![Finding::of_cluster(gravity, Problem::SeveralVersions { versions })]
-    } else {
-        Vec::new()
-    }
+    about_cluster(gravity, (exact.len() > 1).then_some(Problem::SeveralVersions { versions }))
 }
 
 fn addresses(facts: &ClusterFacts) -> Vec<Finding> {
@@ -446,24 +424,16 @@ fn addresses(facts: &ClusterFacts) -> Vec<Finding> {
     // the observer runs on a member's machine, because clients don't need the peer port.
     for member in facts.members.iter().filter(|member| member.failure.is_none()) {
         for failure in &member.unreachable_urls {
+            let UrlFailure { url, port, why, is_name_unknown } = failure.clone();
+            let observer = facts.observer.clone();
             // An unresolved name is only a note if the observer is not a member, because only members have to
             // resolve each other's names.
-            if failure.is_name_unknown && facts.observer.is_none() {
-                let (url, port) = (failure.url.clone(), failure.port);
-                findings.push(about(member, Note, Problem::UnknownName { url, port }));
-                continue;
-            }
-            let gravity = match failure.port {
-                Port::Peer if !facts.is_on_member => Note,
-                _ => Warning,
-            };
-            let problem = Problem::UnreachableAddress {
-                url: failure.url.clone(),
-                port: failure.port,
-                why: failure.why.clone(),
-                observer: facts.observer.clone(),
-            };
-            findings.push(about(member, gravity, problem));
+            findings.push(if is_name_unknown && observer.is_none() {
+                about(member, Note, Problem::UnknownName { url, port })
+            } else {
+                let gravity = if port == Port::Peer && !facts.is_on_member { Note } else { Warning };
+                about(member, gravity, Problem::UnreachableAddress { url, port, why, observer })
+            });
         }
     }
     findings
@@ -525,11 +495,7 @@ fn compaction(facts: &ClusterFacts) -> Vec<Finding> {
         let is_old = compacted <= 0 || facts.now_secs - since > COMPACTION_PAUSE_MAX_SECS;
         (is_old && revisions > HISTORY_MAX).then_some(revisions)
     });
-    longest
-        .max()
-        .map(|revisions| Finding::of_cluster(Warning, Problem::NoCompaction { revisions }))
-        .into_iter()
-        .collect()
+    about_cluster(Warning, longest.max().map(|revisions| Problem::NoCompaction { revisions }))
 }
 
 fn directories(facts: &ClusterFacts) -> Vec<Finding> {
@@ -553,14 +519,12 @@ fn directories(facts: &ClusterFacts) -> Vec<Finding> {
 }
 
 fn set_aside(facts: &ClusterFacts) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    for member in &facts.members {
-        for data in &member.set_aside {
-            let (path, bytes) = (data.path.clone(), data.bytes);
-            findings.push(about(member, Note, Problem::DataSetAside { path, bytes }));
-        }
-    }
-    findings
+    each_member(facts, |member| {
+        member
+            .set_aside
+            .iter()
+            .map(|data| (Note, Problem::DataSetAside { path: data.path.clone(), bytes: data.bytes }))
+    })
 }
 
 #[cfg(test)]

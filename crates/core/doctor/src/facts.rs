@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::metrics::Metrics;
+use crate::notice::Notice;
 
 /// The known facts about a cluster.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -262,7 +263,19 @@ pub struct UrlFailure {
     pub is_name_unknown: bool,
 }
 
+impl ClusterFacts {
+    /// The statuses of the members that have reported one.
+    pub fn statuses(&self) -> impl Iterator<Item = &StatusFacts> {
+        self.members.iter().filter_map(|member| member.status.as_ref())
+    }
+}
+
 impl MemberFacts {
+    /// The text of a notice, if it is among the errors in the member's status.
+    pub(crate) fn notice(&self, notice: Notice) -> Option<&str> {
+        notice.find(&self.status.as_ref()?.errors)
+    }
+
     /// Reads [`connected`](Self::connected) from the response to `/metrics`, of Keelson or etcd.
     pub fn connections(metrics: &Metrics) -> Option<BTreeSet<u64>> {
         metrics.value("etcd_server_has_leader")?;

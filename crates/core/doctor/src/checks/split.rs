@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::{about, each_member};
 use crate::facts::{ClusterFacts, KeyHash, MemberFacts, StatusFacts};
 use crate::finding::Gravity::{Critical, Note, Warning};
 use crate::finding::{Finding, Problem};
@@ -13,21 +14,20 @@ fn servers(facts: &ClusterFacts) -> impl Iterator<Item = &MemberFacts> {
 
 pub fn histories(facts: &ClusterFacts) -> Vec<Finding> {
     let finding = |member: &MemberFacts| {
-        let notice = Notice::TwoHistories.find(&member.status.as_ref()?.errors)?;
+        let notice = member.notice(Notice::TwoHistories)?;
         let sides = notice.split_once(CHOOSE_HISTORY).map_or(notice, |(sides, _)| sides.trim_end());
         let sides = sides.to_owned();
-        Some(super::about(member, Critical, Problem::TwoHistories { sides }))
+        Some(about(member, Critical, Problem::TwoHistories { sides }))
     };
     servers(facts).filter_map(finding).collect()
 }
 
 pub fn contents(facts: &ClusterFacts) -> Vec<Finding> {
-    let finding = |member: &MemberFacts| {
-        let notice = Notice::ContentsDiffer.find(&member.status.as_ref()?.errors)?;
+    each_member(facts, |member| {
+        let notice = member.notice(Notice::ContentsDiffer)?;
         let how = notice.split_once(". ").map_or(notice, |(how, _)| how).to_owned();
-        Some(super::about(member, Critical, Problem::ContentsDiffer { how }))
-    };
-    facts.members.iter().filter_map(finding).collect()
+        Some((Critical, Problem::ContentsDiffer { how }))
+    })
 }
 
 pub fn hashes(facts: &ClusterFacts) -> Vec<Finding> {
@@ -39,13 +39,14 @@ pub fn hashes(facts: &ClusterFacts) -> Vec<Finding> {
         .filter(|(_, it)| differs(*it))
         .map(|(member, it)| (member.label(), it.hash.to_string()))
         .collect();
-    let of_member = |member: &MemberFacts| match member.missing_revisions {
-        0 => member.is_hash_overdue.then(|| super::about(member, Note, Problem::HashOverdue)),
-        count => Some(super::about(member, Critical, Problem::RevisionsMissing { count })),
-    };
-    let of_all =
-        (!hashes.is_empty()).then(|| Finding::of_cluster(Critical, Problem::HashesDiffer { hashes }));
-    facts.members.iter().filter_map(of_member).chain(of_all).collect()
+    let mut findings = each_member(facts, |member| match member.missing_revisions {
+        0 => member.is_hash_overdue.then_some((Note, Problem::HashOverdue)),
+        count => Some((Critical, Problem::RevisionsMissing { count })),
+    });
+    if !hashes.is_empty() {
+        findings.push(Finding::of_cluster(Critical, Problem::HashesDiffer { hashes }));
+    }
+    findings
 }
 
 /// Finds two leaders that can't belong to one cluster. Two leaders with different terms are not enough

@@ -111,9 +111,8 @@ impl<'a> Overview<'a> {
 /// Builds a reduced overview from the facts of `doctor`. `reason` explains to the page why the details are
 /// missing.
 fn state_from(facts: &ClusterFacts, reason: &str) -> Value {
-    let statuses = || facts.members.iter().filter_map(|member| member.status.as_ref());
-    let leader = statuses().filter(|status| status.leader != 0).max_by_key(|status| status.term);
-    let cluster_id = statuses().find_map(|status| status.cluster_id);
+    let leader = facts.statuses().filter(|status| status.leader != 0).max_by_key(|status| status.term);
+    let cluster_id = facts.statuses().find_map(|status| status.cluster_id);
     let findings = doctor::examine(facts);
     json!({
         "time": facts.now_secs,
