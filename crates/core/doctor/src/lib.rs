@@ -35,4 +35,4 @@ pub use finding::{Finding, Gravity, Problem};
 pub use flags::{comparable_flags, setting};
 pub use insight::FindingReport;
 pub use notice::{CHOOSE_HISTORY, Notice};
-pub use texts::{Language, Text};
+pub use texts::{Language, Text, certificate_flag};

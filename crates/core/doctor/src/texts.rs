@@ -44,7 +44,7 @@ fn url_flag(port: Port) -> &'static str {
 }
 
 /// The flag of a member's certificate file.
-fn certificate_flag(port: Port) -> &'static str {
+pub fn certificate_flag(port: Port) -> &'static str {
     match port {
         Port::Client => "--cert-file",
         Port::Peer => "--peer-cert-file",

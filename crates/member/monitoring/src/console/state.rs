@@ -69,20 +69,19 @@ struct ConsoleMember {
 
 pub async fn respond(insight: &Insight, request: &Parts, hidden: Option<Denial>) -> HttpResponse {
     let since = Query::of(&request.uri).number("since");
-    let (can_read, members) = tokio::join!(can_read(&insight.replica), insight::member_reports(insight));
-    let replicated = insight.replica.status.replicated();
     let shows_details = hidden.is_none();
+    let (can_read, members) =
+        tokio::join!(can_read(&insight.replica), insight::member_reports(insight, shows_details));
+    let replicated = insight.replica.status.replicated();
     let events = insight::current_events(insight);
     let urls = |urls: &[String]| urls.iter().filter(|_| shows_details).map(|url| without_user(url)).collect();
     let member = |member: &proto::etcdserverpb::Member| {
-        let status = members.iter().find(|(id, _)| *id == member.id).map(|(_, status)| status);
+        let status = members.get(&member.id);
         ConsoleMember {
             id: MemberId(member.id).to_string(),
             name: member.name.clone(),
             is_learner: member.is_learner,
-            report: status
-                .and_then(|status| status.report.clone())
-                .map(|report| insight::with_details(report, shows_details)),
+            report: status.and_then(|status| status.report.clone()),
             is_reachable: status.is_some_and(|status| status.failure.is_none()),
             down_since: events.down_since(MemberId(member.id)),
             etcd_version: status.and_then(|status| status.etcd_version.clone()),

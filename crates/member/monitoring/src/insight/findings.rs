@@ -2,35 +2,30 @@
 
 use cluster_policy::replacement::Stamp;
 use doctor::insight::MemberReport;
-use doctor::{Alarm, Clock, ClusterFacts, FindingReport, Measurements, MemberFacts, Port, StatusFacts};
+use doctor::{Alarm, Clock, ClusterFacts, FindingReport, Measurements, MemberFacts, StatusFacts};
 use proto::etcdserverpb::{self, AlarmType};
 use types::MemberId;
 
-use super::members::MemberStatus;
-use super::report::with_details;
+use super::members::{MemberStatus, Statuses};
 use super::{Insight, addresses};
 
 /// Minimum number of syncs for reporting a percentile. With fewer, one slow sync would determine it.
 const SYNCS_MIN: u64 = 100;
 
-/// Runs the checks on the cluster. Unless `shows_details` is set, URLs, paths, flags and certificate names
-/// are removed from the facts, so that the findings can't contain them.
-pub fn find(insight: &Insight, statuses: &[(u64, MemberStatus)], shows_details: bool) -> Vec<FindingReport> {
+/// Runs the checks on the cluster. Unless `shows_details` is set, URLs and certificate names are left out of
+/// the facts, so that the findings can't contain them. [`super::member_reports`] has done the same for the
+/// flags and paths in `statuses`.
+pub fn find(insight: &Insight, statuses: &Statuses, shows_details: bool) -> Vec<FindingReport> {
     let replicated = insight.replica.status.replicated();
-    let status = |member: &etcdserverpb::Member| {
-        let status = statuses.iter().find(|(id, _)| *id == member.id);
-        status.map(|(_, status)| status.clone()).unwrap_or_default()
-    };
+    let status = |member: &etcdserverpb::Member| statuses.get(&member.id).cloned().unwrap_or_default();
     let up: Vec<_> = replicated
         .members
         .iter()
         .filter(|member| !member.name.is_empty() && status(member).failure.is_none())
         .collect();
     let responses = insight.addresses.responses(&insight.replica, &up);
-    let directories = up
-        .iter()
-        .filter_map(|member| status(member).report)
-        .flat_map(|report| with_details(report, shows_details).directories);
+    let directories =
+        up.iter().filter_map(|member| status(member).report).flat_map(|report| report.directories);
     let member = |member: &etcdserverpb::Member| {
         let is_own = member.id == insight.replica.id.0;
         let mut facts = facts(&status(member));
@@ -45,16 +40,10 @@ pub fn find(insight: &Insight, statuses: &[(u64, MemberStatus)], shows_details: 
             facts.peer_urls.clone_from(&member.peer_ur_ls);
             facts.client_urls.clone_from(&member.client_ur_ls);
         } else {
-            facts.flags = None;
-            facts.archive = facts.archive.map(doctor::Archive::without_details);
             facts.unreachable_urls.clear();
             for certificate in &mut facts.certificates {
-                certificate.subject = match certificate.port {
-                    Port::Client => "--cert-file".into(),
-                    Port::Peer => "--peer-cert-file".into(),
-                };
+                certificate.subject = doctor::certificate_flag(certificate.port).into();
             }
-            super::disks::with_names_only(&mut facts.set_aside);
             facts.failure = facts.failure.map(|_| "The peer port does not respond".into());
         }
         facts
@@ -84,36 +73,24 @@ fn alarm(alarm: &etcdserverpb::AlarmMember) -> Option<Alarm> {
 }
 
 fn facts(status: &MemberStatus) -> MemberFacts {
-    let report = status.report.as_ref();
-    let mut member = MemberFacts {
-        failure: status.failure.clone(),
-        status: report.map(|report| StatusFacts {
-            version: report.version.clone(),
-            leader: u64::from_str_radix(&report.leader, 16).unwrap_or(0),
-            raft_index: report.raft_index,
-            applied_index: report.applied_index,
-            db_size: report.db_size,
-            db_size_in_use: report.db_size_in_use,
-            quota: report.quota,
-            term: report.term,
-            cluster_id: None,
-            errors: report
-                .two_histories
-                .iter()
-                .chain(&report.damage)
-                .chain(&report.difference)
-                .cloned()
-                .collect(),
-        }),
-        measurements: report.map(measurements).unwrap_or_default(),
-        clock: status.exchange.zip(report).map(|((sent_secs, received_secs), report)| {
-            Clock::from_response(report.time, sent_secs, received_secs)
-        }),
-        ..MemberFacts::default()
-    };
-    if let Some(report) = report {
-        member.add_report(report);
-    }
+    let mut member = MemberFacts { failure: status.failure.clone(), ..MemberFacts::default() };
+    let Some(report) = &status.report else { return member };
+    let notices = [&report.two_histories, &report.damage, &report.difference];
+    member.status = Some(StatusFacts {
+        version: report.version.clone(),
+        leader: u64::from_str_radix(&report.leader, 16).unwrap_or(0),
+        raft_index: report.raft_index,
+        applied_index: report.applied_index,
+        db_size: report.db_size,
+        db_size_in_use: report.db_size_in_use,
+        quota: report.quota,
+        term: report.term,
+        cluster_id: None,
+        errors: notices.into_iter().flatten().cloned().collect(),
+    });
+    member.measurements = measurements(report);
+    member.clock = status.exchange.map(|(sent, received)| Clock::from_response(report.time, sent, received));
+    member.add_report(report);
     member
 }
 

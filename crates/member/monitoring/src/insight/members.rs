@@ -1,5 +1,6 @@
 //! The reports of all members, which this member requests from the others.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -8,7 +9,7 @@ use doctor::insight::MemberReport;
 use http::StatusCode;
 use tasks::{join_all, unix_time};
 
-use super::{Insight, member_report};
+use super::{Insight, member_report, with_details};
 use crate::routes::REPORT_PATH;
 
 /// Reports are cached for this long, so that more open console pages cause no more requests to other members.
@@ -32,10 +33,19 @@ pub struct MemberStatus {
 pub struct MemberReports(tokio::sync::Mutex<Option<(Instant, Statuses)>>);
 
 /// The status of each member, by its ID.
-type Statuses = Vec<(u64, MemberStatus)>;
+pub type Statuses = BTreeMap<u64, MemberStatus>;
 
-/// Returns the status of each member, from the cache if that is recent enough.
-pub async fn member_reports(insight: &Insight) -> Statuses {
+/// Returns the status of each member. Unless `shows_details` is set, the reports have no flags and paths.
+pub async fn member_reports(insight: &Insight, shows_details: bool) -> Statuses {
+    let mut statuses = recent_statuses(insight).await;
+    for status in statuses.values_mut() {
+        status.report = status.report.take().map(|report| with_details(report, shows_details));
+    }
+    statuses
+}
+
+/// Requests the statuses, unless those in the cache are recent enough.
+async fn recent_statuses(insight: &Insight) -> Statuses {
     // The lock is held while the members respond, so that only one round of requests runs at a time.
     let mut known = insight.member_reports.0.lock().await;
     if let Some((at, reports)) = &*known
@@ -53,7 +63,7 @@ pub async fn member_reports(insight: &Insight) -> Statuses {
         };
         (member.id, status)
     });
-    let reports = join_all(requests).await;
+    let reports = Statuses::from_iter(join_all(requests).await);
     *known = Some((Instant::now(), reports.clone()));
     reports
 }
