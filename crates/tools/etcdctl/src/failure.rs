@@ -2,6 +2,8 @@
 
 use std::{fmt, io};
 
+use types::ErrorKind;
+
 /// The exit statuses of etcd's etcdctl.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExitReason {
@@ -72,6 +74,12 @@ impl fmt::Display for Failure {
 
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
+        Self::error(error)
+    }
+}
+
+impl From<ErrorKind> for Failure {
+    fn from(error: ErrorKind) -> Self {
         Self::error(error)
     }
 }

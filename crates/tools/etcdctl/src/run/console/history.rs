@@ -64,7 +64,7 @@ pub async fn readable_parts(
     };
     let ranges = ranges_under(prefix, &readable(client, user, prefix).await?);
     if ranges.is_empty() {
-        return Err(Failure::error(ErrorKind::PermissionDenied.text()));
+        return Err(ErrorKind::PermissionDenied.into());
     }
     Ok(ranges.iter().map(on_wire).map(|range| Selection::range(range.key, range.range_end)).collect())
 }

@@ -30,10 +30,6 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// omitted.
 const CHANGES_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn refused(error: ErrorKind) -> Failure {
-    Failure::error(error.text())
-}
-
 pub fn on_wire(range: &KeyRange) -> Range {
     let range_end = match range {
         KeyRange::One(_) => Vec::new(),
@@ -49,8 +45,8 @@ fn revision_of(response: &RangeResponse) -> i64 {
 }
 
 pub async fn list(client: &Client, user: Option<&str>, query: &Query) -> Result<Page, Failure> {
-    let readable = readable(client, user, &query.bytes("prefix").map_err(refused)?).await?;
-    let mut listing = Listing::new(query, &readable).map_err(refused)?;
+    let readable = readable(client, user, &query.bytes("prefix")?).await?;
+    let mut listing = Listing::new(query, &readable)?;
     let (mut count, mut revision) = (0, 0);
     for range in listing.ranges() {
         let request = RangeRequest { count_only: true, revision, ..on_wire(range).into() };
@@ -74,20 +70,15 @@ pub async fn list(client: &Client, user: Option<&str>, query: &Query) -> Result<
 
 fn read_key(query: &Query) -> Result<RangeRequest, Failure> {
     Ok(RangeRequest {
-        key: query.bytes("key").map_err(refused)?.into(),
+        key: query.bytes("key")?.into(),
         revision: query.number("revision"),
         ..RangeRequest::default()
     })
 }
 
 pub async fn value(client: &Client, query: &Query) -> Result<Value, Failure> {
-    client
-        .range(read_key(query)?)
-        .await?
-        .kvs
-        .pop()
-        .map(Value::from)
-        .ok_or_else(|| refused(ErrorKind::KeyNotFound))
+    let pair = client.range(read_key(query)?).await?.kvs.pop();
+    Ok(pair.ok_or(ErrorKind::KeyNotFound)?.into())
 }
 
 pub async fn versions(client: &Client, query: &Query) -> Result<Vec<Version>, Failure> {
@@ -106,7 +97,7 @@ pub async fn versions(client: &Client, query: &Query) -> Result<Vec<Version>, Fa
 }
 
 pub async fn changes(client: &Client, user: Option<&str>, query: &Query) -> Result<Changes, Failure> {
-    let (prefix, since) = (query.bytes("prefix").map_err(refused)?, query.number("since"));
+    let (prefix, since) = (query.bytes("prefix")?, query.number("since"));
     let ranges = ranges_under(&prefix, &readable(client, user, &prefix).await?);
     let Some(first) = ranges.first() else {
         return Ok(Changes::up_to(since));
@@ -167,7 +158,7 @@ async fn add_changes(
 
 /// Writes `value` to the key, or deletes the key if `value` is `None`.
 pub async fn write(client: &Client, query: &Query, value: Option<Bytes>) -> Result<Written, Failure> {
-    let key = query.bytes("key").map_err(refused)?;
+    let key = query.bytes("key")?;
     let response = client.txn(guarded_write(key, query.number("revision"), value)).await?;
     Ok(Written { is_written: response.succeeded })
 }
