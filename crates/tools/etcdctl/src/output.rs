@@ -23,7 +23,7 @@ use proto::etcdserverpb as pb;
 pub use cli::output::{Format, hex, took};
 pub use diagnosis::Diagnosis;
 pub use model::{Health, Output, Style};
-pub use tree::{Value, map};
+pub use tree::{Value, int, map, text, uint};
 pub use types::print::{quoted, size};
 
 use crate::failure::{ExitReason, Failure};

@@ -52,8 +52,8 @@ pub fn of(output: &Output, hex: bool) -> Value {
         Output::Usage(all) => list(all.iter().map(|usage| {
             map([
                 ("prefix", Value::Bytes(usage.prefix.clone().into())),
-                ("keys", Value::Uint(usage.keys)),
-                ("bytes", Value::Uint(usage.bytes)),
+                uint("keys", usage.keys),
+                uint("bytes", usage.bytes),
             ])
         })),
         Output::Diagnosis(found) => {
@@ -74,17 +74,21 @@ pub fn of(output: &Output, hex: bool) -> Value {
 
 type Entry = (&'static str, Value);
 
-fn int(name: &'static str, value: i64) -> Entry {
+pub fn int(name: &'static str, value: i64) -> Entry {
     (name, Value::Int(value))
 }
 
-fn text(name: &'static str, value: &str) -> Entry {
-    (name, Value::Text(value.to_owned()))
+pub fn uint(name: &'static str, value: u64) -> Entry {
+    (name, Value::Uint(value))
+}
+
+pub fn text(name: &'static str, value: impl Into<String>) -> Entry {
+    (name, Value::Text(value.into()))
 }
 
 /// A node of the key tree with its children.
 fn node(name: &[u8], below: &Node) -> Value {
-    let mut entries = vec![("name", Value::Bytes(name.to_vec().into())), ("keys", Value::Uint(below.keys))];
+    let mut entries = vec![("name", Value::Bytes(name.to_vec().into())), uint("keys", below.keys)];
     if !below.children.is_empty() {
         let children = below.children.iter().map(|(name, child)| node(name, child));
         entries.push(("children", list(children)));
@@ -146,9 +150,9 @@ fn finding(finding: &Finding) -> Value {
         text("id", finding.id),
         text("gravity", gravity),
         ("members", members),
-        text("problem", &problem),
-        text("cause", &cause),
-        text("cure", &cure),
+        text("problem", problem),
+        text("cause", cause),
+        text("cure", cure),
     ])
 }
 
@@ -156,7 +160,7 @@ fn health(health: &Health) -> Value {
     let mut entries = vec![
         text("endpoint", &health.endpoint),
         ("health", Value::Bool(health.error.is_none())),
-        text("took", &took(health.took)),
+        text("took", took(health.took)),
     ];
     entries.extend(health.error.iter().map(|error| text("error", error)));
     map(entries)

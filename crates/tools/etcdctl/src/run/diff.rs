@@ -8,7 +8,7 @@ use super::document::{Buffered, Document};
 use super::moments::{self, label};
 use crate::arguments::Diff;
 use crate::failure::Failure;
-use crate::output::{Value, count, hex, map};
+use crate::output::{Value, count, hex, int, map, text};
 
 const KINDS: [&str; 3] = ["added", "changed", "deleted"];
 
@@ -40,12 +40,11 @@ pub async fn run(context: &Context, arguments: &Diff) -> Result<(), Failure> {
         counts[kind(&difference)] += 1;
         match &mut document {
             Some(document) => document.push(fields(&difference, arguments.keys_only))?,
-            None => out.write(text(&difference, arguments, context.style.hex))?,
+            None => out.write(lines(&difference, arguments, context.style.hex))?,
         }
     }
     if let Some(document) = document {
-        let mut fields =
-            vec![("from_revision", Value::Int(before.revision)), ("to_revision", Value::Int(after.revision))];
+        let mut fields = vec![int("from_revision", before.revision), int("to_revision", after.revision)];
         fields.extend(KINDS.into_iter().zip(counts.map(Value::Uint)));
         return document.finish(fields);
     }
@@ -73,7 +72,7 @@ fn kind(difference: &Difference) -> usize {
     }
 }
 
-fn text(difference: &Difference, arguments: &Diff, in_hex: bool) -> String {
+fn lines(difference: &Difference, arguments: &Diff, in_hex: bool) -> String {
     let Difference { key, before, after } = difference;
     let object = kubernetes::object_name(key, difference.value());
     let mut text = format!("{:<7} {}\n", KINDS[kind(difference)], label(key, object.as_deref(), in_hex));
@@ -104,17 +103,16 @@ fn fields(difference: &Difference, keys_only: bool) -> Value {
     let Difference { key, before, after } = difference;
     let side = |kv: &KeyValue| {
         let mut fields = vec![
-            ("create_revision", Value::Int(kv.create_revision)),
-            ("mod_revision", Value::Int(kv.mod_revision)),
-            ("version", Value::Int(kv.version)),
+            int("create_revision", kv.create_revision),
+            int("mod_revision", kv.mod_revision),
+            int("version", kv.version),
         ];
         fields.extend((!keys_only).then(|| ("value", Value::Bytes(kv.value.clone()))));
-        fields.extend((kv.lease != 0).then_some(("lease", Value::Int(kv.lease))));
+        fields.extend((kv.lease != 0).then_some(int("lease", kv.lease)));
         map(fields)
     };
-    let mut fields =
-        vec![("type", Value::Text(KINDS[kind(difference)].into())), ("key", Value::Bytes(key.clone()))];
-    fields.extend(kubernetes::object_name(key, difference.value()).map(|name| ("object", Value::Text(name))));
+    let mut fields = vec![text("type", KINDS[kind(difference)]), ("key", Value::Bytes(key.clone()))];
+    fields.extend(kubernetes::object_name(key, difference.value()).map(|name| text("object", name)));
     fields.extend(before.as_ref().map(|kv| ("before", side(kv))));
     fields.extend(after.as_ref().map(|kv| ("after", side(kv))));
     map(fields)

@@ -7,7 +7,7 @@ use undo::{Action, Note, PlanFile, PlanSummary, Reason, Selection, Step, UndoPla
 
 use super::command_line::{self, Commands};
 use crate::failure::Failure;
-use crate::output::{Value, count, map};
+use crate::output::{Value, count, int, map, text, uint};
 use crate::run::document::{Buffered, Document};
 use crate::run::moments::label;
 
@@ -79,11 +79,10 @@ impl<'a> UndoReport<'a> {
             let label = label(&step.key, step.object().as_deref(), self.commands.context.style.hex);
             return self.out.write(format!("{action:<7} {label}{remark}\n"));
         };
-        let mut fields =
-            vec![("action", Value::Text(action.into())), ("key", Value::Bytes(step.key.clone()))];
-        fields.extend(step.object().map(|name| ("object", Value::Text(name))));
-        fields.extend((step.lease() != 0).then_some(("lease", Value::Int(step.lease()))));
-        fields.extend(step.reason.map(|reason| ("reason", Value::Text(reason.name().into()))));
+        let mut fields = vec![text("action", action), ("key", Value::Bytes(step.key.clone()))];
+        fields.extend(step.object().map(|name| text("object", name)));
+        fields.extend((step.lease() != 0).then_some(int("lease", step.lease())));
+        fields.extend(step.reason.map(|reason| text("reason", reason.name())));
         document.push(map(fields))
     }
 
@@ -98,31 +97,28 @@ impl<'a> UndoReport<'a> {
         let reverse = written.map(|file| command_line::taken_back(self.commands.context, file));
         if let Some(document) = self.document {
             let note = |note: &Note| {
-                let mut fields =
-                    vec![("kind", Value::Text(note.kind.into())), ("text", Value::Text(note.text.clone()))];
-                fields.extend(
-                    note.alternative.as_ref().map(|it| ("command", Value::Text(self.commands.of(it)))),
-                );
+                let mut fields = vec![text("kind", note.kind), text("text", &note.text)];
+                fields.extend(note.alternative.as_ref().map(|it| text("command", self.commands.of(it))));
                 map(fields)
             };
             let mut fields = vec![
-                ("target_revision", Value::Int(plan.statement().revision)),
-                ("plan_revision", Value::Int(plan.revision())),
-                ("create", Value::Uint(plan.summary.create)),
-                ("update", Value::Uint(plan.summary.update)),
-                ("delete", Value::Uint(plan.summary.delete)),
-                ("skip", Value::Uint(plan.summary.left_out() + done.left_out)),
+                int("target_revision", plan.statement().revision),
+                int("plan_revision", plan.revision()),
+                uint("create", plan.summary.create),
+                uint("update", plan.summary.update),
+                uint("delete", plan.summary.delete),
+                uint("skip", plan.summary.left_out() + done.left_out),
                 ("atomic", Value::Bool(plan.is_atomic && done.transactions <= 1)),
-                ("written", Value::Uint(done.written)),
+                uint("written", done.written),
             ];
             let before = done.revision_before.unwrap_or(plan.revision());
             let reverted = written.and(selection).map(|it| self.commands.reverted(it, before));
-            fields.extend(reverted.map(|command| ("undo_command", Value::Text(command))));
-            let texts = statement(plan).map(|(_, text)| Value::Text(text));
+            fields.extend(reverted.map(|command| text("undo_command", command)));
+            let texts = statement(plan).map(|(_, line)| Value::Text(line));
             fields.extend(["selection", "target", "source"].into_iter().zip(texts));
             fields.push(("notes", Value::List(plan.notes.iter().map(note).collect())));
-            fields.extend(file.map(|file| ("plan_file", Value::Text(file.path().display().to_string()))));
-            fields.extend(reverse.map(|command| ("take_back_command", Value::Text(command))));
+            fields.extend(file.map(|file| text("plan_file", file.path().display().to_string())));
+            fields.extend(reverse.map(|command| text("take_back_command", command)));
             return document.finish(fields);
         }
         if let Some(command) = reverse {
