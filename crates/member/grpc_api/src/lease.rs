@@ -1,6 +1,5 @@
 //! `etcdserverpb.Lease`.
 
-use std::pin::Pin;
 use std::sync::Arc;
 
 use auth::Principal;
@@ -11,7 +10,8 @@ use call_middleware::admission::{Admission, write_coalescing};
 use call_middleware::{audit, status, traces};
 use cluster::leader_requests;
 use cluster::renewals::Renewals;
-use futures_util::{Stream, StreamExt};
+use futures_util::StreamExt;
+use grpc::Reply;
 use grpc::etcdserverpb::lease_server;
 use proto::etcdserverpb::{
     InternalRaftRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest,
@@ -22,6 +22,7 @@ use proto::otlp::any_value::Value;
 use replica::pending::{Done, ProposalResult};
 use replica::{Proposer, Replica};
 use state_machine::{Outcome, check};
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 use types::{ErrorKind, KeyRange, LeaseId};
 
@@ -41,10 +42,7 @@ pub struct Leases {
 
 #[tonic::async_trait]
 impl lease_server::Lease for Leases {
-    async fn lease_grant(
-        &self,
-        request: Request<LeaseGrantRequest>,
-    ) -> Result<Response<LeaseGrantResponse>, Status> {
+    async fn lease_grant(&self, request: Request<LeaseGrantRequest>) -> Reply<LeaseGrantResponse> {
         let (head, mut grant) = audit::split(request);
         self.access.admit(&head)?;
         self.replica.proposals().check_quota(check::LEASE_COST_BYTES).await.map_err(status)?;
@@ -73,10 +71,7 @@ impl lease_server::Lease for Leases {
         }
     }
 
-    async fn lease_revoke(
-        &self,
-        request: Request<LeaseRevokeRequest>,
-    ) -> Result<Response<LeaseRevokeResponse>, Status> {
+    async fn lease_revoke(&self, request: Request<LeaseRevokeRequest>) -> Reply<LeaseRevokeResponse> {
         let (head, request) = audit::split(request);
         self.access.admit(&head)?;
         let identity = self.access.require_user(&head).await.map_err(status)?;
@@ -93,12 +88,12 @@ impl lease_server::Lease for Leases {
         Ok(Response::new(LeaseRevokeResponse { header: Some(self.replica.header(done.revision)) }))
     }
 
-    type LeaseKeepAliveStream = Pin<Box<dyn Stream<Item = Result<LeaseKeepAliveResponse, Status>> + Send>>;
+    type LeaseKeepAliveStream = BoxStream<LeaseKeepAliveResponse>;
 
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
-    ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
+    ) -> Reply<Self::LeaseKeepAliveStream> {
         let (head, requests) = access::split(request);
         self.access.admit(&head)?;
         let caller = Arc::new((self.access.clone(), self.renewals.clone(), head));
@@ -119,7 +114,7 @@ impl lease_server::Lease for Leases {
     async fn lease_time_to_live(
         &self,
         request: Request<LeaseTimeToLiveRequest>,
-    ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
+    ) -> Reply<LeaseTimeToLiveResponse> {
         let (head, request) = access::split(request);
         self.access.admit(&head)?;
         if request.keys && self.replica.status.auth_enabled() {
@@ -132,10 +127,7 @@ impl lease_server::Lease for Leases {
         Ok(Response::new(LeaseTimeToLiveResponse { header: Some(self.replica.header(0)), ..response }))
     }
 
-    async fn lease_leases(
-        &self,
-        request: Request<LeaseLeasesRequest>,
-    ) -> Result<Response<LeaseLeasesResponse>, Status> {
+    async fn lease_leases(&self, request: Request<LeaseLeasesRequest>) -> Reply<LeaseLeasesResponse> {
         let (head, _) = access::split(request);
         self.access.admit(&head)?;
         let identity = self.access.require_user(&head).await.map_err(status)?;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use call_middleware::access::Access;
-use call_middleware::{audit, status};
+use call_middleware::audit;
 use cluster::meetings;
 use cluster::refetch::{self, OrderSlot};
 use grpc::Reply;
@@ -13,6 +13,8 @@ use proto::keelson::v1::{KeepRequest, KeepResponse, RefetchRequest, RefetchRespo
 use replica::Replica;
 use tonic::{Request, Response, Status};
 use types::MemberId;
+
+use crate::responses::blocking;
 
 pub struct Repair {
     pub replica: Arc<Replica>,
@@ -38,8 +40,7 @@ impl repair_server::Repair for Repair {
         let replica = self.replica.clone();
         let (head, _) = call_middleware::access::split(request);
         self.access.admit_root_on_learner(&head).await?;
-        let kept = tasks::run_blocking(move || meetings::keep(&replica)).await;
-        let kept = kept.map_err(|_| status(types::ErrorKind::Stopped))?;
+        let kept = blocking(move || meetings::keep(&replica)).await?;
         let dismissed =
             kept.map_err(|error| Status::unknown(format!("keelson: cannot store the decision: {error}")))?;
         let dismissed = dismissed.iter().map(|id| id.0).collect();
