@@ -100,39 +100,6 @@ impl Auth {
         Ok(auth::hash_in_request(&hash))
     }
 
-    /// Grants a permission and revokes other permissions on the same range, so that the last grant counts.
-    ///
-    /// In the state machine, a grant replaces only the first permission with the same key. If the role also
-    /// had a write permission on this range, it would survive a grant of read permission. The state machine
-    /// has to behave like etcd's, so the other permission is revoked with a separate request.
-    async fn grant(
-        &self,
-        head: &CallHead,
-        request: AuthRoleGrantPermissionRequest,
-    ) -> Reply<AuthRoleGrantPermissionResponse> {
-        self.access.admit(head)?;
-        self.replica.reads().barrier().await.map_err(status)?;
-        let granted = request.perm.clone().unwrap_or_default();
-        if self.replica.status.auth().grant_leaves_other(&request.name, &granted) {
-            let revocation = AuthRoleRevokePermissionRequest {
-                role: request.name.clone(),
-                key: granted.key,
-                range_end: granted.range_end,
-            };
-            let revocation =
-                InternalRaftRequest { auth_role_revoke_permission: Some(revocation), ..Default::default() };
-            // The revocation is proposed without an audit witness, because the audit log should record the
-            // result of the grant.
-            let identity = self.access.identify(head).await.map_err(status)?;
-            match self.replica.proposals().propose_as(Proposer::user(identity, None), revocation).await {
-                // Another client may have revoked the permission in the meantime.
-                Ok(_) | Err(ErrorKind::PermissionNotGranted) => {}
-                Err(error) => return Err(status(error)),
-            }
-        }
-        change!(self, head, request, auth_role_grant_permission => AuthRoleGrantPermissionResponse)
-    }
-
     /// Verifies the password and creates a token. Repeats this if users or roles have changed in between.
     async fn authenticate_now(
         &self,
@@ -305,12 +272,37 @@ impl auth_server::Auth for Auth {
         change!(self, request, auth_role_delete => AuthRoleDeleteResponse)
     }
 
+    /// Grants a permission and revokes other permissions on the same range, so that the last grant counts.
+    ///
+    /// In the state machine, a grant replaces only the first permission with the same key. If the role also
+    /// had a write permission on this range, it would survive a grant of read permission. The state machine
+    /// has to behave like etcd's, so the other permission is revoked with a separate request.
     async fn role_grant_permission(
         &self,
         request: Request<AuthRoleGrantPermissionRequest>,
     ) -> Reply<AuthRoleGrantPermissionResponse> {
         let (head, request) = audit::split(request);
-        self.grant(&head, request).await
+        self.access.admit(&head)?;
+        self.replica.reads().barrier().await.map_err(status)?;
+        let granted = request.perm.clone().unwrap_or_default();
+        if self.replica.status.auth().grant_leaves_other(&request.name, &granted) {
+            let revocation = AuthRoleRevokePermissionRequest {
+                role: request.name.clone(),
+                key: granted.key,
+                range_end: granted.range_end,
+            };
+            let revocation =
+                InternalRaftRequest { auth_role_revoke_permission: Some(revocation), ..Default::default() };
+            // The revocation is proposed without an audit witness, because the audit log should record the
+            // result of the grant.
+            let identity = self.access.identify(&head).await.map_err(status)?;
+            match self.replica.proposals().propose_as(Proposer::user(identity, None), revocation).await {
+                // Another client may have revoked the permission in the meantime.
+                Ok(_) | Err(ErrorKind::PermissionNotGranted) => {}
+                Err(error) => return Err(status(error)),
+            }
+        }
+        change!(self, head, request, auth_role_grant_permission => AuthRoleGrantPermissionResponse)
     }
 
     async fn role_revoke_permission(

@@ -160,28 +160,22 @@ impl maintenance_server::Maintenance for Maintenance {
         self.access.admit_root(&head).await?;
         let replica = self.replica.clone();
         let (header, began) = (Some(replica.header(0)), Instant::now());
-        let hash = blocking({
-            let replica = replica.clone();
-            move || {
-                let finished = replica.compactions.finished();
-                replica.paced_snapshot().map_err(|error| error.to_string()).and_then(|snapshot| {
-                    snapshot_db::hash(&snapshot, finished).map_err(|error| error.to_string())
-                })
-            }
+        let hash = blocking(move || {
+            let finished = replica.compactions.finished();
+            let snapshot = replica.paced_snapshot().map_err(unknown)?;
+            snapshot_db::hash(&snapshot, finished).map_err(unknown)
         })
         .await?;
-        replica.metrics.mvcc_hash_duration_seconds.observe_duration(began.elapsed());
-        Ok(Response::new(HashResponse { header, hash: hash.map_err(Status::unknown)? }))
+        self.replica.metrics.mvcc_hash_duration_seconds.observe_duration(began.elapsed());
+        Ok(Response::new(HashResponse { header, hash: hash? }))
     }
 
     async fn hash_kv(&self, request: Request<HashKvRequest>) -> Reply<HashKvResponse> {
         let (head, request) = access::split(request);
         self.access.admit_root(&head).await?;
-        let replica = self.replica.clone();
-        let revision = request.revision;
-        let hashed = corruption::own_hash(&replica, revision).await.map_err(range_failed)?;
+        let hashed = corruption::own_hash(&self.replica, request.revision).await.map_err(range_failed)?;
         Ok(Response::new(HashKvResponse {
-            header: Some(replica.header(0)),
+            header: Some(self.replica.header(0)),
             hash: hashed.hash,
             compact_revision: hashed.compact_revision,
             hash_revision: hashed.revision,
@@ -228,6 +222,10 @@ impl maintenance_server::Maintenance for Maintenance {
     }
 }
 
+fn unknown(error: impl ToString) -> Status {
+    Status::unknown(error.to_string())
+}
+
 /// Notices for operators that are not errors of this member. The texts are ASCII.
 fn notices(replica: &Replica) -> impl Iterator<Item = String> {
     let progress = replica.raft_group().incoming_transfer();
@@ -243,7 +241,7 @@ fn send_backup(
     pieces: &mpsc::Sender<Result<SnapshotResponse, Status>>,
 ) -> Result<(), Status> {
     let finished = replica.compactions.finished();
-    let snapshot = replica.paced_snapshot().map_err(|error| Status::unknown(error.to_string()))?;
+    let snapshot = replica.paced_snapshot().map_err(unknown)?;
     let mut sent = Ok(());
     let send = |remaining_bytes, blob| {
         let piece = SnapshotResponse { header: None, remaining_bytes, blob, version: version.to_owned() };
@@ -251,8 +249,7 @@ fn send_backup(
         sent.is_ok()
     };
     let lineage = replica.lineages.identity().lineage().map(|lineage| lineage.id);
-    snapshot_db::backup(snapshot, finished, lineage, send)
-        .map_err(|error| Status::unknown(error.to_string()))?;
+    snapshot_db::backup(snapshot, finished, lineage, send).map_err(unknown)?;
     match sent {
         Ok(()) | Err(Aborted::ReceiverGone) => Ok(()),
         Err(error @ Aborted::DiskFull) => Err(Status::resource_exhausted(error.to_string())),
