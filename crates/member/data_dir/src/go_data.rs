@@ -14,7 +14,7 @@ use disk::Disk;
 use proto::raftpb::{Entry, Snapshot};
 use snapshot_db::{LogPosition, v2store};
 
-use crate::{DataDir, StorageError, raft_group};
+use crate::{DataDir, StorageError, metadata_of, raft_group};
 
 /// Creates the store from etcd's database. `snapshot` and `entries` are the log, which must continue the
 /// database.
@@ -24,7 +24,7 @@ pub fn import(
     snapshot: &Snapshot,
     entries: &[Entry],
 ) -> Result<(), StorageError> {
-    let started = snapshot.metadata.clone().unwrap_or_default();
+    let started = metadata_of(snapshot);
     let db = dir.database();
     let found = snapshot_db::log_position(&**disk, &db)?;
     let index = found.index.unwrap_or_default();

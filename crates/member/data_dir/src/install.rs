@@ -20,7 +20,7 @@ use store::{Loaded, Store};
 use thiserror::Error;
 
 use crate::state::{KnownLeases, load_state_after};
-use crate::{GroupMismatch, LoadStateError, LoadedState, StateOptions, raft_group};
+use crate::{GroupMismatch, LoadStateError, LoadedState, StateOptions, metadata_of, raft_group};
 
 #[derive(Debug, Error)]
 pub enum InstallError {
@@ -43,7 +43,7 @@ pub enum InstallError {
 
 /// The position of a snapshot in the log, and its members.
 pub fn log_position(snapshot: &Snapshot) -> LogPosition {
-    let SnapshotMetadata { conf_state, index, term } = snapshot.metadata.clone().unwrap_or_default();
+    let SnapshotMetadata { conf_state, index, term } = metadata_of(snapshot);
     LogPosition {
         index: Some(index),
         term: Some(term),
@@ -91,7 +91,7 @@ impl Installer {
         mvcc: &Arc<Mvcc>,
         lessor: &Mutex<Lessor>,
     ) -> Result<LoadedState, InstallError> {
-        let index = snapshot.metadata.as_ref().map_or(0, |metadata| metadata.index);
+        let index = metadata_of(snapshot).index;
         let database = snapshot_db::received(&self.snap_dir, index);
         let loaded = load(&*self.disk, &database, &self.received, snapshot, store, mvcc)?;
         let commit = loaded.commit().clone();

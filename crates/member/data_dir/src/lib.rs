@@ -42,6 +42,8 @@ pub mod temporary;
 
 use std::path::{Path, PathBuf};
 
+use proto::{raftpb, walpb};
+
 pub use error::{FoundState, StorageError};
 pub use install::{InstallError, Installer};
 pub use lineage_files::LineageFiles;
@@ -103,4 +105,15 @@ impl DataDir {
 
 fn exists(disk: &dyn disk::Disk, path: &Path) -> Result<bool, StorageError> {
     disk.exists(path).map_err(StorageError::at(path))
+}
+
+/// Returns the position and the raft group of a snapshot. A log without a snapshot begins after index 0.
+fn metadata_of(snapshot: &raftpb::Snapshot) -> raftpb::SnapshotMetadata {
+    snapshot.metadata.clone().unwrap_or_default()
+}
+
+/// Returns the record by which the log refers to a snapshot.
+fn record_of(snapshot: &raftpb::Snapshot) -> walpb::Snapshot {
+    let raftpb::SnapshotMetadata { index, term, conf_state } = metadata_of(snapshot);
+    walpb::Snapshot { index, term, conf_state }
 }

@@ -11,7 +11,7 @@ use state_machine::{Member, MemberChange};
 use types::{ClusterId, MemberId};
 
 use crate::survey::ReadLog;
-use crate::{BOOTSTRAP_TERM, DataDir, StorageError, raft_group};
+use crate::{BOOTSTRAP_TERM, DataDir, StorageError, metadata_of, raft_group};
 
 pub struct LoggedCluster {
     pub id: MemberId,
@@ -31,7 +31,7 @@ impl LoggedCluster {
 
     pub(crate) fn of(log: &ReadLog) -> Self {
         let earlier = v2store::members(log.snapshot.data.as_deref().unwrap_or_default());
-        let start = log.snapshot.metadata.as_ref().map_or(0, |start| start.index);
+        let start = metadata_of(&log.snapshot).index;
         LoggedCluster {
             id: log.id,
             cluster_id: log.cluster_id,

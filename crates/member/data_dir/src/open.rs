@@ -16,7 +16,7 @@ use consensus::Restored;
 use disk::{Disk, Pinned};
 use initial_cluster::Bootstrap;
 use prost::Message;
-use proto::{etcdserverpb, raftpb, walpb};
+use proto::{etcdserverpb, raftpb};
 use snapshot_db::v2store;
 use state_machine::membership::bootstrap_entries;
 use state_transfer::Received;
@@ -30,7 +30,8 @@ use crate::judge::{DirectoryFacts, StartPlan, StoredState};
 use crate::removal::{self, IMPORTED};
 use crate::survey::{ReadLog, Survey};
 use crate::{
-    BOOTSTRAP_TERM, DataDir, LineageFiles, RESTORED_VOTE, StorageError, exists, go_data, raft_group,
+    BOOTSTRAP_TERM, DataDir, LineageFiles, RESTORED_VOTE, StorageError, exists, go_data, metadata_of,
+    raft_group, record_of,
 };
 
 /// The size of a log segment, as in etcd. It is small in tests, because the simulated disk is in memory.
@@ -207,7 +208,7 @@ impl Storage {
         }
         // Segments that the manifest does not list are moved aside. But if the store ends before the log
         // begins, they are only the leftovers of an interrupted installation, which is repeated below.
-        let start = log.snapshot.metadata.as_ref().map_or(0, |start| start.index);
+        let start = metadata_of(&log.snapshot).index;
         if let Some(store) = store.as_ref().filter(|it| it.commit().applied_index >= start) {
             removal::set_segments_aside(&*disk, dir, &store.unlisted_segments()?, now)?;
         }
@@ -273,7 +274,7 @@ impl Storage {
         let snapshot = v2store::raft_snapshot(&self.store.snapshot()?);
         let snapshot = snapshot.map_err(|error| StorageError::Snapshots(error.into()))?;
         self.snaps.save(&snapshot).map_err(StorageError::Snapshots)?;
-        let start = snapshot.metadata.unwrap_or_default();
+        let start = metadata_of(&snapshot);
         // Applied entries are committed, even if the log has no record of that. A snapshot above the commit
         // index is ignored.
         let state = &mut self.restored.hard_state;
@@ -281,11 +282,7 @@ impl Storage {
         if state.term < start.term {
             (state.term, state.vote) = (start.term, self.id.0);
         }
-        self.wal.save_snapshot(&walpb::Snapshot {
-            index: start.index,
-            term: start.term,
-            conf_state: start.conf_state.clone(),
-        });
+        self.wal.save_snapshot(&record_of(&snapshot));
         self.wal.append(&[], Some(state));
         self.wal.sync()?;
         self.restored.entries.retain(|entry| entry.index > start.index);
@@ -351,7 +348,7 @@ fn open_store(
     snapshot: &raftpb::Snapshot,
     received: &Received,
 ) -> Result<(Arc<Store>, Recovered), StorageError> {
-    let index = snapshot.metadata.as_ref().map_or(0, |metadata| metadata.index);
+    let index = metadata_of(snapshot).index;
     let snap_dir = dir.snapshots();
     snapshot_db::remove_incomplete(&**disk, &snap_dir).map_err(StorageError::Snapshots)?;
     let (store, mut recovered) = match read {

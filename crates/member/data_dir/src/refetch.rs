@@ -30,7 +30,8 @@ use wal::{SnapDir, Wal};
 use crate::state::apply_entries;
 use crate::survey::{ReadLog, is_of_restore};
 use crate::{
-    DataDir, InstallError, LineageFiles, LoggedCluster, Options, StateOptions, StorageError, exists, removal,
+    DataDir, InstallError, LineageFiles, LoggedCluster, Options, StateOptions, StorageError, exists,
+    metadata_of, record_of, removal,
 };
 
 /// A directory whose store is to be replaced. Its log is locked, and nothing is changed yet.
@@ -188,7 +189,7 @@ impl Refetch {
     }
 
     fn start(&self) -> SnapshotMetadata {
-        self.log.snapshot.metadata.clone().unwrap_or_default()
+        metadata_of(&self.log.snapshot)
     }
 
     /// Returns the term of an entry, if the log has that entry or begins directly after it.
@@ -247,7 +248,7 @@ impl Fetching {
                 fetched = Ok(Fetched::Part);
                 continue;
             };
-            let state = snapshot.metadata.clone().unwrap_or_default();
+            let state = metadata_of(&snapshot);
             fetched = if self.of.can_continue(&state) {
                 Ok(Fetched::All(snapshot))
             } else {
@@ -260,7 +261,7 @@ impl Fetching {
     /// Replaces the old store by the fetched state at `snapshot`. The old store is moved aside for this
     /// `reason`.
     pub fn finish(self, snapshot: &Snapshot, reason: &str, now: SystemTime) -> Result<(), StorageError> {
-        let state = snapshot.metadata.clone().unwrap_or_default();
+        let state = metadata_of(snapshot);
         let loaded = self.received.load(state.index, &self.store, &self.mvcc);
         let adopted = loaded.and_then(|loaded| Ok(loaded.adopt(&self.mvcc)?));
         adopted.map_err(InstallError::from)?;
@@ -277,11 +278,7 @@ impl Fetching {
             let snaps = SnapDir::open(disk.clone(), &dir.snapshots());
             let saved = snaps.and_then(|snaps| snaps.save(snapshot));
             saved.map_err(StorageError::Snapshots)?;
-            wal.save_snapshot(&walpb::Snapshot {
-                index: state.index,
-                term: state.term,
-                conf_state: state.conf_state,
-            });
+            wal.save_snapshot(&record_of(snapshot));
             wal.sync()?;
         }
         if exists(&*disk, &dir.store())? {

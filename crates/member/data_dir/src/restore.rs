@@ -23,7 +23,6 @@ use initial_cluster::{Bootstrap, InitialCluster, InitialClusterError, Url, check
 use prost::Message;
 use proto::etcdserverpb::{self, Metadata};
 use proto::raftpb::{ConfState, HardState, Snapshot, SnapshotMetadata};
-use proto::walpb;
 use sha2::{Digest, Sha256};
 use snapshot_db::{Change, ImportError, NewCluster, v2store};
 use state_machine::Member;
@@ -34,7 +33,7 @@ use wal::{SnapDir, Wal};
 use logging::fields::json;
 
 use crate::removal::{self, NewDir};
-use crate::{BOOTSTRAP_TERM, DataDir, RESTORED_VOTE, StorageError};
+use crate::{BOOTSTRAP_TERM, DataDir, RESTORED_VOTE, StorageError, record_of};
 
 /// The size of the SHA-256 hash at the end of a backup. Without the hash, the file's size is a multiple of
 /// `SECTOR_BYTES`.
@@ -343,7 +342,7 @@ fn write_log(
     let snapshot = Snapshot {
         data: Some(v2store::encode(&members, [], None).into()),
         metadata: Some(SnapshotMetadata {
-            conf_state: Some(conf_state.clone()),
+            conf_state: Some(conf_state),
             index: new_cluster.index,
             term: new_cluster.term,
         }),
@@ -356,11 +355,7 @@ fn write_log(
     let options = wal::Options::default();
     let log = Wal::create_with(disk.clone(), wal_dir, &metadata, &entries, Some(&state), options);
     let mut log = log.map_err(error_at(wal_dir))?;
-    log.save_snapshot(&walpb::Snapshot {
-        index: new_cluster.index,
-        term: new_cluster.term,
-        conf_state: Some(conf_state),
-    });
+    log.save_snapshot(&record_of(&snapshot));
     log.sync()?;
     Ok(())
 }

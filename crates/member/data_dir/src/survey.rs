@@ -18,7 +18,7 @@ use wal::{DataLimit, SnapDir, UnopenedWal, Wal};
 use crate::error::{FoundState, StorageError};
 use crate::judge::{DirectoryFacts, Log, Misfit, StartPlan, StartRefusal, StoredState, judge};
 use crate::overlap::{self, Overlap};
-use crate::{BOOTSTRAP_TERM, DataDir, LineageFiles, Options, exists, raft_group};
+use crate::{BOOTSTRAP_TERM, DataDir, LineageFiles, Options, exists, metadata_of, raft_group, record_of};
 
 /// When the log is read, at most this many bytes of applied entries are kept in memory for lagging followers.
 /// The log can be much larger, because etcd saves a snapshot after a number of entries, whatever their size.
@@ -134,8 +134,7 @@ impl ReadLog {
         let recorded = Wal::snapshots(&**disk, &dir.wal())?;
         let newest = SnapDir::find_newest(&**disk, &dir.snapshots(), &recorded);
         let snapshot = newest_snapshot(newest.map_err(StorageError::Snapshots)?.snapshot, &recorded);
-        let metadata = snapshot.metadata.clone().unwrap_or_default();
-        let start = walpb::Snapshot { index: metadata.index, term: metadata.term, conf_state: None };
+        let start = walpb::Snapshot { conf_state: None, ..record_of(&snapshot) };
         let limit = DataLimit { bytes: APPLIED_BYTES_MAX, can_drop: &is_request };
         let wal = Wal::read_within(disk.clone(), &dir.wal(), &start, limit)?;
         let owner = etcdserverpb::Metadata::decode(wal.replay.metadata.clone())
@@ -175,7 +174,7 @@ impl ReadLog {
     }
 
     fn facts(&self, disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<Log, StorageError> {
-        let start = self.snapshot.metadata.clone().unwrap_or_default();
+        let start = metadata_of(&self.snapshot);
         let entries = &self.wal.replay.entries;
         let changes = entries.iter().filter_map(|entry| consensus::change_of(entry)?.ok());
         let changed = changes.flat_map(|change| change.changes).map(|single| single.node_id);
@@ -205,7 +204,7 @@ fn is_request(entry: &raftpb::Entry) -> bool {
 /// for those the newest file is used.
 fn newest_snapshot(file: Option<raftpb::Snapshot>, recorded: &[walpb::Snapshot]) -> raftpb::Snapshot {
     let file = file.unwrap_or_default();
-    let index = file.metadata.as_ref().map_or(0, |metadata| metadata.index);
+    let index = metadata_of(&file).index;
     match recorded.iter().max_by_key(|record| record.index) {
         Some(record) if record.index > index && record.conf_state.is_some() => raftpb::Snapshot {
             data: None,
@@ -236,8 +235,7 @@ pub(crate) fn is_of_restore(record: &walpb::Snapshot) -> bool {
 }
 
 fn ids(conf_state: Option<&raftpb::ConfState>) -> impl Iterator<Item = u64> {
-    let all = conf_state.into_iter().flat_map(|state| state.voters.iter().chain(&state.learners));
-    all.copied()
+    conf_state.into_iter().flat_map(raft_group::roles).map(|(id, _)| id.0)
 }
 
 fn store_state(store: &UnopenedStore, files: &LineageFiles) -> StoredState {

@@ -5,6 +5,7 @@ use std::time::UNIX_EPOCH;
 use cluster_policy::lineage::{Lineage, Origin};
 use initial_cluster::parse_initial_cluster;
 use mvcc::{Head, Table};
+use proto::walpb;
 use raftpb::{ConfState, SnapshotMetadata};
 use sim_disk::{Keep, SimDisk, crash_everywhere};
 use types::LeaseId;
