@@ -12,7 +12,6 @@
 //! The member's directory is built in a [`Workspace`] within the data directory, and then moved to its final
 //! path by one rename.
 
-use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -94,7 +93,7 @@ pub enum RestoreError {
     HashMissing,
     /// The file does not have the hash that is stored at its end.
     #[error("expected sha256 {expected}, got {found}")]
-    HashMismatch { expected: Hex, found: Hex },
+    HashMismatch { expected: String, found: String },
     /// The file is not a database, or it is damaged.
     #[error(transparent)]
     Import(#[from] ImportError),
@@ -102,16 +101,6 @@ pub enum RestoreError {
     Write { path: PathBuf, error: io::Error },
     #[error("cannot write the log: {0}")]
     Log(#[from] wal::WriteError),
-}
-
-/// A hash that is printed in hexadecimal.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Hex(Vec<u8>);
-
-impl fmt::Display for Hex {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
-    }
 }
 
 /// Returns the errors of [`restore`] that do not depend on the backup.
@@ -307,7 +296,8 @@ pub(crate) fn check_hash(
     if found == expected {
         Ok(true)
     } else {
-        Err(RestoreError::HashMismatch { expected: Hex(expected), found: Hex(found) })
+        let hex = |hash: &[u8]| hash.iter().map(|byte| format!("{byte:02x}")).collect();
+        Err(RestoreError::HashMismatch { expected: hex(&expected), found: hex(&found) })
     }
 }
 
