@@ -201,7 +201,6 @@ fn write_db(disk: &dyn Disk, export: Export, db: &Path) -> Result<(), ConvertErr
     failed.map_or_else(publish, Err).map_err(error_at(db))
 }
 
-fn error_at(path: &Path) -> impl FnOnce(io::Error) -> ConvertError + use<> {
-    let path = path.to_owned();
-    move |error| ConvertError::Write { path, error }
+fn error_at(path: &Path) -> impl FnOnce(io::Error) -> ConvertError {
+    move |error| ConvertError::Write { path: path.to_owned(), error }
 }

@@ -164,9 +164,8 @@ impl StorageError {
     }
 
     /// Returns a function for `map_err`, which adds the path to an I/O error.
-    pub(crate) fn at(path: &Path) -> impl Fn(std::io::Error) -> Self + use<> {
-        let path = path.to_owned();
-        move |error| StorageError::Directory { path: path.clone(), error }
+    pub(crate) fn at(path: &Path) -> impl Fn(std::io::Error) -> Self {
+        move |error| StorageError::Directory { path: path.to_owned(), error }
     }
 }
 

@@ -362,7 +362,6 @@ fn moving(error: StorageError) -> RestoreError {
     RestoreError::Move(Box::new(error))
 }
 
-fn error_at(path: &Path) -> impl FnOnce(io::Error) -> RestoreError + use<> {
-    let path = path.to_owned();
-    move |error| RestoreError::Write { path, error }
+fn error_at(path: &Path) -> impl FnOnce(io::Error) -> RestoreError {
+    move |error| RestoreError::Write { path: path.to_owned(), error }
 }

@@ -397,7 +397,6 @@ fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-fn read_error(path: &Path) -> impl FnOnce(io::Error) -> SourceError + use<> {
-    let path = path.to_owned();
-    move |error| SourceError::Read { path, error }
+fn read_error(path: &Path) -> impl FnOnce(io::Error) -> SourceError {
+    move |error| SourceError::Read { path: path.to_owned(), error }
 }
