@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use cluster_policy::lineage::{BootstrapRecord, Lineage};
 use disk::Disk;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::DataDir;
@@ -33,12 +34,12 @@ impl LineageFiles {
     }
 
     pub fn of_store(&self) -> Option<Lineage> {
-        read(&*self.disk, &self.of_store)
+        self.read(&self.of_store)
     }
 
     /// Reads the record of a bootstrap, which the store's file holds until the lineage gets its identity.
     pub fn bootstrap_record(&self) -> Option<BootstrapRecord> {
-        read(&*self.disk, &self.of_store)
+        self.read(&self.of_store)
     }
 
     /// Records that this member is bootstrapping a lineage or, with `None`, that it is not. The member must
@@ -47,14 +48,13 @@ impl LineageFiles {
         if self.bootstrap_record() == record {
             return Ok(());
         }
-        let json = serde_json::to_vec(&record)?;
-        disk::replace_file(&*self.disk, &self.of_store, &[IoSlice::new(&json)])
+        self.write(&self.of_store, &record)
     }
 
     /// Reads the log's identity. The file may be left over from an earlier log, if etcd's files were copied
     /// over the directory.
     pub fn of_log(&self) -> Option<Lineage> {
-        read(&*self.disk, &self.of_log)
+        self.read(&self.of_log)
     }
 
     /// Returns the identity that is in either file, or `None` if the two files disagree.
@@ -67,28 +67,28 @@ impl LineageFiles {
 
     /// The other lineages that an operator has declared obsolete.
     pub fn dismissed(&self) -> BTreeSet<u64> {
-        read(&*self.disk, &self.of_store.with_file_name(DISMISSED)).unwrap_or_default()
+        self.read(&self.of_store.with_file_name(DISMISSED)).unwrap_or_default()
     }
 
     pub fn save_dismissed(&self, dismissed: &BTreeSet<u64>) -> io::Result<()> {
-        let (path, json) = (self.of_store.with_file_name(DISMISSED), serde_json::to_vec(dismissed)?);
-        disk::replace_file(&*self.disk, &path, &[IoSlice::new(&json)])
+        self.write(&self.of_store.with_file_name(DISMISSED), dismissed)
     }
 
     /// Writes the identity to both files. The log's is written first: after a crash in between, the store has
     /// no identity, so the two never differ.
     pub fn save(&self, lineage: &Lineage) -> io::Result<()> {
-        let json = serde_json::to_vec(lineage)?;
-        for path in [&self.of_log, &self.of_store] {
-            disk::replace_file(&*self.disk, path, &[IoSlice::new(&json)])?;
-        }
-        Ok(())
+        self.write(&self.of_log, lineage)?;
+        self.write(&self.of_store, lineage)
     }
-}
 
-/// Returns `None` if the file is missing or damaged. That is not an error, because the member learns the
-/// identity from the others again.
-fn read<T: DeserializeOwned>(disk: &dyn Disk, path: &Path) -> Option<T> {
-    let json: Vec<u8> = disk::read_file(&*disk.open(path).ok()?).ok()?;
-    serde_json::from_slice(&json).ok()
+    /// Returns `None` if the file is missing or damaged. That is not an error, because the member learns the
+    /// identity from the others again.
+    fn read<T: DeserializeOwned>(&self, path: &Path) -> Option<T> {
+        let json: Vec<u8> = disk::read_file(&*self.disk.open(path).ok()?).ok()?;
+        serde_json::from_slice(&json).ok()
+    }
+
+    fn write(&self, path: &Path, value: &impl Serialize) -> io::Result<()> {
+        disk::replace_file(&*self.disk, path, &[IoSlice::new(&serde_json::to_vec(value)?)])
+    }
 }
