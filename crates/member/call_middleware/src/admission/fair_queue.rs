@@ -194,22 +194,15 @@ impl<C: Clone + Eq + Hash, K: Clone + Ord, N> FairQueue<C, K, N> {
         for caller in self.turns.values() {
             let state = self.callers.get(caller)?;
             let (kind, id) = state.next()?;
-            match self.fits(state.held, state.kinds.get(&kind)?.get(&id)?.units) {
-                Fit::Fits => return Some(caller.clone()),
-                Fit::TooLarge => return None,
-                Fit::BeyondShare => {}
+            if is_within_share(state.held, state.kinds.get(&kind)?.get(&id)?.units, self.free) {
+                return Some(caller.clone());
+            }
+            // A caller that has its share is skipped. One that has nothing keeps its turn.
+            if state.held == 0 {
+                return None;
             }
         }
         None
-    }
-
-    /// Whether a caller that has `held` units can have more.
-    fn fits(&self, held: u64, units: u64) -> Fit {
-        match is_within_share(held, units, self.free) {
-            true => Fit::Fits,
-            false if held == 0 => Fit::TooLarge,
-            false => Fit::BeyondShare,
-        }
     }
 
     /// Updates a caller's position in the order of turns. `id` is that of its latest request.
@@ -242,15 +235,6 @@ impl<C: Clone + Eq + Hash, K: Clone + Ord, N> FairQueue<C, K, N> {
 fn is_within_share(held: u64, more: u64, free: u64) -> bool {
     let left = free.checked_sub(more);
     left.is_some_and(|left| held == 0 || held + more <= SHARE.saturating_mul(left))
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fit {
-    Fits,
-    /// The caller has its share already.
-    BeyondShare,
-    /// The caller has nothing, and there are not enough free units.
-    TooLarge,
 }
 
 impl<K: Clone + Ord, N> Caller<K, N> {
