@@ -49,14 +49,8 @@ pub enum LoginError {
     /// The text begins with etcd's, which clients may search for.
     #[error("{}: {}", ErrorKind::TooManyRequests, .0)]
     OverLimit(OverLimit),
-    #[error("{0}")]
-    Other(ErrorKind),
-}
-
-impl From<ErrorKind> for LoginError {
-    fn from(error: ErrorKind) -> Self {
-        LoginError::Other(error)
-    }
+    #[error(transparent)]
+    Other(#[from] ErrorKind),
 }
 
 impl LoginError {
