@@ -8,7 +8,7 @@
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use disk::{Disk, File, RealDisk};
 use human_time::timeline::file::{FILE_NAME, RECORD_BYTES, decode, encode};
@@ -127,11 +127,10 @@ pub fn mark_stop(keeper: &Timekeeper) {
 
 /// Adds a mark each second, and never returns.
 pub async fn keep(keeper: Timekeeper) {
-    let since_1970 = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     loop {
-        tokio::time::sleep(SECOND - delay(since_1970())).await;
+        tokio::time::sleep(SECOND - delay(tasks::unix_time())).await;
         if keeper.replica.status.raft().leader.is_some()
-            && let Some(secs) = confirmed_second(keeper.replica.reads().barrier(), since_1970).await
+            && let Some(secs) = confirmed_second(keeper.replica.reads().barrier(), tasks::unix_time).await
             && add_mark(&keeper, secs)
         {
             let keeper = keeper.clone();

@@ -7,7 +7,7 @@
 //! 1. [`rejoin`] runs before there is a log. It returns when the cluster has an unused ID for this member.
 //! 2. [`promote`] runs in the new member, until that is a voter.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use cluster_policy::id_check::{IdRefusal, LocalData, PeerReport, Reason};
 use cluster_policy::rejoin::{Affiliation, Standing, may_replace};
@@ -124,11 +124,6 @@ pub async fn rejoin(
     }
 }
 
-fn unix_secs() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    now.unwrap_or_default().as_secs()
-}
-
 /// Proposes the membership changes that come before this member has a log: removing the lost ID, and adding
 /// the new one.
 struct Driver<'a> {
@@ -196,7 +191,7 @@ impl Driver<'_> {
         peer_urls.sort_unstable();
         // The replacement is planned anew in each round, so that the new ID has the current role of the lost
         // member and the time of its removal.
-        let replacement = Replacement::new(lost, peer_urls, unix_secs());
+        let replacement = Replacement::new(lost, peer_urls, tasks::unix_time().as_secs());
         let step = match replacement.next_step(&self.observe(report, reports), limits(config)) {
             ReplacementStep::IdIsAlive => return Err(self.refusal(Reason::IdIsAlive(lost.id))),
             _ if !report.is_current => ReplacementStep::Wait(Obstacle::NoQuorum),
@@ -294,7 +289,7 @@ impl Driver<'_> {
             lost_id_is_used: report.owner_of_urls.is_some_and(is_connected),
             has_caught_up: false,
             waited: self.lost_since.map_or(Duration::ZERO, |since| since.elapsed()),
-            now_secs: unix_secs(),
+            now_secs: tasks::unix_time().as_secs(),
             is_held: self.affiliation.is_held,
         }
     }
