@@ -1,8 +1,10 @@
 //! The configuration of a server.
 //!
-//! Crate `etcd` builds a [`Config`] from its flags. All values in it are parsed and checked, and defaults are
-//! filled in. An option that is `None` is switched off, unless its comment says otherwise.
+//! Crate `etcd` builds a [`Config`] from the [`flags`]. All values in it are parsed and checked, and defaults
+//! are filled in. An option that is `None` is switched off, unless its comment says otherwise.
 
+pub mod flags;
+mod from_flags;
 mod gates;
 mod memory;
 mod name_set;
@@ -227,92 +229,6 @@ pub struct Config {
     /// Host names for which HTTP requests without TLS are accepted.
     pub host_whitelist: NameSet,
     pub feature_gates: Gates,
-}
-
-/// The configuration of a server without flags: a cluster of one member, for clients on this machine.
-impl Default for Config {
-    fn default() -> Self {
-        let url = |text| vec![Url::parse(text).expect("a URL")];
-        Config {
-            name: DEFAULT_NAME.into(),
-            data_dir: "default.etcd".into(),
-            wal_dir: None,
-            listen_peer_urls: url("http://localhost:2380"),
-            listen_client_urls: url("http://localhost:2379"),
-            listen_client_http_urls: vec![],
-            listen_metrics_urls: vec![],
-            client_tls: Tls::default(),
-            peer_tls: Tls { checks_address: true, ..Tls::default() },
-            self_signed_cert_validity: 1,
-            initial_advertise_peer_urls: url("http://localhost:2380"),
-            advertise_client_urls: url("http://localhost:2379"),
-            socket_reuse_port: false,
-            initial_cluster: [(DEFAULT_NAME.to_owned(), url("http://localhost:2380"))].into(),
-            discovery: None,
-            initial_cluster_state: ClusterState::New,
-            initial_cluster_token: "etcd-cluster".into(),
-            force_new_cluster: false,
-            max_learners: 1,
-            wait_for_all_bootstrap_members: false,
-            join_timeout: None,
-            auto_replace_delay: Some(Duration::from_secs(30)),
-            auto_replace_interval: Some(Duration::from_secs(3600)),
-            strict_reconfig_check: true,
-            heartbeat_interval: Duration::from_millis(100),
-            election_timeout: Duration::from_secs(1),
-            initial_election_tick_advance: true,
-            pre_vote: true,
-            slow_disk_handover: true,
-            fail_lost_writes_early: true,
-            raft_read_timeout: PEER_TIMEOUT_MIN,
-            raft_write_timeout: PEER_TIMEOUT_MIN,
-            snapshot_count: 10_000,
-            snapshot_catchup_entries: 5_000,
-            max_snapshots: Some(5),
-            max_wals: Some(5),
-            quota_backend_bytes: Some(2 << 30),
-            full_disk_alarm: true,
-            nospace_clear_delay: Some(Duration::from_secs(60)),
-            confine_files: false,
-            console: true,
-            console_writes: false,
-            memory_limit: MemoryLimit::default(),
-            rotated_log_files: vec![],
-            audit_log: None,
-            fsync: true,
-            max_txn_ops: 128,
-            max_request_bytes: 1_572_864,
-            max_concurrent_streams: u32::MAX,
-            keepalive: Keepalive {
-                interval: Some(Duration::from_secs(7200)),
-                timeout: Some(Duration::from_secs(20)),
-                ping_interval_min: None,
-            },
-            auth_token: AuthToken::Simple,
-            auth_token_ttl: Duration::from_secs(300),
-            auth_min_password_length: 0,
-            bcrypt_cost: BCRYPT_COST_DEFAULT,
-            root_password: None,
-            is_root_password_invalid: false,
-            leaves_root_to_script: false,
-            auto_compaction: AutoCompaction::Off,
-            archive: None,
-            watch_progress_notify_interval: Duration::from_secs(600),
-            warning_apply_duration: Duration::from_millis(100),
-            warning_unary_request_duration: Duration::from_millis(300),
-            corrupt_check_time: None,
-            compact_hash_check_time: Duration::from_secs(60),
-            downgrade_check_time: Duration::from_secs(5),
-            enable_grpc_gateway: true,
-            extensive_metrics: false,
-            public_prefix_metrics: false,
-            enable_pprof: false,
-            tracing: None,
-            cors: NameSet::parse("*"),
-            host_whitelist: NameSet::parse("*"),
-            feature_gates: Gates::default(),
-        }
-    }
 }
 
 /// TLS for clients, or for connections between members.

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use logging::fields;
 use server::traces;
+use settings::flags::positive;
 use settings::{
     AuthToken, AutoCompaction, BCRYPT_COST_DEFAULT, BCRYPT_COSTS, Config, Discovery, Gate, InitialCluster,
     JwtOptions, Keepalive, PEER_TIMEOUT_MIN, Tracing, Url, parse_initial_cluster,
@@ -28,15 +29,13 @@ pub use advice::{advise, warn_adjusted};
 use discovery::{discovery, endpoints};
 pub use invalid::{Invalid, explain_problem, explain_start_error};
 use tls::{check_tls, client_tls, peer_tls};
-pub use tls::{file, tls_version, trust};
+pub use tls::{tls_version, trust};
 
 /// The longest allowed election timeout. With a longer timeout, a cluster could be without a leader for a
 /// minute.
 const ELECTION_MAX_MS: u64 = 50_000;
 /// Smallest number of heartbeat intervals in an election timeout.
 const ELECTION_HEARTBEATS_MIN: u64 = 5;
-/// Shortest interval between progress notifications.
-const WATCH_PROGRESS_MIN: Duration = Duration::from_millis(100);
 /// The interval between downgrade checks if `--downgrade-check-time` is negative. With such a value, etcd
 /// checks without a pause.
 const DOWNGRADE_CHECK_MIN: Duration = Duration::from_millis(100);
@@ -89,109 +88,40 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
         // An invalid list matters only to a member without data: see `listed_members`.
         _ => listed_members(flags).unwrap_or_default(),
     };
-    let unless_zero = |count: u64| (count > 0).then_some(count as usize);
-    // Supplies the values of flags for which 0 means the default.
-    let default = Config::default();
+    let unchecked = Config::from_flags(flags);
     Ok(Config {
-        name: flags.name.clone(),
-        data_dir: file(&flags.data_dir).unwrap_or_else(|| format!("{}.etcd", flags.name).into()),
-        wal_dir: file(&flags.wal_dir),
-        listen_peer_urls: flags.listen_peer_urls.clone(),
-        listen_client_urls: flags.listen_client_urls.clone(),
-        listen_client_http_urls: flags.listen_client_http_urls.clone(),
-        listen_metrics_urls: flags.listen_metrics_urls.clone(),
         client_tls: client_tls(flags)?,
         peer_tls: peer_tls(flags)?,
         self_signed_cert_validity: match flags.self_signed_cert_validity {
             // In a configuration file 0 means the default, as in etcd; in a flag it does not.
-            0 if settings.file.is_some() => default.self_signed_cert_validity,
+            0 if settings.file.is_some() => Flags::default().self_signed_cert_validity,
             years => years,
         },
         initial_advertise_peer_urls: advertise_peer,
         advertise_client_urls: advertise_client,
-        socket_reuse_port: flags.socket_reuse_port,
         initial_cluster,
         discovery,
-        initial_cluster_state: flags.initial_cluster_state,
         initial_cluster_token,
-        force_new_cluster: flags.force_new_cluster,
         max_learners: usize::try_from(flags.max_learners)
             .map_err(|_| Invalid::MaxLearnersNegative(flags.max_learners))?,
-        wait_for_all_bootstrap_members: flags.wait_for_all_bootstrap_members,
-        join_timeout: positive(flags.join_timeout),
-        auto_replace_delay: positive(flags.auto_replace_delay),
         auto_replace_interval: auto_replace_interval(settings),
-        strict_reconfig_check: flags.strict_reconfig_check,
-        heartbeat_interval: Duration::from_millis(flags.heartbeat_interval),
-        election_timeout: Duration::from_millis(flags.election_timeout),
-        initial_election_tick_advance: flags.initial_election_tick_advance,
-        pre_vote: flags.pre_vote,
-        slow_disk_handover: flags.slow_disk_handover,
-        fail_lost_writes_early: flags.fail_lost_writes_early,
         raft_read_timeout: peer_timeout("read", flags.raft_read_timeout),
         raft_write_timeout: peer_timeout("write", flags.raft_write_timeout),
-        snapshot_count: match flags.snapshot_count {
-            0 => default.snapshot_count,
-            count => count,
-        },
-        snapshot_catchup_entries: match flags.snapshot_catchup_entries {
-            0 => default.snapshot_catchup_entries,
-            count => count,
-        },
-        max_snapshots: unless_zero(flags.max_snapshots),
-        max_wals: unless_zero(flags.max_wals),
-        quota_backend_bytes: match flags.quota_backend_bytes {
-            0 => default.quota_backend_bytes,
-            bytes => u64::try_from(bytes).ok(),
-        },
-        full_disk_alarm: flags.full_disk_alarm,
-        nospace_clear_delay: positive(flags.nospace_clear_delay),
-        confine_files: flags.confine_files,
-        console: flags.console,
-        console_writes: flags.console_writes,
-        public_prefix_metrics: flags.public_prefix_metrics,
-        memory_limit: default.memory_limit,
-        // The caller sets the two log fields from the logging setup.
-        rotated_log_files: Vec::new(),
-        audit_log: None,
-        root_password: None,
-        is_root_password_invalid: false,
-        leaves_root_to_script: false,
-        fsync: !flags.unsafe_no_fsync,
-        max_txn_ops: flags.max_txn_ops as usize,
-        max_request_bytes: flags.max_request_bytes as usize,
-        max_concurrent_streams: flags.max_concurrent_streams,
         keepalive: Keepalive {
-            interval: positive(flags.grpc_keepalive_interval),
-            timeout: positive(flags.grpc_keepalive_timeout),
             ping_interval_min: positive(flags.grpc_keepalive_min_time)
                 .filter(|_| settings.is_given("grpc_keepalive_min_time")),
+            ..unchecked.keepalive
         },
         auth_token: auth_token(&flags.auth_token)?,
-        auth_token_ttl: positive(Duration::from_secs(flags.auth_token_ttl)).unwrap_or(default.auth_token_ttl),
-        auth_min_password_length: flags.auth_min_password_length as usize,
         bcrypt_cost: bcrypt_cost(flags.bcrypt_cost),
         auto_compaction: auto_compaction(&flags.auto_compaction_mode, &flags.auto_compaction_retention)?,
         archive: archive::archive(flags)?,
-        watch_progress_notify_interval: positive(flags.watch_progress_notify_interval)
-            .unwrap_or(default.watch_progress_notify_interval)
-            .max(WATCH_PROGRESS_MIN),
-        warning_apply_duration: flags.warning_apply_duration,
-        warning_unary_request_duration: positive(flags.warning_unary_request_duration)
-            .unwrap_or(default.warning_unary_request_duration),
-        corrupt_check_time: positive(flags.corrupt_check_time),
-        compact_hash_check_time: flags.compact_hash_check_time,
         downgrade_check_time: match settings.given("downgrade_check_time") {
             Some(given) if given.text.starts_with('-') => DOWNGRADE_CHECK_MIN,
             _ => flags.downgrade_check_time,
         },
-        enable_grpc_gateway: flags.enable_grpc_gateway,
-        extensive_metrics: flags.metrics == "extensive",
         tracing: tracing(flags)?,
-        enable_pprof: flags.enable_pprof || flags.log_level == "debug",
-        cors: flags.cors.0.clone(),
-        host_whitelist: flags.host_whitelist.0.clone(),
-        feature_gates: flags.feature_gates.clone(),
+        ..unchecked
     })
 }
 
@@ -432,10 +362,6 @@ fn auto_compaction(mode: &str, retention: &str) -> Result<AutoCompaction, Invali
             period => Ok(AutoCompaction::Periodic(period)),
         },
     }
-}
-
-pub fn positive(duration: Duration) -> Option<Duration> {
-    (!duration.is_zero()).then_some(duration)
 }
 
 /// Returns the minimum time between automatic member replacements, or `None` for no limit.

@@ -16,8 +16,6 @@ mod file;
 mod help;
 mod hints;
 mod removed;
-mod table;
-mod value;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -31,8 +29,7 @@ use thiserror::Error;
 use tracing::{info, warn};
 
 pub use help::{USAGE, help};
-pub use table::{FLAGS, Flag, Flags, Support};
-pub use value::{ValueKind, parse_time, without_url_extras};
+pub use settings::flags::{FLAGS, Flag, Flags, Support, ValueKind, parse_time, without_url_extras};
 
 use crate::root_password::{PASSWORD, PASSWORD_FILE};
 use file::Setting;

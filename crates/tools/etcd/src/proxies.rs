@@ -12,12 +12,12 @@ use logging::Log;
 use logging::fields::json;
 use proxy::grpc_proxy::{self, Register};
 use proxy::{Discovery, ProxyError, client, gateway, tls};
+use settings::flags::{file, parse_time, positive};
 use tls::{Identity, Protocols, Suite, Trust, Version};
 use tracing::{info, warn};
 use types::go;
 
-use crate::config::{file, positive, tls_version, trust};
-use crate::flags::parse_time;
+use crate::config::{tls_version, trust};
 use crate::systemd::Systemd;
 
 /// Proxies of etcd.

@@ -342,7 +342,7 @@ fn variables() -> Told {
         "deploy/zeabur/keelson-3.yaml",
         "deploy/zeabur/keelson-5.yaml",
     ]);
-    let flags = read("crates/tools/etcd/src/flags/table.rs")?;
+    let flags = read("crates/member/settings/src/flags.rs")?;
     for file in files {
         for variable in variables_of(&read(file)?) {
             let flag = variable["ETCD_".len()..].to_ascii_lowercase();

@@ -11,10 +11,6 @@ mod hints;
 mod lz4;
 #[path = "../../../../crates/net/dialer/src/dns/message.rs"]
 mod message;
-#[path = "../../../../crates/tools/etcd/src/flags/table.rs"]
-mod table;
-#[path = "../../../../crates/tools/etcd/src/flags/value.rs"]
-mod value;
 
 use dialer::Service;
 use message::{Name, Query, RecordType};

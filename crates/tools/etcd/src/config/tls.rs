@@ -1,8 +1,7 @@
 //! TLS settings from the flags. Certificate files are not read here, because they are read afresh on each
 //! use.
 
-use std::path::PathBuf;
-
+use settings::flags::file;
 use settings::{Allowed, Identity, Protocols, Suite, SuiteError, Tls, TlsSettings, Trust, Version};
 
 use super::{Invalid, warn_adjusted};
@@ -60,12 +59,6 @@ pub(super) fn peer_tls(flags: &Flags) -> Result<Tls, Invalid> {
         client_cert_auth: flags.peer_client_cert_auth,
         checks_address: !flags.peer_skip_client_san_verification,
     })
-}
-
-/// Returns the path that a flag names, or `None` if the flag is empty. Templates set unneeded flags to an
-/// empty string.
-pub fn file(name: &str) -> Option<PathBuf> {
-    (!name.is_empty()).then(|| name.into())
 }
 
 /// Pairs a certificate file with its key file. As in etcd, a missing half is reported only when the pair is

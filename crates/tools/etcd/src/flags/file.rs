@@ -13,12 +13,11 @@
 use std::collections::{HashMap, HashSet};
 
 use granit_parser::{Event, Parser, ScalarStyle};
+use settings::flags::{FLAGS, Flag, ValueKind};
 use thiserror::Error;
 use types::go;
 
 use super::hints;
-use super::table::{FLAGS, Flag};
-use super::value::ValueKind;
 
 /// The size limit of a configuration file. Real files are a few kilobytes.
 pub const BYTES_MAX: u64 = 1 << 20;

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use super::table::{FLAGS, Support};
+use settings::flags::{FLAGS, Support};
 
 /// The usage text. It lists the commands, but not the flags.
 pub const USAGE: &str = "\

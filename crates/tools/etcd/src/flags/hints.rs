@@ -3,10 +3,8 @@
 
 use std::time::Duration;
 
+use settings::flags::{FLAGS, Flag, ValueKind};
 use types::go;
-
-use super::table::{FLAGS, Flag};
-use super::value::ValueKind;
 
 const CARRIAGE_RETURN: &str =
     "it ends with a carriage return; save the script or file with Unix line endings";

@@ -8,7 +8,7 @@ use super::{FLAGS, Flag, Support};
 /// The page's path, relative to this crate's directory, where Cargo runs the tests.
 const PAGE: &str = "../../../docs/reference/flags.md";
 /// The text before this line is written by hand.
-const MARK: &str = "<!-- The rest of this page is generated from crates/tools/etcd/src/flags/table.rs. -->\n";
+const MARK: &str = "<!-- The rest of this page is generated from crates/member/settings/src/flags.rs. -->\n";
 
 #[test]
 fn flags_page_is_up_to_date() {

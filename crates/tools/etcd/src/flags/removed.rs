@@ -10,8 +10,7 @@
 //! member has data.
 
 use settings::Gate;
-
-use super::table::Flag;
+use settings::flags::Flag;
 
 /// Flags that are accepted and silently ignored, with or without `=value`.
 pub const IGNORED: [&str; 15] = [

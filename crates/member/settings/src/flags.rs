@@ -2,13 +2,16 @@
 //!
 //! Each line has a flag's field in [`Flags`], its type, its default, whether it has an effect, and its help
 //! text. The rest is derived from these: the name on the command line (with dashes for underscores), the name
-//! of the variable (`ETCD_` and capitals), the parser (the type's [`Value`]), and the text of `--help`.
+//! of the variable (`ETCD_` and capitals), the parser (the type's `Value`), and the text of `--help`.
+
+mod value;
 
 use std::time::Duration;
 
-use settings::{ClusterState, Gates, Url};
+use crate::{ClusterState, Gates, NameSet, Url};
+use value::{DiscoveryFallback, Origins, V2Deprecation, Value};
 
-use super::value::{DiscoveryFallback, Hosts, Origins, V2Deprecation, Value, ValueKind};
+pub use value::{ValueKind, file, parse_time, positive, without_url_extras};
 
 /// Whether a flag has an effect in Keelson.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -260,7 +263,7 @@ flags! {
     tls_min_version: String = "TLS1.2", Served, "Minimum TLS version: TLS1.2 or TLS1.3.";
     tls_max_version: String = "", Served, "Maximum TLS version: TLS1.2 or TLS1.3.";
     cors: Origins = "*", Served, "Allowed CORS origins; * or empty for all.";
-    host_whitelist: Hosts = "*", Served, "Allowed Host headers of plain HTTP requests; * or empty for all.";
+    host_whitelist: NameSet = "*", Served, "Allowed Host headers of plain HTTP requests; * or empty for all.";
 }
 "Auth" {
     auth_token: String = "simple", Served, "Token type: 'simple', or jwt,sign-method=METHOD,priv-key=FILE,pub-key=FILE,ttl=DURATION; empty disables logins.";

@@ -1,9 +1,11 @@
 //! Types of flag values, parsed as Go parses them.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
-use settings::{ClusterState, Gates, NameSet, Url};
 use types::go::{self, NumberError};
+
+use crate::{ClusterState, Gates, NameSet, Url};
 
 /// Type of a value, which decides how a configuration file spells it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +55,12 @@ impl Value for String {
     fn parse(text: &str) -> Result<Self, String> {
         Ok(text.to_owned())
     }
+}
+
+/// Returns the path that a flag names, or `None` if the flag is empty. Templates set unneeded flags to an
+/// empty string.
+pub fn file(name: &str) -> Option<PathBuf> {
+    (!name.is_empty()).then(|| name.into())
 }
 
 fn number_error(error: NumberError) -> String {
@@ -111,6 +119,11 @@ pub fn parse_time(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Returns `None` for 0, with which a flag switches something off or selects its default.
+pub fn positive(duration: Duration) -> Option<Duration> {
+    (!duration.is_zero()).then_some(duration)
+}
+
 impl Value for Vec<String> {
     const KIND: ValueKind = ValueKind::List;
 
@@ -163,14 +176,11 @@ impl Value for Origins {
 }
 
 /// Allowed host names: see [`NameSet::hosts`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Hosts(pub NameSet);
-
-impl Value for Hosts {
+impl Value for NameSet {
     const KIND: ValueKind = ValueKind::TextOrDefault;
 
     fn parse(text: &str) -> Result<Self, String> {
-        Ok(Hosts(NameSet::hosts(text)))
+        Ok(NameSet::hosts(text))
     }
 }
 
