@@ -9,7 +9,7 @@ use store::Tables;
 use types::Revision;
 
 use crate::import::{ImportError, ImportFile, LogPosition};
-use crate::{AUTH_REVISION, CONSISTENT_INDEX, KEY_BUCKET};
+use crate::{AUTH_REVISION, CONSISTENT_INDEX};
 
 /// A bbolt file whose rows have been checked.
 pub struct Database {
@@ -25,13 +25,7 @@ impl Database {
         let source = ImportFile::open(disk, path)?;
         let mut tables = source.tables()?;
         let mut commit = source.take_commit(&mut tables, &LogPosition::default())?;
-        let mut last = Revision::default();
-        for row in source.rows(KEY_BUCKET)? {
-            let (key, kv) = row?;
-            last =
-                if kv.is_empty() { source.skipped(&key, last)? } else { source.change(&key, &kv, last)?.0 };
-        }
-        commit.revision = commit.revision.max(last.main).max(commit.compact_revision);
+        source.read_changes(&mut commit, &mut |_, _| {}, |_, _, _| Ok(()))?;
         Ok(Database { source, commit, tables })
     }
 

@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use disk::Disk;
-use mvcc::{Change, HashKv, KeyIndex, KvFields, Mvcc, RangeError, ReadError, RestoredChange, Values, Wait};
+use mvcc::{Change, HashKv, KeyIndex, Mvcc, RangeError, ReadError, Values, Wait};
 use thiserror::Error;
 use types::Revision;
 
 use crate::KEY_BUCKET;
-use crate::import::{ImportError, ImportFile, LogPosition, OnProgress, row_bytes};
+use crate::import::{ImportError, ImportFile, LogPosition, OnProgress};
 
 /// Why the keys could not be hashed.
 #[derive(Debug, Error)]
@@ -40,29 +40,15 @@ pub fn hash_kv(
 /// Builds the key index of a file. The values stay in the file, which the result keeps open.
 pub fn open_keys(disk: &dyn Disk, path: &Path, report: OnProgress<'_>) -> Result<Arc<Mvcc>, ImportError> {
     let source = ImportFile::open(disk, path)?;
-    let commit = source.take_commit(&mut source.tables()?, &LogPosition::default())?;
+    let mut commit = source.take_commit(&mut source.tables()?, &LogPosition::default())?;
     let compacted = commit.compact_revision;
     let (mut index, mut dropped) = (KeyIndex::new(), Vec::new());
-    let (mut read, mut last, mut bump_row) = (0, Revision::default(), None);
-    for row in source.rows(KEY_BUCKET)? {
-        let (key, kv) = row?;
-        read += row_bytes(&key, &kv);
-        report(read, source.bytes());
-        if kv.is_empty() {
-            last = source.skipped(&key, last)?;
-            bump_row = Some(last);
-            continue;
-        }
-        let (rev, tombstone) = source.change(&key, &kv, last)?;
-        let fields = KvFields::parse(&kv).map_err(|_| source.damaged(KEY_BUCKET, &key, "not a KeyValue"))?;
-        let change =
-            RestoredChange { rev, create_rev: fields.create_rev, version: fields.version, tombstone };
-        index.restore(fields.key, change, compacted, &mut dropped);
+    let bump_row = source.read_changes(&mut commit, report, |change, key, _| {
+        index.restore(key, change, compacted, &mut dropped);
         dropped.clear();
-        last = rev;
-    }
-    let current = commit.revision.max(last.main).max(compacted);
-    let mvcc = Mvcc::new(index, Arc::new(FileValues(source)), current, compacted);
+        Ok(())
+    })?;
+    let mvcc = Mvcc::new(index, Arc::new(FileValues(source)), commit.revision, compacted);
     mvcc.set_bump_row(bump_row);
     Ok(mvcc)
 }

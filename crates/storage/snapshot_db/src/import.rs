@@ -14,11 +14,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use disk::Disk;
-use mvcc::{BUMP_ROW, Batch, KvFields, Table};
+use mvcc::{BUMP_ROW, Batch, KvFields, RestoredChange, Table};
 use proto::raftpb::ConfState;
 use proto::storepb::Commit;
 use state_machine::Member;
-use store::{Load, LoadError, Loaded, OpenError, Options, Store, Tables};
+use store::{LoadError, Loaded, OpenError, Options, Store, Tables};
 use types::{Index, Revision, Term};
 
 use crate::conf_state;
@@ -173,7 +173,10 @@ pub fn load<'a>(
     let mut commit = source.take_commit(&mut tables, position)?;
     source.correct_members(&mut tables, &commit, position)?;
     let mut load = store.load()?;
-    let bump_row = source.copy_changes(&mut commit, &mut load)?;
+    let bump_row = source.read_changes(&mut commit, &mut |_, _| {}, |change, _, kv| {
+        load.push_change(change.rev, change.tombstone, kv)?;
+        Ok(())
+    })?;
     let meta = tables.entry(Table::Meta).or_default();
     meta.extend(bump_row.map(|row| (BUMP_ROW.into(), Bytes::copy_from_slice(&row.to_bolt_key()))));
     let mut batch = Batch::default();
@@ -378,39 +381,49 @@ impl ImportFile {
         }
     }
 
-    /// Copies all changes, and sets the commit's revision. That is the revision of the last change, or the
-    /// compact revision if that is later. Returns the last row of `--bump-revision`. Earlier ones need not be
-    /// kept, because etcd's compaction removes them.
-    fn copy_changes(
+    /// Checks all rows of bucket `key`, and calls `visit` with each change, its key and its `KeyValue`.
+    ///
+    /// Sets the commit's revision. That is the revision of the last change, or the compact revision if that
+    /// is later. Returns the last row of `--bump-revision`. Earlier ones need not be kept, because etcd's
+    /// compaction removes them.
+    pub fn read_changes(
         &self,
         commit: &mut Commit,
-        load: &mut Load<'_>,
+        report: OnProgress<'_>,
+        mut visit: impl FnMut(RestoredChange, &[u8], &Bytes) -> Result<(), ImportError>,
     ) -> Result<Option<Revision>, ImportError> {
-        let (mut last, mut bump_row) = (Revision::default(), None);
+        let (mut read, mut last, mut bump_row) = (0, Revision::default(), None);
         for row in self.rows(KEY_BUCKET)? {
             let (key, kv) = row?;
+            read += row_bytes(&key, &kv);
+            report(read, self.bytes());
             if kv.is_empty() {
                 last = self.skipped(&key, last)?;
                 bump_row = Some(last);
                 continue;
             }
-            let (rev, tombstone) = self.change(&key, &kv, last)?;
-            load.push_change(rev, tombstone, &kv)?;
-            last = rev;
+            let (change, changed_key) = self.change(&key, &kv, last)?;
+            last = change.rev;
+            visit(change, changed_key, &kv)?;
         }
         commit.revision = commit.revision.max(last.main).max(commit.compact_revision);
         Ok(bump_row)
     }
 
     /// Checks a row of bucket `key` that skips revisions, and returns the last one that it skips.
-    pub fn skipped(&self, key: &Bytes, last: Revision) -> Result<Revision, ImportError> {
+    fn skipped(&self, key: &Bytes, last: Revision) -> Result<Revision, ImportError> {
         Revision::from_bolt_key(key)
             .filter(|revision| *revision > last && key.len() == 17)
             .ok_or_else(|| self.damaged(KEY_BUCKET, key, "revision out of order"))
     }
 
-    /// Checks a row of bucket `key` with a change. Returns its revision, and whether it is a tombstone.
-    pub fn change(&self, key: &Bytes, kv: &Bytes, last: Revision) -> Result<(Revision, bool), ImportError> {
+    /// Checks a row of bucket `key` with a change. Returns the change, and the key that it changes.
+    fn change<'a>(
+        &self,
+        key: &Bytes,
+        kv: &'a Bytes,
+        last: Revision,
+    ) -> Result<(RestoredChange, &'a [u8]), ImportError> {
         let damaged = |what| self.damaged(KEY_BUCKET, key, what);
         let rev = Revision::from_bolt_key(key).ok_or_else(|| damaged("invalid revision"))?;
         let tombstone = match key.get(17) {
@@ -425,6 +438,8 @@ impl ImportFile {
         if fields.key.is_empty() || (!tombstone && fields.mod_rev != rev.main) {
             return Err(damaged("the KeyValue belongs to another revision"));
         }
-        Ok((rev, tombstone))
+        let change =
+            RestoredChange { rev, create_rev: fields.create_rev, version: fields.version, tombstone };
+        Ok((change, fields.key))
     }
 }
