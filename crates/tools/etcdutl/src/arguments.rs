@@ -68,7 +68,7 @@ pub enum Command {
         target_version: String,
         /// Ignore log entries that the release does not know.
         #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false",
-              action = ArgAction::Set, value_parser = go_bool, hide_default_value = true)]
+              action = ArgAction::Set, value_parser = cli::boolean, hide_default_value = true)]
         force: bool,
     },
     /// Converts a data directory between the formats of etcd and Keelson (Keelson)
@@ -185,17 +185,42 @@ pub struct ArchiveRestore {
     pub output: Option<PathBuf>,
     /// Do nothing if the data directory has a member's data, the other members run, or the archive is empty.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false",
-          action = ArgAction::Set, value_parser = go_bool, hide_default_value = true, conflicts_with = "output")]
+          action = ArgAction::Set, value_parser = cli::boolean, hide_default_value = true, conflicts_with = "output")]
     pub if_empty: bool,
     #[command(flatten)]
     pub member: NewMember,
 }
 
+// `--output` conflicts with this group. clap does not fill the group of a struct with a flattened field.
 #[derive(Args, Debug)]
+#[group(args = ["data_dir", "wal_dir", "initial_cluster", "initial_cluster_token", "initial_advertise_peer_urls", "name",
+                "skip_hash_check", "initial_memory_map_size", "bump_revision", "mark_compacted"])]
 pub struct NewMember {
     /// The new data directory. The default is NAME.etcd.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub data_dir: String,
+    #[command(flatten)]
+    pub bootstrap: Bootstrap,
+    /// Accept a file without a checksum, such as one copied from a data directory.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false",
+          action = ArgAction::Set, value_parser = cli::boolean, hide_default_value = true)]
+    pub skip_hash_check: bool,
+    /// Accepted for compatibility. The file is not mapped into memory.
+    #[arg(long, default_value = "10737418240", hide = true)]
+    pub initial_memory_map_size: u64,
+    /// Increase the revision by this number, so that no revision is used twice.
+    #[arg(long, default_value = "0")]
+    pub bump_revision: u64,
+    /// Mark all earlier revisions as compacted, so that watches of the old cluster end.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false",
+          action = ArgAction::Set, value_parser = cli::boolean, hide_default_value = true)]
+    pub mark_compacted: bool,
+}
+
+// The flags with which both a restore and a recovery describe the new member and its cluster.
+#[derive(Args, Debug)]
+#[group(skip)]
+pub struct Bootstrap {
     /// The directory of the raft log, if it is not in the data directory.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub wal_dir: String,
@@ -211,20 +236,6 @@ pub struct NewMember {
     /// The name of the member.
     #[arg(long, default_value = "default")]
     pub name: String,
-    /// Accept a file without a checksum, such as one copied from a data directory.
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false",
-          action = ArgAction::Set, value_parser = go_bool, hide_default_value = true)]
-    pub skip_hash_check: bool,
-    /// Accepted for compatibility. The file is not mapped into memory.
-    #[arg(long, default_value = "10737418240", hide = true)]
-    pub initial_memory_map_size: u64,
-    /// Increase the revision by this number, so that no revision is used twice.
-    #[arg(long, default_value = "0")]
-    pub bump_revision: u64,
-    /// Mark all earlier revisions as compacted, so that watches of the old cluster end.
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false",
-          action = ArgAction::Set, value_parser = go_bool, hide_default_value = true)]
-    pub mark_compacted: bool,
 }
 
 #[derive(Args, Debug)]
@@ -254,21 +265,8 @@ pub struct Recover {
     /// The data directory to create. Without it, the sources are only compared.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub data_dir: String,
-    /// The directory of the raft log, if it is not in the data directory.
-    #[arg(long, default_value = "", hide_default_value = true)]
-    pub wal_dir: String,
-    /// All members of the new cluster.
-    #[arg(long, default_value = "default=http://localhost:2380")]
-    pub initial_cluster: String,
-    /// Token that distinguishes the new cluster from others.
-    #[arg(long, default_value = "etcd-cluster")]
-    pub initial_cluster_token: String,
-    /// Peer URLs of this member.
-    #[arg(long, default_value = "http://localhost:2380")]
-    pub initial_advertise_peer_urls: String,
-    /// The name of the member.
-    #[arg(long, default_value = "default")]
-    pub name: String,
+    #[command(flatten)]
+    pub bootstrap: Bootstrap,
     /// Number by which revisions are increased. All earlier ones are marked as compacted.
     #[arg(long, default_value = "1000000000")]
     pub bump_revision: u64,
@@ -287,10 +285,6 @@ pub enum Layout {
 
 fn version(text: &str) -> Result<Version, String> {
     Version::parse(text).ok_or_else(|| "a version is X.Y or X.Y.Z".into())
-}
-
-fn go_bool(text: &str) -> Result<bool, String> {
-    go::parse_bool(text).ok_or_else(|| format!("{text:?} is neither true nor false"))
 }
 
 fn go_int(text: &str) -> Result<i64, String> {

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use data_dir::source::read_member;
 
-use crate::arguments::{Backup, NewMember, Restore};
+use crate::arguments::{Backup, Bootstrap, NewMember, Restore};
 use crate::database::scratch;
 use crate::{Failure, restore_backup};
 
@@ -33,11 +33,13 @@ pub fn run(backup: Backup) -> Result<String, Failure> {
         file: vec![read.file],
         member: NewMember {
             data_dir: backup.backup_dir,
-            wal_dir: backup.backup_wal_dir,
-            name: NAME.to_owned(),
-            initial_cluster: format!("{NAME}={PEER_URL}"),
-            initial_cluster_token: "etcd-cluster".to_owned(),
-            initial_advertise_peer_urls: PEER_URL.to_owned(),
+            bootstrap: Bootstrap {
+                wal_dir: backup.backup_wal_dir,
+                name: NAME.to_owned(),
+                initial_cluster: format!("{NAME}={PEER_URL}"),
+                initial_cluster_token: "etcd-cluster".to_owned(),
+                initial_advertise_peer_urls: PEER_URL.to_owned(),
+            },
             skip_hash_check: true,
             initial_memory_map_size: 0,
             bump_revision: 0,

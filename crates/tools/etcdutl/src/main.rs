@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime};
 
-use arguments::{Arguments, Command, Layout, NewMember, Restore, Snapshot};
+use arguments::{Arguments, Bootstrap, Command, Layout, NewMember, Restore, Snapshot};
 use clap::error::{ContextKind, ErrorKind};
 use clap::{CommandFactory, FromArgMatches};
 use cli::output::Format;
@@ -370,7 +370,7 @@ fn set_aside(path: &Path) -> Result<String, Failure> {
 
 fn data_dir_of(flags: &NewMember) -> String {
     match flags.data_dir.as_str() {
-        "" => format!("{}.etcd", flags.name),
+        "" => format!("{}.etcd", flags.bootstrap.name),
         directory => directory.to_owned(),
     }
 }
@@ -378,15 +378,25 @@ fn data_dir_of(flags: &NewMember) -> String {
 fn restore_request(flags: NewMember, backup: PathBuf) -> Result<data_dir::restore::Restore, Failure> {
     Ok(data_dir::restore::Restore {
         backup,
-        data_dir: data_dir_of(&flags).into(),
+        skip_hash_check: flags.skip_hash_check,
+        bump_revision: Some(flags.bump_revision).filter(|bump| *bump > 0),
+        ..bootstrap_request(&data_dir_of(&flags), flags.bootstrap)?
+    })
+}
+
+/// Returns a request to create the member's data directory. The caller sets what to restore, and how.
+fn bootstrap_request(data_dir: &str, flags: Bootstrap) -> Result<data_dir::restore::Restore, Failure> {
+    Ok(data_dir::restore::Restore {
+        backup: PathBuf::new(),
+        data_dir: data_dir.into(),
         wal_dir: Some(flags.wal_dir).filter(|directory| !directory.is_empty()).map(PathBuf::from),
         name: flags.name,
         initial_cluster: parse_initial_cluster(&flags.initial_cluster).map_err(initial_cluster_failure)?,
         token: flags.initial_cluster_token,
         advertise_peer: Url::parse_list(&flags.initial_advertise_peer_urls)
             .map_err(initial_cluster_failure)?,
-        skip_hash_check: flags.skip_hash_check,
-        bump_revision: Some(flags.bump_revision).filter(|bump| *bump > 0),
+        skip_hash_check: false,
+        bump_revision: None,
         now: SystemTime::now(),
     })
 }

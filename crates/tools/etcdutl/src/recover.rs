@@ -8,12 +8,11 @@ use cli::output::Format;
 use data_dir::recover::{Completeness, RelatedCopies, lineages};
 use data_dir::restore;
 use data_dir::source::{Backup, RestoreSource};
-use initial_cluster::{Url, parse_initial_cluster};
 use serde_json::json;
 
 use crate::arguments::Recover;
 use crate::database::{check_no_stream, scratch, unused_log};
-use crate::{Failure, create_data_dir, initial_cluster_failure, print_before_failure};
+use crate::{Failure, bootstrap_request, create_data_dir, print_before_failure};
 
 /// A recovered cluster cannot continue the old archive: it has a new identity, and an archive accepts only
 /// clusters that were restored from it.
@@ -40,9 +39,7 @@ pub fn recover(flags: Recover, format: Format) -> Result<String, Failure> {
         ));
     }
     flags.sources.iter().try_for_each(|source| check_no_stream(source))?;
-    let initial_cluster = parse_initial_cluster(&flags.initial_cluster).map_err(initial_cluster_failure)?;
-    let advertise_peer =
-        Url::parse_list(&flags.initial_advertise_peer_urls).map_err(initial_cluster_failure)?;
+    let request = bootstrap_request(&flags.data_dir, flags.bootstrap)?;
 
     let scratch = scratch(&flags.data_dir)?;
     let sources = read_all(&flags.sources, scratch.path());
@@ -69,16 +66,11 @@ pub fn recover(flags: Recover, format: Format) -> Result<String, Failure> {
     if !flags.data_dir.is_empty() {
         let request = restore::Restore {
             backup: best.file.clone(),
-            data_dir: flags.data_dir.clone().into(),
-            wal_dir: Some(flags.wal_dir).filter(|dir| !dir.is_empty()).map(PathBuf::from),
-            name: flags.name,
-            initial_cluster,
-            token: flags.initial_cluster_token,
-            advertise_peer,
             // The hash was already checked when the source was read.
             skip_hash_check: true,
             bump_revision: Some(flags.bump_revision),
             now: SystemTime::now(),
+            ..request
         };
         create_data_dir(&request)?;
         created = Some((flags.data_dir, best.copy.revision.saturating_add_unsigned(flags.bump_revision)));

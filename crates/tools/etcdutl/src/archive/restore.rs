@@ -155,7 +155,7 @@ fn lacking_flag(
 ) -> Option<(&'static str, &'static str)> {
     let is_other_dir = |dir: &str| {
         let absolute = |it: &str| std::path::absolute(it).ok();
-        !dir.is_empty() && absolute(dir) != absolute(&format!("{}.etcd", member.name))
+        !dir.is_empty() && absolute(dir) != absolute(&format!("{}.etcd", member.bootstrap.name))
     };
     let has_several = |cluster: &str| {
         let names: BTreeSet<_> = cluster.split(',').filter_map(|it| Some(it.split_once('=')?.0)).collect();
@@ -163,9 +163,9 @@ fn lacking_flag(
     };
     if member.data_dir.is_empty() && is_other_dir(&variable("ETCD_DATA_DIR")) {
         Some(("--data-dir", "ETCD_DATA_DIR"))
-    } else if member.wal_dir.is_empty() && !variable("ETCD_WAL_DIR").is_empty() {
+    } else if member.bootstrap.wal_dir.is_empty() && !variable("ETCD_WAL_DIR").is_empty() {
         Some(("--wal-dir", "ETCD_WAL_DIR"))
-    } else if member.initial_cluster == "default=http://localhost:2380"
+    } else if member.bootstrap.initial_cluster == "default=http://localhost:2380"
         && has_several(&variable("ETCD_INITIAL_CLUSTER"))
     {
         Some(("--initial-cluster", "ETCD_INITIAL_CLUSTER"))
