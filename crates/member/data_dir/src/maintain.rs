@@ -67,8 +67,8 @@ pub enum Outcome {
 /// Frees the space of deleted and compacted data.
 pub fn defrag(data_dir: &Path, mut report: impl FnMut(u64, u64)) -> Result<Outcome, MaintainError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let database = go_database(&*disk, data_dir)?;
     let dir = DataDir::new(data_dir, None);
+    let database = go_database(&*disk, &dir)?;
     // The log may be elsewhere (`--wal-dir`), and can't be locked then. A running member is still detected,
     // because it has also locked its database or store.
     let has_log = exists(&*disk, &dir.wal())?;
@@ -79,9 +79,8 @@ pub fn defrag(data_dir: &Path, mut report: impl FnMut(u64, u64)) -> Result<Outco
             rewrite(&*disk, &db, &Change::Nothing, &mut report)
         }
         None => {
-            let path = data_dir.join("member/kv");
             let (store, _) =
-                Store::open(disk, path, store::Options::default()).map_err(StorageError::Store)?;
+                Store::open(disk, dir.store(), store::Options::default()).map_err(StorageError::Store)?;
             let before = store.size();
             store.rewrite_all(report)?;
             store.close()?;
@@ -102,10 +101,11 @@ pub fn migrate(data_dir: &Path, target: Version, force: bool) -> Result<Outcome,
         return Err(MaintainError::TooNew(name()));
     }
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let Some(db) = go_database(&*disk, data_dir)? else {
+    let dir = DataDir::new(data_dir, None);
+    let Some(db) = go_database(&*disk, &dir)? else {
         return Err(MaintainError::NativeLayout(data_dir.to_owned(), target));
     };
-    let mut log = lock_log(&disk, &DataDir::new(data_dir, None))?;
+    let mut log = lock_log(&disk, &dir)?;
     let version = (minor >= STORAGE_VERSION_SINCE).then(|| format!("{}.{}.0", target.major, target.minor));
     if snapshot_db::storage_version(&*disk, &db)? == version {
         return Ok(Outcome::Unchanged);
@@ -119,13 +119,12 @@ pub fn migrate(data_dir: &Path, target: Version, force: bool) -> Result<Outcome,
 }
 
 /// Returns the path of etcd's database, or `None` if the directory has Keelson's layout.
-fn go_database(disk: &dyn Disk, data_dir: &Path) -> Result<Option<PathBuf>, MaintainError> {
-    let member = data_dir.join("member");
-    let db = member.join("snap/db");
-    match (exists(disk, &member.join("kv"))?, exists(disk, &db)?) {
+fn go_database(disk: &dyn Disk, dir: &DataDir) -> Result<Option<PathBuf>, MaintainError> {
+    let db = dir.database();
+    match (exists(disk, &dir.store())?, exists(disk, &db)?) {
         (true, _) => Ok(None),
         (false, true) => Ok(Some(db)),
-        (false, false) => Err(MaintainError::NoDatabase(data_dir.to_owned())),
+        (false, false) => Err(MaintainError::NoDatabase(dir.path.clone())),
     }
 }
 
