@@ -58,7 +58,6 @@ const SHARDS: usize = 8;
 pub struct Sharded<T>([Padded<T>; SHARDS]);
 
 #[repr(align(64))]
-#[derive(Default)]
 struct Padded<T>(T);
 
 impl<T> Sharded<T> {
@@ -75,7 +74,7 @@ impl<T> Sharded<T> {
 
     /// The sum of what `read` returns for each value.
     pub fn sum(&self, read: impl Fn(&T) -> u64) -> u64 {
-        self.0.iter().map(|Padded(value)| read(value)).sum()
+        self.iter().map(read).sum()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &T> {
