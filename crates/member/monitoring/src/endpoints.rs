@@ -11,7 +11,6 @@ mod debug;
 pub mod health;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use auth::Principal;
 use call_middleware::audit::AuditRecord;
@@ -28,7 +27,7 @@ use settings::{Config, VERSION};
 use crate::member_status::MemberStatus;
 use crate::policy::{Decision, Denial, Distance, Grant, HttpCaller, Login, decide};
 use crate::request_checks::RequestChecks;
-use crate::response::refused;
+use crate::response::{json, refused};
 use crate::routes::Route;
 use crate::{console, insight, known_hosts, login};
 
@@ -42,8 +41,6 @@ struct Inner {
     metrics: Arc<Metrics>,
     config: Config,
     request_checks: RequestChecks,
-    /// Timeout for the read of a health check.
-    read_timeout: Duration,
 }
 
 impl HttpEndpoints {
@@ -54,7 +51,6 @@ impl HttpEndpoints {
             metrics,
             config: config.clone(),
             request_checks: RequestChecks::new(config),
-            read_timeout: config.request_timeout(),
         }))
     }
 
@@ -207,8 +203,7 @@ impl Inner {
             etcdcluster: or(self.member.cluster_version(), "not_decided"),
             storage: or(self.member.storage_version(), "unknown"),
         };
-        let body = serde_json::to_vec(&versions).expect("three texts are JSON");
-        typed(StatusCode::OK, "application/json", body)
+        json(&versions)
     }
 
     fn scrape(&self, grant: &Grant) -> HttpResponse {

@@ -6,7 +6,6 @@
 //! `/livez` (would a restart help?) and `/readyz` (can this member serve requests?) are sets of named checks.
 //! A request runs all checks of a set. Each check also has its own path.
 
-use bytes::Bytes;
 use connections::response::{HttpResponse, PLAIN, method_not_allowed, text, typed};
 use http::request::Parts;
 use http::{Method, StatusCode};
@@ -125,7 +124,7 @@ impl Inner {
     }
 
     async fn read(&self, linearizable: bool) -> Result<(), ErrorKind> {
-        tokio::time::timeout(self.read_timeout, self.member.probe(linearizable))
+        tokio::time::timeout(self.config.request_timeout(), self.member.probe(linearizable))
             .await
             .unwrap_or(Err(ErrorKind::Timeout))
     }
@@ -175,11 +174,10 @@ impl Inner {
             };
             lines.push_str(&line);
         }
-        let verbose = query.first("verbose").is_some();
-        match (failed, verbose) {
+        match (failed, query.first("verbose").is_some()) {
             (true, _) => text(StatusCode::SERVICE_UNAVAILABLE, lines + "\n"),
             (false, true) => text(StatusCode::OK, lines + "ok\n"),
-            (false, false) => text(StatusCode::OK, Bytes::from_static(b"ok\n")),
+            (false, false) => text(StatusCode::OK, "ok\n"),
         }
     }
 
