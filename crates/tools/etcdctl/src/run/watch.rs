@@ -58,11 +58,10 @@ fn request(watch: &Watch, default_words: &[OsString]) -> Result<WatchCreateReque
     };
     let range = match words {
         [key] if watch.prefix => ranges::under(&bytes(key)),
-        [key] => ranges::between(bytes(key), None),
         [_, _] if watch.prefix => {
             return Err(Failure::arguments("`range_end` and `--prefix` are mutually exclusive"));
         }
-        [key, end] => ranges::between(bytes(key), Some(end)),
+        [key] | [key, _] => ranges::between(bytes(key), words.get(1)),
         words => return Err(wrong_argument_count(words, 2, WRONG_NUMBER)),
     };
     Ok(WatchCreateRequest {
@@ -84,6 +83,10 @@ async fn follow(context: &Context, watcher: &mut Watcher, exec: &[OsString]) -> 
             return failure;
         }
     }
+    canceled()
+}
+
+fn canceled() -> Failure {
     Failure::new(ExitReason::Interrupted, "watch is canceled by the server")
 }
 
@@ -122,13 +125,12 @@ fn report_end(context: &Context, End { error, response }: End) -> Failure {
             if let Err(failure) = context.show(&Output::Watch(response)) {
                 return failure;
             }
-            let failure = Failure::new(ExitReason::Interrupted, "watch is canceled by the server");
             match error {
-                client::Error::Compacted { revision } => failure.advice(format!(
+                client::Error::Compacted { revision } => canceled().advice(format!(
                     "Revisions before {revision} are compacted: --rev={revision} is the first that can be \
                      watched."
                 )),
-                _ => failure,
+                _ => canceled(),
             }
         }
         other => other.into(),
