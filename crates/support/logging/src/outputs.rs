@@ -1,15 +1,15 @@
 //! Outputs of the log: standard output and error, files, and systemd's journal.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{Access, access};
 
 use crate::journal::{Journal, SOCKET};
 use crate::options::Options;
-use crate::rotation::{Rotated, Rotation};
+use crate::rotation::{Rotated, Rotation, open_to_append};
 use crate::severity::Severity;
 
 /// Permissions of a new log file, before the umask.
@@ -137,24 +137,18 @@ impl Destination {
     /// Opens the destination. `mode` gives the permissions of a newly created file, unless the file is
     /// rotated.
     pub(crate) fn open(&self, mode: u32) -> Result<Output, String> {
-        let open = |path: &String| {
-            OpenOptions::new()
-                .create(true)
-                .append(true)
-                .mode(mode)
-                .open(path)
-                .map_err(|error| format!("open {path}: {error}"))
-        };
+        let failed = |path: &str, error: io::Error| format!("open {path}: {error}");
         Ok(match self {
             Destination::Stderr => Output::Stream(Box::new(io::stderr())),
             Destination::Stdout => Output::Stream(Box::new(io::stdout())),
             Destination::Journal => Output::Journal(
                 Journal::connect(SOCKET.as_ref()).map_err(|error| format!("can't find journal ({error})"))?,
             ),
-            Destination::File(path) => Output::File(open(path)?),
+            Destination::File(path) => {
+                Output::File(open_to_append(path.as_ref(), mode).map_err(|error| failed(path, error))?)
+            }
             Destination::Rotated(path, rotation) => Output::Rotated(
-                Rotated::open(path.into(), rotation.clone())
-                    .map_err(|error| format!("open {path}: {error}"))?,
+                Rotated::open(path.into(), rotation.clone()).map_err(|error| failed(path, error))?,
             ),
         })
     }

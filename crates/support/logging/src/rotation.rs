@@ -137,7 +137,7 @@ impl Rotated {
             ErrorKind::AlreadyExists => rustix::io::Errno::NOTDIR.into(),
             _ => error,
         })?;
-        let file = open(&path, 0o600)?;
+        let file = open_to_append(&path, 0o600)?;
         let zone = if rotation.localtime {
             // Read now, because the process may later lose access to the time zone files.
             TimeZone::system()
@@ -176,7 +176,7 @@ impl Rotated {
     fn rotate(&mut self, now: Timestamp) -> io::Result<()> {
         let mode = self.file.metadata()?.permissions().mode();
         fs::rename(&self.path, self.free_name(now)?)?;
-        self.file = open(&self.path, mode)?;
+        self.file = open_to_append(&self.path, mode)?;
         Ok(())
     }
 
@@ -204,7 +204,7 @@ impl Rotated {
     }
 }
 
-fn open(path: &Path, mode: u32) -> io::Result<File> {
+pub fn open_to_append(path: &Path, mode: u32) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).mode(mode).open(path)
 }
 
