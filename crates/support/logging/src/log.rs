@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::io;
 use std::panic::PanicHookInfo;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use parking_lot::Mutex;
 use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::Interest;
@@ -167,11 +167,6 @@ impl Log {
         }));
     }
 
-    fn sink(&self) -> MutexGuard<'_, Sink> {
-        // Ignore poisoning: a thread that panicked while writing leaves no harmful state behind.
-        self.sink.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
-    }
-
     /// Whether this log statement's level is enabled. Libraries need at least `warn`. They are recognized by
     /// their absolute source paths, since the workspace's own files are compiled with relative paths.
     fn admits(&self, metadata: &Metadata<'_>) -> bool {
@@ -215,7 +210,7 @@ impl Subscriber for Log {
         if severity < self.min_severity {
             return;
         }
-        let Some(left_out) = self.sink().admits(metadata.callsite(), now.as_secs()) else {
+        let Some(left_out) = self.sink.lock().admits(metadata.callsite(), now.as_secs()) else {
             return;
         };
         if left_out > 0 {
@@ -225,7 +220,7 @@ impl Subscriber for Log {
             Format::Json => line.json(severity.name(), now),
             Format::Console => line.console(severity.name(), now),
         };
-        for output in &mut self.sink().outputs {
+        for output in &mut self.sink.lock().outputs {
             // If writing the log fails, there is nowhere left to report that.
             let _ = output.write_line(severity, &line);
         }
@@ -276,7 +271,7 @@ mod tests {
         struct Shared(Arc<Mutex<Vec<u8>>>);
         impl Write for Shared {
             fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-                self.0.lock().unwrap().write(bytes)
+                self.0.lock().write(bytes)
             }
             fn flush(&mut self) -> io::Result<()> {
                 Ok(())
@@ -285,7 +280,7 @@ mod tests {
         let written = Shared::default();
         let log = Log::to(min_severity, format, vec![Output::Stream(Box::new(written.clone()))]);
         tracing::subscriber::with_default(log, logs);
-        let text = String::from_utf8(written.0.lock().unwrap().clone()).unwrap();
+        let text = String::from_utf8(written.0.lock().clone()).unwrap();
         text.lines().map(str::to_owned).collect()
     }
 

@@ -3,10 +3,12 @@
 //! A line is dropped if the queue is full or the write fails. Dropped lines are counted, and their number is
 //! written to the output as soon as it accepts writes again, so that a reader sees the gap.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{io, mem};
+
+use parking_lot::{Condvar, Mutex};
 
 use crate::line::timestamp;
 use crate::outputs::{Destination, Output};
@@ -58,7 +60,7 @@ impl QueuedLog {
     /// Starts the writer thread, unless it is already running. The thread inherits the caller's restrictions
     /// on file access.
     pub fn start(self: &Arc<Self>) -> io::Result<()> {
-        let Some(output) = self.queue().output.take() else {
+        let Some(output) = self.queue.lock().output.take() else {
             return Ok(());
         };
         let writer = Writer { log: self.clone(), output, gap: 0, has_failed: false };
@@ -68,7 +70,7 @@ impl QueuedLog {
 
     /// Adds a line, which ends with a line feed.
     pub fn add(&self, line: String) {
-        let mut queue = self.queue();
+        let mut queue = self.queue.lock();
         if queue.bytes + line.len() > QUEUE_BYTES_MAX {
             queue.overflow += 1;
             self.dropped.fetch_add(1, Relaxed);
@@ -83,7 +85,7 @@ impl QueuedLog {
 
     /// Waits until the queue is empty, at most for this time.
     pub fn flush(&self, timeout: Duration) {
-        drop(self.emptied.wait_timeout_while(self.queue(), timeout, |queue| queue.bytes > 0));
+        self.emptied.wait_while_for(&mut self.queue.lock(), |queue| queue.bytes > 0, timeout);
     }
 
     pub fn written(&self) -> u64 {
@@ -92,10 +94,6 @@ impl QueuedLog {
 
     pub fn dropped(&self) -> u64 {
         self.dropped.load(Relaxed)
-    }
-
-    fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -136,15 +134,14 @@ impl Writer {
                     let _ = self.report_gap();
                 }
             }
-            self.log.queue().bytes -= lines.iter().map(String::len).sum::<usize>();
+            self.log.queue.lock().bytes -= lines.iter().map(String::len).sum::<usize>();
             self.log.emptied.notify_all();
         }
     }
 
     fn next_batch(&self) -> (Vec<String>, u64) {
-        let is_idle = |queue: &mut Queue| queue.lines.is_empty() && queue.overflow == 0;
-        let queue = self.log.added.wait_while(self.log.queue(), is_idle);
-        let mut queue = queue.unwrap_or_else(PoisonError::into_inner);
+        let mut queue = self.log.queue.lock();
+        self.log.added.wait_while(&mut queue, |queue| queue.lines.is_empty() && queue.overflow == 0);
         (mem::take(&mut queue.lines), mem::take(&mut queue.overflow))
     }
 
@@ -187,7 +184,7 @@ mod tests {
 
     impl Write for File {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            let (content, room) = &mut *self.0.lock().unwrap();
+            let (content, room) = &mut *self.0.lock();
             let length = bytes.len().min(*room - content.len());
             content.push_str(std::str::from_utf8(&bytes[..length]).unwrap());
             Ok(length)
@@ -210,7 +207,7 @@ mod tests {
                 Ok(gap) => gap["dropped"].to_string(),
                 Err(_) => line.chars().take(8).collect(),
             };
-            self.0.lock().unwrap().0.lines().map(short).collect()
+            self.0.lock().0.lines().map(short).collect()
         }
     }
 
@@ -261,7 +258,7 @@ mod tests {
             log.add(line.into());
         }
         log.flush(LONG);
-        file.0.lock().unwrap().1 = usize::MAX;
+        file.0.lock().1 = usize::MAX;
         log.add("fourth\n".into());
         log.flush(LONG);
         assert_eq!(file.lines(), ["first", "sec", "2", "fourth"]);
