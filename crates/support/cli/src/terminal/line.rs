@@ -82,15 +82,12 @@ pub fn display_width(text: &str) -> usize {
 
 /// Pads `text` to exactly `width` columns. Text that is too long is cut and ends with `…`.
 pub fn pad(text: &str, width: usize) -> String {
-    let text = escape(text);
-    let missing = width.saturating_sub(display_width(&text));
-    if display_width(&text) <= width {
-        format!("{text}{}", " ".repeat(missing))
-    } else {
-        let short = format!("{}…", cut(&text, width.saturating_sub(1)));
-        let missing = width.saturating_sub(display_width(&short));
-        format!("{short}{}", " ".repeat(missing))
+    let mut text = escape(text);
+    if display_width(&text) > width {
+        text = format!("{}…", cut(&text, width.saturating_sub(1)));
     }
+    let missing = width.saturating_sub(display_width(&text));
+    text + &" ".repeat(missing)
 }
 
 /// Right-aligns `text` in `width` columns, for numbers. Text that is too long is not cut.
