@@ -38,6 +38,7 @@ impl Connection {
 
     /// Connects from a certain address of this machine.
     pub async fn connect_from(address: &str, from: IpAddr, window: u32) -> io::Result<Self> {
+        #[allow(clippy::disallowed_methods, reason = "this socket is bound before it connects")]
         let to = tokio::net::lookup_host(address).await?.next();
         let socket = TcpSocket::new_v4()?;
         socket.bind((from, 0).into())?;

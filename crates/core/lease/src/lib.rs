@@ -5,9 +5,9 @@
 //! knows (the clock):
 //!
 //! ```text
-//!   Facts   id -> granted TTL, checkpointed remaining TTL      every member, changed only by apply
-//!           attached keys, both ways                           (a function of the log)
-//!   Clock   id -> deadline, queue of deadlines                 the leader only, rebuilt on promotion
+//!   LeaseTable  id -> granted TTL, checkpointed remaining TTL      every member, changed only by apply
+//!               attached keys, both ways                           (a function of the log)
+//!   Clock       id -> deadline, queue of deadlines                 the leader only, rebuilt on promotion
 //! ```
 //!
 //! Nothing expires by itself: the leader finds that a deadline has passed and **proposes** a revoke. The

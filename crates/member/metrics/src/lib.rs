@@ -410,7 +410,7 @@ impl Metrics {
             (
                 &self.memory_limit,
                 "keelson_memory_limit_bytes",
-                "The memory limit of this member's cgroup at its start.",
+                "The memory limit of this member's cgroup.",
             ),
             (
                 &self.store_damaged,

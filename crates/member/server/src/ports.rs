@@ -16,7 +16,7 @@ mod serve;
 mod tests;
 
 pub use error::ListenError;
-pub use listeners::{Listener, Listeners, check};
+pub use listeners::{Listeners, check};
 pub use peer_endpoints::PeerEndpoints;
 pub use router::{PeerRoutes, Router};
 pub use secure::make_auto_tls_certificates;

@@ -27,7 +27,7 @@ use crate::{Client, Error, KeepAlive};
 /// let lock = session.lock("jobs/nightly").await?;
 /// tokio::select! {
 ///     () = work() => {}
-///     error = session.ended() => eprintln!("the lock may be somebody else's now: {error}"),
+///     error = session.ended() => eprintln!("the lock may belong to another client now: {error}"),
 /// }
 /// lock.unlock().await?;
 /// session.close().await

@@ -186,7 +186,7 @@ impl Drop for ConnectionRuntime {
 #[cfg(test)]
 mod tests {
     use std::future::poll_fn;
-    use std::sync::mpsc::channel;
+    use std::sync::mpsc::sync_channel;
     use std::thread::current;
 
     use super::*;
@@ -194,7 +194,7 @@ mod tests {
     #[test]
     fn connection_with_large_output_continues_on_another_thread() {
         let runtimes = ConnectionRuntimes::start(1, 1, || ()).unwrap();
-        let (threads, served_on) = channel();
+        let (threads, served_on) = sync_channel(64);
         let mut outputs = [false, true, true, false].into_iter();
         runtimes.spawn_connection(poll_fn(move |context| {
             threads.send(current().name().unwrap().to_owned()).unwrap();

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   leader                                                     follower
-//!   Source ── part, part, … ──► POST /keelson/changes ──► Received ──► member/kv/received/
+//!   sender ── part, part, … ──► POST /keelson/changes ──► Received ──► member/kv/received/
 //!          ── end: tables, live changes, MsgSnap ─────►      │ check
 //!          ◄── the next revision that the follower lacks ────┘
 //!                                          raft accepts the message ──► Received::load ──► store

@@ -34,7 +34,7 @@ use std::time::Duration;
 #[cfg(target_os = "linux")]
 use rustix::process::{Signal, set_parent_process_death_signal};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::mpsc::Receiver;
 use tokio::time::{MissedTickBehavior, interval};
 
 use cluster::Cluster;
@@ -140,7 +140,7 @@ async fn control(
     cluster: &mut Cluster,
     screen: &mut Screen,
     mut writer: Writer,
-    mut news: UnboundedReceiver<String>,
+    mut news: Receiver<String>,
 ) -> Result<(), String> {
     let mut inputs = read_input(screen.is_terminal(), cluster.members().len());
     let mut ticks = interval(POLL_INTERVAL);

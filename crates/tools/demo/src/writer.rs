@@ -8,13 +8,16 @@ use std::time::Duration;
 use client::{Client, Config, Error, prefix_end};
 use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest};
 use settings::{TlsSettings, Trust};
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use types::ErrorKind;
 
 use crate::erase::erase_and_restore;
 use crate::plan::DemoPlan;
+
+/// Further messages are dropped while the screen has not taken this many.
+const UNREAD_NEWS_MAX: usize = 64;
 
 /// The prefix of all keys that the demo writes.
 const PREFIX: &str = "demo/";
@@ -29,15 +32,15 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct Writer {
     config: Config,
-    news: UnboundedSender<String>,
+    news: Sender<String>,
     constant: Option<JoinHandle<()>>,
     job: Option<JoinHandle<()>>,
 }
 
 impl Writer {
     /// Creates the writer, and a receiver for its messages to the user.
-    pub fn new(plan: &DemoPlan) -> (Self, UnboundedReceiver<String>) {
-        let (news, receiver) = unbounded_channel();
+    pub fn new(plan: &DemoPlan) -> (Self, Receiver<String>) {
+        let (news, receiver) = channel(UNREAD_NEWS_MAX);
         let endpoints = plan.planned_members.iter().map(|member| plan.endpoint(member));
         let config = Config {
             tls: plan
@@ -58,7 +61,7 @@ impl Writer {
             let (config, news) = (self.config.clone(), self.news.clone());
             self.constant = Some(tasks::spawn(async move {
                 if let Err(error) = write_constantly(config).await {
-                    let _ = news.send(format!("the demo can't write: {error}"));
+                    let _ = news.try_send(format!("the demo can't write: {error}"));
                 }
             }));
         }
@@ -73,7 +76,7 @@ impl Writer {
     /// Deletes all keys, and gets them back from the archive.
     pub fn erase(&mut self) {
         let (config, news) = (self.config.clone(), self.news.clone());
-        let report = move |text| drop(news.send(text));
+        let report = move |text| drop(news.try_send(text));
         self.begin("get the keys back", async move {
             erase_and_restore(Client::connect(config).await?, report).await
         });
@@ -83,12 +86,12 @@ impl Writer {
     fn begin(&mut self, what: &'static str, job: impl Future<Output = Result<(), Error>> + Send + 'static) {
         let news = self.news.clone();
         if self.job.as_ref().is_some_and(|job| !job.is_finished()) {
-            let _ = news.send("the demo is still filling the store or restoring keys".to_owned());
+            let _ = news.try_send("the demo is still filling the store or restoring keys".to_owned());
             return;
         }
         self.job = Some(tasks::spawn(async move {
             if let Err(error) = job.await {
-                let _ = news.send(format!("the demo can't {what}: {error}"));
+                let _ = news.try_send(format!("the demo can't {what}: {error}"));
             }
         }));
     }
@@ -103,9 +106,9 @@ async fn write_constantly(config: Config) -> Result<(), Error> {
     }
 }
 
-async fn fill(config: Config, news: &UnboundedSender<String>) -> Result<(), Error> {
+async fn fill(config: Config, news: &Sender<String>) -> Result<(), Error> {
     let client = Client::connect(config).await?;
-    let report = |text: &str| drop(news.send(text.to_owned()));
+    let report = |text: &str| drop(news.try_send(text.to_owned()));
     report("the demo writes until the quota is used up");
     let mut number = 0;
     loop {

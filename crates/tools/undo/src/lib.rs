@@ -1,11 +1,11 @@
 //! Reads the past of keys, compares it with the present, and puts it back.
 //!
 //! ```text
-//!   Source ─┬─ each_change() ──► Change       the changes in a period, with their times
-//!           └─ State::open ──► State          the keys of a Selection at a Moment
-//!   State, State ──► Diff ──► Difference      in key order
-//!   propose() ──► Plan ──► Execution          guarded writes that restore a state
-//!   Plan ──► PlanFile ──► Plan                to continue it, or to take it back
+//!   Source ─┬─ each_change() ──► Change          the changes in a period, with their times
+//!           └─ KeyState::open ──► KeyState       the keys of a Selection at a Moment
+//!   KeyState, KeyState ──► Diff ──► Difference   in key order
+//!   propose() ──► UndoPlan ──► Execution         guarded writes that restore a state
+//!   UndoPlan ──► PlanFile ──► UndoPlan           to continue it, or to take it back
 //! ```
 //!
 //! A [`Source`] is a cluster, a backup, a data directory or an archive. What a cluster has compacted is read

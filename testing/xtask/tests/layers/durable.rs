@@ -1,6 +1,5 @@
 //! Files and directories that have to survive a power loss are created and renamed by the functions of crate
-//! `disk` that sync them. Clippy cannot enforce that, because the crates that do I/O allow all disallowed
-//! methods.
+//! `disk` that sync them. Clippy cannot enforce that, because a call is right only together with a sync.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -3,6 +3,7 @@
 
 mod circles;
 mod durable;
+mod style;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

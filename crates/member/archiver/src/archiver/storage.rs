@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::Duration;
 
 use archive::{Archive, Bucket, Error};
@@ -57,7 +57,7 @@ pub(super) fn open(url: String, config: &Config) -> Opening {
 pub fn contained<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> impl Future<Output = Result<T, Error>> {
-    let (sender, receiver) = tokio::sync::oneshot::channel();
+    let (sender, receiver) = tokio::sync::oneshot::sync_channel(1);
     start(move || Ok(sender.send(work())));
     async { receiver.await.unwrap_or(Err(Error::Panicked)) }
 }
@@ -72,7 +72,7 @@ pub(super) fn wait<T>(pending: &Pending<T>, limit: Duration) -> Result<T, Error>
 /// Runs `work` on a new thread. If the thread can't be started, or panics, the receiver finds the channel
 /// closed.
 fn start<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Pending<T> {
-    let (sender, receiver) = channel();
+    let (sender, receiver) = sync_channel(1);
     let _ = std::thread::Builder::new().name("archive-request".to_owned()).spawn(move || sender.send(work()));
     receiver
 }
@@ -128,7 +128,7 @@ mod tests {
 
     #[tokio::test]
     async fn archive_work_that_hangs_or_panics_is_only_an_error() {
-        let (_release, hang) = channel::<()>();
+        let (_release, hang) = sync_channel::<()>(1);
         let pending = start(move || Ok(hang.recv().is_ok()));
         assert_eq!(wait(&pending, Duration::ZERO), Err(Error::NoResponse));
         assert_eq!(contained::<()>(|| panic!("in a request")).await, Err(Error::Panicked));

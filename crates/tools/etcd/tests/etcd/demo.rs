@@ -42,6 +42,7 @@ impl Demo {
     fn of(command: &mut Command) -> Self {
         let mut child =
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("the program is there");
+        #[allow(clippy::disallowed_methods, reason = "the demo must never wait for its reader")]
         let (sender, lines) = channel();
         let output = child.stdout.take().expect("it is piped");
         thread::spawn(move || {

@@ -105,6 +105,7 @@ impl Watch for WatchService {
             sources: self.sources.clone(),
             responses,
             watchers: HashMap::new(),
+            #[allow(clippy::disallowed_methods, reason = "each watcher sends one ID")]
             ended: mpsc::unbounded_channel(),
             next: 0,
             progress: JoinSet::new(),
@@ -680,6 +681,7 @@ mod tests {
             sources: Arc::default(),
             responses: mpsc::channel(1).0,
             watchers: (0..).zip(running).collect(),
+            #[allow(clippy::disallowed_methods, reason = "each watcher sends one ID")]
             ended: mpsc::unbounded_channel(),
             next: 0,
             progress: JoinSet::new(),
