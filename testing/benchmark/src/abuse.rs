@@ -34,7 +34,7 @@ use crate::process::ServerProcess;
 use crate::report::percentile;
 
 #[derive(Args, Clone)]
-pub struct Plan {
+pub(crate) struct Plan {
     /// Seconds for each abuse. With fewer than 12 the server has no time to close those who are silent for 10.
     #[arg(long, default_value_t = 12)]
     seconds: u64,
@@ -69,10 +69,10 @@ const GUESSING_CLIENTS: usize = 32;
 /// Clients that invent client versions.
 const VERSION_CLIENTS: usize = 8;
 /// The largest flow-control window.
-pub const WINDOW_MAX: u32 = (1 << 31) - 1;
+pub(crate) const WINDOW_MAX: u32 = (1 << 31) - 1;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
-pub const RANGE: &str = "/etcdserverpb.KV/Range";
+pub(crate) const RANGE: &str = "/etcdserverpb.KV/Range";
 const PASSWORD: &str = "benchmark";
 
 /// The counts of abusive requests and of the server's reactions.
@@ -155,7 +155,12 @@ const ABUSES: [(&str, &str, usize, Abuse); 10] = [
 ];
 
 /// Runs the selected kinds of abuse and prints the table.
-pub async fn run(clients: &Clients, endpoint: &str, pid: Option<u32>, plan: Plan) -> Result<(), Failure> {
+pub(crate) async fn run(
+    clients: &Clients,
+    endpoint: &str,
+    pid: Option<u32>,
+    plan: Plan,
+) -> Result<(), Failure> {
     let plain = endpoint.trim_start_matches("http://").to_owned();
     for address in std::iter::once(&plain).chain(&plan.tls) {
         require_loopback(address)?;
@@ -183,7 +188,7 @@ pub async fn run(clients: &Clients, endpoint: &str, pid: Option<u32>, plan: Plan
 }
 
 /// Refuses addresses other than loopback: only servers of this machine may be abused.
-pub fn require_loopback(address: &str) -> Result<(), Failure> {
+pub(crate) fn require_loopback(address: &str) -> Result<(), Failure> {
     let (host, port) = dialer::split_host_port(address).ok_or("the address is not host:port")?;
     let found = dialer::blocking::addresses(host, port)?;
     if found.iter().all(|address| IpAddr::is_loopback(&address.ip())) {

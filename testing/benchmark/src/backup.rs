@@ -8,7 +8,7 @@ use proto::etcdserverpb::SnapshotRequest;
 use crate::Failure;
 use crate::load::Clients;
 
-pub async fn run(clients: &Clients) -> Result<(), Failure> {
+pub(crate) async fn run(clients: &Clients) -> Result<(), Failure> {
     let mut maintenance = MaintenanceClient::new(clients.channel(0)).max_decoding_message_size(usize::MAX);
     let began = Instant::now();
     let mut pieces = maintenance.snapshot(SnapshotRequest {}).await?.into_inner();

@@ -16,7 +16,7 @@ use crate::Failure;
 
 /// The TLS flags of etcdctl. They apply to endpoints with `https://`, and to those without a scheme.
 #[derive(Args, Clone, Default, PartialEq, Eq)]
-pub struct TlsFiles {
+pub(crate) struct TlsFiles {
     /// The authorities that sign the servers' certificates; those of the system if left out.
     #[arg(long, global = true)]
     cacert: Option<PathBuf>,
@@ -30,7 +30,7 @@ pub struct TlsFiles {
 
 impl TlsFiles {
     /// Opens a connection to an endpoint.
-    pub async fn open(&self, endpoint: &str) -> Result<Channel, Failure> {
+    pub(crate) async fn open(&self, endpoint: &str) -> Result<Channel, Failure> {
         let url = match endpoint.contains("://") {
             true => endpoint.to_owned(),
             false if *self == Self::default() => format!("http://{endpoint}"),
@@ -46,7 +46,7 @@ impl TlsFiles {
     }
 
     /// Opens a connection to each endpoint.
-    pub async fn open_all(&self, endpoints: &[String]) -> Result<Vec<Channel>, Failure> {
+    pub(crate) async fn open_all(&self, endpoints: &[String]) -> Result<Vec<Channel>, Failure> {
         let mut channels = Vec::new();
         for endpoint in endpoints {
             channels.push(self.open(endpoint).await?);
@@ -66,12 +66,12 @@ impl TlsFiles {
 }
 
 /// Opens a connection without certificate files.
-pub async fn open(endpoint: &str) -> Result<Channel, Failure> {
+pub(crate) async fn open(endpoint: &str) -> Result<Channel, Failure> {
     TlsFiles::default().open(endpoint).await
 }
 
 /// The index of the leader among the members.
-pub async fn leader(members: &[Channel]) -> Result<usize, Failure> {
+pub(crate) async fn leader(members: &[Channel]) -> Result<usize, Failure> {
     for (number, member) in members.iter().enumerate() {
         let status = MaintenanceClient::new(member.clone()).status(StatusRequest {}).await?.into_inner();
         if status.header.is_some_and(|header| header.member_id == status.leader) {

@@ -22,10 +22,10 @@ const LOG_SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds_count";
 const STORE_SYNCS: &str = "etcd_disk_backend_commit_duration_seconds_count";
 
 /// Each count with its name.
-pub type Counts = Vec<(&'static str, u64)>;
+pub(crate) type Counts = Vec<(&'static str, u64)>;
 
 /// The counters at the start of a load.
-pub struct Counting<'a> {
+pub(crate) struct Counting<'a> {
     servers: &'a [ServerProcess],
     metrics_urls: &'a [String],
     syncs: Syncs,
@@ -34,7 +34,10 @@ pub struct Counting<'a> {
 
 impl<'a> Counting<'a> {
     /// The metrics are read first here and last in `finish`, so that their requests are not counted.
-    pub async fn start(servers: &'a [ServerProcess], metrics_urls: &'a [String]) -> Result<Self, Failure> {
+    pub(crate) async fn start(
+        servers: &'a [ServerProcess],
+        metrics_urls: &'a [String],
+    ) -> Result<Self, Failure> {
         Ok(Counting {
             servers,
             metrics_urls,
@@ -44,7 +47,7 @@ impl<'a> Counting<'a> {
     }
 
     /// The counts since the start.
-    pub async fn finish(self) -> Result<Counts, Failure> {
+    pub(crate) async fn finish(self) -> Result<Counts, Failure> {
         let kernel = KernelCounters::read(self.servers)?;
         let syncs = Syncs::read(self.metrics_urls).await?;
         let new_sleeps = |(thread, sleeps): (&u32, &u64)| {

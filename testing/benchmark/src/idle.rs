@@ -14,7 +14,7 @@ use crate::http2::{self, Connection};
 use crate::process::ServerProcess;
 
 #[derive(Args, Clone)]
-pub struct Plan {
+pub(crate) struct Plan {
     /// Connections that make one call each.
     #[arg(long, default_value_t = 10_000)]
     connections: usize,
@@ -33,7 +33,7 @@ const PAUSE: Duration = Duration::from_secs(2);
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
-pub async fn run(endpoint: &str, pid: Option<u32>, plan: Plan) -> Result<(), Failure> {
+pub(crate) async fn run(endpoint: &str, pid: Option<u32>, plan: Plan) -> Result<(), Failure> {
     let address = endpoint.trim_start_matches("http://");
     require_loopback(address)?;
     let server = ServerProcess::find(pid, endpoint).ok_or("the server is not running on this machine")?;

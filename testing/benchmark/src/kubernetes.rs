@@ -35,7 +35,7 @@ const WARM_UP: Duration = Duration::from_secs(2);
 const ATTEMPTS: usize = 2;
 
 #[derive(Args)]
-pub struct Plan {
+pub(crate) struct Plan {
     /// Nodes of the first step.
     #[arg(long, default_value_t = 1_250, value_parser = clap::value_parser!(u32).range(1..))]
     nodes: u32,
@@ -65,7 +65,7 @@ impl Plan {
 }
 
 /// Prints a line for each attempt, and then the figures of the largest size that was carried.
-pub async fn run(target: &Target, plan: Plan) -> Result<(), Failure> {
+pub(crate) async fn run(target: &Target, plan: Plan) -> Result<(), Failure> {
     // The API servers' caches have their own thread, so that decoding a list does not delay the writes.
     let caches = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let outcome = search(target, &plan, caches.handle()).await;

@@ -17,14 +17,14 @@ use crate::{Failure, Target};
 
 /// The connections, which the callers share.
 #[derive(Clone)]
-pub struct Clients {
+pub(crate) struct Clients {
     channels: Arc<[Channel]>,
     callers: usize,
     round_robin: bool,
 }
 
 impl Clients {
-    pub async fn connect(target: &Target) -> Result<Self, Failure> {
+    pub(crate) async fn connect(target: &Target) -> Result<Self, Failure> {
         let endpoints = match target.role {
             Some(role) => role.select(&target.tls, &target.endpoints).await?,
             None => target.endpoints.clone(),
@@ -38,23 +38,23 @@ impl Clients {
     }
 
     /// The channel for request `number` of a caller.
-    pub fn request_channel(&self, caller: usize, number: u64) -> Channel {
+    pub(crate) fn request_channel(&self, caller: usize, number: u64) -> Channel {
         self.channel(if self.round_robin { number as usize } else { caller })
     }
 
     /// The channel of a caller or stream.
-    pub fn channel(&self, number: usize) -> Channel {
+    pub(crate) fn channel(&self, number: usize) -> Channel {
         self.channels[number % self.channels.len()].clone()
     }
 
-    pub fn callers(&self) -> usize {
+    pub(crate) fn callers(&self) -> usize {
         self.callers
     }
 }
 
 /// The role of a member when the load starts.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Role {
+pub(crate) enum Role {
     Leader,
     Follower,
 }
@@ -73,7 +73,7 @@ impl Role {
 }
 
 /// Runs loads and measures them.
-pub struct Load {
+pub(crate) struct Load {
     /// Whether to hide the progress bar.
     pub quiet: bool,
     /// The processes of the servers that run on this machine.
@@ -85,7 +85,7 @@ pub struct Load {
 
 impl Load {
     /// A progress bar with rate and remaining time.
-    pub fn bar(&self, total: u64) -> ProgressBar {
+    pub(crate) fn bar(&self, total: u64) -> ProgressBar {
         if self.quiet {
             return ProgressBar::hidden();
         }
@@ -96,7 +96,7 @@ impl Load {
 
     /// Runs `total` operations. Each caller takes the next operation's number, and waits until the operation
     /// is complete. `make` returns the operation of a caller, from the caller's number.
-    pub async fn run<Op, Fut>(
+    pub(crate) async fn run<Op, Fut>(
         &self,
         clients: &Clients,
         total: u64,
@@ -171,7 +171,7 @@ impl Load {
     }
 
     /// Sends nothing for some seconds, and prints the counts per second.
-    pub async fn wait(&self, seconds: u64) -> Result<(), Failure> {
+    pub(crate) async fn wait(&self, seconds: u64) -> Result<(), Failure> {
         let counting = Counting::start(&self.servers, &self.metrics_urls).await?;
         tokio::time::sleep(Duration::from_secs(seconds)).await;
         print_counts(&counting.finish().await?, seconds, "second");
@@ -179,7 +179,7 @@ impl Load {
     }
 
     /// The servers' CPU time since an earlier reading.
-    pub fn cpu_since(&self, before: Option<Duration>) -> Option<Duration> {
+    pub(crate) fn cpu_since(&self, before: Option<Duration>) -> Option<Duration> {
         Some(process::cpu(&self.servers)?.saturating_sub(before?))
     }
 }

@@ -12,31 +12,31 @@ const LISTEN: &str = "0A";
 
 /// A process on this machine.
 #[derive(Clone, Copy)]
-pub struct ServerProcess {
+pub(crate) struct ServerProcess {
     pid: u32,
 }
 
 impl ServerProcess {
-    pub fn new(pid: u32) -> Self {
+    pub(crate) fn new(pid: u32) -> Self {
         ServerProcess { pid }
     }
 
     /// The process `pid`, or the one that listens on the endpoint's port on this machine.
-    pub fn find(pid: Option<u32>, endpoint: &str) -> Option<Self> {
+    pub(crate) fn find(pid: Option<u32>, endpoint: &str) -> Option<Self> {
         pid.or_else(|| listener(port(endpoint)?)).map(Self::new)
     }
 
-    pub fn pid(self) -> u32 {
+    pub(crate) fn pid(self) -> u32 {
         self.pid
     }
 
     /// CPU time spent so far, in user and kernel mode, by all threads.
-    pub fn cpu(self) -> Option<Duration> {
+    pub(crate) fn cpu(self) -> Option<Duration> {
         cpu_of(Path::new(&format!("/proc/{}", self.pid)))
     }
 
     /// The ID of each thread, and its voluntary context switches so far.
-    pub fn sleeps(self) -> Option<Vec<(u32, u64)>> {
+    pub(crate) fn sleeps(self) -> Option<Vec<(u32, u64)>> {
         let threads = fs::read_dir(format!("/proc/{}/task", self.pid)).ok()?;
         let of_thread = |thread: fs::DirEntry| {
             let status = fs::read_to_string(thread.path().join("status")).ok()?;
@@ -47,7 +47,7 @@ impl ServerProcess {
     }
 
     /// Resident memory in bytes: now, and at its highest.
-    pub fn memory(self) -> Option<(u64, u64)> {
+    pub(crate) fn memory(self) -> Option<(u64, u64)> {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid)).ok()?;
         let kib = |name| status_field(&status, name);
         Some((kib("VmRSS")? * 1024, kib("VmHWM")? * 1024))
@@ -55,7 +55,7 @@ impl ServerProcess {
 }
 
 /// The CPU time of some processes and of their threads at one time.
-pub struct CpuReading<'a> {
+pub(crate) struct CpuReading<'a> {
     processes: &'a [ServerProcess],
     time: Instant,
     total: Duration,
@@ -64,13 +64,13 @@ pub struct CpuReading<'a> {
 }
 
 /// CPU time divided by elapsed time.
-pub struct CpuUsage {
+pub(crate) struct CpuUsage {
     pub cores: f64,
     pub busiest_thread: f64,
 }
 
 impl<'a> CpuReading<'a> {
-    pub fn of(processes: &'a [ServerProcess]) -> Self {
+    pub(crate) fn of(processes: &'a [ServerProcess]) -> Self {
         let tasks = |process: &ServerProcess| fs::read_dir(format!("/proc/{}/task", process.pid)).ok();
         let threads = processes.iter().filter_map(tasks).flatten().flatten();
         let with_cpu = |thread: fs::DirEntry| Some((thread.path(), cpu_of(&thread.path())?));
@@ -83,7 +83,7 @@ impl<'a> CpuReading<'a> {
     }
 
     /// The usage from this reading until now.
-    pub fn usage_since(&self) -> CpuUsage {
+    pub(crate) fn usage_since(&self) -> CpuUsage {
         let now = Self::of(self.processes);
         let before = |thread| self.threads.get(thread).copied().unwrap_or_default();
         let threads = (now.threads.iter()).map(|(thread, cpu)| cpu.saturating_sub(before(thread)));
@@ -96,13 +96,13 @@ impl<'a> CpuReading<'a> {
 }
 
 /// The total CPU time of some processes; `None` if there are none or one of them has ended.
-pub fn cpu(processes: &[ServerProcess]) -> Option<Duration> {
+pub(crate) fn cpu(processes: &[ServerProcess]) -> Option<Duration> {
     let each = processes.iter().map(|process| process.cpu());
     (!processes.is_empty()).then(|| each.sum())?
 }
 
 /// The total resident memory of some processes in bytes: now, and at its highest.
-pub fn memory(processes: &[ServerProcess]) -> Option<(u64, u64)> {
+pub(crate) fn memory(processes: &[ServerProcess]) -> Option<(u64, u64)> {
     let each = processes.iter().map(|process| process.memory());
     let all: Vec<_> = each.collect::<Option<_>>()?;
     let sum = |(now, peak): (u64, u64), (n, p): &(u64, u64)| (now + n, peak + p);
@@ -110,7 +110,7 @@ pub fn memory(processes: &[ServerProcess]) -> Option<(u64, u64)> {
 }
 
 /// The sum of a field of /proc/PID/status, such as `RssAnon`, over the processes that still run, in bytes.
-pub fn memory_field(processes: &[ServerProcess], name: &str) -> u64 {
+pub(crate) fn memory_field(processes: &[ServerProcess], name: &str) -> u64 {
     let status = |process: &ServerProcess| fs::read_to_string(format!("/proc/{}/status", process.pid)).ok();
     let kib = |process| status_field(&status(process)?, name);
     processes.iter().filter_map(kib).sum::<u64>() * 1024

@@ -12,7 +12,7 @@ use crate::load::{Clients, Load};
 
 type Reply = oneshot::Sender<LeaseKeepAliveResponse>;
 
-pub async fn run(load: &Load, clients: &Clients, total: u64) -> Result<(), Failure> {
+pub(crate) async fn run(load: &Load, clients: &Clients, total: u64) -> Result<(), Failure> {
     let mut client = LeaseClient::new(clients.channel(0));
     let mut leases = Vec::new();
     for _ in 0..clients.callers() {

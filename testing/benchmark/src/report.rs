@@ -6,7 +6,7 @@ use crate::counts::Counts;
 use crate::process::{self, ServerProcess};
 
 /// The measurements of a run.
-pub struct Measured {
+pub(crate) struct Measured {
     /// One latency per operation.
     pub latencies: Vec<Duration>,
     /// From the first request to the last response.
@@ -21,7 +21,7 @@ pub struct Measured {
 
 impl Measured {
     /// Prints the summary. `unit` names what was counted, e.g. `put`.
-    pub fn print(mut self, unit: &str, servers: &[ServerProcess]) {
+    pub(crate) fn print(mut self, unit: &str, servers: &[ServerProcess]) {
         self.latencies.sort_unstable();
         let count = self.latencies.len();
         println!("{:<24}{count}", format!("{unit}s"));
@@ -55,14 +55,14 @@ impl Measured {
 }
 
 /// Prints each count divided by a number of `unit`s.
-pub fn print_counts(counts: &Counts, units: u64, unit: &str) {
+pub(crate) fn print_counts(counts: &Counts, units: u64, unit: &str) {
     for (name, count) in counts {
         println!("{:<23} {:.3}", format!("{name} per {unit}"), *count as f64 / units as f64);
     }
 }
 
 /// The value below which `percent` of the sorted values lie.
-pub fn percentile(sorted: &[Duration], percent: f64) -> Duration {
+pub(crate) fn percentile(sorted: &[Duration], percent: f64) -> Duration {
     let rank = (sorted.len() as f64 * percent / 100.0).ceil() as usize;
     sorted[rank.clamp(1, sorted.len()) - 1]
 }

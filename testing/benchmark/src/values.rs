@@ -5,7 +5,7 @@ use clap::ValueEnum;
 use testkit::pods;
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Content {
+pub(crate) enum Content {
     /// The same letter again and again.
     Fixed,
     /// Random bytes, which do not compress.
@@ -16,7 +16,7 @@ pub enum Content {
 
 impl Content {
     /// The value of key `number`, with `len` bytes.
-    pub fn value(self, number: u64, len: usize) -> Bytes {
+    pub(crate) fn value(self, number: u64, len: usize) -> Bytes {
         let mut value = Vec::with_capacity(len);
         match self {
             Content::Fixed => value.resize(len, b'v'),

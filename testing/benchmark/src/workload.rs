@@ -63,7 +63,12 @@ fn scatter(number: u64) -> u64 {
 }
 
 /// Sends puts, either one by one or in transactions of `txn_ops`.
-pub async fn put(load: &Load, clients: &Clients, keys: Keys, txn_ops: Option<u64>) -> Result<(), Failure> {
+pub(crate) async fn put(
+    load: &Load,
+    clients: &Clients,
+    keys: Keys,
+    txn_ops: Option<u64>,
+) -> Result<(), Failure> {
     let fixed = Content::Fixed.value(0, keys.val_size);
     let (total, rate) = (keys.total, keys.rate);
     let measured = load
@@ -88,13 +93,13 @@ pub async fn put(load: &Load, clients: &Clients, keys: Keys, txn_ops: Option<u64
     Ok(())
 }
 
-pub fn txn_of_puts(puts: impl Iterator<Item = PutRequest>) -> TxnRequest {
+pub(crate) fn txn_of_puts(puts: impl Iterator<Item = PutRequest>) -> TxnRequest {
     let operation = |put| RequestOp { request: Some(request_op::Request::RequestPut(put)) };
     TxnRequest { success: puts.map(operation).collect(), ..Default::default() }
 }
 
 /// Writes keys as Kubernetes updates objects: on condition that the key has the mod revision last seen.
-pub async fn update(load: &Load, clients: &Clients, keys: Keys) -> Result<(), Failure> {
+pub(crate) async fn update(load: &Load, clients: &Clients, keys: Keys) -> Result<(), Failure> {
     let fixed = Content::Fixed.value(0, keys.val_size);
     let revisions = Arc::new(mod_revisions(clients.channel(0), &keys).await?);
     let measured = load
@@ -133,7 +138,11 @@ async fn mod_revisions(channel: Channel, keys: &Keys) -> Result<BTreeMap<Bytes, 
 }
 
 /// Repeats the transaction until no other caller has written the key in between.
-pub async fn update_key(channel: Channel, put: &PutRequest, known: &AtomicI64) -> Result<(), tonic::Status> {
+pub(crate) async fn update_key(
+    channel: Channel,
+    put: &PutRequest,
+    known: &AtomicI64,
+) -> Result<(), tonic::Status> {
     let mut kv = KvClient::new(channel).max_decoding_message_size(usize::MAX);
     let mut revision = known.load(Ordering::Relaxed);
     loop {
@@ -151,7 +160,7 @@ pub async fn update_key(channel: Channel, put: &PutRequest, known: &AtomicI64) -
 }
 
 /// A transaction that writes a key if it has this mod revision, and reads it otherwise.
-pub fn conditional_put(put: PutRequest, mod_revision: i64) -> TxnRequest {
+pub(crate) fn conditional_put(put: PutRequest, mod_revision: i64) -> TxnRequest {
     let compare = Compare {
         key: put.key.clone(),
         result: CompareResult::Equal.into(),
@@ -169,7 +178,7 @@ pub fn conditional_put(put: PutRequest, mod_revision: i64) -> TxnRequest {
 
 /// The range requests of a load.
 #[derive(Clone)]
-pub struct Range {
+pub(crate) struct Range {
     /// The first key. `{}` in it is replaced by a number below `key_space_size`.
     pub key: String,
     pub range_end: Option<String>,
@@ -181,7 +190,7 @@ pub struct Range {
 }
 
 /// Sends range requests.
-pub async fn range(
+pub(crate) async fn range(
     load: &Load,
     clients: &Clients,
     range: Range,
@@ -212,7 +221,7 @@ pub async fn range(
 }
 
 /// The watchers of a load, and the writes that they receive.
-pub struct Watch {
+pub(crate) struct Watch {
     pub streams: usize,
     /// Watchers on each stream.
     pub per_stream: usize,
@@ -238,7 +247,7 @@ impl Watch {
 
 /// Opens the watchers, writes, and waits until every watcher has seen every write of its key. Each
 /// value carries the time of its put, so the latencies are those from put to event.
-pub async fn watch(load: &Load, clients: &Clients, plan: Watch) -> Result<(), Failure> {
+pub(crate) async fn watch(load: &Load, clients: &Clients, plan: Watch) -> Result<(), Failure> {
     let start = Instant::now();
     let received = Arc::new(AtomicU64::new(0));
     let (latency_in, mut latency_out) = mpsc::channel::<Vec<Duration>>(plan.streams.max(1));
@@ -323,7 +332,12 @@ pub async fn watch(load: &Load, clients: &Clients, plan: Watch) -> Result<(), Fa
 }
 
 /// Grants leases that do not expire during the load.
-pub async fn lease_grant(load: &Load, clients: &Clients, total: u64, rate: u64) -> Result<(), Failure> {
+pub(crate) async fn lease_grant(
+    load: &Load,
+    clients: &Clients,
+    total: u64,
+    rate: u64,
+) -> Result<(), Failure> {
     let measured = load
         .run(clients, total, rate, |caller| {
             let leases = LeaseClient::new(clients.channel(caller));
@@ -339,7 +353,12 @@ pub async fn lease_grant(load: &Load, clients: &Clients, total: u64, rate: u64) 
 }
 
 /// Renews leases. Each caller has a lease and a stream of its own.
-pub async fn lease_keepalive(load: &Load, clients: &Clients, total: u64, rate: u64) -> Result<(), Failure> {
+pub(crate) async fn lease_keepalive(
+    load: &Load,
+    clients: &Clients,
+    total: u64,
+    rate: u64,
+) -> Result<(), Failure> {
     let mut sessions = Vec::new();
     for caller in 0..clients.callers() {
         let mut client = LeaseClient::new(clients.channel(caller));

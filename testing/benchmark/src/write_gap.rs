@@ -29,7 +29,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 ///
 /// Each member has its own client, so that the result does not depend on how fast a client finds another
 /// member.
-pub async fn run(tls: &TlsFiles, endpoints: &[String], signal: &str) -> Result<(), Failure> {
+pub(crate) async fn run(tls: &TlsFiles, endpoints: &[String], signal: &str) -> Result<(), Failure> {
     let members = tls.open_all(endpoints).await?;
     let leader = leader(&members).await?;
     let process =

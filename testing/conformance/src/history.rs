@@ -219,11 +219,11 @@ fn check_real_time(operations: &[Operation], revisions: &[Option<i64>]) -> Resul
 pub(crate) mod short {
     use super::*;
 
-    pub fn change(pairs: &[(&str, Option<&str>)]) -> Change {
+    pub(crate) fn change(pairs: &[(&str, Option<&str>)]) -> Change {
         pairs.iter().map(|(key, value)| ((*key).to_owned(), value.map(str::to_owned))).collect()
     }
 
-    pub fn keys(triples: &[(&str, &str, i64)]) -> Keys {
+    pub(crate) fn keys(triples: &[(&str, &str, i64)]) -> Keys {
         triples
             .iter()
             .map(|(key, value, revision)| ((*key).to_owned(), ((*value).to_owned(), *revision)))

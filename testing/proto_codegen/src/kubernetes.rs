@@ -13,7 +13,7 @@ use prost::Message;
 /// That of Kubernetes 1.37. The file NOTICE beside the descriptors names it too.
 const VERSION: &str = "v0.37.0";
 
-pub fn write(output: &Path) -> Result<(), Box<dyn Error>> {
+pub(crate) fn write(output: &Path) -> Result<(), Box<dyn Error>> {
     // The files import each other by the names of their modules.
     let root = tempfile::tempdir()?;
     fs::create_dir(root.path().join("k8s.io"))?;

@@ -26,7 +26,7 @@ pub(super) enum Change {
 
 impl Change {
     /// The operation of a write.
-    pub fn op(&self) -> Option<u64> {
+    pub(crate) fn op(&self) -> Option<u64> {
         match self {
             Change::Sectors { op, .. } => Some(*op),
             Change::Len(_) => None,
@@ -35,7 +35,7 @@ impl Change {
 }
 
 impl Content {
-    pub fn write(&mut self, op: u64, offset: usize, bytes: &[u8]) {
+    pub(crate) fn write(&mut self, op: u64, offset: usize, bytes: &[u8]) {
         let end = offset + bytes.len();
         if self.live.len() < end {
             self.live.resize(end, 0);
@@ -46,19 +46,19 @@ impl Content {
         self.pending.push(Change::Sectors { op, offset: from, bytes: self.live[from..to].to_vec() });
     }
 
-    pub fn set_len(&mut self, len: usize) {
+    pub(crate) fn set_len(&mut self, len: usize) {
         self.live.resize(len, 0);
         self.pending.push(Change::Len(len));
     }
 
-    pub fn sync(&mut self) {
+    pub(crate) fn sync(&mut self) {
         for change in std::mem::take(&mut self.pending) {
             apply_change(&mut self.durable, &change, |_| true);
         }
     }
 
     /// Writes some of the pending sectors, and forgets that the others are pending.
-    pub fn fail_sync(&mut self, written: &mut Survival) {
+    pub(crate) fn fail_sync(&mut self, written: &mut Survival) {
         let cached = std::mem::take(&mut self.pending);
         let last_write = cached.iter().filter_map(Change::op).max();
         for change in &cached {
@@ -71,7 +71,7 @@ impl Content {
     }
 
     /// Reads the sectors from the disk again that neither are pending nor stay in the cache.
-    pub fn evict(&mut self, cached: &mut Survival) {
+    pub(crate) fn evict(&mut self, cached: &mut Survival) {
         let mut stored = self.after_crash(None, &mut Survival::new(Keep::All));
         stored.resize(self.live.len(), 0);
         for (live, stored) in self.live.chunks_mut(SECTOR).zip(stored.chunks(SECTOR)) {
@@ -84,7 +84,7 @@ impl Content {
     /// Makes the current content of a range of sectors durable. Older changes of these sectors are dropped.
     /// All other changes stay pending, except for the file's length, without which the sectors could not be
     /// read.
-    pub fn sync_sectors(&mut self, from: usize, to: usize) {
+    pub(crate) fn sync_sectors(&mut self, from: usize, to: usize) {
         for change in std::mem::take(&mut self.pending) {
             match change {
                 Change::Len(_) => apply_change(&mut self.durable, &change, |_| true),
@@ -110,7 +110,7 @@ impl Content {
         self.durable[from..to].copy_from_slice(&self.live[from..to]);
     }
 
-    pub fn after_crash(&self, last_write: Option<u64>, survival: &mut Survival) -> Vec<u8> {
+    pub(crate) fn after_crash(&self, last_write: Option<u64>, survival: &mut Survival) -> Vec<u8> {
         let mut bytes = self.durable.clone();
         for change in &self.pending {
             let sectors = survival.sectors_of(change, last_write);
@@ -145,7 +145,7 @@ pub(super) struct Survival {
 }
 
 impl Survival {
-    pub fn new(keep: Keep) -> Self {
+    pub(crate) fn new(keep: Keep) -> Self {
         Survival { keep, state: if let Keep::Subset(seed) = keep { seed } else { 0 } }
     }
 
@@ -159,7 +159,7 @@ impl Survival {
         }
     }
 
-    pub fn next(&mut self) -> bool {
+    pub(crate) fn next(&mut self) -> bool {
         let Keep::Subset(seed) = self.keep else {
             return self.keep != Keep::None;
         };

@@ -4,7 +4,7 @@ use archive::{Archive, Settings, Upkeep, Uploader};
 use human_time::timeline::Timeline;
 use parking_lot::Mutex;
 
-pub struct Archiver {
+pub(crate) struct Archiver {
     pub timeline: Mutex<Timeline>,
     pub uploader: Mutex<Uploader>,
     pub upkeep: Upkeep,
@@ -12,7 +12,7 @@ pub struct Archiver {
 }
 
 impl Archiver {
-    pub fn new(archive: Archive, settings: Settings) -> Self {
+    pub(crate) fn new(archive: Archive, settings: Settings) -> Self {
         Archiver {
             timeline: Mutex::default(),
             uploader: Mutex::new(Uploader::new(archive, settings)),

@@ -23,12 +23,12 @@ const SECOND_US: u64 = 20_000;
 const RESTORES: usize = 3;
 
 impl Cluster {
-    pub fn archive(&self) -> Archive {
+    pub(crate) fn archive(&self) -> Archive {
         Archive::new(self.bucket.clone(), None)
     }
 
     /// Once in each second of the archive: notes a mark, uploads, and sometimes does the upkeep or a check.
-    pub fn continue_archive(&mut self, id: u64, process: &mut Process) {
+    pub(crate) fn continue_archive(&mut self, id: u64, process: &mut Process) {
         let now = Now { secs: (self.now / SECOND_US) as i64, uptime: Duration::from_micros(self.now) };
         let Some(archiver) = process.archiver.as_mut().filter(|it| it.marked_secs < now.secs) else {
             return;
@@ -79,7 +79,7 @@ impl Cluster {
     }
 
     /// Waits until the archive has the last revision, and restores some.
-    pub fn check_archive(&mut self) {
+    pub(crate) fn check_archive(&mut self) {
         if self.plan.archive.is_none() {
             return;
         }

@@ -31,7 +31,7 @@ use crate::rng::Rng;
 const BATCH_WAIT_US_MAX: u64 = 10_000;
 
 #[allow(clippy::large_enum_variant, reason = "few exist at a time")]
-pub enum Request {
+pub(crate) enum Request {
     /// A proposal for the log.
     Write(InternalRaftRequest),
     Read(RangeRequest),
@@ -44,7 +44,7 @@ pub enum Request {
 }
 
 /// A request that waits for its response.
-pub struct Op {
+pub(crate) struct Op {
     /// The client that sent it; `None` if the simulation itself did.
     client: Option<u64>,
     request: Request,
@@ -54,7 +54,7 @@ pub struct Op {
 
 /// A response to a request.
 #[derive(Clone, Debug)]
-pub enum Response {
+pub(crate) enum Response {
     /// The write was applied as the entry at `index`.
     Wrote {
         index: u64,
@@ -83,7 +83,7 @@ struct Watcher {
     connection: Option<Connection>,
 }
 
-pub struct Clients {
+pub(crate) struct Clients {
     rng: Rng,
     ops: BTreeMap<u64, Op>,
     last: u64,
@@ -93,7 +93,7 @@ pub struct Clients {
 }
 
 impl Clients {
-    pub fn new(plan: &Plan, rng: &mut Rng) -> Self {
+    pub(crate) fn new(plan: &Plan, rng: &mut Rng) -> Self {
         let mut rng = rng.fork();
         let watcher = |rng: &mut Rng| {
             let all = rng.one_in(2);
@@ -117,18 +117,18 @@ impl Clients {
     }
 
     /// Returns the ID for a new request.
-    pub fn new_request(&mut self) -> u64 {
+    pub(crate) fn new_request(&mut self) -> u64 {
         self.last += 1;
         self.last
     }
 
     /// Whether this request still waits for its response.
-    pub fn waits(&self, op: u64) -> bool {
+    pub(crate) fn waits(&self, op: u64) -> bool {
         self.ops.contains_key(&op)
     }
 
     /// Number of events that all watchers have received.
-    pub fn events(&self) -> u64 {
+    pub(crate) fn events(&self) -> u64 {
         self.watchers.iter().map(|watcher| watcher.watched.events).sum()
     }
 }
@@ -139,7 +139,7 @@ fn key(rng: &mut Rng, plan: &Plan) -> Vec<u8> {
 
 impl Cluster {
     /// Schedules the first request of every client, and the start of every watcher.
-    pub fn start_clients(&mut self) {
+    pub(crate) fn start_clients(&mut self) {
         for client in 0..self.plan.clients + self.plan.readers {
             let wait = self.rng.below(10_000);
             self.after(wait, Event::Client(client));
@@ -151,7 +151,7 @@ impl Cluster {
     }
 
     /// Sends the next request of a client, if this is a phase with load.
-    pub fn client(&mut self, client: u64) {
+    pub(crate) fn client(&mut self, client: u64) {
         if !self.has_load {
             return self.after(20_000, Event::Client(client));
         }
@@ -166,7 +166,7 @@ impl Cluster {
     }
 
     /// Sends a request to a host.
-    pub fn submit(&mut self, id: u64, client: Option<u64>, host: u64, request: Request) {
+    pub(crate) fn submit(&mut self, id: u64, client: Option<u64>, host: u64, request: Request) {
         let op = Op { client, request, began: self.history.floor, began_at: self.now };
         self.clients.ops.insert(id, op);
         let way = self.clients.rng.within(50, 1000);
@@ -177,13 +177,13 @@ impl Cluster {
     }
 
     /// Sends a request that changes the membership or the leader. No client waits for its response.
-    pub fn order(&mut self, host: u64, request: Request) {
+    pub(crate) fn order(&mut self, host: u64, request: Request) {
         let id = self.clients.new_request();
         self.submit(id, None, host, request);
     }
 
     /// Sends a put that only shows whether the host accepts writes. Returns the ID of the request.
-    pub fn probe(&mut self, host: u64) -> u64 {
+    pub(crate) fn probe(&mut self, host: u64) -> u64 {
         let id = self.clients.new_request();
         let put = PutRequest {
             key: Bytes::from_static(b"k-probe"),
@@ -256,7 +256,7 @@ impl Cluster {
     }
 
     /// Handles a request that has arrived at a host.
-    pub fn request(&mut self, id: u64, process: &mut Process, op: u64) {
+    pub(crate) fn request(&mut self, id: u64, process: &mut Process, op: u64) {
         let Some(waiting) = self.clients.ops.get(&op) else {
             return;
         };
@@ -310,7 +310,7 @@ impl Cluster {
     }
 
     /// Sends the renewals that wait at a host to its leader, as one batch.
-    pub fn send_renewals(&mut self, id: u64, process: &mut Process) {
+    pub(crate) fn send_renewals(&mut self, id: u64, process: &mut Process) {
         let ops = std::mem::take(&mut process.renewals);
         match process.status.leader {
             Some(MemberId(leader)) if leader == id => self.ask_index(process, ops),
@@ -329,14 +329,14 @@ impl Cluster {
     }
 
     /// Requests one read index for these requests of clients.
-    pub fn ask_index(&self, process: &mut Process, ops: Vec<u64>) {
+    pub(crate) fn ask_index(&self, process: &mut Process, ops: Vec<u64>) {
         let id = ReadId(ops[0]);
         process.pending_reads.insert(id, ops);
         self.step(process, Input::ReadIndex { id });
     }
 
     /// Serves a read or the renewal of a lease from the state of this host.
-    pub fn serve(&mut self, process: &Process, op: u64) {
+    pub(crate) fn serve(&mut self, process: &Process, op: u64) {
         match self.clients.ops.get(&op).map(|op| &op.request) {
             Some(Request::Read(range)) => {
                 let range = range.clone();
@@ -383,7 +383,7 @@ impl Cluster {
     }
 
     /// Sends a response to the client.
-    pub fn reply(&mut self, op: u64, response: Response) {
+    pub(crate) fn reply(&mut self, op: u64, response: Response) {
         if self.clients.waits(op) {
             let way = self.clients.rng.within(50, 1000);
             self.after(way, Event::Response(op, response));
@@ -391,7 +391,7 @@ impl Cluster {
     }
 
     /// Checks a response that has arrived at its client.
-    pub fn receive_response(&mut self, id: u64, response: Response) {
+    pub(crate) fn receive_response(&mut self, id: u64, response: Response) {
         let Some(op) = self.clients.ops.remove(&id) else {
             return;
         };
@@ -446,7 +446,7 @@ impl Cluster {
     }
 
     /// A client stops waiting for a response. The request may still take effect.
-    pub fn timeout(&mut self, id: u64) {
+    pub(crate) fn timeout(&mut self, id: u64) {
         if let Some(op) = self.clients.ops.remove(&id) {
             self.counts.timeouts += 1;
             self.next_request(&op);
@@ -463,13 +463,13 @@ impl Cluster {
     // Watchers.
 
     /// Number of watchers that are connected to a host.
-    pub fn watchers_of(&self, id: u64) -> u64 {
+    pub(crate) fn watchers_of(&self, id: u64) -> u64 {
         let connections = self.clients.watchers.iter().filter_map(|it| it.connection.as_ref());
         connections.filter(|connection| connection.host == id).count() as u64
     }
 
     /// Lets a watcher read its events, or connect to a host if it has no connection.
-    pub fn watcher(&mut self, at: usize) {
+    pub(crate) fn watcher(&mut self, at: usize) {
         let wait = self.clients.rng.within(1_000, 20_000);
         self.after(wait, Event::Watcher(at));
         match self.clients.watchers[at].connection.take() {
@@ -540,19 +540,19 @@ impl Cluster {
     }
 
     /// The first event that a watcher has not received yet.
-    pub fn missing_event(&self) -> Option<i64> {
+    pub(crate) fn missing_event(&self) -> Option<i64> {
         let watchers = self.clients.watchers.iter();
         watchers.filter_map(|watcher| watcher.watched.behind(&self.model)).min()
     }
 
     /// Whether none of these requests waits for a response any more.
-    pub fn all_answered(&self, ids: &[u64]) -> bool {
+    pub(crate) fn all_answered(&self, ids: &[u64]) -> bool {
         !ids.iter().any(|id| self.clients.waits(*id))
     }
 }
 
 /// A write whose proposal has the ID of the request.
-pub fn write(id: u64, request: InternalRaftRequest) -> Request {
+pub(crate) fn write(id: u64, request: InternalRaftRequest) -> Request {
     let header = Some(RequestHeader { id, ..Default::default() });
     Request::Write(InternalRaftRequest { header, ..request })
 }

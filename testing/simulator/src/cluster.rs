@@ -36,7 +36,7 @@ mod maintenance;
 mod messages;
 
 use events::Due;
-pub use events::{Event, Task};
+pub(crate) use events::{Event, Task};
 
 /// Leases revoked in one tick, at most.
 const EXPIRED_MAX: usize = 16;
@@ -45,10 +45,10 @@ const EXPIRED_MAX: usize = 16;
 /// come on the channel with its ID, its heartbeats on `HEARTBEATS` plus its ID, and a client's request on
 /// `CLIENTS` plus the ID of the request.
 const HEARTBEATS: u64 = 100;
-pub const CLIENTS: u64 = 1000;
+pub(crate) const CLIENTS: u64 = 1000;
 
 /// A machine with its disk, and the member's process while that runs.
-pub struct Host {
+pub(crate) struct Host {
     pub disk: SimDisk,
     pub process: Option<Box<Process>>,
     /// Number of processes started so far.
@@ -69,7 +69,7 @@ pub struct Host {
     context: Option<bytes::Bytes>,
 }
 
-pub struct Cluster {
+pub(crate) struct Cluster {
     /// The parameters that the seed has determined.
     pub plan: Plan,
     /// The source of all random decisions during the run.
@@ -108,7 +108,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// The cluster of a seed, not yet started.
-    pub fn new(seed: u64, mutant: Option<Mutant>, trace: Trace) -> Self {
+    pub(crate) fn new(seed: u64, mutant: Option<Mutant>, trace: Trace) -> Self {
         let mut rng = Rng::new(seed);
         let plan = Plan::new(&mut rng.fork());
         let clients = Clients::new(&plan, &mut rng);
@@ -141,24 +141,24 @@ impl Cluster {
         }
     }
 
-    pub fn note(&mut self, what: &'static str, at_member: u64, details: [u64; 3]) {
+    pub(crate) fn note(&mut self, what: &'static str, at_member: u64, details: [u64; 3]) {
         self.trace.note(Note { at: self.now, what, at_member, details });
     }
 
     /// Schedules an event.
-    pub fn after(&mut self, us: u64, event: Event) {
+    pub(crate) fn after(&mut self, us: u64, event: Event) {
         self.order += 1;
         self.due.push(Reverse(Due { at: self.now + us, order: self.order, event }));
     }
 
     /// Schedules a task for one process of a host.
-    pub fn task(&mut self, us: u64, host: u64, process_number: u64, task: Task) {
+    pub(crate) fn task(&mut self, us: u64, host: u64, process_number: u64, task: Task) {
         let source = 0;
         self.after(us, Event::Task { host, process_number, source, task });
     }
 
     /// Handles all events up to a time.
-    pub fn run_until(&mut self, end: u64) {
+    pub(crate) fn run_until(&mut self, end: u64) {
         while self.due.peek().is_some_and(|due| due.0.at <= end) {
             let Some(Reverse(due)) = self.due.pop() else { break };
             self.now = due.at;
@@ -181,7 +181,7 @@ impl Cluster {
     // Hosts.
 
     /// Adds a machine with an empty disk, and starts its process.
-    pub fn add_host(&mut self, id: u64, is_first: bool) {
+    pub(crate) fn add_host(&mut self, id: u64, is_first: bool) {
         let disk = SimDisk::new();
         disk.create_dir_all(Path::new("/data")).expect("a new disk works");
         disk.sync_all();
@@ -202,12 +202,12 @@ impl Cluster {
     }
 
     /// Panics if the host does not exist.
-    pub fn host(&mut self, id: u64) -> &mut Host {
+    pub(crate) fn host(&mut self, id: u64) -> &mut Host {
         self.hosts.get_mut(&id).expect("a host")
     }
 
     /// Starts a host's process, unless it runs.
-    pub fn start(&mut self, id: u64) {
+    pub(crate) fn start(&mut self, id: u64) {
         let (seed, archive) = (self.rng.number(), self.archive());
         // For this process, any disk is too full for optional work.
         let lacks_room = self.plan.faults.contains(&Fault::FullDisk) && self.rng.one_in(2);
@@ -246,7 +246,7 @@ impl Cluster {
     }
 
     /// Ends a host's process at once.
-    pub fn kill(&mut self, id: u64) {
+    pub(crate) fn kill(&mut self, id: u64) {
         let host = self.host(id);
         let backlog = host.paused.take();
         host.process = None;
@@ -322,7 +322,7 @@ impl Cluster {
 
     /// Continues a paused process. The tasks that have arrived meanwhile are all available at once. Each
     /// channel stays in order, but the order between channels is random, however many tasks a channel has.
-    pub fn resume(&mut self, id: u64) {
+    pub(crate) fn resume(&mut self, id: u64) {
         let Some(backlog) = self.host(id).paused.take() else {
             return;
         };
@@ -397,7 +397,7 @@ impl Cluster {
     }
 
     /// Passes an input to the raft node.
-    pub fn step(&self, process: &mut Process, input: Input) {
+    pub(crate) fn step(&self, process: &mut Process, input: Input) {
         process.node.step(process.now_ms(self.now), input);
     }
 
@@ -425,7 +425,7 @@ impl Cluster {
     }
 
     /// Proposes a request whose header has its ID.
-    pub fn propose(&self, process: &mut Process, request: &InternalRaftRequest, urgent: bool) {
+    pub(crate) fn propose(&self, process: &mut Process, request: &InternalRaftRequest, urgent: bool) {
         let proposal = Proposal {
             began_ms: process.now_ms(self.now),
             id: request.header.as_ref().map_or(0, |header| header.id),

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use crate::plan::Fault;
 
 /// With fewer acknowledged writes, a run proves little.
-pub const THIN: u64 = 20;
+pub(crate) const THIN: u64 = 20;
 
 macro_rules! counts {
     ($($name:ident: $label:literal,)*) => {

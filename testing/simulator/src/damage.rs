@@ -18,14 +18,14 @@ use crate::transfer;
 
 impl Cluster {
     /// Whether the damaged hosts and these further ones are a minority of the voters that stay, less `removed`.
-    pub fn is_minority(&self, further: &[u64], removed: usize) -> bool {
+    pub(crate) fn is_minority(&self, further: &[u64], removed: usize) -> bool {
         let voters = self.log.conf().voters.clone();
         let staying = voters.iter().filter(|voter| !self.leaving.contains(voter)).count();
         let further = further.iter().filter(|id| !self.damaged.contains(id));
         2 * (self.damaged.len() + further.count()) + removed < staying
     }
 
-    pub fn damage_store(&mut self, id: u64) {
+    pub(crate) fn damage_store(&mut self, id: u64) {
         if self.is_minority(&[id], 0) && !self.leaving.contains(&id) && self.flip_bit(id, &data_dir().store())
         {
             self.damaged.insert(id);
@@ -33,7 +33,7 @@ impl Cluster {
     }
 
     /// A start must read all that was synced, or fail. After a failure the member is replaced.
-    pub fn damage_log(&mut self, id: u64) {
+    pub(crate) fn damage_log(&mut self, id: u64) {
         if !self.can_lose_disk(id) {
             return;
         }
@@ -72,7 +72,7 @@ impl Cluster {
     }
 
     /// Turns an error into `None` if it reports damage on a host that has some.
-    pub fn unless_damaged<T>(
+    pub(crate) fn unless_damaged<T>(
         &self,
         id: u64,
         result: Result<T, ProcessError>,
@@ -84,7 +84,7 @@ impl Cluster {
     }
 
     /// One attempt for each segment that is known to be damaged.
-    pub fn repair_segments(&mut self, id: u64, process: &Process) -> Result<(), ProcessError> {
+    pub(crate) fn repair_segments(&mut self, id: u64, process: &Process) -> Result<(), ProcessError> {
         let store = &process.data.store;
         for path in store.damaged_files() {
             assert!(self.damaged.contains(&id), "{id} takes {} for damaged", path.display());
@@ -112,7 +112,7 @@ impl Cluster {
 
     /// Replaces the store of a host without a process, if another member provides a state that fits, or else
     /// if its log reaches back.
-    pub fn refetch_store(&mut self, id: u64) -> Result<(), ProcessError> {
+    pub(crate) fn refetch_store(&mut self, id: u64) -> Result<(), ProcessError> {
         let disk = Arc::new(self.host(id).disk.clone());
         let read = || {
             let refetch = Refetch::of(disk.clone(), &data_dir()).map_err(failed("reading the log"))?;
@@ -179,7 +179,7 @@ fn respond(donor: &Process, request: Bytes) -> Option<Bytes> {
 }
 
 /// Whether all changes in a store can be read and hashed. Hashing also reads dead records. Both mark the damaged segments.
-pub fn is_intact(Data { store, mvcc, .. }: &Data) -> bool {
+pub(crate) fn is_intact(Data { store, mvcc, .. }: &Data) -> bool {
     let is_readable = |state: store::Snapshot| state.changes().all(|change| change.is_ok());
     store.snapshot().is_ok_and(is_readable) && mvcc.hash_kv(0).is_ok() && !store.has_known_damage()
 }

@@ -15,10 +15,10 @@ use crate::plan::Fault;
 use crate::process::description;
 
 /// Hosts at most, including those of removed members.
-pub const HOSTS_MAX: u64 = 8;
+pub(crate) const HOSTS_MAX: u64 = 8;
 
 /// The end of a fault.
-pub enum End {
+pub(crate) enum End {
     /// A process starts again.
     Restart(u64),
     /// A paused process continues.
@@ -33,7 +33,7 @@ pub enum End {
 
 impl Cluster {
     /// Runs the whole simulation.
-    pub fn run(&mut self) {
+    pub(crate) fn run(&mut self) {
         for id in 1..=self.plan.members {
             self.add_host(id, true);
         }
@@ -96,7 +96,7 @@ impl Cluster {
     }
 
     /// Returns the statistics of the run, even if it has failed.
-    pub fn tally(&mut self) -> Counts {
+    pub(crate) fn tally(&mut self) -> Counts {
         let mut counts = std::mem::take(&mut self.counts);
         counts.virtual_ms = self.now / 1000;
         counts.processes = self.hosts.values().map(|host| host.process_count).sum();
@@ -113,7 +113,7 @@ impl Cluster {
     }
 
     /// Causes a fault, and schedules the next one.
-    pub fn fault(&mut self) {
+    pub(crate) fn fault(&mut self) {
         if !self.has_faults || self.plan.faults.is_empty() {
             return;
         }
@@ -219,7 +219,7 @@ impl Cluster {
     }
 
     /// Ends a fault.
-    pub fn end(&mut self, end: End) {
+    pub(crate) fn end(&mut self, end: End) {
         match end {
             End::Restart(id) => self.start(id),
             End::Resume(id) => self.resume(id),
@@ -235,7 +235,7 @@ impl Cluster {
     }
 
     /// Chooses which of the endangered writes survive a fault.
-    pub fn survivors(&mut self) -> Keep {
+    pub(crate) fn survivors(&mut self) -> Keep {
         match self.rng.below(5) {
             0 => Keep::None,
             1 => Keep::All,
@@ -259,7 +259,7 @@ impl Cluster {
     }
 
     /// Cuts the power of a machine, and determines which unsynced writes survive.
-    pub fn lose_power(&mut self, id: u64) {
+    pub(crate) fn lose_power(&mut self, id: u64) {
         let keep = self.survivors();
         self.note("loses power", id, [0; 3]);
         self.counts.power_losses += 1;
@@ -269,7 +269,7 @@ impl Cluster {
     }
 
     /// The leader of the highest term.
-    pub fn leader(&self) -> Option<u64> {
+    pub(crate) fn leader(&self) -> Option<u64> {
         let processes = self.hosts.iter().filter_map(|(id, host)| Some((id, host.process.as_ref()?)));
         let leaders = processes.filter(|(_, process)| process.status.role == consensus::Role::Leader);
         leaders.max_by_key(|(_, process)| process.status.term).map(|(id, _)| *id)
@@ -323,7 +323,7 @@ impl Cluster {
     }
 
     /// Ends all faults.
-    pub fn heal(&mut self) {
+    pub(crate) fn heal(&mut self) {
         self.note("all faults ended", 0, [0; 3]);
         self.network.cuts.clear();
         self.network.slow.clear();
@@ -337,7 +337,7 @@ impl Cluster {
     }
 
     /// Waits until all members have applied the same entries and accept writes, and compares their data.
-    pub fn become_quiet(&mut self) {
+    pub(crate) fn become_quiet(&mut self) {
         let deadline = self.now + 15_000_000 + 100 * 10 * self.plan.tick_ms * 1000;
         // Some faults take effect only after a while.
         self.run_until(self.now + 20 * self.plan.tick_ms * 1000);

@@ -6,10 +6,10 @@ use crate::plan::Plan;
 use crate::rng::Rng;
 
 /// The arrival times of all copies of a message; empty if it is lost.
-pub type Arrivals = Vec<u64>;
+pub(crate) type Arrivals = Vec<u64>;
 
 #[derive(Default)]
-pub struct Network {
+pub(crate) struct Network {
     /// Links that deliver nothing, as (from, to).
     pub cuts: BTreeSet<(u64, u64)>,
     /// Mean additional delay of slow links in microseconds, by (from, to).
@@ -18,12 +18,19 @@ pub struct Network {
 
 impl Network {
     /// Whether the link delivers messages now.
-    pub fn is_open(&self, from: u64, to: u64) -> bool {
+    pub(crate) fn is_open(&self, from: u64, to: u64) -> bool {
         !self.cuts.contains(&(from, to))
     }
 
     /// Returns when the copies of a message arrive that is sent now. With `once` it is never duplicated.
-    pub fn carry(&self, rng: &mut Rng, plan: &Plan, now: u64, link: (u64, u64), once: bool) -> Arrivals {
+    pub(crate) fn carry(
+        &self,
+        rng: &mut Rng,
+        plan: &Plan,
+        now: u64,
+        link: (u64, u64),
+        once: bool,
+    ) -> Arrivals {
         if self.cuts.contains(&link) || rng.permille(plan.loss) {
             return Vec::new();
         }

@@ -36,7 +36,7 @@ use crate::transfer;
 
 const REQUEST_TIMEOUT_MS: u64 = 1000;
 
-pub fn data_dir() -> DataDir {
+pub(crate) fn data_dir() -> DataDir {
     DataDir::new(Path::new("/data"), None)
 }
 
@@ -44,11 +44,11 @@ const LINEAGE: lineage::Lineage =
     lineage::Lineage { id: 1, bootstrap_secs: 0, origin: lineage::Origin::Nothing };
 
 /// Learners that a cluster may have.
-pub const LEARNERS_MAX: usize = 2;
+pub(crate) const LEARNERS_MAX: usize = 2;
 
 /// The error that has ended a process. Only a failure of its disk does that.
 #[derive(Debug)]
-pub enum ProcessError {
+pub(crate) enum ProcessError {
     /// The server would replace its store by the state of another member.
     UnusableStore(String),
     /// A received state was damaged before its installation. The server stops, and its next start fetches a store.
@@ -65,23 +65,23 @@ impl ProcessError {
     }
 
     /// Whether the disk was full.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.mentions("StorageFull") || self.mentions(&ErrorKind::StorageFull.to_string())
     }
 
     /// Whether a sync has failed, now or in an earlier step of the store.
-    pub fn is_failed_sync(&self) -> bool {
+    pub(crate) fn is_failed_sync(&self) -> bool {
         self.mentions("Input/output error") || self.mentions("Poisoned")
     }
 
-    pub fn is_damage(&self) -> bool {
+    pub(crate) fn is_damage(&self) -> bool {
         self.mentions("Damaged")
     }
 }
 
 /// Ignores the error of background work that the server would try again later: the disk is full, or the sync
 /// of a new file has failed. After a `SyncError::Disk`, the store accepts no more writes.
-pub fn unless_retried(result: Result<(), ProcessError>) -> Result<(), ProcessError> {
+pub(crate) fn unless_retried(result: Result<(), ProcessError>) -> Result<(), ProcessError> {
     let fatal = ["Sync(Disk", "the store: Disk", "Poisoned"];
     let is_fatal = |error: &ProcessError| fatal.iter().any(|text| error.mentions(text));
     match result {
@@ -91,12 +91,12 @@ pub fn unless_retried(result: Result<(), ProcessError>) -> Result<(), ProcessErr
 }
 
 /// Returns a function that makes an error out of another one. `what` says what has failed.
-pub fn failed<E: std::fmt::Debug>(what: &'static str) -> impl Fn(E) -> ProcessError {
+pub(crate) fn failed<E: std::fmt::Debug>(what: &'static str) -> impl Fn(E) -> ProcessError {
     move |error| ProcessError::Other(format!("{what}: {error:?}"))
 }
 
 /// A task for the log loop.
-pub enum Write {
+pub(crate) enum Write {
     /// Write this append, and report it as persisted.
     Append(Append),
     /// Record a durable snapshot, and remove what is not needed any more.
@@ -104,14 +104,14 @@ pub enum Write {
 }
 
 /// A task for the apply loop.
-pub enum Work {
+pub(crate) enum Work {
     Apply(Entry),
     /// Replace the state by that of a snapshot.
     Install(Snapshot),
 }
 
 /// A notification for the watch hub.
-pub enum News {
+pub(crate) enum News {
     /// These changes, up to this revision, were published.
     Published(i64, Vec<Change>),
     /// History up to this revision was compacted.
@@ -119,14 +119,14 @@ pub enum News {
 }
 
 /// A task for the housekeeping loop.
-pub enum Chore {
+pub(crate) enum Chore {
     /// Remove compacted history from the index.
     Compact(Cursor),
     RaftSnapshot,
 }
 
 /// The state machine and its data.
-pub struct Data {
+pub(crate) struct Data {
     pub store: Arc<Store>,
     pub mvcc: Arc<Mvcc>,
     /// Creates new revisions.
@@ -141,7 +141,7 @@ pub struct Data {
     pub removed: Vec<MemberId>,
 }
 
-pub struct Process {
+pub(crate) struct Process {
     /// The number of this process among those of its host, starting at 1.
     pub number: u64,
     pub started_us: u64,
@@ -197,7 +197,7 @@ pub struct Process {
 }
 
 /// The arguments of [`Process::open`].
-pub struct Start<'a> {
+pub(crate) struct Start<'a> {
     pub plan: &'a Plan,
     pub archive: archive::Archive,
     pub id: u64,
@@ -212,7 +212,7 @@ pub struct Start<'a> {
 }
 
 /// The result of [`Process::open`].
-pub struct Opened {
+pub(crate) struct Opened {
     pub process: Process,
     /// The log as it was read from the disk.
     pub found: Mirror,
@@ -240,7 +240,7 @@ impl Start<'_> {
     }
 }
 
-pub fn state_options(plan: &Plan) -> StateOptions {
+pub(crate) fn state_options(plan: &Plan) -> StateOptions {
     StateOptions {
         election_timeout_ms: 10 * plan.tick_ms,
         request_timeout_ms: REQUEST_TIMEOUT_MS,
@@ -249,7 +249,7 @@ pub fn state_options(plan: &Plan) -> StateOptions {
 }
 
 /// The description of one of the first members.
-pub fn description(id: u64) -> state_machine::Member {
+pub(crate) fn description(id: u64) -> state_machine::Member {
     state_machine::Member {
         id: MemberId(id),
         peer_urls: vec![format!("http://m{id}:2380")],
@@ -259,7 +259,7 @@ pub fn description(id: u64) -> state_machine::Member {
 
 impl Process {
     /// Opens a member's disk and starts its process.
-    pub fn open(disk: &SimDisk, start: &Start<'_>) -> Result<Opened, ProcessError> {
+    pub(crate) fn open(disk: &SimDisk, start: &Start<'_>) -> Result<Opened, ProcessError> {
         let dir = data_dir();
         let has_log = Storage::is_initialized(disk, &dir).map_err(failed("looking for the log"))?;
         let bootstrap = (!has_log).then(|| start.bootstrap());
@@ -339,12 +339,12 @@ impl Process {
     }
 
     /// Time since the start of the process.
-    pub fn now_ms(&self, now_us: u64) -> u64 {
+    pub(crate) fn now_ms(&self, now_us: u64) -> u64 {
         (now_us - self.started_us) / 1000
     }
 
     /// Replaces the state by that of a snapshot that was received.
-    pub fn install(&mut self, snapshot: &Snapshot) -> Result<(), ProcessError> {
+    pub(crate) fn install(&mut self, snapshot: &Snapshot) -> Result<(), ProcessError> {
         let data = &mut self.data;
         assert!(!data.lessor.lock().is_primary(), "a leader is sent no snapshot");
         let index = transfer::metadata(snapshot).index;
@@ -366,7 +366,7 @@ impl Process {
 
     /// The compact revision up to which history is removed from the index; -1 while a compaction is in
     /// progress.
-    pub fn compacted(&self) -> i64 {
+    pub(crate) fn compacted(&self) -> i64 {
         if self.chores.iter().any(|chore| matches!(chore, Chore::Compact(_))) {
             -1
         } else {

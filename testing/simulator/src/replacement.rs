@@ -27,7 +27,7 @@ const LIMITS: Limits = Limits {
 
 impl Cluster {
     /// Whether the cluster could go on without the disk of a member, and replace it.
-    pub fn can_lose_disk(&self, id: u64) -> bool {
+    pub(crate) fn can_lose_disk(&self, id: u64) -> bool {
         let conf = self.log.conf();
         let votes = conf.voters.contains(&id);
         let is_to_stay = |voter: &&u64| !self.leaving.contains(voter);
@@ -50,7 +50,7 @@ impl Cluster {
     }
 
     /// Loses the disk of a member for good, unless the cluster could not go on without it.
-    pub fn lose_disk(&mut self, id: u64) {
+    pub(crate) fn lose_disk(&mut self, id: u64) {
         if !self.can_lose_disk(id) {
             return;
         }
@@ -76,7 +76,7 @@ impl Cluster {
     }
 
     /// Does the next step of the replacement, and schedules the one after it.
-    pub fn continue_replacement(&mut self) {
+    pub(crate) fn continue_replacement(&mut self) {
         let Some(replacement) = self.replacement.clone() else {
             return;
         };
@@ -137,7 +137,7 @@ impl Cluster {
     }
 
     /// Proposes a membership change through a member.
-    pub fn request_change(&mut self, at: u64, change: &MemberChange) {
+    pub(crate) fn request_change(&mut self, at: u64, change: &MemberChange) {
         let request = self.clients.new_request();
         self.order(at, Request::Change(change.to_conf_change(request)));
     }

@@ -22,7 +22,7 @@ const ROOM_MS: u64 = 100;
 
 impl Cluster {
     /// Whether a write would exceed the quota of a host. If so, raises alarm NOSPACE.
-    pub fn is_full(&mut self, id: u64, process: &mut Process, request: &InternalRaftRequest) -> bool {
+    pub(crate) fn is_full(&mut self, id: u64, process: &mut Process, request: &InternalRaftRequest) -> bool {
         let cost = match request {
             InternalRaftRequest { put: Some(put), .. } => put_cost(put),
             InternalRaftRequest { txn: Some(txn), .. } => txn_cost(txn),
@@ -42,7 +42,7 @@ impl Cluster {
         true
     }
 
-    pub fn look_after_cluster(&mut self, id: u64, process: &mut Process) {
+    pub(crate) fn look_after_cluster(&mut self, id: u64, process: &mut Process) {
         self.promote_learner(id, process);
         self.clear_nospace(id, process);
     }
@@ -112,7 +112,7 @@ impl Cluster {
     }
 
     /// If an alarm is active, deletes all keys and their history, and waits until the leader clears the alarm.
-    pub fn empty_full_stores(&mut self) {
+    pub(crate) fn empty_full_stores(&mut self) {
         let deadline = self.now + 20_000_000;
         while self.model.is_full() {
             assert!(self.now < deadline, "the stores have room, but alarm NOSPACE stays");
@@ -122,7 +122,7 @@ impl Cluster {
     }
 
     /// Requests to delete all keys and to compact what is deleted already, and waits a while.
-    pub fn delete_everything(&mut self) {
+    pub(crate) fn delete_everything(&mut self) {
         let delete = DeleteRangeRequest {
             key: Bytes::from_static(b"k"),
             range_end: Bytes::from_static(b"l"),

@@ -22,7 +22,7 @@ use store::Store;
 use crate::process::{ProcessError, failed};
 
 /// A snapshot and its data.
-pub struct Image {
+pub(crate) struct Image {
     /// The index, the configuration and the members.
     pub snapshot: Snapshot,
     pieces: Vec<Bytes>,
@@ -32,19 +32,19 @@ pub struct Image {
 
 /// The form in which a snapshot was received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Arrival {
+pub(crate) enum Arrival {
     Database,
     Changes,
     /// The connection broke after some of the changes.
     Interrupted,
 }
 
-pub fn metadata(snapshot: &Snapshot) -> SnapshotMetadata {
+pub(crate) fn metadata(snapshot: &Snapshot) -> SnapshotMetadata {
     snapshot.metadata.clone().unwrap_or_default()
 }
 
 /// Makes a snapshot of a store. `finished` is the compact revision up to which history is removed.
-pub fn take(store: &Store, finished: i64, part_bytes: usize) -> Result<Image, ProcessError> {
+pub(crate) fn take(store: &Store, finished: i64, part_bytes: usize) -> Result<Image, ProcessError> {
     let snapshot = store.snapshot().map_err(failed("freezing the store"))?;
     let described = v2store::raft_snapshot(&snapshot).map_err(failed("listing the members"))?;
     let commit = snapshot.commit();
@@ -65,7 +65,7 @@ pub fn take(store: &Store, finished: i64, part_bytes: usize) -> Result<Image, Pr
 }
 
 /// Saves a received snapshot durably. `message` is the one that raft gets.
-pub fn receive(
+pub(crate) fn receive(
     installer: &Installer,
     image: &Image,
     message: &Message,

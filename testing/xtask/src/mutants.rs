@@ -15,7 +15,7 @@ const SAMPLE: usize = 150;
 const OUTPUT: &str = "target/mutants.out";
 
 /// Tests the sample that a seed selects. `options` are passed to cargo-mutants. Returns whether all were caught.
-pub fn run(seed: u64, options: &[String]) -> Result<bool, String> {
+pub(crate) fn run(seed: u64, options: &[String]) -> Result<bool, String> {
     let failed = |error| format!("cargo: {error}");
     let listed = cargo_mutants().arg("--list").output().map_err(failed)?;
     if !listed.status.success() {

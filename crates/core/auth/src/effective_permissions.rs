@@ -47,7 +47,7 @@ impl EffectivePermissions {
     }
 
     /// The ranges that were granted for reading. They may overlap.
-    pub fn readable(&self) -> Vec<KeyRange> {
+    pub(crate) fn readable(&self) -> Vec<KeyRange> {
         let granted = permissions(&self.roles).filter(|permission| permission.perm_type() != Type::Write);
         granted
             .map(|permission| KeyRange::from_wire(permission.key.clone(), permission.range_end.clone()))

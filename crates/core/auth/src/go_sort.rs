@@ -21,7 +21,7 @@ const REPAIRS_MAX: usize = 5;
 const REPAIR_MIN: usize = 50;
 
 /// Sorts `items` by the strict order `is_less`, with the same result as Go's `sort.Sort`.
-pub fn sort<T>(items: &mut [T], is_less: impl Fn(&T, &T) -> bool) {
+pub(crate) fn sort<T>(items: &mut [T], is_less: impl Fn(&T, &T) -> bool) {
     let bad_pivots_max = usize::BITS - items.len().leading_zeros();
     quicksort(items, &is_less, None, bad_pivots_max);
 }

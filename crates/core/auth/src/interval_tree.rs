@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 /// Start or end of an interval: a key, or the position after all keys, written as an empty key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Bound(pub Bytes);
+pub(crate) struct Bound(pub Bytes);
 
 impl Ord for Bound {
     fn cmp(&self, other: &Self) -> Ordering {
@@ -29,14 +29,14 @@ impl PartialOrd for Bound {
 
 /// A half-open range of keys: `start` is included, `end` is not.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Interval {
+pub(crate) struct Interval {
     pub start: Bound,
     pub end: Bound,
 }
 
 impl Interval {
     /// Converts the wire form of a range. An empty start is sorted after all keys.
-    pub fn from_wire(key: &Bytes, range_end: &Bytes) -> Self {
+    pub(crate) fn from_wire(key: &Bytes, range_end: &Bytes) -> Self {
         let end = match &range_end[..] {
             [] => [key, &b"\0"[..]].concat().into(),
             [0] => Bytes::new(),
@@ -46,7 +46,7 @@ impl Interval {
     }
 
     /// Whether the interval contains no key.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.end <= self.start
     }
 
@@ -75,7 +75,7 @@ pub enum TreeOrder {
 
 /// An interval tree. It is built once, so there are no deletions.
 #[derive(Debug, Default)]
-pub struct IntervalTree {
+pub(crate) struct IntervalTree {
     nodes: Vec<Node>,
     root: Option<usize>,
 }
@@ -94,7 +94,7 @@ const RIGHT: usize = 1;
 
 impl IntervalTree {
     /// Builds the tree by inserting `intervals` one by one. Their sequence determines the shape of the tree.
-    pub fn new(intervals: impl IntoIterator<Item = Interval>, order: TreeOrder) -> Self {
+    pub(crate) fn new(intervals: impl IntoIterator<Item = Interval>, order: TreeOrder) -> Self {
         let mut tree = IntervalTree::default();
         for interval in intervals {
             tree.insert(interval, order);
@@ -175,7 +175,7 @@ impl IntervalTree {
     }
 
     /// Whether one of the intervals contains a key, which is given as the interval of that key alone.
-    pub fn contains_key(&self, key: &Interval) -> bool {
+    pub(crate) fn contains_key(&self, key: &Interval) -> bool {
         let mut at = self.root;
         while let Some(node) = at.map(|node| &self.nodes[node]) {
             if key.relation(&node.interval).is_eq() {
@@ -189,7 +189,7 @@ impl IntervalTree {
     }
 
     /// Whether the intervals that overlap `requested` together cover it.
-    pub fn covers(&self, requested: &Interval) -> bool {
+    pub(crate) fn covers(&self, requested: &Interval) -> bool {
         let mut covered: Option<Interval> = None;
         let is_whole = self.visit(self.root, requested, &mut |next| match &mut covered {
             None => {

@@ -77,7 +77,7 @@ impl Stamp {
 }
 
 /// Whether a member is a voter, or a learner on its way to become one.
-pub fn is_meant_to_vote(member: &Member) -> bool {
+fn is_meant_to_vote(member: &Member) -> bool {
     // etcd members drop `promote_when_ready`, so the stamp is checked too.
     !member.is_learner
         || member.promote_when_ready

@@ -26,13 +26,13 @@ const ALIGNED_MAX: usize = 512;
 /// have a recent mark in common.
 const RECENT_MAX: usize = 2048;
 /// At most this many marks are read from another member's response. A Keelson member never sends more.
-pub const MARKS_MAX: usize = ALIGNED_MAX + 3;
+const MARKS_MAX: usize = ALIGNED_MAX + 3;
 
 /// The sum of the digests of all entries up to `index`, counted from wherever the member began to sum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartialSum {
     pub index: Index,
-    pub sum: u64,
+    sum: u64,
 }
 
 /// The entries after `after`, up to and including `upto`.
@@ -90,7 +90,7 @@ impl StateHashes {
     }
 
     /// The mark at an index, if it is still kept.
-    pub fn mark(&self, index: Index) -> Option<PartialSum> {
+    fn mark(&self, index: Index) -> Option<PartialSum> {
         let nth = index.checked_sub(self.oldest_recent().index);
         let recent = nth.and_then(|nth| self.recent.get(usize::try_from(nth).ok()?));
         let aligned = || self.aligned.binary_search_by_key(&index, |mark| mark.index).ok();

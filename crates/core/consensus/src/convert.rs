@@ -41,7 +41,7 @@ const MESSAGE_TYPES: [MessageType; 19] = [
 const ENTRY_TYPES: [EntryType; 3] =
     [EntryType::EntryNormal, EntryType::EntryConfChange, EntryType::EntryConfChangeV2];
 
-pub(crate) fn message_type(number: i32) -> Option<MessageType> {
+fn message_type(number: i32) -> Option<MessageType> {
     MESSAGE_TYPES.get(usize::try_from(number).ok()?).copied()
 }
 
@@ -124,7 +124,7 @@ pub(crate) fn entry_from_eraftpb(entry: eraftpb::Entry) -> raftpb::Entry {
     }
 }
 
-pub(crate) fn snapshot_to_eraftpb(snapshot: raftpb::Snapshot) -> eraftpb::Snapshot {
+fn snapshot_to_eraftpb(snapshot: raftpb::Snapshot) -> eraftpb::Snapshot {
     let mut out = eraftpb::Snapshot { data: snapshot.data.unwrap_or_default(), ..Default::default() };
     out.set_metadata(metadata_to_eraftpb(snapshot.metadata.unwrap_or_default()));
     out

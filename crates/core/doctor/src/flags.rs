@@ -55,7 +55,7 @@ pub fn comparable_flags(command_line: &[String], variables: Option<&[String]>) -
 
 /// Normalizes the values of flags, so that equivalent values compare equal. Flags that have no effect are
 /// left out.
-pub fn normalized(flags: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+pub(crate) fn normalized(flags: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     let mode = flags.get("auto-compaction-mode").map(String::as_str);
     let retention = flags.get("auto-compaction-retention").and_then(|text| retention(text, mode));
     let value = |flag: &str, text: &str| match (flag, text) {

@@ -28,7 +28,7 @@ impl Text {
     }
 }
 
-pub fn text(finding: &Finding, language: Language) -> Text {
+pub(crate) fn text(finding: &Finding, language: Language) -> Text {
     match language {
         Language::English => english::texts(&finding.problem, &finding.members),
         Language::TraditionalChinese => chinese::texts(&finding.problem, &finding.members),

@@ -29,7 +29,7 @@ impl ErrorResponse {
     }
 
     /// An error for a request that is not valid.
-    pub fn invalid(message: impl Into<String>) -> Self {
+    pub(crate) fn invalid(message: impl Into<String>) -> Self {
         ErrorResponse::new(3, message)
     }
 

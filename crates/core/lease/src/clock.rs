@@ -21,7 +21,7 @@ struct Times {
 }
 
 impl Clock {
-    pub fn new(deadlines: Vec<(u64, LeaseId)>) -> Self {
+    pub(crate) fn new(deadlines: Vec<(u64, LeaseId)>) -> Self {
         let at = |deadline_ms| Times { deadline_ms, due_ms: deadline_ms };
         Clock {
             times: deadlines.iter().map(|&(deadline_ms, id)| (id, at(deadline_ms))).collect(),
@@ -30,7 +30,7 @@ impl Clock {
     }
 
     /// Sets or replaces the deadline of a lease.
-    pub fn set(&mut self, id: LeaseId, deadline_ms: u64) {
+    pub(crate) fn set(&mut self, id: LeaseId, deadline_ms: u64) {
         let times = Times { deadline_ms, due_ms: deadline_ms };
         if let Some(old) = self.times.insert(id, times) {
             self.queue.remove(&(old.due_ms, id));
@@ -38,22 +38,22 @@ impl Clock {
         self.queue.insert((deadline_ms, id));
     }
 
-    pub fn remove(&mut self, id: LeaseId) {
+    pub(crate) fn remove(&mut self, id: LeaseId) {
         if let Some(old) = self.times.remove(&id) {
             self.queue.remove(&(old.due_ms, id));
         }
     }
 
-    pub fn deadline_ms(&self, id: LeaseId) -> Option<u64> {
+    pub(crate) fn deadline_ms(&self, id: LeaseId) -> Option<u64> {
         self.times.get(&id).map(|times| times.deadline_ms)
     }
 
-    pub fn next_due_ms(&self) -> Option<u64> {
+    pub(crate) fn next_due_ms(&self) -> Option<u64> {
         self.queue.first().map(|&(due_ms, _)| due_ms)
     }
 
     /// Returns up to `max` leases that are due. Each of them is due again at `retry_at_ms`.
-    pub fn take_due(&mut self, now_ms: u64, retry_at_ms: u64, max: usize) -> Vec<LeaseId> {
+    pub(crate) fn take_due(&mut self, now_ms: u64, retry_at_ms: u64, max: usize) -> Vec<LeaseId> {
         let ids: Vec<LeaseId> = self
             .queue
             .iter()
@@ -75,13 +75,13 @@ impl Clock {
         }
     }
 
-    pub fn by_deadline(&self) -> Vec<LeaseId> {
+    pub(crate) fn by_deadline(&self) -> Vec<LeaseId> {
         let mut ids: Vec<_> = self.times.iter().map(|(id, times)| (times.deadline_ms, *id)).collect();
         ids.sort_unstable();
         ids.into_iter().map(|(_, id)| id).collect()
     }
 
-    pub fn check(&self, leases: impl Iterator<Item = LeaseId>) -> Result<(), String> {
+    pub(crate) fn check(&self, leases: impl Iterator<Item = LeaseId>) -> Result<(), String> {
         if !leases.eq(self.times.keys().copied()) {
             return Err("the clock's leases differ from the existing ones".into());
         }

@@ -29,7 +29,7 @@ struct Ttl {
 }
 
 impl LeaseTable {
-    pub fn new(leases: impl IntoIterator<Item = Lease>) -> Self {
+    pub(crate) fn new(leases: impl IntoIterator<Item = Lease>) -> Self {
         let mut facts = LeaseTable::default();
         for lease in leases {
             facts.insert(lease);
@@ -38,7 +38,7 @@ impl LeaseTable {
     }
 
     /// Adds a lease. Returns false if its id is in use.
-    pub fn insert(&mut self, lease: Lease) -> bool {
+    pub(crate) fn insert(&mut self, lease: Lease) -> bool {
         let ttl = Ttl { granted_secs: lease.ttl_secs, remaining_secs: lease.remaining_secs };
         match self.leases.entry(lease.id) {
             Entry::Vacant(vacant) => {
@@ -50,7 +50,7 @@ impl LeaseTable {
     }
 
     /// Removes a lease. Returns its keys in order, or `None` if there is no such lease.
-    pub fn remove(&mut self, id: LeaseId) -> Option<Vec<AttachedKey>> {
+    pub(crate) fn remove(&mut self, id: LeaseId) -> Option<Vec<AttachedKey>> {
         self.leases.remove(&id)?;
         let keys: Vec<AttachedKey> = self.keys(id).cloned().collect();
         for key in &keys {
@@ -59,12 +59,12 @@ impl LeaseTable {
         Some(keys)
     }
 
-    pub fn checkpoint(&mut self, id: LeaseId, remaining_secs: i64) -> Option<Lease> {
+    pub(crate) fn checkpoint(&mut self, id: LeaseId, remaining_secs: i64) -> Option<Lease> {
         self.leases.get_mut(&id)?.remaining_secs = remaining_secs;
         self.get(id)
     }
 
-    pub fn attach(&mut self, key: &[u8], id: LeaseId) -> Result<(), ErrorKind> {
+    pub(crate) fn attach(&mut self, key: &[u8], id: LeaseId) -> Result<(), ErrorKind> {
         if !self.leases.contains_key(&id) {
             return Err(ErrorKind::LeaseNotFound);
         }
@@ -78,47 +78,47 @@ impl LeaseTable {
         Ok(())
     }
 
-    pub fn detach(&mut self, key: &[u8]) {
+    pub(crate) fn detach(&mut self, key: &[u8]) {
         if let Some((key, id)) = self.lease_of.remove_entry(key) {
             self.key_bytes -= key.len();
             self.keys_of.remove(&(id, key));
         }
     }
 
-    pub fn get(&self, id: LeaseId) -> Option<Lease> {
+    pub(crate) fn get(&self, id: LeaseId) -> Option<Lease> {
         self.leases.get(&id).map(|ttl| ttl.of(id))
     }
 
-    pub fn lease_of(&self, key: &[u8]) -> Option<LeaseId> {
+    pub(crate) fn lease_of(&self, key: &[u8]) -> Option<LeaseId> {
         self.lease_of.get(key).copied()
     }
 
-    pub fn keys(&self, id: LeaseId) -> impl Iterator<Item = &AttachedKey> {
+    pub(crate) fn keys(&self, id: LeaseId) -> impl Iterator<Item = &AttachedKey> {
         self.keys_of
             .range((id, AttachedKey::default())..)
             .take_while(move |(lease, _)| *lease == id)
             .map(|(_, key)| key)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = Lease> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Lease> {
         self.leases.iter().map(|(id, ttl)| ttl.of(*id))
     }
 
     /// Returns the leases with an id greater than `id`, or all leases for `None`.
-    pub fn after(&self, id: Option<LeaseId>) -> impl Iterator<Item = Lease> {
+    pub(crate) fn after(&self, id: Option<LeaseId>) -> impl Iterator<Item = Lease> {
         let from = id.map_or(Bound::Unbounded, Bound::Excluded);
         self.leases.range((from, Bound::Unbounded)).map(|(id, ttl)| ttl.of(*id))
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.leases.len()
     }
 
-    pub fn attached(&self) -> (usize, usize) {
+    pub(crate) fn attached(&self) -> (usize, usize) {
         (self.lease_of.len(), self.key_bytes)
     }
 
-    pub fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), String> {
         if self.keys_of.len() != self.lease_of.len() {
             return Err("the two directions of the attachments differ in size".into());
         }

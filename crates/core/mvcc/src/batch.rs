@@ -103,7 +103,7 @@ impl Batch {
     }
 
     /// Appends a tombstone. Revisions must ascend from change to change.
-    pub fn tombstone(&mut self, rev: Revision, key: &[u8]) {
+    pub(crate) fn tombstone(&mut self, rev: Revision, key: &[u8]) {
         let kv = KvFields::tombstone(key);
         self.change(rev, true, |arena| record::encode_change(arena, rev, true, &kv));
     }

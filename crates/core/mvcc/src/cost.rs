@@ -15,17 +15,17 @@ const SAMPLE_KEYS: usize = 64;
 pub(crate) struct Slices(Option<usize>);
 
 impl Slices {
-    pub fn new(wait: Wait) -> Self {
+    pub(crate) fn new(wait: Wait) -> Self {
         Slices((wait == Wait::No).then_some(INLINE_SLICES_MAX))
     }
 
-    pub fn are_limited(&self) -> bool {
+    pub(crate) fn are_limited(&self) -> bool {
         self.0.is_some()
     }
 
     /// Counts one more slice. Fails with `WouldBlock` at the limit, because the read would take too long for
     /// a shared thread.
-    pub fn begin_next(&mut self) -> Result<(), ReadError> {
+    pub(crate) fn begin_next(&mut self) -> Result<(), ReadError> {
         if let Some(left) = &mut self.0 {
             *left = left.checked_sub(1).ok_or(ReadError::WouldBlock)?;
         }
@@ -36,7 +36,11 @@ impl Slices {
 impl Reader<'_> {
     /// Estimates the memory of a range's result from the sizes of a few values. `gathered` must hold all keys
     /// of the result.
-    pub fn sampled_bytes(&self, options: &RangeOptions, gathered: &Gathered) -> Result<u64, RangeError> {
+    pub(crate) fn sampled_bytes(
+        &self,
+        options: &RangeOptions,
+        gathered: &Gathered,
+    ) -> Result<u64, RangeError> {
         let found = gathered.found.len();
         let sample = gathered.found.iter().step_by(found / SAMPLE_KEYS + 1);
         let revs: Vec<_> = sample.map(|found| found.meta.mod_rev).collect();
@@ -50,7 +54,7 @@ impl Reader<'_> {
     /// The result is exact for up to [`SLICE_KEYS`] keys. For more, it is extrapolated from the first keys,
     /// so that a large range takes little longer. It is off as far as the other keys differ from the first
     /// ones.
-    pub fn memory_bytes(&self, options: &RangeOptions) -> Result<u64, RangeError> {
+    pub(crate) fn memory_bytes(&self, options: &RangeOptions) -> Result<u64, RangeError> {
         let (mut cursor, mut slices) = (Cursor::default(), Slices::new(Wait::No));
         let mut gathered = Gathered::new(options);
         let mut passed = 0;

@@ -164,7 +164,7 @@ impl KeyIndex {
 
     /// Records the deletion of a key at `rev`, which must be above all revisions of the key. Returns the
     /// key's state before it. If the key does not exist, returns `None` and changes nothing.
-    pub fn tombstone(&mut self, key: &[u8], rev: Revision) -> Option<KeyMeta> {
+    pub(crate) fn tombstone(&mut self, key: &[u8], rev: Revision) -> Option<KeyMeta> {
         let IndexPosition { branch, leaf } = self.locate(key);
         let leaf = &mut self.branches[branch].leaves[leaf];
         let at = leaf.find(key).ok()?;

@@ -35,32 +35,32 @@ pub struct KvFields<'a> {
 
 /// The field numbers of `mvccpb.KeyValue`.
 mod field {
-    pub const KEY: u64 = 1;
-    pub const CREATE_REVISION: u64 = 2;
-    pub const MOD_REVISION: u64 = 3;
-    pub const VERSION: u64 = 4;
-    pub const VALUE: u64 = 5;
-    pub const LEASE: u64 = 6;
+    pub(crate) const KEY: u64 = 1;
+    pub(crate) const CREATE_REVISION: u64 = 2;
+    pub(crate) const MOD_REVISION: u64 = 3;
+    pub(crate) const VERSION: u64 = 4;
+    pub(crate) const VALUE: u64 = 5;
+    pub(crate) const LEASE: u64 = 6;
 }
 
 /// Protobuf wire types; 3 and 4 are groups, which proto3 does not have.
 mod wire {
-    pub const VARINT: u64 = 0;
-    pub const FIXED64: u64 = 1;
-    pub const BYTES: u64 = 2;
-    pub const FIXED32: u64 = 5;
+    pub(crate) const VARINT: u64 = 0;
+    pub(crate) const FIXED64: u64 = 1;
+    pub(crate) const BYTES: u64 = 2;
+    pub(crate) const FIXED32: u64 = 5;
 }
 
 const VARINT_LEN_MAX: usize = 10;
 
 impl<'a> KvFields<'a> {
     /// A tombstone, which has only a key.
-    pub fn tombstone(key: &'a [u8]) -> Self {
+    pub(crate) fn tombstone(key: &'a [u8]) -> Self {
         KvFields { key, ..Default::default() }
     }
 
     /// Length of the encoded message in bytes.
-    pub fn encoded_len(&self) -> usize {
+    pub(crate) fn encoded_len(&self) -> usize {
         let bytes = |b: &[u8]| {
             if b.is_empty() { 0 } else { 1 + varint_len(b.len() as u64) + b.len() }
         };

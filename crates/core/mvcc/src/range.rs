@@ -198,12 +198,12 @@ pub(crate) struct FoundKey {
 }
 
 impl Reader<'_> {
-    pub fn get(&self, key: &[u8]) -> Result<Option<KeyMeta>, RangeError> {
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<KeyMeta>, RangeError> {
         self.look(|index| index.get(key, self.at))
     }
 
     /// Number of keys in the range, from the cursor on.
-    pub fn count(
+    pub(crate) fn count(
         &self,
         range: &KeyRange,
         cursor: &mut Cursor,
@@ -219,7 +219,7 @@ impl Reader<'_> {
 
     /// Reads a range, and fills in all of the result except its revision. For `reserve`, see
     /// [`Mvcc::range_reserving`].
-    pub fn range(
+    pub(crate) fn range(
         &self,
         options: &RangeOptions,
         wait: Wait,
@@ -328,7 +328,7 @@ impl Reader<'_> {
     }
 
     /// Returns the bytes of memory that the result takes, including the collected keys.
-    pub fn result_bytes(&self, gathered: &Gathered) -> Result<u64, RangeError> {
+    pub(crate) fn result_bytes(&self, gathered: &Gathered) -> Result<u64, RangeError> {
         let mut bytes = gathered.overhead();
         if gathered.wants_keys {
             return Ok(bytes);
@@ -341,7 +341,7 @@ impl Reader<'_> {
     }
 
     /// Returns the next `limit` keys in key order.
-    pub fn chunk(
+    pub(crate) fn chunk(
         &self,
         range: &KeyRange,
         keys_only: bool,
@@ -360,7 +360,7 @@ impl Reader<'_> {
 
     /// Walks until enough keys are collected or the range ends. Returns the number of existing keys that were
     /// passed. With [`Wait::No`], it also ends when the keys alone take more than the limit for the result.
-    pub fn gather(
+    pub(crate) fn gather(
         &self,
         options: &RangeOptions,
         cursor: &mut Cursor,
@@ -378,7 +378,7 @@ impl Reader<'_> {
         Ok(live)
     }
 
-    pub fn gather_slice(
+    pub(crate) fn gather_slice(
         &self,
         options: &RangeOptions,
         cursor: &mut Cursor,
@@ -398,7 +398,7 @@ impl Reader<'_> {
     }
 
     /// `KeyValue` bytes of the collected keys, in their order.
-    pub fn fetch(&self, gathered: &Gathered, wait: Wait) -> Result<Vec<Bytes>, RangeError> {
+    pub(crate) fn fetch(&self, gathered: &Gathered, wait: Wait) -> Result<Vec<Bytes>, RangeError> {
         if gathered.wants_keys {
             return Ok(gathered.key_values());
         }
@@ -415,7 +415,12 @@ impl Reader<'_> {
     }
 
     /// `KeyValue` bytes of revisions that the index returned for `self.at`.
-    pub fn values(&self, revs: &[Revision], wait: Wait, out: &mut Vec<Bytes>) -> Result<(), RangeError> {
+    pub(crate) fn values(
+        &self,
+        revs: &[Revision],
+        wait: Wait,
+        out: &mut Vec<Bytes>,
+    ) -> Result<(), RangeError> {
         let pending = |rev: &Revision| self.pending.and_then(|batch| batch.get(*rev));
         for run in revs.chunk_by(|a, b| pending(a).is_some() == pending(b).is_some()) {
             match pending(&run[0]) {
@@ -441,14 +446,14 @@ impl Reader<'_> {
 
     /// Locks the index and calls `look` with it. Fails if a compaction has passed the revision, because the
     /// result may then be incomplete.
-    pub fn look<T>(&self, look: impl FnOnce(&KeyIndex) -> T) -> Result<T, RangeError> {
+    pub(crate) fn look<T>(&self, look: impl FnOnce(&KeyIndex) -> T) -> Result<T, RangeError> {
         let seen = look(&self.mvcc.index.read());
         if self.at < self.mvcc.compacted() { Err(RangeError::Compacted) } else { Ok(seen) }
     }
 
     /// Converts a read error. A missing value becomes `Compacted` if a compaction has passed the revision,
     /// because it may have dropped the value between the index lookup and the read.
-    pub fn explain(&self, err: ReadError) -> RangeError {
+    pub(crate) fn explain(&self, err: ReadError) -> RangeError {
         match err {
             ReadError::Gone(_) if self.at < self.mvcc.settled_compacted() => RangeError::Compacted,
             err => RangeError::Read(err),
@@ -457,7 +462,7 @@ impl Reader<'_> {
 }
 
 impl Gathered {
-    pub fn new(options: &RangeOptions) -> Self {
+    pub(crate) fn new(options: &RangeOptions) -> Self {
         Gathered {
             found: vec![],
             limit: options.gather_limit(),
@@ -471,7 +476,7 @@ impl Gathered {
     }
 
     /// Whether the walk is finished: enough keys are collected, or the range has ended.
-    pub fn is_complete(&self, cursor: &Cursor) -> bool {
+    pub(crate) fn is_complete(&self, cursor: &Cursor) -> bool {
         self.is_full() || cursor.is_done()
     }
 
@@ -485,7 +490,7 @@ impl Gathered {
     }
 
     /// Sorts by everything except the value. Equal elements stay in key order.
-    pub fn sort(&mut self, target: SortTarget, order: SortOrder) {
+    pub(crate) fn sort(&mut self, target: SortTarget, order: SortOrder) {
         let by: fn(&KeyMeta) -> i64 = match target {
             SortTarget::Version => |meta| meta.version,
             SortTarget::Create => |meta| meta.create_rev,
@@ -504,7 +509,7 @@ impl Gathered {
     }
 
     /// Bytes of memory that the result takes without its values.
-    pub fn overhead(&self) -> u64 {
+    pub(crate) fn overhead(&self) -> u64 {
         (self.keys.len() + self.found.len() * (size_of::<FoundKey>() + size_of::<Bytes>())) as u64
     }
 

@@ -162,7 +162,7 @@ fn read_table(kind: RecordKind, body: &Bytes) -> Option<TableChange> {
 }
 
 /// Appends a put or tombstone record.
-pub fn encode_change(out: &mut BytesMut, rev: Revision, tombstone: bool, kv: &KvFields<'_>) {
+pub(crate) fn encode_change(out: &mut BytesMut, rev: Revision, tombstone: bool, kv: &KvFields<'_>) {
     let kind = if tombstone { RecordKind::Tombstone } else { RecordKind::Put };
     encode(out, kind, 0, rev, kv.encoded_len(), |out| kv.encode(out));
 }
@@ -189,7 +189,13 @@ pub fn encode_dictionary(out: &mut BytesMut, dictionary: &[u8]) {
 }
 
 /// Appends a table record. `None` deletes the key.
-pub fn encode_table(out: &mut BytesMut, rev: Revision, table: Table, key: &[u8], value: Option<&[u8]>) {
+pub(crate) fn encode_table(
+    out: &mut BytesMut,
+    rev: Revision,
+    table: Table,
+    key: &[u8],
+    value: Option<&[u8]>,
+) {
     let kind = if value.is_some() { RecordKind::TablePut } else { RecordKind::TableDelete };
     let value = value.unwrap_or_default();
     encode(out, kind, 0, rev, 5 + key.len() + value.len(), |out| {
@@ -201,7 +207,7 @@ pub fn encode_table(out: &mut BytesMut, rev: Revision, table: Table, key: &[u8],
 }
 
 /// Appends a commit record.
-pub fn encode_commit(out: &mut BytesMut, commit: &Commit) {
+pub(crate) fn encode_commit(out: &mut BytesMut, commit: &Commit) {
     let rev = Revision::new(commit.revision, 0);
     encode(out, RecordKind::Commit, 0, rev, commit.encoded_len(), |out| {
         commit.encode(out).expect("a BytesMut grows as needed");

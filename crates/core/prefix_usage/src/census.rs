@@ -96,7 +96,7 @@ impl Census {
     }
 
     /// Returns the directories in name order, each with its size excluding subdirectories.
-    pub fn directories(&self) -> impl Iterator<Item = (&[u8], Size)> {
+    pub(crate) fn directories(&self) -> impl Iterator<Item = (&[u8], Size)> {
         self.directories.iter().map(|(path, size)| (&path[..], *size))
     }
 }

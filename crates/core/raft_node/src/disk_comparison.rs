@@ -63,7 +63,7 @@ pub(crate) struct DiskComparison {
 }
 
 impl DiskComparison {
-    pub fn new(config: DiskComparisonConfig) -> Self {
+    pub(crate) fn new(config: DiskComparisonConfig) -> Self {
         DiskComparison {
             config,
             probe: None,
@@ -77,7 +77,7 @@ impl DiskComparison {
     }
 
     /// Discards the measurements. Called when the leadership changes.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.probe = None;
         self.period_began_ms = None;
         self.own_ms.clear();
@@ -86,7 +86,7 @@ impl DiskComparison {
     }
 
     /// Starts to time an append that the leader now writes and sends, if the next sample is due.
-    pub fn appending(&mut self, number: u64, last_index: Index, now_ms: u64) {
+    pub(crate) fn appending(&mut self, number: u64, last_index: Index, now_ms: u64) {
         if self.probe.is_none() && now_ms >= self.next_probe_ms {
             self.next_probe_ms = now_ms + self.config.period_ms / SAMPLES_PER_PERIOD;
             self.probe = Some(Probe { number, last_index, began_ms: now_ms, acknowledged_by: Vec::new() });
@@ -94,14 +94,14 @@ impl DiskComparison {
     }
 
     /// Records that the leader's appends up to `number` are durable.
-    pub fn persisted(&mut self, number: u64, now_ms: u64) {
+    pub(crate) fn persisted(&mut self, number: u64, now_ms: u64) {
         if let Some(probe) = self.probe.take_if(|probe| probe.number <= number) {
             self.own_ms.push(now_ms - probe.began_ms);
         }
     }
 
     /// Records that member `from` has the log up to `index` on its disk.
-    pub fn acknowledged(&mut self, from: MemberId, index: Index, now_ms: u64) {
+    pub(crate) fn acknowledged(&mut self, from: MemberId, index: Index, now_ms: u64) {
         if let Some(probe) = &mut self.probe
             && index >= probe.last_index
             && !probe.acknowledged_by.contains(&from)
@@ -114,7 +114,7 @@ impl DiskComparison {
 
     /// Returns the hand-over that is due. Called at every tick of a leader. `candidates` are the voters that
     /// could lead.
-    pub fn decide(&mut self, now_ms: u64, candidates: &[MemberId]) -> Option<Handover> {
+    pub(crate) fn decide(&mut self, now_ms: u64, candidates: &[MemberId]) -> Option<Handover> {
         let began_ms = *self.period_began_ms.get_or_insert(now_ms);
         if now_ms - began_ms < self.config.period_ms || self.own_ms.len() < self.config.samples_min {
             return None;

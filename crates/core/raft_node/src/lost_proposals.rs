@@ -37,7 +37,7 @@ pub(crate) struct LeaderProposals {
 
 impl LeaderProposals {
     /// Records that `term` has a leader. Must be called before a proposal is sent to that leader.
-    pub fn leader_known(&mut self, term: Term, now_ms: u64) {
+    pub(crate) fn leader_known(&mut self, term: Term, now_ms: u64) {
         if term > self.term {
             self.term = term;
             self.earlier = Some(LostProposals { began_until_ms: now_ms, received: BTreeSet::new() });
@@ -46,7 +46,7 @@ impl LeaderProposals {
 
     /// Records that a proposal is sent to the current leader, so that it does not count as lost even if it
     /// began before that leader was known.
-    pub fn proposed(&mut self, id: u64, began_ms: u64) {
+    pub(crate) fn proposed(&mut self, id: u64, began_ms: u64) {
         if let Some(earlier) = self.earlier.as_mut().filter(|earlier| began_ms <= earlier.began_until_ms) {
             earlier.received.insert(id);
         }
@@ -54,7 +54,7 @@ impl LeaderProposals {
 
     /// Records that an entry of `term` is applied. Returns the lost proposals at the first such entry of the
     /// current leader.
-    pub fn applied_in_term(&mut self, term: Term) -> Option<LostProposals> {
+    pub(crate) fn applied_in_term(&mut self, term: Term) -> Option<LostProposals> {
         if term == self.term { self.earlier.take() } else { None }
     }
 }

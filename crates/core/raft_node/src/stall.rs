@@ -39,7 +39,7 @@ pub(crate) struct StallDetector {
 }
 
 impl StallDetector {
-    pub fn tick(&mut self, now_ms: u64, timeout_ms: u64, waits: Waits) {
+    pub(crate) fn tick(&mut self, now_ms: u64, timeout_ms: u64, waits: Waits) {
         self.committing = waits.committing_after.map(|index| match self.committing {
             Some((same, since_ms)) if same == index => (index, since_ms),
             _ => (index, now_ms),
@@ -54,7 +54,7 @@ impl StallDetector {
         };
     }
 
-    pub fn stall(&self) -> Option<Stall> {
+    pub(crate) fn stall(&self) -> Option<Stall> {
         self.stall
     }
 }

@@ -30,7 +30,7 @@ pub const TXN_DEPTH_MAX: usize = 48;
 pub const NAME_BYTES_MAX: usize = 32_768;
 
 /// Bytes that a put counts against the quota, in addition to its key and value.
-pub const PUT_OVERHEAD_BYTES: u64 = 256;
+const PUT_OVERHEAD_BYTES: u64 = 256;
 
 /// Bytes that a lease counts against the quota.
 pub const LEASE_COST_BYTES: u64 = 64;

@@ -79,7 +79,7 @@ pub enum Outcome {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Operations {
     pub ranges: u64,
-    pub puts: u64,
+    puts: u64,
     /// Delete requests, whether or not they deleted a key.
     pub deletes: u64,
 }

@@ -18,7 +18,7 @@ pub(crate) trait TxnState {
 pub(crate) struct Published {
     pub(crate) view: View,
     pub(crate) compacted: i64,
-    pub(crate) wait: Wait,
+    wait: Wait,
 }
 
 impl Published {

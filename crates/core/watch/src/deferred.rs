@@ -47,7 +47,11 @@ pub(crate) enum DeferredProgress {
 
 impl Deferred {
     /// Queues as many parts as the outbox and the memory allow.
-    pub fn advance(&mut self, limits: &Limits, prev: Lookup<'_>) -> Result<DeferredProgress, Unreadable> {
+    pub(crate) fn advance(
+        &mut self,
+        limits: &Limits,
+        prev: Lookup<'_>,
+    ) -> Result<DeferredProgress, Unreadable> {
         let bytes_max = limits.revision_bytes / self.outbox.weight();
         let target = limits.response_bytes.min(limits.memory_bytes / self.outbox.weight());
         while !self.rest.is_empty() && self.outbox.is_in_parts() {

@@ -35,7 +35,7 @@ pub(crate) struct WatcherSlot {
 
 impl Index {
     /// Adds a watcher of `range`.
-    pub fn insert(&mut self, range: &WatchRange, member: usize) -> WatcherSlot {
+    pub(crate) fn insert(&mut self, range: &WatchRange, member: usize) -> WatcherSlot {
         let known = match range.single_key() {
             Some(key) => self.exact.get(key).copied(),
             None => self.spans.get(range),
@@ -56,7 +56,7 @@ impl Index {
 
     /// Removes the watcher of `range` at `place`. Returns the watcher that was moved into the freed slot, if
     /// any; the caller must update that watcher's position.
-    pub fn remove(&mut self, range: &WatchRange, place: WatcherSlot) -> Option<usize> {
+    pub(crate) fn remove(&mut self, range: &WatchRange, place: WatcherSlot) -> Option<usize> {
         let members = &mut self.groups[place.group];
         members.swap_remove(place.slot);
         self.len -= 1;
@@ -72,7 +72,7 @@ impl Index {
     }
 
     /// Calls `found` with each group whose range contains `key`.
-    pub fn matching(&self, key: &[u8], mut found: impl FnMut(usize)) {
+    pub(crate) fn matching(&self, key: &[u8], mut found: impl FnMut(usize)) {
         if let Some(&group) = self.exact.get(key) {
             found(group);
         }
@@ -80,17 +80,17 @@ impl Index {
     }
 
     /// The watchers of a group.
-    pub fn members(&self, group: usize) -> &[usize] {
+    pub(crate) fn members(&self, group: usize) -> &[usize] {
         &self.groups[group]
     }
 
     /// The watcher at `place`, if there is one.
-    pub fn member_at(&self, place: WatcherSlot) -> Option<usize> {
+    pub(crate) fn member_at(&self, place: WatcherSlot) -> Option<usize> {
         self.groups.get(place.group)?.get(place.slot).copied()
     }
 
     /// The number of watchers.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 }

@@ -30,7 +30,7 @@ const RIGHT: usize = 1;
 
 impl IntervalTree {
     /// The value of exactly this interval.
-    pub fn get(&self, range: &WatchRange) -> Option<usize> {
+    pub(crate) fn get(&self, range: &WatchRange) -> Option<usize> {
         let mut link = &self.0;
         while let Some(node) = link {
             link = match node.compare(range) {
@@ -43,7 +43,7 @@ impl IntervalTree {
     }
 
     /// Adds an interval that is not in the map.
-    pub fn insert(&mut self, range: &WatchRange, value: usize) {
+    pub(crate) fn insert(&mut self, range: &WatchRange, value: usize) {
         let node = Box::new(Node {
             range: range.clone(),
             value,
@@ -55,12 +55,12 @@ impl IntervalTree {
     }
 
     /// Removes an interval from the map.
-    pub fn remove(&mut self, range: &WatchRange) {
+    pub(crate) fn remove(&mut self, range: &WatchRange) {
         self.0 = remove(self.0.take(), range);
     }
 
     /// Calls `found` with the value of every interval that contains `key`.
-    pub fn stab(&self, key: &[u8], mut found: impl FnMut(usize)) {
+    pub(crate) fn stab(&self, key: &[u8], mut found: impl FnMut(usize)) {
         stab(&self.0, key, &mut found);
     }
 }

@@ -138,17 +138,17 @@ impl Signals {
     }
 
     /// Takes the streams that have changed.
-    pub fn take(&self) -> Vec<StreamId> {
+    pub(crate) fn take(&self) -> Vec<StreamId> {
         mem::take(&mut lock(&self.changed))
     }
 
     /// The number of events in all outboxes.
-    pub fn pending_events(&self) -> u64 {
+    pub(crate) fn pending_events(&self) -> u64 {
         self.pending_events.load(Relaxed)
     }
 
     /// The number of events taken out of the outboxes so far.
-    pub fn sent_events(&self) -> u64 {
+    pub(crate) fn sent_events(&self) -> u64 {
         self.sent_events.load(Relaxed)
     }
 }

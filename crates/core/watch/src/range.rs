@@ -29,7 +29,7 @@ pub(crate) enum UpperBound<'a> {
 }
 
 impl UpperBound<'_> {
-    pub fn is_after(self, key: &[u8]) -> bool {
+    pub(crate) fn is_after(self, key: &[u8]) -> bool {
         match self {
             UpperBound::Before(end) => key < end,
             UpperBound::Open => true,
@@ -56,12 +56,12 @@ impl From<&KeyRange> for WatchRange {
 
 impl WatchRange {
     /// The key, if the range has exactly one.
-    pub fn single_key(&self) -> Option<&Arc<[u8]>> {
+    pub(crate) fn single_key(&self) -> Option<&Arc<[u8]>> {
         (self.kind == Kind::One).then_some(&self.keys)
     }
 
     /// `key` and `range_end` of a request for this range.
-    pub fn to_wire(&self) -> (&[u8], &[u8]) {
+    pub(crate) fn to_wire(&self) -> (&[u8], &[u8]) {
         let end = match self.kind {
             Kind::From => &[0],
             Kind::One | Kind::Span => &self.keys[self.start_len as usize..],
@@ -69,12 +69,12 @@ impl WatchRange {
         (self.start(), end)
     }
 
-    pub fn start(&self) -> &[u8] {
+    pub(crate) fn start(&self) -> &[u8] {
         &self.keys[..self.start_len as usize]
     }
 
     /// The upper end of a range that is not a single key.
-    pub fn end(&self) -> UpperBound<'_> {
+    pub(crate) fn end(&self) -> UpperBound<'_> {
         match self.kind {
             Kind::From => UpperBound::Open,
             Kind::One | Kind::Span => UpperBound::Before(&self.keys[self.start_len as usize..]),

@@ -29,7 +29,7 @@ pub(crate) struct Ready {
 
 impl Ready {
     /// The first revision to read.
-    pub fn next(&self) -> Option<i64> {
+    pub(crate) fn next(&self) -> Option<i64> {
         if self.is_closest_turn {
             return self.by_highest.last().map(|&(highest, _)| highest);
         }
@@ -39,7 +39,7 @@ impl Ready {
 
     /// Records a read that covered the revisions below `end`. Watchers in that range that it could not serve
     /// wait for the next sweep.
-    pub fn record_read(&mut self, end: i64) {
+    pub(crate) fn record_read(&mut self, end: i64) {
         if !self.is_closest_turn {
             self.sweep = end;
         }
@@ -48,7 +48,7 @@ impl Ready {
 
     /// Re-sorts stream `id` from its old extent `ranked` to `extent`, and updates `ranked`. An `extent` of
     /// `None` removes the stream.
-    pub fn rank(&mut self, ranked: &mut Option<Extent>, extent: Option<Extent>, id: StreamId) {
+    pub(crate) fn rank(&mut self, ranked: &mut Option<Extent>, extent: Option<Extent>, id: StreamId) {
         if *ranked == extent {
             return;
         }
@@ -63,22 +63,22 @@ impl Ready {
     }
 
     /// A stream with a watcher whose next revision is below `revision`.
-    pub fn below(&self, revision: i64) -> Option<StreamId> {
+    pub(crate) fn below(&self, revision: i64) -> Option<StreamId> {
         self.by_lowest.first().filter(|&&(lowest, _)| lowest < revision).map(|&(_, id)| id)
     }
 
     /// The streams with a watcher whose next revision is at most `revision`.
-    pub fn upto(&self, revision: i64) -> Vec<StreamId> {
+    pub(crate) fn upto(&self, revision: i64) -> Vec<StreamId> {
         self.by_lowest.range(..=(revision, StreamId::MAX)).map(|&(_, id)| id).collect()
     }
 
     /// Whether stream `id` is registered with `extent`.
-    pub fn has(&self, id: StreamId, extent: Extent) -> bool {
+    pub(crate) fn has(&self, id: StreamId, extent: Extent) -> bool {
         self.by_lowest.contains(&(extent.lowest, id)) && self.by_highest.contains(&(extent.highest, id))
     }
 
     /// The number of ready streams; `None` if the two orders disagree.
-    pub fn len(&self) -> Option<usize> {
+    pub(crate) fn len(&self) -> Option<usize> {
         (self.by_lowest.len() == self.by_highest.len()).then_some(self.by_lowest.len())
     }
 }

@@ -64,7 +64,7 @@ pub(crate) struct EventOptions {
 }
 
 impl EventOptions {
-    pub fn wants(self, kind: EventKind) -> bool {
+    pub(crate) fn wants(self, kind: EventKind) -> bool {
         match kind {
             EventKind::Delete => !self.no_delete,
             EventKind::Create | EventKind::Update => !self.no_put,
@@ -72,7 +72,7 @@ impl EventOptions {
     }
 
     /// Packs the options that affect a response's bytes into a number below 8, the index into `Memo`.
-    pub fn body_kind(self) -> usize {
+    pub(crate) fn body_kind(self) -> usize {
         let options = [self.no_put, self.no_delete, self.prev_kv];
         options.into_iter().fold(0, |bits, option| bits << 1 | usize::from(option))
     }

@@ -62,13 +62,13 @@ pub(crate) struct Watcher {
 }
 
 impl Watcher {
-    pub fn stream(&self) -> StreamId {
+    pub(crate) fn stream(&self) -> StreamId {
         self.outbox.id()
     }
 }
 
 impl Stream {
-    pub fn new(outbox: Outbox, next_tick_ms: u64) -> Self {
+    pub(crate) fn new(outbox: Outbox, next_tick_ms: u64) -> Self {
         Stream {
             outbox,
             watchers: BTreeMap::new(),
@@ -85,7 +85,7 @@ impl Stream {
     }
 
     /// Returns the id for a new watcher, or the reason for refusing it.
-    pub fn admit(&mut self, request: &Create, watchers_max: usize) -> Result<i64, &'static str> {
+    pub(crate) fn admit(&mut self, request: &Create, watchers_max: usize) -> Result<i64, &'static str> {
         if self.watchers.len() + self.lost.len() >= watchers_max {
             return Err(TOO_MANY_WATCHERS);
         }
@@ -111,7 +111,7 @@ impl Stream {
 
     /// Ends the stream if it has no watchers and the client can't create any more. The hub removes the stream
     /// once its reader is gone.
-    pub fn close_if_unused(&self) {
+    pub(crate) fn close_if_unused(&self) {
         if self.is_half_closed && self.watchers.is_empty() {
             self.outbox.close();
         }
@@ -123,13 +123,13 @@ impl Stream {
 
     /// The lowest and highest next revision of the watchers that are catching up; `None` if there are none,
     /// or if the outbox is full.
-    pub fn extent(&self) -> Option<Extent> {
+    pub(crate) fn extent(&self) -> Option<Extent> {
         let (&(lowest, _), &(highest, _)) = (self.behind.first()?, self.behind.last()?);
         (!self.is_full).then_some(Extent { lowest, highest })
     }
 
     /// Updates the position in `ready`. This has to be called after each change of `behind` or `is_full`.
-    pub fn rank(&mut self, ready: &mut Ready) {
+    pub(crate) fn rank(&mut self, ready: &mut Ready) {
         let extent = self.extent();
         ready.rank(&mut self.ranked, extent, self.outbox.id());
     }

@@ -44,7 +44,7 @@ use passwords::{LoginError, Passwords};
 const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
 
 /// Only requests from a gRPC gateway have this metadata key.
-pub const GATEWAY_KEY: &str = "grpcgateway-accept";
+pub(crate) const GATEWAY_KEY: &str = "grpcgateway-accept";
 
 pub use connections::direct::CallHead;
 
@@ -59,7 +59,7 @@ pub fn token(head: &CallHead) -> Option<&str> {
 }
 
 /// Like [`token`], for the headers of a request.
-pub fn token_in(headers: &HeaderMap) -> Option<&str> {
+pub(crate) fn token_in(headers: &HeaderMap) -> Option<&str> {
     let value = TOKEN_KEYS.iter().find_map(|key| headers.get(*key))?;
     Some(value.to_str().unwrap_or_default())
 }
@@ -256,7 +256,7 @@ impl Access {
     }
 
     /// Returns the user of a token that this member already knows, without waiting.
-    pub fn known_user(&self, token: &str) -> Option<Bytes> {
+    pub(crate) fn known_user(&self, token: &str) -> Option<Bytes> {
         let token = token.strip_prefix("Bearer ").unwrap_or(token);
         match &self.tokens {
             TokenProvider::Simple(tokens) => tokens.lock().resolve(token, self.replica.now_ms()).cloned(),

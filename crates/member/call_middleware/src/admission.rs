@@ -3,7 +3,7 @@
 //! * [`fair_pool`] divides a limited resource among callers, in the order that `fair_queue` computes.
 //! * [`response_memory`] limits the memory of responses that are not sent yet.
 //! * [`large_reads`] moves long reads off the connections' threads.
-//! * [`write_limit`] limits the writes in progress.
+//! * `write_limit` limits the writes in progress.
 //! * [`write_coalescing`] lets a connection's thread pause under load, so that writes arrive in batches.
 
 pub mod fair_pool;
@@ -11,7 +11,7 @@ mod fair_queue;
 pub mod large_reads;
 pub mod response_memory;
 pub mod write_coalescing;
-pub mod write_limit;
+mod write_limit;
 
 use std::time::Duration;
 

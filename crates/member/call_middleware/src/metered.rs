@@ -213,7 +213,7 @@ impl DirectCalls for Metered {
 
     fn call_stream(&self, method: DirectMethod, head: CallHead, body: RequestBody) -> DirectCall {
         let counts = self.telemetry.metrics.grpc.find(method.path());
-        self.direct().call_stream(method, head, MeteredBody::request(counts, CallBody::Network(body)))
+        self.direct().call_stream(method, head, MeteredBody::request(counts, CallBody::Left(body)))
     }
 }
 
@@ -265,7 +265,7 @@ mod tests {
         let request = Request::builder()
             .uri(path)
             .header("client-api-version", version)
-            .body(CallBody::Local(Body::new(Full::new(Bytes::from(message(10))))))
+            .body(CallBody::Right(Body::new(Full::new(Bytes::from(message(10))))))
             .unwrap();
         let response =
             Metered::new(Arc::new(Responder(frames)), metrics.clone().into()).call(request).await.unwrap();

@@ -40,7 +40,7 @@ use variables::Variables;
 pub use export::{Exporter, Flush};
 
 /// Size of the queue for the collector, which is that of etcd's exporter. Further spans are dropped.
-pub const SPANS_MAX: usize = 2048;
+const SPANS_MAX: usize = 2048;
 /// Texts longer than this are truncated, because keys may be large and the queue holds many spans.
 const TEXT_BYTES_MAX: usize = 1024;
 
@@ -91,7 +91,7 @@ impl Tracer {
     }
 
     /// Begins the span of a call with these headers. Returns `None` if the call is not traced.
-    pub fn begin_call(self: &Arc<Self>, headers: &HeaderMap, name: &str) -> Option<ActiveSpan> {
+    pub(crate) fn begin_call(self: &Arc<Self>, headers: &HeaderMap, name: &str) -> Option<ActiveSpan> {
         let (parent, trace_id) = match Parent::of(headers) {
             Some(parent) if !parent.is_sampled => return None,
             Some(parent) => {
@@ -163,7 +163,7 @@ pub struct ActiveSpan {
 
 impl ActiveSpan {
     /// The context for spans inside this one.
-    pub fn context(&self) -> TraceContext {
+    pub(crate) fn context(&self) -> TraceContext {
         self.context.clone()
     }
 
@@ -171,7 +171,7 @@ impl ActiveSpan {
         self.span.events.push(Event { time_unix_nano: self.now(), name: name.to_owned() });
     }
 
-    pub fn attribute(&mut self, name: &str, value: Value) {
+    pub(crate) fn attribute(&mut self, name: &str, value: Value) {
         self.span.attributes.push(attribute(name, value));
     }
 

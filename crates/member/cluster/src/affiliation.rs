@@ -42,7 +42,7 @@ fn with_file<T>(config: &Config, work: impl FnOnce(&Path) -> io::Result<T>) -> R
 
 /// Returns `None` if there is no file, or if it was written with other flags. After an error, the member must
 /// not bootstrap a cluster, because it may belong to one.
-pub fn load(config: &Config) -> Result<Option<Affiliation>, FileError> {
+pub(crate) fn load(config: &Config) -> Result<Option<Affiliation>, FileError> {
     with_file(config, |path| {
         let file: File = match RealDisk.open(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -53,7 +53,7 @@ pub fn load(config: &Config) -> Result<Option<Affiliation>, FileError> {
     })
 }
 
-pub fn save(config: &Config, affiliation: &Affiliation) -> Result<(), FileError> {
+pub(crate) fn save(config: &Config, affiliation: &Affiliation) -> Result<(), FileError> {
     let (flags, affiliation) = (Some(flags(config)), affiliation.clone());
     with_file(config, |path| {
         let json = serde_json::to_vec(&File { flags, affiliation })?;
@@ -62,7 +62,7 @@ pub fn save(config: &Config, affiliation: &Affiliation) -> Result<(), FileError>
     })
 }
 
-pub fn remove(config: &Config) -> Result<(), FileError> {
+pub(crate) fn remove(config: &Config) -> Result<(), FileError> {
     with_file(config, |path| match RealDisk.remove(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed,

@@ -250,7 +250,7 @@ pub fn warn_if_flags_are_ignored(replica: &Replica) {
 }
 
 /// Whether the cluster lists this member with other peer URLs than `--initial-advertise-peer-urls` gives.
-pub fn is_listed_with_other_urls(replica: &Replica) -> bool {
+pub(crate) fn is_listed_with_other_urls(replica: &Replica) -> bool {
     let (membership, advertised) = (&replica.status.replicated().membership, replica.config.peer_urls());
     let own = membership.get(replica.id);
     own.is_some_and(|own| BTreeSet::from_iter(&own.peer_urls) != BTreeSet::from_iter(&advertised))
@@ -412,17 +412,17 @@ fn confirm_id(
 }
 
 /// The peer URLs of the other members in `--initial-cluster`.
-pub fn other_peer_urls(config: &Config) -> Vec<String> {
+pub(crate) fn other_peer_urls(config: &Config) -> Vec<String> {
     let others = config.initial_cluster.iter().filter(|(name, _)| **name != config.name);
     others.flat_map(|(_, urls)| urls).map(ToString::to_string).collect()
 }
 
-pub fn bootstrap_of(config: &Config) -> Bootstrap {
+fn bootstrap_of(config: &Config) -> Bootstrap {
     Bootstrap::of_new_cluster(&config.name, &config.initial_cluster, &config.initial_cluster_token)
 }
 
 /// Returns the IDs and members that follow from the flags, or `None` with `--initial-cluster-state=existing`.
-pub fn new_cluster(config: &Config) -> Option<Bootstrap> {
+pub(crate) fn new_cluster(config: &Config) -> Option<Bootstrap> {
     (config.initial_cluster_state == ClusterState::New).then(|| bootstrap_of(config))
 }
 

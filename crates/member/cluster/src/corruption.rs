@@ -198,7 +198,7 @@ fn periodic_interval(replica: &Replica) -> Option<Duration> {
 }
 
 /// Runs the periodic check, if it is enabled.
-pub async fn check_periodically(replica: Arc<Replica>) {
+pub(crate) async fn check_periodically(replica: Arc<Replica>) {
     let Some(interval) = periodic_interval(&replica) else {
         return;
     };
@@ -250,7 +250,7 @@ async fn compare_with_peers(replica: &Replica, own: HashKv, mismatch: &str) -> b
 }
 
 /// Runs the compaction check, if its gate is enabled.
-pub async fn check_compactions(replica: Arc<Replica>) {
+pub(crate) async fn check_compactions(replica: Arc<Replica>) {
     if !replica.config.feature_gates.enabled(Gate::CompactHashCheck) {
         return;
     }
@@ -311,7 +311,7 @@ pub fn state_hash(replica: &Replica, body: &[u8]) -> Response<Bytes> {
 }
 
 /// Runs the rolling check.
-pub async fn check_state_hashes(replica: Arc<Replica>) {
+pub(crate) async fn check_state_hashes(replica: Arc<Replica>) {
     let may_raise_alarm =
         periodic_interval(&replica).is_some() || replica.config.feature_gates.enabled(Gate::CompactHashCheck);
     // `compared` has, for each member, the last index up to which its sums have been compared.

@@ -28,7 +28,7 @@ pub fn notice(replica: &Replica) -> Option<String> {
 }
 
 /// Keeps the metric up to date, and transfers the leadership while the store is damaged.
-pub async fn monitor(replica: Arc<Replica>) {
+pub(crate) async fn monitor(replica: Arc<Replica>) {
     let (mut transfer_at, mut pause) = (Instant::now(), CHECK_INTERVAL);
     let mut was_damaged = false;
     loop {

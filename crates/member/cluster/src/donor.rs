@@ -26,8 +26,8 @@ pub const STATE_PATH: &str = "/keelson/state";
 
 /// The timeouts for one response on each path. That for the state is longer, because the last response lists
 /// all of its changes.
-pub const RECORDS_TIMEOUT: Duration = Duration::from_secs(4);
-pub const STATE_TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const RECORDS_TIMEOUT: Duration = Duration::from_secs(4);
+pub(crate) const STATE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// At most two responses are read from the store at a time, because each takes about 8 MiB of memory. Further
 /// requests are refused.

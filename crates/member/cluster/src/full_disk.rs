@@ -25,7 +25,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// The disk is measured again before writes at this rate could fill it.
 const FILL_BYTES_PER_SECOND: f64 = 2e9;
 
-pub async fn raise_alarm_in_time(replica: Arc<Replica>) {
+pub(crate) async fn raise_alarm_in_time(replica: Arc<Replica>) {
     if !replica.config.full_disk_alarm {
         return;
     }
@@ -66,7 +66,7 @@ async fn raise_alarm(replica: &Replica, space: DiskSpace) {
 }
 
 /// Requests the state of each voter's disk, and returns whether a quorum has space.
-pub async fn query_voters(replica: &Replica) -> QuorumSpace {
+pub(crate) async fn query_voters(replica: &Replica) -> QuorumSpace {
     let members = replica.members();
     let spaces = members.iter().filter(|it| !it.is_learner).map(async |member| {
         if member.id == replica.id {

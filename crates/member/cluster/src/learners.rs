@@ -22,7 +22,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between two requests to a leader that runs etcd.
 const GO_LEADER_INTERVAL: Duration = Duration::from_secs(5);
 
-pub async fn promote_when_ready(replica: Arc<Replica>, context: Context) {
+pub(crate) async fn promote_when_ready(replica: Arc<Replica>, context: Context) {
     loop {
         tasks::next_period(INTERVAL).await;
         let replicated = replica.status.replicated();

@@ -4,7 +4,7 @@
 //! | before the member runs | |
 //! |---|---|
 //! | [`bootstrap`] | bootstraps a cluster or joins one, without data |
-//! | [`rejoin`], [`affiliation`] | waits for a cluster that counts on this member, and gets it a new ID |
+//! | [`rejoin`], `affiliation` | waits for a cluster that counts on this member, and gets it a new ID |
 //! | [`preflight`] | checks with the others before a start makes a change that is hard to undo |
 //! | [`refetch`] | replaces the store by the state of another member |
 //!
@@ -17,13 +17,13 @@
 //! | [`renewals`] | renews leases in batches |
 //! | [`versions`] | maintains the cluster version, and lowers it for a downgrade |
 //! | [`corruption`], [`comparison`] | compares hashes and whole contents with the others |
-//! | [`damage`], [`repair`], [`donor`] | reports and repairs damaged records, and provides them to others |
+//! | [`damage`], `repair`, [`donor`] | reports and repairs damaged records, and provides them to others |
 //! | [`full_disk`], [`nospace`] | raises and clears alarm NOSPACE |
 //! | [`scale_down`] | removes a member whose pod was scaled away |
 //!
 //! `docs/formats/peer.md` lists the requests. `PeerEndpoints` in crate `server` routes them to these modules.
 
-pub mod affiliation;
+mod affiliation;
 pub mod bootstrap;
 pub mod comparison;
 pub mod corruption;
@@ -43,7 +43,7 @@ pub mod preflight;
 pub mod refetch;
 pub mod rejoin;
 pub mod renewals;
-pub mod repair;
+mod repair;
 pub mod reports;
 pub mod response;
 pub mod scale_down;

@@ -58,7 +58,7 @@ impl MemberClient {
     }
 
     /// The client of a member that has a log, but cannot start.
-    pub fn of_stopped(cluster_id: ClusterId, id: MemberId, lineage: Lineage, client: Client) -> Self {
+    pub(crate) fn of_stopped(cluster_id: ClusterId, id: MemberId, lineage: Lineage, client: Client) -> Self {
         // Only the identity is known without a store.
         let summary =
             Summary { identity: LineageIdentity::Known(lineage), revision: 0, keys: 0, is_written: true };
@@ -76,7 +76,7 @@ impl MemberClient {
     }
 
     /// Like [`get`](Self::get), for a path that only Keelson has and that returns JSON.
-    pub async fn get_json<T: DeserializeOwned>(
+    pub(crate) async fn get_json<T: DeserializeOwned>(
         &self,
         member: &Member,
         path: &str,

@@ -32,7 +32,7 @@ const SIZE_METRIC: &str = "etcd_mvcc_db_total_size_in_bytes";
 const QUOTA_METRIC: &str = "etcd_server_quota_backend_bytes";
 
 /// As the leader, clears the alarm as soon as that is possible.
-pub async fn clear_when_all_have_room(replica: Arc<Replica>) {
+pub(crate) async fn clear_when_all_have_room(replica: Arc<Replica>) {
     let Some(delay) = replica.config.nospace_clear_delay else {
         return;
     };

@@ -38,7 +38,7 @@ struct Attempts {
 }
 
 /// Repairs segments as their damage becomes known, and never returns.
-pub async fn run(replica: Arc<Replica>) {
+pub(crate) async fn run(replica: Arc<Replica>) {
     let mut files: HashMap<PathBuf, Attempts> = HashMap::new();
     loop {
         tasks::next_period(CHECK_INTERVAL).await;

@@ -43,7 +43,7 @@ const OTHERS_TIMEOUT: Duration = Duration::from_millis(500);
 /// The timeout for members that may be starting at the same time, and so may not respond yet.
 pub const STARTING_TIMEOUT: Duration = Duration::from_millis(300);
 /// The timeout for members that should be running.
-pub const RUNNING_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const RUNNING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A random number that identifies this process, so that it can recognize a response from itself.
 static PROCESS: LazyLock<u64> = LazyLock::new(random_seed);
@@ -109,13 +109,13 @@ impl From<String> for ReportError {
 
 impl Reports {
     /// The URLs of the members that have responded with [`NO_DATA`].
-    pub fn without_data(&self) -> BTreeSet<String> {
+    pub(crate) fn without_data(&self) -> BTreeSet<String> {
         let waiting = self.failures.iter().filter(|(_, error)| *error == ReportError::NoData);
         waiting.map(|(url, _)| url.clone()).collect()
     }
 
     /// Lists each URL that gave no report together with its error, for the log.
-    pub fn describe_failures(&self) -> String {
+    pub(crate) fn describe_failures(&self) -> String {
         let failures = self.failures.iter().map(|(url, error)| format!("{url}: {error}"));
         failures.collect::<Vec<_>>().join("; ")
     }
@@ -123,7 +123,7 @@ impl Reports {
 
 impl<'a> ReportQuery<'a> {
     /// Returns the query for a member that is not running yet.
-    pub fn before_start(context: &'a Context, timeout: Duration, wants_current: bool) -> Self {
+    pub(crate) fn before_start(context: &'a Context, timeout: Duration, wants_current: bool) -> Self {
         ReportQuery {
             client: &context.client,
             peer_urls: &context.config.initial_advertise_peer_urls,

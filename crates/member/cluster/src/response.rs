@@ -7,7 +7,7 @@ use replica::Replica;
 use serde::Serialize;
 
 /// The header with the ID of the cluster.
-pub const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
+pub(crate) const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 
 /// Adds the cluster ID, which most responses on the peer port have.
 pub fn with_cluster_id(replica: &Replica, mut response: HttpResponse) -> HttpResponse {

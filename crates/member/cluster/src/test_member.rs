@@ -7,7 +7,7 @@ use metrics::Metrics;
 use replica::{Running, StartOptions};
 use settings::Config;
 
-pub fn start(config: Config) -> Running {
+pub(crate) fn start(config: Config) -> Running {
     let options = StartOptions {
         metrics: Arc::new(Metrics::new(&config)),
         runtimes: 1,

@@ -60,7 +60,7 @@ impl MemberVersions {
 }
 
 /// While this member is the leader, updates the cluster version.
-pub async fn maintain_cluster_version(replica: Arc<Replica>) {
+pub(crate) async fn maintain_cluster_version(replica: Arc<Replica>) {
     loop {
         let (raft, known) = (replica.status.raft(), replica.status.replicated());
         if raft.leads
@@ -114,7 +114,7 @@ async fn update_cluster_version(replica: &Replica, term: Term) -> Result<(), Err
 }
 
 /// While this member is the leader, ends a downgrade when all members run the target's release.
-pub async fn end_downgrade(replica: Arc<Replica>) {
+pub(crate) async fn end_downgrade(replica: Arc<Replica>) {
     let interval = replica.config.downgrade_check_time;
     if interval.is_zero() {
         return;
@@ -204,7 +204,7 @@ pub(crate) async fn check_none_is_too_old(client: &MemberClient, others: &[Membe
 /// Whether this member can join the cluster. At least one member must respond, all
 /// reported versions must be supported, and no member may be too old. While the cluster is being downgraded,
 /// it may be one version above the newest supported one.
-pub async fn may_join(client: &MemberClient, others: &[Member]) -> bool {
+pub(crate) async fn may_join(client: &MemberClient, others: &[Member]) -> bool {
     let clusters = join_all(others.iter().map(|member| fetch_versions(client, member))).await;
     let versions: Vec<&MemberVersions> = clusters.iter().flatten().collect();
     if versions.iter().any(|versions| versions.is_too_old()) {

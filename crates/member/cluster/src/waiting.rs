@@ -49,7 +49,7 @@ impl Reminder {
         Reminder(now + FIRST_REMINDER)
     }
 
-    pub fn is_due(&mut self, now: Instant) -> bool {
+    pub(crate) fn is_due(&mut self, now: Instant) -> bool {
         let is_due = self.0 <= now;
         if is_due {
             self.0 = now + REMINDER_INTERVAL;

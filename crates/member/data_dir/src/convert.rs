@@ -60,11 +60,11 @@ pub struct ConversionReport {
     /// The path of the new database.
     pub database: PathBuf,
     /// The new path of the old database, or `None` if there was nothing to convert.
-    pub old_database: Option<PathBuf>,
+    old_database: Option<PathBuf>,
     /// The cluster version. Older releases refuse to start from the directory.
-    pub cluster_version: Option<Version>,
+    cluster_version: Option<Version>,
     /// The size of the database in etcd's format, from which the operator can choose etcd's quota.
-    pub etcd_bytes: Option<u64>,
+    etcd_bytes: Option<u64>,
 }
 
 impl fmt::Display for ConversionReport {

@@ -12,7 +12,10 @@ use types::MemberId;
 /// Removes all other members from the cluster, by appending entries that count as committed right away.
 /// Returns these entries, which the caller must write to the log together with the new hard state. The member
 /// ID and the cluster ID stay the same.
-pub fn remove_other_members(id: MemberId, restored: &mut Restored) -> Result<Vec<Entry>, ConfChangeError> {
+pub(crate) fn remove_other_members(
+    id: MemberId,
+    restored: &mut Restored,
+) -> Result<Vec<Entry>, ConfChangeError> {
     // The commit index on disk lags, so later entries may have been acknowledged too, and are kept. The log
     // is cut only before a membership change among those entries, because that could remove this member.
     let known = restored.hard_state.commit.max(restored.applied);

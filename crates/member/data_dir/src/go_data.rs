@@ -18,7 +18,7 @@ use crate::{DataDir, StorageError, metadata_of, raft_group};
 
 /// Creates the store from etcd's database. `snapshot` and `entries` are the log, which must continue the
 /// database.
-pub fn import(
+pub(crate) fn import(
     disk: &Arc<dyn Disk>,
     dir: &DataDir,
     snapshot: &Snapshot,

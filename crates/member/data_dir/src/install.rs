@@ -42,7 +42,7 @@ pub enum InstallError {
 }
 
 /// The position of a snapshot in the log, and its members.
-pub fn log_position(snapshot: &Snapshot) -> LogPosition {
+fn log_position(snapshot: &Snapshot) -> LogPosition {
     let SnapshotMetadata { conf_state, index, term } = metadata_of(snapshot);
     LogPosition {
         index: Some(index),
@@ -63,7 +63,7 @@ pub struct Installer {
 
 /// Loads the leader's state at the index of `snapshot` into new files of the store. It reads the file
 /// `database` if that exists, and otherwise the received changes.
-pub fn load<'a>(
+pub(crate) fn load<'a>(
     disk: &dyn Disk,
     database: &Path,
     received: &Received,

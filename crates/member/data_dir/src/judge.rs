@@ -17,7 +17,7 @@ use crate::overlap::Overlap;
 
 /// The contents of a data directory.
 #[derive(Clone, Debug, Default)]
-pub struct DirectoryFacts {
+pub(crate) struct DirectoryFacts {
     pub log: Option<Log>,
     pub store: Option<StoredState>,
     pub database: Option<StoredState>,
@@ -26,7 +26,7 @@ pub struct DirectoryFacts {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Log {
+pub(crate) struct Log {
     /// The ID of this member.
     pub id: u64,
     /// The index of the snapshot that the log continues, or 0 if the log has all entries.
@@ -46,7 +46,7 @@ pub struct Log {
 
 /// A store or a database.
 #[derive(Clone, Debug, Default)]
-pub struct StoredState {
+pub(crate) struct StoredState {
     /// The last applied entry.
     pub index: Index,
     /// Its term, if it is known.
@@ -63,7 +63,7 @@ pub struct StoredState {
 
 /// The source of the member's state. Whichever of store and database is not used is moved aside.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StartPlan {
+pub(crate) enum StartPlan {
     /// The member is new, and needs a log.
     Create,
     /// The store is used, or an empty one is created. If a state has arrived from the leader, it is installed
@@ -77,7 +77,7 @@ pub enum StartPlan {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StartRefusal {
+pub(crate) enum StartRefusal {
     StoreWithoutLog,
     DatabaseWithoutLog,
     /// The log continues a state that is not there.
@@ -90,7 +90,7 @@ pub enum StartRefusal {
 
 /// The reason why a log does not continue a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Misfit {
+pub(crate) enum Misfit {
     /// The state ends before the log begins.
     Behind,
     /// The state has applied entries after the end of the log.
@@ -100,7 +100,7 @@ pub enum Misfit {
     Foreign,
 }
 
-pub fn judge(facts: &DirectoryFacts) -> Result<StartPlan, StartRefusal> {
+pub(crate) fn judge(facts: &DirectoryFacts) -> Result<StartPlan, StartRefusal> {
     let database = facts.database.as_ref().filter(|state| !state.is_blank);
     let Some(log) = &facts.log else {
         // Even a blank store shows that there was a log, which may have recorded votes.
@@ -148,11 +148,11 @@ pub fn judge(facts: &DirectoryFacts) -> Result<StartPlan, StartRefusal> {
 
 impl Log {
     /// The index of the last entry.
-    pub fn last(&self) -> Index {
+    pub(crate) fn last(&self) -> Index {
         self.start.saturating_add(self.terms.len().saturating_sub(1) as u64)
     }
 
-    pub fn continues(&self, state: &StoredState) -> Result<(), Misfit> {
+    pub(crate) fn continues(&self, state: &StoredState) -> Result<(), Misfit> {
         if state.lineage.zip(self.lineage).is_some_and(|(own, logs)| own != logs) {
             return Err(Misfit::Foreign);
         }

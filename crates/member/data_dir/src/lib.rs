@@ -89,7 +89,7 @@ impl DataDir {
     }
 
     /// The store that is being fetched from another member.
-    pub(crate) fn fetched_store(&self) -> PathBuf {
+    fn fetched_store(&self) -> PathBuf {
         self.member().join("kv.fetched")
     }
 

@@ -53,7 +53,7 @@ impl LineageFiles {
 
     /// Reads the log's identity. The file may be left over from an earlier log, if etcd's files were copied
     /// over the directory.
-    pub fn of_log(&self) -> Option<Lineage> {
+    pub(crate) fn of_log(&self) -> Option<Lineage> {
         self.read(&self.of_log)
     }
 

@@ -9,7 +9,7 @@ use mvcc::{Change, ReadError};
 use proto::storepb::Commit;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Overlap {
+pub(crate) enum Overlap {
     /// The copies have no change in common, but nothing contradicts a common lineage.
     #[default]
     Nothing,
@@ -21,7 +21,7 @@ pub enum Overlap {
 
 /// Compares two copies up to the lower of their revisions. Each iterator must yield its changes in revision
 /// order.
-pub fn compare(
+pub(crate) fn compare(
     (left, left_changes): (&Commit, impl Iterator<Item = Result<Change, ReadError>>),
     (right, right_changes): (&Commit, impl Iterator<Item = Result<Change, ReadError>>),
 ) -> Result<Overlap, ReadError> {

@@ -26,7 +26,7 @@ use types::MemberId;
 pub struct GroupMismatch(BTreeSet<MemberId>);
 
 /// The changes of the membership in these entries. Members may have refused some of them.
-pub fn changes(entries: &[Entry]) -> impl Iterator<Item = MemberChange> {
+pub(crate) fn changes(entries: &[Entry]) -> impl Iterator<Item = MemberChange> {
     let changes = entries.iter().filter_map(|entry| consensus::change_of(entry)?.ok());
     changes.flat_map(|change| {
         let context = change.context.unwrap_or_default();
@@ -40,7 +40,11 @@ pub fn changes(entries: &[Entry]) -> impl Iterator<Item = MemberChange> {
 /// The log also has additions that were refused. They are skipped, because `tables` has no row for them. A
 /// refused addition can have the same ID as an accepted one, so the role of an added member is taken from its
 /// row too.
-pub fn replay(before: &ConfState, changes: impl Iterator<Item = MemberChange>, tables: &Tables) -> ConfState {
+pub(crate) fn replay(
+    before: &ConfState,
+    changes: impl Iterator<Item = MemberChange>,
+    tables: &Tables,
+) -> ConfState {
     let listed: BTreeMap<MemberId, bool> = listed(tables).collect();
     let mut group: BTreeMap<MemberId, bool> = roles(before).collect();
     for change in changes {
@@ -63,7 +67,11 @@ pub fn replay(before: &ConfState, changes: impl Iterator<Item = MemberChange>, t
 
 /// Checks that the table of members equals the group, and that each member in `named` is recorded either as a
 /// member or as removed.
-pub fn check(group: &ConfState, tables: &Tables, named: &BTreeSet<MemberId>) -> Result<(), GroupMismatch> {
+pub(crate) fn check(
+    group: &ConfState,
+    tables: &Tables,
+    named: &BTreeSet<MemberId>,
+) -> Result<(), GroupMismatch> {
     let listed: BTreeSet<(MemberId, bool)> = listed(tables).collect();
     if listed.is_empty() {
         // No change of the membership is applied yet.
@@ -81,7 +89,7 @@ pub fn check(group: &ConfState, tables: &Tables, named: &BTreeSet<MemberId>) -> 
 }
 
 /// The ID of each member of a group, and whether it is a learner.
-pub fn roles(group: &ConfState) -> impl Iterator<Item = (MemberId, bool)> {
+pub(crate) fn roles(group: &ConfState) -> impl Iterator<Item = (MemberId, bool)> {
     let voters = group.voters.iter().map(|id| (MemberId(*id), false));
     voters.chain(group.learners.iter().map(|id| (MemberId(*id), true)))
 }

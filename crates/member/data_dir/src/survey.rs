@@ -25,13 +25,13 @@ use crate::{BOOTSTRAP_TERM, DataDir, LineageFiles, Options, exists, metadata_of,
 const APPLIED_BYTES_MAX: usize = 16 << 20;
 
 /// A data directory that has been read but not changed. Its log and its store are locked.
-pub struct Survey {
+pub(crate) struct Survey {
     pub facts: DirectoryFacts,
     pub log: Option<ReadLog>,
     pub store: Option<UnopenedStore>,
 }
 
-pub struct ReadLog {
+pub(crate) struct ReadLog {
     pub wal: UnopenedWal,
     pub id: MemberId,
     pub cluster_id: ClusterId,
@@ -42,7 +42,7 @@ pub struct ReadLog {
 }
 
 impl Survey {
-    pub fn of(disk: &Arc<dyn Disk>, dir: &DataDir, options: &Options) -> Result<Survey, StorageError> {
+    pub(crate) fn of(disk: &Arc<dyn Disk>, dir: &DataDir, options: &Options) -> Result<Survey, StorageError> {
         if crate::restore::is_unfinished(&**disk, dir) {
             return Err(StorageError::UnfinishedRestore(dir.path.clone()));
         }
@@ -72,7 +72,7 @@ impl Survey {
     }
 
     /// Decides how to start from the directory.
-    pub fn plan(&self, dir: &DataDir) -> Result<StartPlan, StorageError> {
+    pub(crate) fn plan(&self, dir: &DataDir) -> Result<StartPlan, StorageError> {
         judge(&self.facts).map_err(|refusal| self.explain(refusal, dir))
     }
 
@@ -130,7 +130,7 @@ impl Survey {
 impl ReadLog {
     /// Reads the log. To limit memory, the data of all but the last client requests is dropped, until
     /// [`load_data`](Self::load_data) is called.
-    pub fn of(disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<ReadLog, StorageError> {
+    pub(crate) fn of(disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<ReadLog, StorageError> {
         let recorded = Wal::snapshots(&**disk, &dir.wal())?;
         let newest = SnapDir::find_newest(&**disk, &dir.snapshots(), &recorded);
         let snapshot = newest_snapshot(newest.map_err(StorageError::Snapshots)?.snapshot, &recorded);
@@ -152,7 +152,7 @@ impl ReadLog {
 
     /// Reads the log again, and keeps the data of the entries that are `needed`. That function is called for
     /// each request before its data is dropped.
-    pub fn load_data(&mut self, needed: impl Fn(&raftpb::Entry) -> bool) -> Result<(), StorageError> {
+    pub(crate) fn load_data(&mut self, needed: impl Fn(&raftpb::Entry) -> bool) -> Result<(), StorageError> {
         Ok(self.wal.reread(DataLimit {
             bytes: APPLIED_BYTES_MAX,
             can_drop: &|entry| is_request(entry) && !needed(entry),
@@ -160,7 +160,7 @@ impl ReadLog {
     }
 
     /// Returns the members that the newest snapshot or a restore names, except those that an entry removes.
-    pub fn named_members(&self) -> BTreeSet<MemberId> {
+    pub(crate) fn named_members(&self) -> BTreeSet<MemberId> {
         let start = self.snapshot.metadata.iter().map(|start| &start.conf_state);
         let restores = self.recorded.iter().filter(|record| is_of_restore(record));
         let groups = start.chain(restores.map(|record| &record.conf_state)).flatten();

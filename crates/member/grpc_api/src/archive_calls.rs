@@ -32,7 +32,7 @@ const READ_STALL_MAX: Duration = Duration::from_secs(30);
 const STATUS_WAIT: Duration = Duration::from_secs(30);
 
 #[derive(Clone)]
-pub struct ArchiveCalls {
+pub(crate) struct ArchiveCalls {
     pub replica: Arc<Replica>,
     pub access: Arc<Access>,
     pub times: Arc<Times>,

@@ -22,7 +22,7 @@ use types::ErrorKind;
 
 use crate::responses::unexpected_outcome;
 
-pub struct Auth {
+pub(crate) struct Auth {
     pub replica: Arc<Replica>,
     pub access: Arc<Access>,
     pub password_length_min: usize,

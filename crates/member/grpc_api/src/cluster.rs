@@ -32,7 +32,7 @@ use crate::responses::unexpected_outcome;
 /// Time for which a member must have been connected to count as healthy.
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 
-pub struct Cluster {
+pub(crate) struct Cluster {
     pub replica: Arc<Replica>,
     pub access: Arc<Access>,
     /// Whether a change that may cost the quorum is refused.

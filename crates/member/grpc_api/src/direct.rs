@@ -102,7 +102,7 @@ fn respond<M: UnaryResponse + 'static>(
     Either::Left(ready(Ok(message)))
 }
 
-pub struct DirectHandlers {
+pub(crate) struct DirectHandlers {
     pub kv: Arc<Kv>,
     pub leases: Arc<Leases>,
     pub watches: Arc<Watches>,

@@ -20,7 +20,7 @@ use crate::lock_steps::{
     AcquireOptions, InternalClient, InternalWatch, LockSteps, acquire, is_compacted, is_deletion,
 };
 
-pub struct Election(pub Arc<LockSteps>);
+pub(crate) struct Election(pub Arc<LockSteps>);
 
 #[tonic::async_trait]
 impl election_server::Election for Election {

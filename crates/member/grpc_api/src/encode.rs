@@ -21,7 +21,7 @@ const KVS_TAG: u8 = 2 << 3 | WireType::LengthDelimited as u8;
 /// varint.
 const KV_HEAD_BYTES_MAX: usize = 6;
 
-pub fn prefix(length: usize) -> [u8; PREFIX_BYTES] {
+pub(crate) fn prefix(length: usize) -> [u8; PREFIX_BYTES] {
     let [a, b, c, d] = (length as u32).to_be_bytes();
     [0, a, b, c, d]
 }
@@ -35,7 +35,7 @@ fn buffer_for(message: &impl Message) -> Vec<u8> {
 }
 
 /// The response of a unary call, which is encoded together with its gRPC length prefix.
-pub trait UnaryResponse: Message + Sized {
+pub(crate) trait UnaryResponse: Message + Sized {
     fn encode_whole(self) -> Vec<u8> {
         let mut bytes = buffer_for(&self);
         self.encode_raw(&mut bytes);
@@ -136,13 +136,13 @@ fn next_part(kvs: &[Bytes], room: usize) -> (usize, usize) {
 }
 
 /// The encoded size of a key-value, including its tag and length prefix.
-pub fn encoded_kv_len(kv: &[u8]) -> usize {
+pub(crate) fn encoded_kv_len(kv: &[u8]) -> usize {
     1 + encoded_len_varint(kv.len() as u64) + kv.len()
 }
 
 /// Encodes the `kvs` field by hand. Prost would clone each key-value and write its length through `BufMut`,
 /// which both take as long as copying the key-value.
-pub fn encode_kvs(kvs: &[Bytes], out: &mut Vec<u8>) {
+pub(crate) fn encode_kvs(kvs: &[Bytes], out: &mut Vec<u8>) {
     for kv in kvs {
         encode_kv_head(kv, out);
         out.extend_from_slice(kv);
@@ -160,7 +160,7 @@ fn encode_kv_head(kv: &[u8], out: &mut Vec<u8>) {
 }
 
 /// One of the messages in a stream of responses.
-pub trait StreamedResponse {
+pub(crate) trait StreamedResponse {
     /// Splits the message into the fields that must be encoded for this stream, and the trailing fields that
     /// were encoded once for all streams.
     fn parts(&self) -> (&impl Message, &Bytes);

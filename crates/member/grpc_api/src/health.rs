@@ -16,7 +16,7 @@ use tonic::codegen::BoxStream;
 use tonic::{Request, Response};
 use types::ErrorKind;
 
-pub struct Health {
+pub(crate) struct Health {
     pub access: Arc<Access>,
 }
 

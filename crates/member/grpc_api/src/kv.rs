@@ -27,13 +27,13 @@ use call::KvCall;
 use chunks::RangeChunks;
 use read::range_attributes;
 
-pub use call::Kv;
-pub use changes::ChangeLimits;
-pub use read::{Encoder, RangeReply};
-pub use write::Write;
+pub(crate) use call::Kv;
+pub(crate) use changes::ChangeLimits;
+pub(crate) use read::{Encoder, RangeReply};
+pub(crate) use write::Write;
 
 impl KvCall<'_> {
-    pub async fn txn(self, request: TxnRequest) -> Result<Reserved<raw::TxnResponse>, Status> {
+    pub(crate) async fn txn(self, request: TxnRequest) -> Result<Reserved<raw::TxnResponse>, Status> {
         if check::is_read_only(&request) {
             // Boxed, so that this large future does not add to the size of every write's future.
             Box::pin(self.read_only_txn(request)).await

@@ -33,7 +33,7 @@ use crate::responses::{count_failure, unexpected_outcome};
 /// finishes.
 const PIPELINED_RENEWALS_MAX: usize = 512;
 
-pub struct Leases {
+pub(crate) struct Leases {
     pub replica: Arc<Replica>,
     pub access: Arc<Access>,
     pub admission: Arc<Admission>,

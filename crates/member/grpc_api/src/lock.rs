@@ -9,7 +9,7 @@ use tonic::{Request, Response};
 
 use crate::lock_steps::{AcquireOptions, InternalClient, LockSteps, acquire};
 
-pub struct Lock(pub Arc<LockSteps>);
+pub(crate) struct Lock(pub Arc<LockSteps>);
 
 #[tonic::async_trait]
 impl lock_server::Lock for Lock {

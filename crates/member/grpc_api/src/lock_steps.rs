@@ -43,7 +43,7 @@ const NEW_LEASE_TTL_SECS: i64 = 60;
 const LEAVE_PAUSE: Duration = Duration::from_secs(1);
 
 /// The services that carry out the steps of locks and elections.
-pub struct LockSteps {
+pub(crate) struct LockSteps {
     pub replica: Arc<Replica>,
     pub access: Arc<Access>,
     pub kv: Arc<Kv>,
@@ -51,14 +51,14 @@ pub struct LockSteps {
 }
 
 /// Calls this member's services on behalf of a client.
-pub struct InternalClient {
+pub(crate) struct InternalClient {
     steps: Arc<LockSteps>,
     head: CallHead,
 }
 
 impl InternalClient {
     /// Checks the request with [`Access::admit`], and splits it into the client and the message.
-    pub fn admit<T>(steps: &Arc<LockSteps>, request: Request<T>) -> Result<(Self, T), Status> {
+    pub(crate) fn admit<T>(steps: &Arc<LockSteps>, request: Request<T>) -> Result<(Self, T), Status> {
         let (head, request) = access::split(request);
         steps.access.admit(&head)?;
         let client = InternalClient { steps: steps.clone(), head };
@@ -66,7 +66,10 @@ impl InternalClient {
     }
 
     /// Like [`admit`](Self::admit), for a call that writes.
-    pub fn admit_write<T: Subject>(steps: &Arc<LockSteps>, request: Request<T>) -> Result<(Self, T), Status> {
+    pub(crate) fn admit_write<T: Subject>(
+        steps: &Arc<LockSteps>,
+        request: Request<T>,
+    ) -> Result<(Self, T), Status> {
         let (head, request) = audit::split(request);
         Self::admit(steps, head.map(|()| request))
     }
@@ -76,7 +79,7 @@ impl InternalClient {
     }
 
     /// Returns `lease`, or creates a new lease if it is 0.
-    pub async fn lease_or_new(&self, lease: i64) -> Result<i64, Status> {
+    pub(crate) async fn lease_or_new(&self, lease: i64) -> Result<i64, Status> {
         if lease != 0 {
             return Ok(lease);
         }
@@ -85,24 +88,24 @@ impl InternalClient {
         Ok(granted.map_err(as_client_error)?.into_inner().id)
     }
 
-    pub async fn txn(&self, txn: TxnRequest) -> Result<TxnResponse, Status> {
+    pub(crate) async fn txn(&self, txn: TxnRequest) -> Result<TxnResponse, Status> {
         let done = self.steps.kv.txn(self.request(txn)).await;
         decoded(&done.map_err(as_client_error)?.into_inner())
     }
 
-    pub async fn range(&self, range: RangeRequest) -> Result<RangeResponse, Status> {
+    pub(crate) async fn range(&self, range: RangeRequest) -> Result<RangeResponse, Status> {
         let found = self.steps.kv.range(self.request(range)).await;
         decoded(&found.map_err(as_client_error)?.into_inner())
     }
 
     /// Deletes a key. Succeeds if it does not exist.
-    pub async fn delete(&self, key: Bytes) -> Result<proto::raw::DeleteRangeResponse, Status> {
+    pub(crate) async fn delete(&self, key: Bytes) -> Result<proto::raw::DeleteRangeResponse, Status> {
         let delete = self.request(DeleteRangeRequest { key, ..Default::default() });
         Ok(self.steps.kv.delete_range(delete).await.map_err(as_client_error)?.into_inner())
     }
 
     /// Watches a range, beginning with revision `from`.
-    pub async fn watch(&self, range: KeyRange, from: i64) -> Result<InternalWatch, Status> {
+    pub(crate) async fn watch(&self, range: KeyRange, from: i64) -> Result<InternalWatch, Status> {
         self.watch_all([Create { start_revision: from, ..Create::new(range) }]).await
     }
 
@@ -161,7 +164,7 @@ impl InternalClient {
 }
 
 /// The lock or election that a call wants to acquire.
-pub struct AcquireOptions {
+pub(crate) struct AcquireOptions {
     /// The name of the lock or the election.
     pub name: Bytes,
     /// The lease of the key. If it is 0, a lease is created for this call.
@@ -175,7 +178,7 @@ pub struct AcquireOptions {
 /// Waits until a lock or an election is granted. The waiting runs in a separate task, which notices when the
 /// client disconnects and then removes the call from the queue. The limit on open calls also bounds the
 /// number of these tasks.
-pub async fn acquire<T: Send + 'static>(
+pub(crate) async fn acquire<T: Send + 'static>(
     client: InternalClient,
     options: AcquireOptions,
     respond: impl FnOnce(Grant, i64) -> T + Send + 'static,
@@ -265,7 +268,7 @@ impl QueueEntry {
 }
 
 /// An open watch on this member.
-pub struct InternalWatch {
+pub(crate) struct InternalWatch {
     frames: Frames,
     _stream: OpenStream,
     _counted: StreamGuard,
@@ -273,7 +276,7 @@ pub struct InternalWatch {
 
 impl InternalWatch {
     /// The next response with events. `None` if the stream has ended.
-    pub async fn next(&mut self) -> Result<Option<WatchResponse>, Status> {
+    pub(crate) async fn next(&mut self) -> Result<Option<WatchResponse>, Status> {
         loop {
             let frame = poll_fn(|context| self.frames.poll_next(context)).await;
             let Some(frame) = frame else {
@@ -291,7 +294,7 @@ impl InternalWatch {
     }
 }
 
-pub fn is_deletion(event: &Event) -> bool {
+pub(crate) fn is_deletion(event: &Event) -> bool {
     event.r#type() == EventType::Delete
 }
 
@@ -310,7 +313,7 @@ fn as_client_error(error: Status) -> Status {
 }
 
 /// Whether an internal call failed because its revision is compacted.
-pub fn is_compacted(error: &Status) -> bool {
+pub(crate) fn is_compacted(error: &Status) -> bool {
     ErrorKind::from_text(error.message()) == Some(ErrorKind::Compacted)
 }
 

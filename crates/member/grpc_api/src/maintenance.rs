@@ -41,7 +41,7 @@ const NOTICE_KEY: &str = "keelson-notice";
 const BACKUP_START_MAX: Duration = Duration::from_secs(1);
 static BACKUPS: logging::Limit = logging::Limit::new("backups being sent", "take fewer backups at a time");
 
-pub struct Maintenance {
+pub(crate) struct Maintenance {
     pub replica: Arc<Replica>,
     pub access: Arc<Access>,
     /// The progress of a running defragmentation.

@@ -16,7 +16,7 @@ use types::MemberId;
 
 use crate::responses::blocking;
 
-pub struct Repair {
+pub(crate) struct Repair {
     pub replica: Arc<Replica>,
     pub access: Arc<Access>,
     pub refetch_order: Arc<OrderSlot>,

@@ -22,14 +22,14 @@ const LOST_AFTER_ELECTIONS: u32 = 3;
 type Lost = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A stream of responses that ends with an error when the leader is lost.
-pub struct RequireLeader<S> {
+pub(crate) struct RequireLeader<S> {
     responses: S,
     /// `None` if the client does not require a leader, or after the error was returned.
     lost: Option<Lost>,
 }
 
 impl<S> RequireLeader<S> {
-    pub fn new(replica: &Arc<Replica>, head: &CallHead, responses: S) -> Self {
+    pub(crate) fn new(replica: &Arc<Replica>, head: &CallHead, responses: S) -> Self {
         let lost = requires_leader(head).then(|| -> Lost {
             let replica = replica.clone();
             Box::pin(async move {

@@ -10,14 +10,14 @@ use tonic::Status;
 use types::ErrorKind;
 
 /// Adds the cluster ID, member ID and term to a header that has only a revision.
-pub fn complete_header(header: &mut Option<ResponseHeader>, replica: &Replica) {
+pub(crate) fn complete_header(header: &mut Option<ResponseHeader>, replica: &Replica) {
     let revision = header.unwrap_or_default().revision;
     *header = Some(replica.header(revision));
 }
 
 /// Counts a stream that failed because of an invalid request. If the client has disconnected, the error has a
 /// transport error as its source and is not counted.
-pub fn count_failure(replica: &Replica, api: &str, error: &Status) {
+pub(crate) fn count_failure(replica: &Replica, api: &str, error: &Status) {
     if error.source().is_none() {
         let failures = &replica.metrics.network_server_stream_failures_total;
         failures.with(&["receive", api]).inc();
@@ -27,19 +27,21 @@ pub fn count_failure(replica: &Replica, api: &str, error: &Status) {
 }
 
 /// Runs work that may wait for the disk in the blocking thread pool.
-pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Status> {
     tasks::run_blocking(work).await.map_err(|_| status(ErrorKind::Stopped))
 }
 
 /// The error for an outcome whose type does not match the request. That is a bug, but must not stop the
 /// server.
-pub fn unexpected_outcome() -> Status {
+pub(crate) fn unexpected_outcome() -> Status {
     Status::internal("keelson: unexpected result type")
 }
 
 /// The status for a failed read. If a value can't be read, the member's data files are damaged. The read
 /// then fails instead of returning wrong data, and the log says so.
-pub fn range_failed(error: RangeError) -> Status {
+pub(crate) fn range_failed(error: RangeError) -> Status {
     match error.kind() {
         Some(kind) => status(kind),
         None => {

@@ -30,7 +30,7 @@ use crate::responses::count_failure;
 
 static WATCHERS: Limit = Limit::new("watchers of a stream", "cancel unused watchers, or use several streams");
 
-pub struct Watches {
+pub(crate) struct Watches {
     pub replica: Arc<Replica>,
     pub access: Arc<Access>,
 }
@@ -136,7 +136,7 @@ async fn warn_of_future_start(replica: Arc<Replica>, start_revision: i64, addres
 
 /// Checks that the caller may watch this range. A negative start revision is not checked here, because the
 /// watch loop rejects it with its own error, which takes precedence.
-pub async fn may_watch(access: &Access, head: &CallHead, create: &Create) -> Result<(), ErrorKind> {
+pub(crate) async fn may_watch(access: &Access, head: &CallHead, create: &Create) -> Result<(), ErrorKind> {
     if create.start_revision < 0 {
         return Ok(());
     }
@@ -145,7 +145,7 @@ pub async fn may_watch(access: &Access, head: &CallHead, create: &Create) -> Res
 }
 
 /// The responses from the stream's outbox, with metrics.
-pub struct ResponseStream {
+pub(crate) struct ResponseStream {
     frames: Frames,
     /// Receives the error if a request could not be read. The error ends the stream, because later requests
     /// would get no response.

@@ -551,6 +551,6 @@ impl tower_service::Service<Request<Body>> for ServiceChannel {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        self.0.call(request.map(CallBody::Local))
+        self.0.call(request.map(CallBody::Right))
     }
 }

@@ -35,7 +35,7 @@ use crate::{BodyChunks, Caller, Gateway, JSON_REQUEST};
 const MESSAGES_MAX: usize = 1;
 
 /// Whether the request is a websocket upgrade.
-pub fn is_requested(headers: &HeaderMap) -> bool {
+pub(crate) fn is_requested(headers: &HeaderMap) -> bool {
     has_token(headers, &CONNECTION, "upgrade") && has_token(headers, &UPGRADE, "websocket")
 }
 
@@ -49,7 +49,7 @@ fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
 }
 
 /// Opens a websocket for a call. A separate task serves it until the call ends or the connection closes.
-pub fn open(
+pub(crate) fn open(
     gateway: Gateway,
     method: Option<&'static Method>,
     request: &Parts,
@@ -128,7 +128,7 @@ fn protocols(headers: &HeaderMap) -> Option<&str> {
 }
 
 /// Converts the token in a subprotocol or cookie to the header `Authorization`. The cookie has precedence.
-pub fn authorization(headers: &HeaderMap) -> HeaderMap {
+pub(crate) fn authorization(headers: &HeaderMap) -> HeaderMap {
     let cookies = headers.get_all(COOKIE).iter().filter_map(|cookies| cookies.to_str().ok());
     let cookie = cookies
         .flat_map(|cookies| cookies.split(';'))

@@ -256,7 +256,7 @@ impl Grpc {
         }
     }
 
-    pub fn declarations() -> Vec<Declaration> {
+    pub(crate) fn declarations() -> Vec<Declaration> {
         let declaration = |name, kind, labels, buckets| Declaration { name, kind, labels, buckets };
         let by_method = &LABELS[..3];
         let counter = |name, labels| declaration(name, Counter::KIND, labels, vec![]);

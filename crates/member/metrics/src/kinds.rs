@@ -35,9 +35,9 @@ pub struct Buckets {
 }
 
 impl Buckets {
-    pub const NONE: Buckets = Buckets::exponential(0.0, 0.0, 0);
+    pub(crate) const NONE: Buckets = Buckets::exponential(0.0, 0.0, 0);
 
-    pub const fn exponential(start: f64, factor: f64, count: usize) -> Self {
+    pub(crate) const fn exponential(start: f64, factor: f64, count: usize) -> Self {
         Buckets { start, factor, count }
     }
 
@@ -45,7 +45,7 @@ impl Buckets {
         if self.count == 0 { other } else { self }
     }
 
-    pub fn bounds(&self) -> Vec<f64> {
+    pub(crate) fn bounds(&self) -> Vec<f64> {
         let grow = |bound: &f64| Some(bound * self.factor);
         std::iter::successors(Some(self.start), grow).take(self.count).collect()
     }
@@ -73,7 +73,7 @@ impl<T> Sharded<T> {
     }
 
     /// The sum of what `read` returns for each value.
-    pub fn sum(&self, read: impl Fn(&T) -> u64) -> u64 {
+    pub(crate) fn sum(&self, read: impl Fn(&T) -> u64) -> u64 {
         self.iter().map(read).sum()
     }
 
@@ -234,12 +234,12 @@ impl Metric for Histogram {
 /// Cached handles for the two series of a family with the label `success`. Each series is created when it is
 /// first used.
 #[derive(Default)]
-pub struct BySuccess([OnceLock<Arc<Histogram>>; 2]);
+pub(crate) struct BySuccess([OnceLock<Arc<Histogram>>; 2]);
 
 impl BySuccess {
     /// Returns the series for `success`. On first use, `make` creates it from the label value, `true` or
     /// `false`.
-    pub fn get(&self, success: bool, make: impl FnOnce(&str) -> Arc<Histogram>) -> &Histogram {
+    pub(crate) fn get(&self, success: bool, make: impl FnOnce(&str) -> Arc<Histogram>) -> &Histogram {
         let label = if success { "true" } else { "false" };
         self.0[usize::from(success)].get_or_init(|| make(label))
     }
@@ -280,7 +280,7 @@ impl<M: Metric> Family<M> {
     }
 
     /// Calls `visit` for each metric, in the order of the label values.
-    pub fn for_each(&self, mut visit: impl FnMut(&[String], &M)) {
+    pub(crate) fn for_each(&self, mut visit: impl FnMut(&[String], &M)) {
         let mut series = self.series.read().clone();
         series.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
         for (values, metric) in series {

@@ -407,11 +407,7 @@ impl Metrics {
                 "keelson_replaced_time_seconds",
                 "Unix time at which this member replaced one that had lost its data.",
             ),
-            (
-                &self.memory_limit,
-                "keelson_memory_limit_bytes",
-                "The memory limit of this member's cgroup.",
-            ),
+            (&self.memory_limit, "keelson_memory_limit_bytes", "The memory limit of this member's cgroup."),
             (
                 &self.store_damaged,
                 "keelson_store_damaged",

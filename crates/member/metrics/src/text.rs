@@ -39,7 +39,7 @@ impl Text {
     }
 
     /// Adds a sample with the name of the family and a suffix.
-    pub fn sample_with_suffix(&mut self, suffix: &str, value: f64) {
+    pub(crate) fn sample_with_suffix(&mut self, suffix: &str, value: f64) {
         let (name, kind, help) = self.family;
         let header = || format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
         let out = self.families.entry(name).or_insert_with(header);
@@ -54,7 +54,7 @@ impl Text {
 
     /// Calls `write`, and adds labels to all samples that it writes. Labels are ordered by name, as in etcd,
     /// because scripts depend on that.
-    pub fn with_labels<'a, V: AsRef<str>>(
+    pub(crate) fn with_labels<'a, V: AsRef<str>>(
         &mut self,
         labels: impl IntoIterator<Item = (&'a str, V)>,
         write: impl FnOnce(&mut Self),

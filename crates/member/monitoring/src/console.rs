@@ -12,7 +12,7 @@
 //! [`crate::known_hosts`].
 
 mod keys;
-pub mod state;
+pub(crate) mod state;
 mod write;
 
 use std::sync::Arc;
@@ -51,7 +51,7 @@ pub struct Console {
 
 /// Prepares a console request. A request for keys is counted in its caller's load. For a write or a login,
 /// begins and returns an audit record.
-pub fn begin(console: &Console, route: ConsoleRoute, request: &mut Parts) -> Option<AuditRecord> {
+pub(crate) fn begin(console: &Console, route: ConsoleRoute, request: &mut Parts) -> Option<AuditRecord> {
     if let ConsoleRoute::Keys(_) = route {
         let load =
             console.insight.client_loads.open(request.extensions.get().copied(), request.extensions.get());
@@ -71,7 +71,12 @@ pub fn begin(console: &Console, route: ConsoleRoute, request: &mut Parts) -> Opt
     Some(record)
 }
 
-pub async fn respond(console: &Console, route: ConsoleRoute, request: &Parts, grant: Grant) -> HttpResponse {
+pub(crate) async fn respond(
+    console: &Console,
+    route: ConsoleRoute,
+    request: &Parts,
+    grant: Grant,
+) -> HttpResponse {
     let mut response = match (route, &request.method) {
         (ConsoleRoute::Page, _) if request.uri.path() == "/console" => {
             redirect(StatusCode::PERMANENT_REDIRECT)
@@ -99,7 +104,7 @@ pub async fn respond(console: &Console, route: ConsoleRoute, request: &Parts, gr
 }
 
 /// Whether the request sets a key, and so has the value as its body.
-pub fn takes_body(request: &Parts) -> bool {
+pub(crate) fn takes_body(request: &Parts) -> bool {
     request.method == Method::PUT && request.uri.path() == "/console/key"
 }
 

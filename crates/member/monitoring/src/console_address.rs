@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use settings::{Config, Url};
 
-pub const PATH: &str = "/console/";
+pub(crate) const PATH: &str = "/console/";
 
 /// Logs the console's URLs, or how to open a console if this member serves none.
 pub fn log(config: &Config) {
@@ -18,7 +18,7 @@ pub fn log(config: &Config) {
 
 /// The URL under which the consoles of other members link to this one. A loopback address is used only if
 /// this member's peer URLs are loopback too, which means that all members share a machine.
-pub fn for_other_members(config: &Config) -> Option<String> {
+pub(crate) fn for_other_members(config: &Config) -> Option<String> {
     let is_cluster_local = config.initial_advertise_peer_urls.iter().all(|url| is_loopback(url.host()));
     urls(config).find(|(host, _)| is_cluster_local || !is_loopback(host)).map(|(_, url)| url)
 }

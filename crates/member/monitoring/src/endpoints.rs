@@ -8,7 +8,7 @@
 //! exception.
 
 mod debug;
-pub mod health;
+pub(crate) mod health;
 
 use std::sync::Arc;
 

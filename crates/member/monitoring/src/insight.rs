@@ -87,7 +87,7 @@ impl Insight {
     }
 
     /// Returns the chart points after the Unix time `unix_secs`.
-    pub fn points_since(&self, unix_secs: u64) -> Vec<Point> {
+    pub(crate) fn points_since(&self, unix_secs: u64) -> Vec<Point> {
         self.charts.lock().since(unix_secs)
     }
 

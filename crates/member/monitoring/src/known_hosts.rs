@@ -14,12 +14,12 @@ use settings::Config;
 
 use crate::request_checks::host;
 
-pub const UNKNOWN_HOST: &str = "this server does not know the host name in the address of the page, so another web \
+pub(crate) const UNKNOWN_HOST: &str = "this server does not know the host name in the address of the page, so another web \
                                 site could have sent this request (DNS rebinding)\n\
                                 add the name to --host-whitelist, or use an IP address or TLS\n";
 
 /// Whether the host name of a request is known to be this server's.
-pub fn is_known(request: &Parts, config: &Config) -> bool {
+pub(crate) fn is_known(request: &Parts, config: &Config) -> bool {
     if request.extensions.get::<TlsClient>().is_some() {
         return true;
     }

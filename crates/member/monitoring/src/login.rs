@@ -45,7 +45,7 @@ const PASSWORD_TIMEOUT: Duration = Duration::from_secs(4);
 /// Routes that read keys are linearizable, so they catch up before checking the user. All other routes are
 /// diagnostic and must work without a quorum: they use this member's local auth state, and treat the caller
 /// as anonymous if the check times out.
-pub async fn identify(
+pub(crate) async fn identify(
     access: &Access,
     audit: &Audit,
     port: Port,
@@ -139,7 +139,7 @@ async fn check_password(
 }
 
 /// Returns a token for the name and the password in the header, as `Authenticate` does.
-pub async fn login_with_password(calls: &dyn ConsoleCalls, request: &Parts) -> Result<String, Status> {
+pub(crate) async fn login_with_password(calls: &dyn ConsoleCalls, request: &Parts) -> Result<String, Status> {
     let login = request.headers.get(AUTHORIZATION).and_then(|login| login.to_str().ok());
     let (name, password) = login.and_then(name_and_password).ok_or_else(|| status(ErrorKind::AuthFailed))?;
     let login = as_call(request, AuthenticateRequest { name, password });
@@ -152,7 +152,7 @@ pub async fn login_with_password(calls: &dyn ConsoleCalls, request: &Parts) -> R
 
 /// Builds a gRPC request on behalf of an HTTP request. Passes on the token, but removes the client
 /// certificate, which must not identify a user here.
-pub fn as_call<T>(request: &Parts, message: T) -> Request<T> {
+pub(crate) fn as_call<T>(request: &Parts, message: T) -> Request<T> {
     let mut headers = HeaderMap::new();
     if let Some(token) = request.headers.get(AUTHORIZATION) {
         headers.insert(AUTHORIZATION, token.clone());
@@ -173,7 +173,7 @@ fn name_and_password(header: &str) -> Option<(String, String)> {
 }
 
 /// The error response for a caller who is denied access to a route.
-pub fn denied(denial: Denial) -> HttpResponse {
+pub(crate) fn denied(denial: Denial) -> HttpResponse {
     match denial {
         Denial::NeedsCertificate => text(
             StatusCode::FORBIDDEN,

@@ -23,7 +23,7 @@ use http::request::Parts;
 use http::uri::Authority;
 use settings::{Config, NameSet};
 
-pub struct RequestChecks {
+pub(crate) struct RequestChecks {
     hosts: NameSet,
     origins: NameSet,
     /// Whether client certificates can identify users.
@@ -31,7 +31,7 @@ pub struct RequestChecks {
 }
 
 impl RequestChecks {
-    pub fn new(config: &Config) -> Self {
+    pub(crate) fn new(config: &Config) -> Self {
         RequestChecks {
             hosts: config.host_whitelist.clone(),
             origins: config.cors.clone(),
@@ -41,7 +41,7 @@ impl RequestChecks {
 
     /// Rejects a request for a host that is not in `--host-whitelist`. With TLS, the client has already
     /// verified the name.
-    pub fn refuse_host(&self, request: &Parts) -> Option<HttpResponse> {
+    pub(crate) fn refuse_host(&self, request: &Parts) -> Option<HttpResponse> {
         if request.extensions.get::<TlsClient>().is_some() {
             return None;
         }
@@ -62,7 +62,7 @@ impl RequestChecks {
 
     /// Rejects a gateway request whose client certificate has a common name, if that name could be mistaken
     /// for a user name.
-    pub fn refuse_certificate(&self, request: &Parts, has_users: bool) -> Option<HttpResponse> {
+    pub(crate) fn refuse_certificate(&self, request: &Parts, has_users: bool) -> Option<HttpResponse> {
         let client = request.extensions.get::<TlsClient>()?;
         let name = client.common_name.as_ref().filter(|name| !name.is_empty());
         let refusal = "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
@@ -70,7 +70,7 @@ impl RequestChecks {
     }
 
     /// Rejects a request that a page of another origin has made.
-    pub fn refuse_origin(&self, request: &Parts) -> Option<HttpResponse> {
+    pub(crate) fn refuse_origin(&self, request: &Parts) -> Option<HttpResponse> {
         let site = || request.headers.get("sec-fetch-site");
         let allowed = match request.headers.get(ORIGIN).map(HeaderValue::to_str) {
             _ if self.origins.is_all() => true,
@@ -88,7 +88,7 @@ impl RequestChecks {
     }
 
     /// Adds the CORS headers that allow pages of this origin to read the response.
-    pub fn allow_origin(&self, origin: Option<&HeaderValue>, response: &mut HeaderMap) {
+    pub(crate) fn allow_origin(&self, origin: Option<&HeaderValue>, response: &mut HeaderMap) {
         let origin = match origin {
             _ if self.origins.is_all() => HeaderValue::from_static("*"),
             Some(origin) if origin.to_str().is_ok_and(|origin| self.origins.contains(origin)) => {
@@ -109,7 +109,7 @@ impl RequestChecks {
 }
 
 /// Whether the page has the same origin as the URL of the request.
-pub fn is_same_origin(origin: &str, request: &Parts) -> bool {
+pub(crate) fn is_same_origin(origin: &str, request: &Parts) -> bool {
     let own_authority = authority(request);
     origin
         .split_once("://")
@@ -117,7 +117,7 @@ pub fn is_same_origin(origin: &str, request: &Parts) -> bool {
 }
 
 /// The host that the request is for, without the port.
-pub fn host(request: &Parts) -> String {
+pub(crate) fn host(request: &Parts) -> String {
     authority(request).map_or(String::new(), |authority| authority.host().to_owned())
 }
 

@@ -8,17 +8,17 @@ use json_gateway::ErrorResponse;
 use tonic::Status;
 use types::ErrorKind;
 
-pub fn json(value: &impl serde::Serialize) -> HttpResponse {
+pub(crate) fn json(value: &impl serde::Serialize) -> HttpResponse {
     let body = serde_json::to_vec(value).expect("texts and numbers are JSON");
     typed(StatusCode::OK, "application/json", body)
 }
 
-pub fn refused_with(error: ErrorKind) -> HttpResponse {
+pub(crate) fn refused_with(error: ErrorKind) -> HttpResponse {
     refused(&status(error))
 }
 
 /// An error response, in the form of the JSON gateway.
-pub fn refused(status: &Status) -> HttpResponse {
+pub(crate) fn refused(status: &Status) -> HttpResponse {
     let refusal = ErrorResponse::new(status.code() as i32, status.message());
     let code = match ErrorKind::from_text(status.message()) {
         // The gateway responds with 400, but here the request is valid and only lacks a login.

@@ -14,7 +14,7 @@ use cluster::reports::CONTACTS_PATH;
 use cluster::versions::{DOWNGRADE_ENABLED, OLDEST_PATH};
 
 /// The path of [`Route::Report`] on the peer port.
-pub const REPORT_PATH: &str = "/keelson/report";
+pub(crate) const REPORT_PATH: &str = "/keelson/report";
 
 /// The handler of a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -27,7 +27,7 @@ const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// The parts of a member from which its state is sent.
 #[derive(Clone)]
-pub struct ChangeSources {
+pub(crate) struct ChangeSources {
     pub store: Arc<Store>,
     pub compactions: Arc<Compactions>,
     pub transfers: OutgoingTransfers,
@@ -36,7 +36,7 @@ pub struct ChangeSources {
 }
 
 /// Sends changes until the member has the whole state, and then `message`, a `MsgSnap`, for that state.
-pub async fn send(
+pub(crate) async fn send(
     sources: &ChangeSources,
     transport: &Transport,
     message: &Message,

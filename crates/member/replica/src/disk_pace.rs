@@ -24,7 +24,7 @@ pub enum DiskPace {
 impl DiskPace {
     /// Returns the number of bytes that one step writes and syncs, or reads. The raft log may have to wait
     /// for a whole step, which takes 2 ms for 256 KiB at 125 MB/s.
-    pub fn step_bytes(self) -> u64 {
+    pub(crate) fn step_bytes(self) -> u64 {
         match self {
             DiskPace::Slow => 64 << 10,
             DiskPace::Normal | DiskPace::Urgent => 256 << 10,
@@ -53,7 +53,7 @@ impl From<DiskPace> for store::Pace {
 
 /// The measurements from which the pace is derived.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct DiskUsage {
+pub(crate) struct DiskUsage {
     /// Total bytes that this process has written to the raft log.
     pub logged_bytes: u64,
     pub store_bytes: u64,
@@ -61,7 +61,7 @@ pub struct DiskUsage {
 }
 
 /// Derives the pace from the usage of the disk in the last window.
-pub struct DiskMonitor {
+pub(crate) struct DiskMonitor {
     quota_bytes: Option<u64>,
     window_start: Instant,
     /// The usage at the start of the window.
@@ -70,12 +70,12 @@ pub struct DiskMonitor {
 }
 
 impl DiskMonitor {
-    pub fn new(now: Instant, quota_bytes: Option<u64>, usage: DiskUsage) -> Self {
+    pub(crate) fn new(now: Instant, quota_bytes: Option<u64>, usage: DiskUsage) -> Self {
         DiskMonitor { quota_bytes, window_start: now, usage, is_load_light: false }
     }
 
     /// Takes a new measurement with `measure`, if the current window has ended.
-    pub fn update(&mut self, now: Instant, measure: impl FnOnce() -> DiskUsage) {
+    pub(crate) fn update(&mut self, now: Instant, measure: impl FnOnce() -> DiskUsage) {
         let window = now - self.window_start;
         if window >= WINDOW {
             let usage = measure();
@@ -85,11 +85,11 @@ impl DiskMonitor {
         }
     }
 
-    pub fn is_disk_nearly_full(&self) -> bool {
+    pub(crate) fn is_disk_nearly_full(&self) -> bool {
         self.usage.is_disk_nearly_full
     }
 
-    pub fn pace(&self) -> DiskPace {
+    pub(crate) fn pace(&self) -> DiskPace {
         let is_near = |quota| self.usage.store_bytes > quota / 4 * 3;
         if self.is_disk_nearly_full() || self.quota_bytes.is_some_and(is_near) {
             DiskPace::Urgent

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::replica::Replica;
 
 /// Registers gauges whose values are read when the metrics are requested.
-pub fn register_gauges(replica: &Arc<Replica>) {
+pub(crate) fn register_gauges(replica: &Arc<Replica>) {
     let gauge = |read: fn(&Replica) -> f64| {
         // The replica owns the metrics, so they must not own it.
         let replica = Arc::downgrade(replica);

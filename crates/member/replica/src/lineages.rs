@@ -184,7 +184,7 @@ impl Lineages {
 
     /// Handles a log entry that proposes a lineage. If the entry counts, this acts and returns like
     /// [`adopt`](Self::adopt).
-    pub fn apply_entry(&self, lineage: Lineage) -> Vec<MemberId> {
+    pub(crate) fn apply_entry(&self, lineage: Lineage) -> Vec<MemberId> {
         let others = self.update(|state| {
             state.entries += 1;
             self.complete_from_leader(state.identity.after_entry(lineage, state.has_queried), state)
@@ -195,7 +195,7 @@ impl Lineages {
 
     /// Handles a snapshot from the leader, before it is installed. It returns the same as
     /// [`adopt`](Self::adopt).
-    pub fn skip_entries(&self) -> Vec<MemberId> {
+    pub(crate) fn skip_entries(&self) -> Vec<MemberId> {
         self.update(|state| {
             (state.entries, state.has_queried) = (state.entries + 1, false);
             self.complete_from_leader(state.identity.after_snapshot(), state)
@@ -286,7 +286,7 @@ impl Lineages {
 
     /// Records a request of a member with another cluster ID. That ID is computed from the bootstrap members,
     /// so it also differs between a cluster that has grown and its restored backup.
-    pub fn record_other_cluster(&self, mut contact: Contact) {
+    pub(crate) fn record_other_cluster(&self, mut contact: Contact) {
         contact.is_of_other_cluster = true;
         remember(&mut self.state.lock().of_other_clusters, contact);
         self.called.notify_one();
@@ -302,7 +302,7 @@ impl Lineages {
 
     /// Whether the data of member `id` must be compared with this one's, because their identities do not
     /// prove a common lineage. It is false for members that can't compare, such as etcd's.
-    pub fn needs_comparison(&self, id: MemberId) -> bool {
+    pub(crate) fn needs_comparison(&self, id: MemberId) -> bool {
         let state = self.state.lock();
         state
             .contacts

@@ -10,13 +10,13 @@
 //! A loop that can't continue after an error reports it to [`Failure`] and ends. Then the process stops. No
 //! acknowledged write is lost by that.
 
-pub mod apply;
-pub mod log;
-pub mod maintenance;
-pub mod raft;
-pub mod sync;
+pub(crate) mod apply;
+pub(crate) mod log;
+pub(crate) mod maintenance;
+pub(crate) mod raft;
+pub(crate) mod sync;
 pub mod watch;
-pub mod work;
+pub(crate) mod work;
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ impl Failure {
     }
 
     /// Like [`report`](Self::report), for a log entry that can't be applied.
-    pub fn report_entry(&self, error: impl Display) {
+    fn report_entry(&self, error: impl Display) {
         self.report_as(true, "cannot apply a log entry", error);
     }
 
@@ -58,7 +58,7 @@ impl Failure {
     }
 }
 
-pub fn spawn(
+pub(crate) fn spawn(
     name: &str,
     body: impl FnOnce() + Send + 'static,
 ) -> std::io::Result<std::thread::JoinHandle<()>> {

@@ -12,13 +12,13 @@ use metrics::{Counter, Family, Metric, Metrics};
 const UNKNOWN_PEER: &str = "unknown";
 
 /// Creates the metrics of each peer.
-pub struct NetworkMetrics {
+pub(crate) struct NetworkMetrics {
     metrics: Arc<Metrics>,
     local: String,
 }
 
 impl NetworkMetrics {
-    pub fn new(metrics: Arc<Metrics>, local: MemberId) -> Self {
+    pub(crate) fn new(metrics: Arc<Metrics>, local: MemberId) -> Self {
         NetworkMetrics { metrics, local: local.to_string() }
     }
 }

@@ -10,7 +10,7 @@ use types::MemberId;
 
 /// The data that a member receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Content {
+pub(crate) enum Content {
     /// The changes that it lacks.
     Changes,
     /// The whole state.
@@ -19,22 +19,22 @@ pub enum Content {
 
 /// The transfers that are running, with the member that receives each.
 #[derive(Clone, Default)]
-pub struct OutgoingTransfers(Arc<Mutex<BTreeMap<MemberId, (Content, Amount)>>>);
+pub(crate) struct OutgoingTransfers(Arc<Mutex<BTreeMap<MemberId, (Content, Amount)>>>);
 
 /// A running transfer. It is no longer reported after this is dropped.
-pub struct OutgoingTransfer {
+pub(crate) struct OutgoingTransfer {
     transfers: OutgoingTransfers,
     to: MemberId,
     content: Content,
 }
 
 impl OutgoingTransfers {
-    pub fn begin(&self, to: MemberId, content: Content) -> OutgoingTransfer {
+    pub(crate) fn begin(&self, to: MemberId, content: Content) -> OutgoingTransfer {
         OutgoingTransfer { transfers: self.clone(), to, content }
     }
 
     /// One line of text for each transfer.
-    pub fn describe(&self) -> Vec<String> {
+    pub(crate) fn describe(&self) -> Vec<String> {
         let transfers = self.0.lock();
         let lines = transfers.iter().map(|(to, (content, amount))| {
             let content = match content {
@@ -48,7 +48,7 @@ impl OutgoingTransfers {
 }
 
 impl OutgoingTransfer {
-    pub fn report(&self, done: u64, total: u64) {
+    pub(crate) fn report(&self, done: u64, total: u64) {
         let progress = (self.content, Amount { done, total });
         self.transfers.0.lock().insert(self.to, progress);
     }

@@ -23,7 +23,7 @@ use crate::shared_status::SharedStatus;
 
 /// A function that passes an input to the raft loop. It must not own that loop, which holds the same
 /// transport, or neither would ever be dropped.
-pub type SubmitToRaft = Box<dyn Fn(Input) -> Result<(), Refused> + Send + Sync>;
+pub(crate) type SubmitToRaft = Box<dyn Fn(Input) -> Result<(), Refused> + Send + Sync>;
 
 /// Receives messages from other members.
 pub struct PeerReceiver {
@@ -65,12 +65,12 @@ impl PeerReceiver {
     }
 
     /// Passes messages to the raft loop from now on. Only the first call has an effect.
-    pub fn pass_to(&self, raft: SubmitToRaft) {
+    pub(crate) fn pass_to(&self, raft: SubmitToRaft) {
         let _ = self.raft.set(raft);
     }
 
     /// The members that have voted for this one or acknowledged entries to it since it started.
-    pub fn promised_by(&self) -> BTreeSet<MemberId> {
+    pub(crate) fn promised_by(&self) -> BTreeSet<MemberId> {
         self.promised_by.read().clone()
     }
 

@@ -65,7 +65,7 @@ impl Peers {
 
     /// Sends the state to members that need entries which the log no longer has. At most
     /// [`SENDING_MAX`](crate::snapshot_sender::SENDING_MAX) are sent at the same time.
-    pub fn send_snapshots(&self, messages: Vec<Message>) {
+    pub(crate) fn send_snapshots(&self, messages: Vec<Message>) {
         for message in messages {
             let (snapshots, transport, receiver) =
                 (self.snapshots.clone(), self.transport.clone(), self.receiver.clone());
@@ -95,14 +95,14 @@ impl Peers {
     }
 
     /// Adds members that are not in this member's log yet, because it is joining their cluster.
-    pub fn add_members(&self, members: &[Member]) {
+    pub(crate) fn add_members(&self, members: &[Member]) {
         self.connect(&mut self.known.lock(), members);
     }
 
     /// Connects to new members, and disconnects removed ones. All others stay connected even if `membership`
     /// lacks them, because a member that replays the log from its beginning gets messages from members that
     /// are added only later in the log.
-    pub fn update_members(&self, membership: &Membership) {
+    pub(crate) fn update_members(&self, membership: &Membership) {
         let mut known = self.known.lock();
         known.urls.retain(|id, _| {
             let is_kept = !membership.is_removed(*id);

@@ -84,7 +84,7 @@ thread_local! {
 }
 
 /// The index of the connection runtime that this thread runs; 0 on all other threads.
-pub fn runtime_index() -> usize {
+pub(crate) fn runtime_index() -> usize {
     RUNTIME_INDEX.get()
 }
 
@@ -126,7 +126,7 @@ impl PendingRequests {
     }
 
     /// Registers a proposal before it is made. The result is returned on the runtime of the caller.
-    pub fn register(&self, id: RequestId, began_ms: u64) -> oneshot::Receiver<ProposalResult> {
+    pub(crate) fn register(&self, id: RequestId, began_ms: u64) -> oneshot::Receiver<ProposalResult> {
         let (sender, receiver) = oneshot::channel();
         let runtime = runtime_index();
         self.runtimes[runtime].pending.fetch_add(1, Relaxed);
@@ -134,12 +134,12 @@ impl PendingRequests {
         receiver
     }
 
-    pub fn is_awaited(&self, id: RequestId) -> bool {
+    pub(crate) fn is_awaited(&self, id: RequestId) -> bool {
         self.requests.lock().contains_key(&id)
     }
 
     /// Removes a proposal whose result is no longer awaited.
-    pub fn remove(&self, id: RequestId) {
+    pub(crate) fn remove(&self, id: RequestId) {
         if let Some(Pending { runtime, .. }) = self.requests.lock().remove(&id) {
             self.runtimes[runtime].pending.fetch_sub(1, Relaxed);
         }
@@ -158,7 +158,7 @@ impl PendingRequests {
     }
 
     /// When the caller that has waited longest began to wait.
-    pub fn oldest_ms(&self) -> Option<u64> {
+    pub(crate) fn oldest_ms(&self) -> Option<u64> {
         self.requests.lock().values().map(|pending| pending.began_ms).min()
     }
 

@@ -38,7 +38,7 @@ impl ThreadCounts {
     }
 
     /// Counts a change of a key, whose record has this many bytes.
-    pub fn add_write(&mut self, key: &[u8], bytes: u32) {
+    pub(crate) fn add_write(&mut self, key: &[u8], bytes: u32) {
         let number = self.prefixes.find(key);
         let activity = match self.prefixes.unlisted(key, number) {
             Some(name) if self.unlisted.len() < PREFIXES_MAX => {
@@ -66,7 +66,7 @@ impl PrefixCounts {
     }
 
     /// The counts of this thread.
-    pub fn local(&self) -> MutexGuard<'_, ThreadCounts> {
+    pub(crate) fn local(&self) -> MutexGuard<'_, ThreadCounts> {
         self.threads.local().lock()
     }
 
@@ -94,7 +94,7 @@ impl PrefixCounts {
     }
 
     /// The prefix whose keys have grown most in the last hour.
-    pub fn grew_most(&self, now_ms: u64) -> Option<PrefixUsage> {
+    pub(crate) fn grew_most(&self, now_ms: u64) -> Option<PrefixUsage> {
         self.usage.lock().grew_most(now_ms)
     }
 
@@ -114,7 +114,7 @@ impl PrefixCounts {
 }
 
 /// Returns the number of the longest prefix with which all keys of a request's range begin.
-pub fn prefix_of(prefixes: &Prefixes, key: &[u8], range_end: &[u8]) -> usize {
+pub(crate) fn prefix_of(prefixes: &Prefixes, key: &[u8], range_end: &[u8]) -> usize {
     match range_end {
         [] => prefixes.find(key),
         end => prefixes.find_range(key, end),

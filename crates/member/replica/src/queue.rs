@@ -9,7 +9,7 @@ use std::time::Instant;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// A bounded queue whose consumer takes all items at once.
-pub struct Queue<T> {
+pub(crate) struct Queue<T> {
     state: Mutex<State<T>>,
     item_added: Condvar,
     room_made: Condvar,
@@ -23,7 +23,7 @@ struct State<T> {
 
 /// The reason why an item was not added.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Refused {
+pub(crate) enum Refused {
     Full,
     Closed,
 }
@@ -36,7 +36,7 @@ impl<T> State<T> {
 
 impl<T> Queue<T> {
     /// Creates a queue for at most `capacity` items.
-    pub fn new(capacity: usize) -> Self {
+    pub(crate) fn new(capacity: usize) -> Self {
         Queue {
             state: Mutex::new(State { items: VecDeque::new(), closed: false }),
             item_added: Condvar::new(),
@@ -46,7 +46,7 @@ impl<T> Queue<T> {
     }
 
     /// Adds an item and wakes the loop, unless the queue is full or closed.
-    pub fn try_push(&self, item: T) -> Result<(), Refused> {
+    pub(crate) fn try_push(&self, item: T) -> Result<(), Refused> {
         let mut state = self.state.lock();
         if state.closed {
             return Err(Refused::Closed);
@@ -62,7 +62,7 @@ impl<T> Queue<T> {
 
     /// Adds an item and wakes the loop. Waits while the queue is full, so that a slow loop slows down the one
     /// before it. Returns `false` if the queue is closed.
-    pub fn push(&self, item: T) -> bool {
+    pub(crate) fn push(&self, item: T) -> bool {
         let added = self.push_all_no_wake([item]);
         self.wake();
         added
@@ -71,7 +71,7 @@ impl<T> Queue<T> {
     /// Adds several items, and waits only until there is room for the first. The caller processes them
     /// itself,
     /// or calls [`wake`](Self::wake).
-    pub fn push_all_no_wake(&self, items: impl IntoIterator<Item = T>) -> bool {
+    pub(crate) fn push_all_no_wake(&self, items: impl IntoIterator<Item = T>) -> bool {
         let mut state = self.state.lock();
         while state.items.len() >= self.capacity && !state.closed {
             self.item_added.notify_one();
@@ -84,27 +84,27 @@ impl<T> Queue<T> {
         true
     }
 
-    pub fn wake(&self) {
+    pub(crate) fn wake(&self) {
         self.item_added.notify_one();
     }
 
     /// Adds an item regardless of the capacity, and does not wake the loop. It is meant for reports that can
     /// wait until the loop is awake anyway. Their number stays bounded, because there is at most one for each
     /// item that the loop has passed on.
-    pub fn push_unbounded_no_wake(&self, item: T) {
+    pub(crate) fn push_unbounded_no_wake(&self, item: T) {
         self.state.lock().items.push_back(item);
     }
 
     /// Adds an item regardless of the capacity, and wakes the loop. It is meant for reports about items that
     /// the loop has passed on.
-    pub fn push_unbounded(&self, item: T) {
+    pub(crate) fn push_unbounded(&self, item: T) {
         self.push_unbounded_no_wake(item);
         self.wake();
     }
 
     /// Moves all items to `out`. If there are none, waits for one, but not beyond `deadline`. Returns
     /// `false` if the queue was closed and empty.
-    pub fn drain(&self, out: &mut Vec<T>, deadline: Option<Instant>) -> bool {
+    pub(crate) fn drain(&self, out: &mut Vec<T>, deadline: Option<Instant>) -> bool {
         let mut state = self.state.lock();
         match deadline {
             Some(deadline) => _ = self.item_added.wait_while_until(&mut state, State::is_idle, deadline),
@@ -114,7 +114,7 @@ impl<T> Queue<T> {
     }
 
     /// Like [`drain`](Self::drain), but does not wait.
-    pub fn drain_now(&self, out: &mut Vec<T>) -> bool {
+    pub(crate) fn drain_now(&self, out: &mut Vec<T>) -> bool {
         self.take_all(self.state.lock(), out)
     }
 
@@ -130,7 +130,7 @@ impl<T> Queue<T> {
     }
 
     /// Moves all items to `out` if `accepts` returns `true` for them. Returns whether it did.
-    pub fn drain_if(&self, out: &mut Vec<T>, accepts: impl FnOnce(&VecDeque<T>) -> bool) -> bool {
+    pub(crate) fn drain_if(&self, out: &mut Vec<T>, accepts: impl FnOnce(&VecDeque<T>) -> bool) -> bool {
         let mut state = self.state.lock();
         let is_accepted = accepts(&state.items);
         if is_accepted {
@@ -140,29 +140,29 @@ impl<T> Queue<T> {
     }
 
     /// Waits until there is an item. Returns `false` if the queue is closed and empty.
-    pub fn wait_for_items(&self) -> bool {
+    pub(crate) fn wait_for_items(&self) -> bool {
         let mut state = self.state.lock();
         self.item_added.wait_while(&mut state, State::is_idle);
         !state.items.is_empty()
     }
 
     /// Refuses new items. The loop still gets those in the queue.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.state.lock().closed = true;
         self.item_added.notify_all();
         self.room_made.notify_all();
     }
 
     /// Whether the loop has to end.
-    pub fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.state.lock().closed
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.state.lock().items.len()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }

@@ -16,7 +16,7 @@ pub struct LoopTimes {
 
 /// The beginning of a request.
 #[derive(Clone, Copy, Debug)]
-pub struct RequestStart {
+pub(crate) struct RequestStart {
     pub at: Instant,
     fsync_ns: u64,
     apply_ns: u64,
@@ -24,7 +24,7 @@ pub struct RequestStart {
 
 /// The phases of a request's time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct TimeSpent {
+pub(crate) struct TimeSpent {
     pub total: Duration,
     /// The time in which the raft log was being written and synced.
     pub fsync: Duration,
@@ -38,17 +38,17 @@ pub struct TimeSpent {
 
 impl LoopTimes {
     /// Adds the time of a write to the raft log.
-    pub fn add_fsync(&self, took: Duration) {
+    pub(crate) fn add_fsync(&self, took: Duration) {
         self.fsync_ns.fetch_add(took.as_nanos() as u64, Relaxed);
     }
 
     /// Adds the time of applying a batch.
-    pub fn add_apply(&self, took: Duration) {
+    pub(crate) fn add_apply(&self, took: Duration) {
         self.apply_ns.fetch_add(took.as_nanos() as u64, Relaxed);
     }
 
     /// Marks the beginning of a request.
-    pub fn start_request(&self) -> RequestStart {
+    pub(crate) fn start_request(&self) -> RequestStart {
         RequestStart {
             at: Instant::now(),
             fsync_ns: self.fsync_ns.load(Relaxed),
@@ -59,7 +59,12 @@ impl LoopTimes {
     /// Divides the time from `start` to `now`. `returned_at` is when the apply loop returned the result. Each
     /// part is limited to what the parts before it leave over. Otherwise the sum could be too large, because
     /// the loops work at the same time, and may have begun before the request.
-    pub fn time_spent(&self, start: &RequestStart, returned_at: Option<Instant>, now: Instant) -> TimeSpent {
+    pub(crate) fn time_spent(
+        &self,
+        start: &RequestStart,
+        returned_at: Option<Instant>,
+        now: Instant,
+    ) -> TimeSpent {
         let total = now.saturating_duration_since(start.at);
         let mut left = total;
         let mut part = |time: Duration| {
@@ -76,7 +81,7 @@ impl LoopTimes {
 }
 
 impl RequestStart {
-    pub fn elapsed(&self) -> Duration {
+    pub(crate) fn elapsed(&self) -> Duration {
         self.at.elapsed()
     }
 }

@@ -78,7 +78,7 @@ pub struct RaftStatus {
 }
 
 impl SharedStatus {
-    pub fn set_raft(&self, raft: RaftStatus) {
+    pub(crate) fn set_raft(&self, raft: RaftStatus) {
         let before = std::mem::replace(&mut *self.raft.write(), raft);
         if raft.contradicted != before.contradicted {
             self.service_changed.notify_waiters();
@@ -93,7 +93,7 @@ impl SharedStatus {
         *self.raft.read()
     }
 
-    pub fn set_stall(&self, stall: Option<Stall>) {
+    pub(crate) fn set_stall(&self, stall: Option<Stall>) {
         *self.stall.write() = stall;
     }
 
@@ -103,14 +103,14 @@ impl SharedStatus {
     }
 
     /// Only the thread that applies entries may call this. The index must never decrease.
-    pub fn set_applied(&self, index: Index) {
+    pub(crate) fn set_applied(&self, index: Index) {
         assert!(index >= self.applied(), "the applied index never goes back");
         self.applied.store(index, Release);
         self.wake_waiters_for_applied();
     }
 
     /// Wakes the tasks that wait for the applied index, so that they check their conditions again.
-    pub fn wake_waiters_for_applied(&self) {
+    pub(crate) fn wake_waiters_for_applied(&self) {
         self.applied_changed.notify_waiters();
     }
 
@@ -129,7 +129,7 @@ impl SharedStatus {
 
     /// Notes the last entry that may create data. Only the raft loop may call this. The entries replace all
     /// earlier ones from their first index on.
-    pub fn record_entries(&self, entries: &[Entry]) {
+    pub(crate) fn record_entries(&self, entries: &[Entry]) {
         if let Some(write) = entries.iter().rfind(|entry| may_create_data(entry)) {
             self.last_write.store(write.index, Release);
         } else if let Some(first) = entries.first() {
@@ -139,16 +139,16 @@ impl SharedStatus {
 
     /// Whether the log may have a write that is not applied. Such a write may have been acknowledged, because
     /// a member learns only later that an entry is committed, and can forget that in a crash.
-    pub fn has_unapplied_write(&self) -> bool {
+    pub(crate) fn has_unapplied_write(&self) -> bool {
         self.last_write.load(Acquire) > self.applied()
     }
 
-    pub fn add_logged_bytes(&self, bytes: u64) {
+    pub(crate) fn add_logged_bytes(&self, bytes: u64) {
         self.logged_bytes.fetch_add(bytes, Relaxed);
     }
 
     /// Bytes that this process has written to the raft log.
-    pub fn logged_bytes(&self) -> u64 {
+    pub(crate) fn logged_bytes(&self) -> u64 {
         self.logged_bytes.load(Relaxed)
     }
 
@@ -197,7 +197,7 @@ impl SharedStatus {
     }
 
     /// Waits until every entry that is in the log now is applied, or was replaced by those of a new leader.
-    pub async fn wait_log_applied(&self) {
+    pub(crate) async fn wait_log_applied(&self) {
         let last = self.raft().last;
         wait_until(&self.applied_changed, || self.applied() >= last.min(self.raft().last)).await;
     }
@@ -233,7 +233,7 @@ impl SharedStatus {
     }
 
     /// Reports that this member was removed from its cluster.
-    pub fn set_removed(&self) {
+    pub(crate) fn set_removed(&self) {
         self.set_reason(&self.is_removed, true);
     }
 
@@ -242,18 +242,18 @@ impl SharedStatus {
     }
 
     /// Waits until this member is removed from its cluster.
-    pub async fn wait_removed(&self) {
+    pub(crate) async fn wait_removed(&self) {
         wait_until(&self.service_changed, || self.is_removed()).await;
     }
 
-    pub fn set_replicated(&self, replicated: Replicated) {
+    pub(crate) fn set_replicated(&self, replicated: Replicated) {
         let has_alarms = !replicated.alarms.is_empty();
         *self.replicated.write() = Arc::new(replicated);
         self.has_alarms.store(has_alarms, Release);
         self.replicated_changed.notify_waiters();
     }
 
-    pub fn set_auth(&self, auth: Arc<Auth>) {
+    pub(crate) fn set_auth(&self, auth: Arc<Auth>) {
         let enabled = auth.is_enabled();
         *self.auth.write() = auth;
         self.auth_enabled.store(enabled, Release);
@@ -271,7 +271,7 @@ impl SharedStatus {
 
     /// Whether any alarm is active. Every write needs this, so it is cheaper than
     /// [`replicated`](Self::replicated).
-    pub fn has_alarms(&self) -> bool {
+    pub(crate) fn has_alarms(&self) -> bool {
         self.has_alarms.load(Acquire)
     }
 

@@ -102,7 +102,7 @@ const PROBE_REFUSED: u8 = 3;
 
 /// The level to which the process is restricted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Confined {
+pub(crate) enum Confined {
     Fully,
     /// The process is restricted as far as this kernel supports it.
     Partly,
@@ -112,7 +112,7 @@ pub enum Confined {
 
 /// Why the process can't be restricted.
 #[derive(Debug, Error)]
-pub enum ConfineError {
+pub(crate) enum ConfineError {
     #[error("cannot create directory {}: {cause}", directory.display())]
     CreateDirectory { directory: PathBuf, cause: io::Error },
     /// One of the required directories can't be opened.
@@ -126,7 +126,7 @@ pub enum ConfineError {
 /// Restricts this thread, and those that it starts afterwards, to the files of a configuration. Creates the
 /// member's directories first, because rules need existing directories. Call this after the ports are bound
 /// and before other threads start.
-pub fn confine(config: &Config) -> Result<Confined, ConfineError> {
+pub(crate) fn confine(config: &Config) -> Result<Confined, ConfineError> {
     create_directories(config)?;
     let confined = AllowedPaths::of(config).confine(archiver::open_directory(config))?;
     if confined != Confined::NotAtAll {
@@ -137,7 +137,7 @@ pub fn confine(config: &Config) -> Result<Confined, ConfineError> {
 
 /// Restricts the process if `--confine-files` is enabled, and logs the result. If this fails, the member runs
 /// without the restriction.
-pub fn confine_if_enabled(config: &Config) {
+pub(crate) fn confine_if_enabled(config: &Config) {
     if !config.confine_files {
         return info!("file access is not restricted: --confine-files is false");
     }

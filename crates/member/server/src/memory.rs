@@ -15,7 +15,7 @@ const WARNING_PERCENT: u64 = 80;
 /// After a warning, memory use must fall below this percentage of the limit before another warning is logged.
 const RELIEF_PERCENT: u64 = 70;
 
-pub fn read_limit() -> MemoryLimit {
+pub(crate) fn read_limit() -> MemoryLimit {
     let limit = MemoryLimit(diagnostics::cgroup::memory_limit());
     if let Some(bytes) = limit.0 {
         tracing::info!(
@@ -31,7 +31,7 @@ pub fn read_limit() -> MemoryLimit {
 
 /// Passes each change of the cgroup's memory limit to the replica, and warns when memory use nears the limit.
 /// Caches and responses stay well below the limit, so lasting high use comes from keys, leases or clients.
-pub async fn follow_limit(replica: Arc<Replica>) {
+pub(crate) async fn follow_limit(replica: Arc<Replica>) {
     let mut has_warned = false;
     while let Some(used) = diagnostics::process::resident_bytes() {
         let limit = diagnostics::cgroup::memory_limit();

@@ -21,7 +21,7 @@ use replica::Replica;
 
 use crate::ports::PeerEndpoints;
 
-pub struct MemberParts {
+pub(crate) struct MemberParts {
     pub replica: Arc<Replica>,
     pub audit: Audit,
     pub insight: Arc<Insight>,
@@ -35,7 +35,7 @@ pub struct MemberParts {
 }
 
 impl MemberParts {
-    pub fn new(
+    pub(crate) fn new(
         replica: Arc<Replica>,
         runtime: tokio::runtime::Handle,
         tokens: TokenProvider,

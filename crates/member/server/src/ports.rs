@@ -15,9 +15,9 @@ mod serve;
 #[cfg(test)]
 mod tests;
 
-pub use error::ListenError;
-pub use listeners::{Listeners, check};
-pub use peer_endpoints::PeerEndpoints;
-pub use router::{PeerRoutes, Router};
-pub use secure::make_auto_tls_certificates;
-pub use serve::{Ports, limits};
+pub(crate) use error::ListenError;
+pub(crate) use listeners::{Listeners, check};
+pub(crate) use peer_endpoints::PeerEndpoints;
+pub(crate) use router::{PeerRoutes, Router};
+pub(crate) use secure::make_auto_tls_certificates;
+pub(crate) use serve::{Ports, limits};

@@ -35,12 +35,12 @@ impl Variable {
         (!value.is_empty()).then_some(Variable { name, value })
     }
 
-    pub fn is_secret(&self) -> bool {
+    pub(crate) fn is_secret(&self) -> bool {
         let words = ["KEY", "SECRET", "TOKEN", "PASSWORD"];
         words.iter().any(|word| self.name.contains(word)) && !self.name.ends_with("_FILE")
     }
 
-    pub fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), String> {
         let Variable { name, value } = self;
         let is_one_of = |ends: &[&str]| ends.iter().any(|end| name.ends_with(end));
         let is_url = is_one_of(&URLS) && !name.contains("_USE_");

@@ -12,7 +12,7 @@ fn main() -> Result<(), Error> {
 }
 
 /// Adds one to the shared counter.
-pub async fn count(endpoint: &str) -> Result<u64, Error> {
+pub(crate) async fn count(endpoint: &str) -> Result<u64, Error> {
     let client = Client::connect(Config::new([endpoint])).await?;
     client
         .stm(Isolation::SerializableSnapshot, async |stm| {

@@ -23,7 +23,7 @@ fn main() -> Result<(), Error> {
 }
 
 /// Watches a prefix. The watcher resumes by itself after a lost connection.
-pub async fn follow(client: &Client, prefix: &str) -> Result<Watcher, Error> {
+pub(crate) async fn follow(client: &Client, prefix: &str) -> Result<Watcher, Error> {
     let create = WatchCreateRequest {
         key: prefix.to_owned().into(),
         range_end: prefix_end(prefix.as_bytes()),

@@ -11,7 +11,7 @@ fn main() -> Result<(), Error> {
 }
 
 /// Waits for the lock, works, and releases it.
-pub async fn work_alone(endpoint: &str, work: impl FnOnce()) -> Result<(), Error> {
+pub(crate) async fn work_alone(endpoint: &str, work: impl FnOnce()) -> Result<(), Error> {
     let client = Client::connect(Config::new([endpoint])).await?;
     let session = Session::new(&client, 10).await?;
     let lock = session.lock("example/work").await?;

@@ -35,7 +35,7 @@ use crate::{Client, Error};
 
 /// When a failed call may be repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Retry {
+pub(crate) enum Retry {
     /// Always, because the call only reads or is idempotent.
     Always,
     /// Only if the failed attempt has certainly not been carried out.
@@ -187,7 +187,7 @@ impl Client {
 
     /// Waits if `attempt` was the last one of a round. A round has as many attempts as a majority of the
     /// endpoints.
-    pub(crate) async fn wait(&self, attempt: u32) {
+    async fn wait(&self, attempt: u32) {
         let majority = self.core.channel.len() as u32 / 2 + 1;
         if attempt.is_multiple_of(majority) {
             sleep(jittered(self.core.config.retry_wait)).await;
@@ -278,14 +278,14 @@ pub(crate) fn decode<A: Message + Default>(response: Bytes) -> Result<A, Error> 
 
 /// The steps to take before a failed stream is reopened: a wait, and possibly a renewal of the token.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Reopen {
+pub(crate) struct Reopen {
     pub wait: Duration,
     pub renew_token: bool,
 }
 
 /// Waits for the next message of a stream that should not end. If the stream is not open yet, this waits
 /// forever.
-pub async fn next_message<A>(stream: &mut Option<Streaming<A>>) -> Result<A, Error> {
+pub(crate) async fn next_message<A>(stream: &mut Option<Streaming<A>>) -> Result<A, Error> {
     let Some(stream) = stream else {
         return std::future::pending().await;
     };
@@ -296,6 +296,6 @@ pub async fn next_message<A>(stream: &mut Option<Streaming<A>>) -> Result<A, Err
 }
 
 /// Varies a duration randomly by up to a tenth.
-pub fn jittered(wait: Duration) -> Duration {
+pub(crate) fn jittered(wait: Duration) -> Duration {
     wait.mul_f64(0.9 + 0.2 * fastrand::f64())
 }

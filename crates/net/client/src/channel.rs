@@ -30,7 +30,7 @@ use crate::error::{Cause, Lost, Unreachable};
 
 /// The connections to all members. Cheap to clone.
 #[derive(Clone)]
-pub struct Channel(Arc<Shared>);
+pub(crate) struct Channel(Arc<Shared>);
 
 struct Shared {
     dialer: Arc<Dialer>,
@@ -40,7 +40,7 @@ struct Shared {
 
 impl Channel {
     /// Starts to connect to all endpoints.
-    pub fn new(endpoints: Vec<Endpoint>, dialer: Arc<Dialer>) -> Self {
+    pub(crate) fn new(endpoints: Vec<Endpoint>, dialer: Arc<Dialer>) -> Self {
         let subchannels = subchannels(endpoints, &[], &dialer);
         Channel(Arc::new(Shared {
             dialer,
@@ -50,12 +50,12 @@ impl Channel {
     }
 
     /// Replaces the endpoints. Connections to those that stay are kept.
-    pub fn set_endpoints(&self, endpoints: Vec<Endpoint>) {
+    pub(crate) fn set_endpoints(&self, endpoints: Vec<Endpoint>) {
         self.0.subchannels.send_modify(|current| *current = subchannels(endpoints, current, &self.0.dialer));
     }
 
     /// Returns a channel that uses only `endpoints`. It shares this channel's existing connections to them.
-    pub fn only(&self, endpoints: Vec<Endpoint>) -> Self {
+    pub(crate) fn only(&self, endpoints: Vec<Endpoint>) -> Self {
         let subchannels = subchannels(endpoints, &self.0.subchannels.borrow(), &self.0.dialer);
         Channel(Arc::new(Shared {
             dialer: self.0.dialer.clone(),
@@ -66,24 +66,24 @@ impl Channel {
 
     /// Returns a channel to the same endpoints whose connections are marked as an operator's. A member
     /// accepts those even while it is out of service.
-    pub fn for_operator(&self) -> Self {
+    pub(crate) fn for_operator(&self) -> Self {
         let dialer = Dialer { is_operator: true, ..Dialer::clone(&self.0.dialer) };
         let subchannels = self.0.subchannels.borrow();
         let endpoints = subchannels.iter().map(|it| it.endpoint.clone());
         Channel::new(endpoints.collect(), Arc::new(dialer))
     }
 
-    pub fn endpoints(&self) -> Vec<String> {
+    pub(crate) fn endpoints(&self) -> Vec<String> {
         self.0.subchannels.borrow().iter().map(|subchannel| subchannel.endpoint.to_string()).collect()
     }
 
     /// The number of endpoints.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.subchannels.borrow().len()
     }
 
     /// Returns why the last attempt to connect failed, or `None` if any member is connected.
-    pub fn last_failure(&self) -> Option<Unreachable> {
+    pub(crate) fn last_failure(&self) -> Option<Unreachable> {
         let subchannels = self.0.subchannels.borrow().clone();
         if subchannels.iter().any(|subchannel| subchannel.sender().is_some()) {
             return None;
@@ -97,7 +97,7 @@ impl Channel {
     }
 
     /// Waits until a member is connected, or until the last attempt to connect has failed for each of them.
-    pub async fn reached(&self) -> Result<(), Unreachable> {
+    pub(crate) async fn reached(&self) -> Result<(), Unreachable> {
         let subchannels = self.0.subchannels.borrow().clone();
         let mut states: Vec<_> = subchannels.iter().map(|subchannel| subchannel.state.subscribe()).collect();
         loop {
@@ -377,7 +377,7 @@ fn pause(failures: u32, chance: &mut Rng) -> Duration {
 
 /// The body of a response. It keeps its subchannel alive while it is read. A body that ends without a gRPC
 /// status counts as a lost connection; load balancers end idle streams that way.
-pub struct ResponseBody {
+pub(crate) struct ResponseBody {
     body: Incoming,
     subchannel: Arc<Subchannel>,
     /// Whether gRPC's status has arrived, in the headers or in the trailers.

@@ -24,11 +24,11 @@ use crate::config::KEEP_ALIVE_TIMEOUT;
 use crate::endpoint::{Address, Endpoint};
 use crate::error::{Cause, PROXY_FAILURE, SILENT_SERVER};
 
-pub type SendRequest = http2::SendRequest<Body>;
+pub(crate) type SendRequest = http2::SendRequest<Body>;
 
 /// The settings for opening connections to members.
 #[derive(Clone)]
-pub struct Dialer {
+pub(crate) struct Dialer {
     /// `None` stands for the default TLS settings. They are loaded only when needed, because reading the
     /// system's CA certificates takes longer than a whole command without TLS.
     pub tls: Option<tls::Client>,
@@ -47,7 +47,7 @@ pub struct Dialer {
 }
 
 /// An open connection. It closes when it breaks, or when its last sender is dropped.
-pub struct Connection {
+pub(crate) struct Connection {
     pub sender: SendRequest,
     /// Receives the reason when the connection has closed.
     pub ended: oneshot::Receiver<String>,
@@ -75,7 +75,11 @@ const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\
 impl Dialer {
     /// Connects, and waits until the server has sent its first bytes of HTTP/2. When the timeout expires,
     /// `overdue` is called with the cause, and the attempt continues for the rest of `ATTEMPT_MIN`.
-    pub async fn dial(&self, endpoint: &Endpoint, overdue: impl FnOnce(Cause)) -> Result<Connection, Cause> {
+    pub(crate) async fn dial(
+        &self,
+        endpoint: &Endpoint,
+        overdue: impl FnOnce(Cause),
+    ) -> Result<Connection, Cause> {
         let is_accepted = AtomicBool::new(false);
         let cause = || {
             if is_accepted.load(Relaxed) { Cause::Io(SILENT_SERVER.into()) } else { Cause::Timeout }
@@ -275,7 +279,7 @@ impl Dialer {
 }
 
 /// The result of `work`, or `None` if it takes longer than `limit`. Zero means no limit.
-pub async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Option<T> {
+pub(crate) async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Option<T> {
     match limit {
         Duration::ZERO => Some(work.await),
         limit => timeout(limit, work).await.ok(),
@@ -301,7 +305,7 @@ fn is_tls(error: &io::Error) -> bool {
 }
 
 /// The text of an error's innermost source.
-pub fn last_source(error: &dyn std::error::Error) -> String {
+pub(crate) fn last_source(error: &dyn std::error::Error) -> String {
     let mut last = error;
     while let Some(source) = last.source() {
         last = source;
@@ -353,7 +357,33 @@ impl AsyncRead for ObservedSocket {
 }
 
 impl AsyncWrite for ObservedSocket {
-    tasks::forward_writes!(socket);
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        data: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.socket).poll_write(context, data)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        data: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.socket).poll_write_vectored(context, data)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_shutdown(context)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.socket.is_write_vectored()
+    }
 }
 
 /// Formats the difference between two times in seconds, rounded down to minutes, hours or days.

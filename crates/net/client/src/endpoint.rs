@@ -13,7 +13,7 @@ use types::print::without_user;
 
 /// The address of a member, and how to connect to it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Endpoint {
+pub(crate) struct Endpoint {
     /// The original text without quotes and passwords.
     text: String,
     pub address: Address,
@@ -25,7 +25,7 @@ pub struct Endpoint {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Address {
+pub(crate) enum Address {
     /// A TCP address. An IPv6 `host` has no brackets, and may have a zone (`%eth0`).
     Net {
         host: String,
@@ -56,7 +56,7 @@ pub fn written_endpoints(texts: impl IntoIterator<Item = impl AsRef<str>>) -> Ve
 impl Endpoint {
     /// Parses an endpoint that [`written_endpoints`] has cleaned. `default_tls` says whether to use TLS if
     /// the scheme does not decide it.
-    pub fn parse(text: &str, default_tls: bool) -> Option<Self> {
+    pub(crate) fn parse(text: &str, default_tls: bool) -> Option<Self> {
         let (scheme, address) = match split_unix(text) {
             Some((scheme, path)) => (scheme, unix(path)?),
             None => {

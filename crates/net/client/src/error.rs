@@ -145,13 +145,13 @@ pub enum Cause {
 }
 
 /// The text of [`Cause::Io`] for a server that accepts the connection but does not complete the handshake.
-pub const SILENT_SERVER: &str = "the port accepts connections, but the server does not respond";
+pub(crate) const SILENT_SERVER: &str = "the port accepts connections, but the server does not respond";
 
 /// The start of the text of [`Cause::Io`] for a failure of the HTTP proxy.
-pub const PROXY_FAILURE: &str = "no connection through the proxy ";
+pub(crate) const PROXY_FAILURE: &str = "no connection through the proxy ";
 
 /// The start of the text of [`Error::Config`] for an endpoint that can't be parsed.
-pub const INVALID_ENDPOINT: &str = "invalid endpoint ";
+pub(crate) const INVALID_ENDPOINT: &str = "invalid endpoint ";
 
 impl Cause {
     /// Whether the HTTP proxy was not reached, or has not connected to the server.

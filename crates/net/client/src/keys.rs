@@ -5,7 +5,7 @@ use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp};
 
-pub use lock_queue::is_created_at;
+pub(crate) use lock_queue::is_created_at;
 
 /// The `range_end` for all keys that begin with `prefix`: the first key after them. If no key comes after
 /// them, it is `\0`, which stands for the end of all keys.
@@ -25,16 +25,16 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
     }
 }
 
-pub fn get(key: Bytes) -> RangeRequest {
+pub(crate) fn get(key: Bytes) -> RangeRequest {
     RangeRequest { key, ..RangeRequest::default() }
 }
 
-pub fn put(key: Bytes, value: Bytes, lease: i64) -> PutRequest {
+pub(crate) fn put(key: Bytes, value: Bytes, lease: i64) -> PutRequest {
     PutRequest { key, value, lease, ..PutRequest::default() }
 }
 
 /// Compares the revision of a key's last change with `revision`.
-pub fn compare_mod_revision(key: Bytes, result: CompareResult, revision: i64) -> Compare {
+pub(crate) fn compare_mod_revision(key: Bytes, result: CompareResult, revision: i64) -> Compare {
     Compare {
         key,
         result: result.into(),
@@ -44,6 +44,6 @@ pub fn compare_mod_revision(key: Bytes, result: CompareResult, revision: i64) ->
     }
 }
 
-pub fn op(request: Request) -> RequestOp {
+pub(crate) fn op(request: Request) -> RequestOp {
     RequestOp { request: Some(request) }
 }

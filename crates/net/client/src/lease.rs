@@ -113,7 +113,7 @@ impl Client {
 }
 
 /// A lease to keep alive, and where to send its confirmations.
-pub type Command = (i64, mpsc::Sender<Confirmation>);
+pub(crate) type Command = (i64, mpsc::Sender<Confirmation>);
 
 /// The state of a lease that is kept alive.
 struct Lease {

@@ -16,7 +16,7 @@ use crate::Error;
 use crate::config::User;
 
 /// The user and the current token.
-pub struct Login {
+pub(crate) struct Login {
     user: Option<User>,
     token: RwLock<Option<MetadataValue<Ascii>>>,
     /// The number of token renewals so far.
@@ -26,7 +26,7 @@ pub struct Login {
 }
 
 impl Login {
-    pub fn new(user: Option<User>) -> Result<Self, Error> {
+    pub(crate) fn new(user: Option<User>) -> Result<Self, Error> {
         let token = match &user {
             Some(User::Token(token)) => Some(parse(token)?),
             _ => None,
@@ -39,21 +39,21 @@ impl Login {
         })
     }
 
-    pub fn token(&self) -> Option<MetadataValue<Ascii>> {
+    pub(crate) fn token(&self) -> Option<MetadataValue<Ascii>> {
         self.token.read().clone()
     }
 
     /// Identifies the current token; see [`Login::renew`].
-    pub fn generation(&self) -> u64 {
+    pub(crate) fn generation(&self) -> u64 {
         self.generation.load(Acquire)
     }
 
-    pub fn has_password(&self) -> bool {
+    pub(crate) fn has_password(&self) -> bool {
         matches!(self.user, Some(User::Password { .. }))
     }
 
     /// Whether a call that failed with this error may be repeated after [`Login::renew`].
-    pub fn may_renew(&self, error: Option<ErrorKind>) -> bool {
+    pub(crate) fn may_renew(&self, error: Option<ErrorKind>) -> bool {
         match &self.user {
             Some(User::Token(_)) => false,
             Some(User::Password { .. }) => matches!(
@@ -67,7 +67,7 @@ impl Login {
     }
 
     /// Calls `sign_in` to get a new token, unless another task has renewed the token since `generation`.
-    pub async fn renew(
+    pub(crate) async fn renew(
         &self,
         generation: u64,
         sign_in: impl AsyncFnOnce(AuthenticateRequest) -> Result<AuthenticateResponse, Error>,

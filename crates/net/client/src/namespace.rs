@@ -17,15 +17,15 @@ use crate::keys::prefix_end;
 
 /// The key prefix. An empty one is the same as no namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Namespace(pub Bytes);
+pub(crate) struct Namespace(pub Bytes);
 
 /// Requests that contain keys.
-pub trait AddPrefix {
+pub(crate) trait AddPrefix {
     fn add_prefix(&mut self, namespace: &Namespace) -> Result<(), Error>;
 }
 
 /// Responses that contain keys.
-pub trait RemovePrefix {
+pub(crate) trait RemovePrefix {
     fn remove_prefix(&mut self, namespace: &Namespace);
 }
 

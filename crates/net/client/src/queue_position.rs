@@ -12,7 +12,7 @@ use crate::{Client, Error};
 
 /// A position in a queue. Dropping it leaves the queue.
 #[derive(Debug)]
-pub struct QueuePosition {
+pub(crate) struct QueuePosition {
     client: Client,
     state: State,
 }
@@ -26,7 +26,7 @@ enum State {
 
 /// Whether to wait or to fail if other sessions are ahead in the queue.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum IfLocked {
+pub(crate) enum IfLocked {
     Wait,
     Fail,
 }
@@ -94,7 +94,7 @@ impl QueuePosition {
     }
 
     /// Leaves the queue. If the session was first, this releases the lock or the leadership.
-    pub async fn leave(&mut self) -> Result<(), Error> {
+    pub(crate) async fn leave(&mut self) -> Result<(), Error> {
         match &mut self.state {
             State::Contending(contender) => {
                 contender.give_up();
@@ -113,7 +113,7 @@ impl QueuePosition {
 
     /// Consumes the position without leaving the queue. The key stays until it is deleted or the session
     /// ends.
-    pub fn keep(mut self) {
+    pub(crate) fn keep(mut self) {
         self.state = State::Left;
     }
 }

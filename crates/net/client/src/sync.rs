@@ -32,7 +32,7 @@ impl Client {
 }
 
 /// Starts the periodic updates if they are configured. They end when the client is dropped.
-pub fn start(client: &Client) {
+pub(crate) fn start(client: &Client) {
     if let Some(interval) = client.core.config.auto_sync_interval {
         tasks::spawn(sync_periodically(Arc::downgrade(&client.core), interval));
     }

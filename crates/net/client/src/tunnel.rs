@@ -83,7 +83,7 @@ pub(crate) struct Tunnel {
 
 impl Tunnel {
     /// The proxy's `host:port`.
-    pub fn proxy(&self) -> String {
+    pub(crate) fn proxy(&self) -> String {
         let uri = self.proxy.uri();
         let port = uri.port_u16().unwrap_or(PORT);
         format!("{}:{port}", uri.host().unwrap_or_default())
@@ -91,7 +91,7 @@ impl Tunnel {
 
     /// Connects to the member through the proxy. The error says why the proxy was not reached or what it
     /// responded.
-    pub async fn open(&self) -> Result<TokioIo<Upgraded>, String> {
+    pub(crate) async fn open(&self) -> Result<TokioIo<Upgraded>, String> {
         let said = |error: hyper::Error| last_source(&error);
         let (host, port) = dialer::split_host_port(&self.proxy())
             .map(|(host, port)| (host.to_owned(), port))

@@ -128,13 +128,13 @@ impl Client {
 }
 
 /// A request to the hub.
-pub enum Command {
+pub(crate) enum Command {
     Watch(u64, Box<WatcherState>),
     Progress(u64),
 }
 
 /// The state of a watcher in the hub.
-pub struct WatcherState {
+pub(crate) struct WatcherState {
     /// The request that recreates the watcher. Its `start_revision` is kept at the first revision not yet
     /// received.
     request: WatchCreateRequest,

@@ -21,14 +21,14 @@ static CONNECTIONS: Limit = Limit::new(
 
 /// Counts the connections of each address at one port.
 #[derive(Clone)]
-pub struct AddressLimit {
+pub(crate) struct AddressLimit {
     max: usize,
     connections: Arc<Mutex<HashMap<IpAddr, usize>>>,
 }
 
 impl AddressLimit {
     /// `port_max` is the maximum number of connections of the port.
-    pub fn new(port_max: usize) -> Self {
+    pub(crate) fn new(port_max: usize) -> Self {
         AddressLimit {
             max: (port_max - port_max.div_ceil(RESERVED_FRACTION)).max(1),
             connections: Arc::default(),
@@ -36,7 +36,7 @@ impl AddressLimit {
     }
 
     /// Returns a permit for another connection from this address, or `None` if it has too many.
-    pub fn acquire(&self, address: IpAddr) -> Option<AddressPermit> {
+    pub(crate) fn acquire(&self, address: IpAddr) -> Option<AddressPermit> {
         let address = network(address);
         let mut connections = self.connections.lock();
         let known = connections.entry(address).or_default();
@@ -50,7 +50,7 @@ impl AddressLimit {
 }
 
 /// Counts as a connection until it is dropped.
-pub struct AddressPermit {
+pub(crate) struct AddressPermit {
     limit: AddressLimit,
     address: IpAddr,
 }

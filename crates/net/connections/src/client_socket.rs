@@ -18,7 +18,7 @@ use crate::socket::AnySocket;
 static BLOCKED_SOCKET: Limit =
     Limit::new("a socket that accepts no data", "check the network, and whether the client hangs");
 
-pub struct ClientSocket {
+pub(crate) struct ClientSocket {
     socket: AnySocket,
     /// `None` if the load of this connection is not counted.
     load: Option<Arc<ClientLoad>>,
@@ -33,22 +33,22 @@ pub struct ClientSocket {
 }
 
 impl ClientSocket {
-    pub fn new(socket: AnySocket, load: Option<Arc<ClientLoad>>, write_timeout: Duration) -> Self {
+    pub(crate) fn new(socket: AnySocket, load: Option<Arc<ClientLoad>>, write_timeout: Duration) -> Self {
         ClientSocket { socket, load, write_timeout, timer: None, ahead: Vec::new(), half_close: None }
     }
 
     /// Replays `read`, the bytes that protocol detection has consumed, and begins to detect a half-close.
-    pub fn begin_http1(&mut self, read: Vec<u8>, half_close: HalfClose) {
+    pub(crate) fn begin_http1(&mut self, read: Vec<u8>, half_close: HalfClose) {
         self.ahead = read;
         self.half_close = Some(half_close);
     }
 
-    pub fn into_inner(self) -> AnySocket {
+    pub(crate) fn into_inner(self) -> AnySocket {
         self.socket
     }
 
     /// Whether the last write could not proceed because the socket accepts no data.
-    pub fn is_blocked(&self) -> bool {
+    pub(crate) fn is_blocked(&self) -> bool {
         self.timer.is_some()
     }
 

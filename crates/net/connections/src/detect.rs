@@ -7,7 +7,7 @@ use http2::PREFACE;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// Reads until the protocol is known. Returns whether it is HTTP/2, and the bytes that were read.
-pub async fn detect_http2(socket: &mut (impl AsyncRead + Unpin)) -> io::Result<(bool, Vec<u8>)> {
+pub(crate) async fn detect_http2(socket: &mut (impl AsyncRead + Unpin)) -> io::Result<(bool, Vec<u8>)> {
     let mut read = Vec::with_capacity(PREFACE.len());
     loop {
         let is_http2 = PREFACE.starts_with(&read);
@@ -23,7 +23,10 @@ pub async fn detect_http2(socket: &mut (impl AsyncRead + Unpin)) -> io::Result<(
 
 /// Reads the SETTINGS frame that follows the preface, and returns whether it contains the [`OPERATOR_MARK`].
 /// The bytes are appended to `read`.
-pub async fn detect_operator(socket: &mut (impl AsyncRead + Unpin), read: &mut Vec<u8>) -> io::Result<bool> {
+pub(crate) async fn detect_operator(
+    socket: &mut (impl AsyncRead + Unpin),
+    read: &mut Vec<u8>,
+) -> io::Result<bool> {
     const MAX_CONCURRENT_STREAMS: [u8; 2] = [0, 3];
     let mut head = [0; 9];
     socket.read_exact(&mut head).await?;

@@ -101,7 +101,7 @@ impl DirectMethod {
     /// Whether the method belongs to the KV service. KV handlers get the `ClientLoad` as an argument, which
     /// is cheaper than a request extension.
     #[inline]
-    pub fn is_for_keys(self) -> bool {
+    pub(crate) fn is_for_keys(self) -> bool {
         matches!(
             self,
             DirectMethod::Range | DirectMethod::Put | DirectMethod::Txn | DirectMethod::DeleteRange

@@ -73,7 +73,7 @@ impl From<ConnectionError> for Closed {
     }
 }
 
-pub struct Http2Connection {
+pub(crate) struct Http2Connection {
     socket: ClientSocket,
     calls: Calls,
     /// Bytes that were read but not handled, because the rest of a frame is missing.
@@ -96,7 +96,7 @@ pub struct Http2Connection {
 impl Http2Connection {
     /// `read` holds the bytes that protocol detection has consumed. `has_request` is set when the first
     /// request arrives.
-    pub fn new(
+    pub(crate) fn new(
         socket: ClientSocket,
         read: Vec<u8>,
         limits: &Limits,
@@ -123,7 +123,7 @@ impl Http2Connection {
     }
 
     /// Serves the connection until one side ends it.
-    pub async fn serve(&mut self) {
+    pub(crate) async fn serve(&mut self) {
         let ended = poll_fn(|context| {
             let ended = self.poll(context);
             self.choose_thread();
@@ -138,7 +138,7 @@ impl Http2Connection {
     }
 
     /// Shuts down gracefully: sends GOAWAY, and serves the requests that are already in flight.
-    pub async fn shut_down(&mut self) {
+    pub(crate) async fn shut_down(&mut self) {
         self.calls.http2.shut_down();
         self.serve().await;
     }

@@ -87,7 +87,7 @@ impl BodySender {
     }
 
     /// Returns the number of bytes that the handler has read since the last call.
-    pub fn take_used(&mut self) -> usize {
+    pub(crate) fn take_used(&mut self) -> usize {
         std::mem::take(&mut self.0.lock().used)
     }
 

@@ -39,7 +39,7 @@ impl Uploads {
     }
 
     /// Records that bytes have arrived for a request that the server was waiting for.
-    pub fn received(&self, bytes: usize) {
+    pub(crate) fn received(&self, bytes: usize) {
         let mut progress = self.progress.lock();
         progress.bytes_since += bytes;
         if progress.bytes_since >= PROGRESS_BYTES {
@@ -49,13 +49,13 @@ impl Uploads {
 
     /// The time at which a request that has been waiting since `began` counts as stalled, unless more data
     /// arrives.
-    pub fn deadline(&self, began: Instant) -> Instant {
+    pub(crate) fn deadline(&self, began: Instant) -> Instant {
         began.max(self.progress.lock().latest) + self.timeout
     }
 }
 
 /// Logs a stalled request, and returns its error. The request was not executed, so the client may retry it.
-pub fn stalled(client: Option<IpAddr>) -> Status {
+pub(crate) fn stalled(client: Option<IpAddr>) -> Status {
     crate::limits::STALLED_REQUEST.reached(client);
     Status::deadline_exceeded("the rest of the request did not arrive in time")
 }

@@ -28,7 +28,7 @@ thread_local! {
 
 /// Called by a connection while it is polled. A connection with a large response moves to another thread, so
 /// that the other connections on its thread don't wait while the response is copied to the socket.
-pub fn set_large_output(has_large_output: bool) {
+pub(crate) fn set_large_output(has_large_output: bool) {
     HAS_LARGE_OUTPUT.set(has_large_output);
 }
 
@@ -93,7 +93,7 @@ impl ConnectionRuntimes {
 
     /// Serves a connection on the next runtime in turn, and on another one while it has a large response to
     /// send.
-    pub fn spawn_connection(&self, connection: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn_connection(&self, connection: impl Future<Output = ()> + Send + 'static) {
         let turn = self.next.fetch_add(1, Relaxed);
         let ordinary = self.handle(turn % self.ordinary);
         let for_large_responses = match self.runtimes.len() - self.ordinary {

@@ -6,10 +6,10 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream
 use tokio::time::sleep;
 
 /// The rate of a dial-up modem, in bits per second.
-pub const MODEM: usize = 56_000;
+pub(crate) const MODEM: usize = 56_000;
 
 /// Wraps `socket` in a link that is limited to `bits_per_sec` in each direction.
-pub fn slow(socket: DuplexStream, bits_per_sec: usize) -> DuplexStream {
+pub(crate) fn slow(socket: DuplexStream, bits_per_sec: usize) -> DuplexStream {
     async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, bits_per_sec: usize) {
         let mut buffer = vec![0; bits_per_sec / 80];
         while let Ok(count @ 1..) = from.read(&mut buffer).await {

@@ -12,7 +12,7 @@ use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// Connections that may wait in the kernel until they are accepted. The kernel has another limit of its own.
-pub const BACKLOG: i32 = 4096;
+pub(crate) const BACKLOG: i32 = 4096;
 
 /// Time without data on a TCP connection after which the kernel probes whether the other side still exists.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(30);

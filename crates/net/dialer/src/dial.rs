@@ -69,7 +69,7 @@ fn alternate(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
 /// Runs attempts with staggered starts. The next attempt starts when one fails, or after `head_start`, in
 /// which case both keep running. Returns the first success, else the first error, or `None` if there are no
 /// attempts.
-pub async fn race<T, E, A>(
+pub(crate) async fn race<T, E, A>(
     attempts: impl IntoIterator<Item = A>,
     head_start: Duration,
 ) -> Option<Result<T, E>>

@@ -11,7 +11,7 @@ use std::net::IpAddr;
 
 /// Sorts addresses, the best first. `source` returns the source address of packets to an address, or `None`
 /// if there is no route.
-pub fn sort(addresses: &mut [IpAddr], source: impl Fn(IpAddr) -> Option<IpAddr>) {
+pub(crate) fn sort(addresses: &mut [IpAddr], source: impl Fn(IpAddr) -> Option<IpAddr>) {
     if addresses.len() > 1 {
         addresses.sort_by_cached_key(|&to| {
             let from = source(to);

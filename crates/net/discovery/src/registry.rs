@@ -14,7 +14,7 @@ const PREFIX: &str = "/_etcd/registry";
 
 /// A key of the registry with its value and its create revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub(crate) struct Entry {
     pub key: String,
     pub value: String,
     pub created: i64,
@@ -22,22 +22,22 @@ pub struct Entry {
 
 /// Why an entry is ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Rejected {
+pub(crate) enum Rejected {
     #[error("invalid peer info returned from discovery service")]
     Invalid,
     #[error("found duplicate peer from discovery service")]
     Duplicate,
 }
 
-pub fn size_key(token: &str) -> String {
+pub(crate) fn size_key(token: &str) -> String {
     path(token, "_config/size")
 }
 
-pub fn members_prefix(token: &str) -> String {
+pub(crate) fn members_prefix(token: &str) -> String {
     path(token, "members")
 }
 
-pub fn member_key(token: &str, id: MemberId) -> String {
+pub(crate) fn member_key(token: &str, id: MemberId) -> String {
     path(token, &format!("members/{id}"))
 }
 
@@ -57,35 +57,35 @@ fn path(token: &str, rest: &str) -> String {
 }
 
 /// Parses the size of a cluster, which is a positive number.
-pub fn parse_size(text: &[u8]) -> Option<usize> {
+pub(crate) fn parse_size(text: &[u8]) -> Option<usize> {
     let size: i64 = std::str::from_utf8(text).ok()?.parse().ok()?;
     usize::try_from(size).ok().filter(|size| *size > 0)
 }
 
 /// The registered members of a new cluster, sorted by the create revision of their keys.
 #[derive(Clone, Debug)]
-pub struct Registry {
+pub(crate) struct Registry {
     size: usize,
     entries: Vec<Entry>,
 }
 
 impl Registry {
     /// Creates an empty registry for a cluster of `size` members.
-    pub fn new(size: usize) -> Self {
+    pub(crate) fn new(size: usize) -> Self {
         Self { size, entries: Vec::new() }
     }
 
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         self.size
     }
 
     /// The number of registered members, which may exceed the size of the cluster.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
     /// Inserts a member in the order of create revisions. Rejects a malformed value or a duplicate key.
-    pub fn add(&mut self, entry: Entry) -> Result<(), Rejected> {
+    pub(crate) fn add(&mut self, entry: Entry) -> Result<(), Rejected> {
         if !entry.value.contains('=') {
             return Err(Rejected::Invalid);
         }
@@ -103,17 +103,17 @@ impl Registry {
     }
 
     /// Whether the cluster has its full size.
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.cluster_members().len() == self.size
     }
 
     /// Whether other members have already filled the cluster, so that the member with this key can't join.
-    pub fn is_full_without(&self, key: &str) -> bool {
+    pub(crate) fn is_full_without(&self, key: &str) -> bool {
         self.is_complete() && self.cluster_members().iter().all(|entry| entry.key != key)
     }
 
     /// Returns the registered value (`name=url,...`) of each member of the cluster.
-    pub fn members(&self) -> Vec<String> {
+    pub(crate) fn members(&self) -> Vec<String> {
         self.cluster_members().iter().map(|entry| entry.value.clone()).collect()
     }
 }

@@ -14,7 +14,7 @@ use tonic::Status;
 const TEXT_BYTES: std::ops::RangeInclusive<usize> = 2..=9;
 
 /// The deadline of a call. Its timer is created when the call first has to wait.
-pub struct Deadline {
+pub(crate) struct Deadline {
     at: Instant,
     timer: Option<Pin<Box<Sleep>>>,
 }

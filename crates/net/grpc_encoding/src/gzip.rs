@@ -9,7 +9,7 @@ use tonic::Status;
 
 /// Compresses a message. The level is the fastest one, because compression costs the server more than the
 /// client.
-pub fn compress(message: &[u8]) -> io::Result<Vec<u8>> {
+pub(crate) fn compress(message: &[u8]) -> io::Result<Vec<u8>> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     encoder.write_all(message)?;
     encoder.finish()
@@ -17,7 +17,7 @@ pub fn compress(message: &[u8]) -> io::Result<Vec<u8>> {
 
 /// Why a message can't be decompressed.
 #[derive(Debug)]
-pub enum Problem {
+pub(crate) enum Problem {
     /// The decompressed message exceeds the limit. Decompression stops at the limit.
     TooLarge,
     /// The message is not in gzip format, or damaged.
@@ -25,7 +25,7 @@ pub enum Problem {
 }
 
 /// Decompresses a message of at most `bytes_max` bytes.
-pub fn decompress(message: &[u8], bytes_max: usize) -> Result<Vec<u8>, Problem> {
+pub(crate) fn decompress(message: &[u8], bytes_max: usize) -> Result<Vec<u8>, Problem> {
     let mut decompressed = Vec::new();
     let limit = (bytes_max as u64).saturating_add(1);
     MultiGzDecoder::new(message).take(limit).read_to_end(&mut decompressed).map_err(Problem::Damaged)?;
@@ -34,7 +34,7 @@ pub fn decompress(message: &[u8], bytes_max: usize) -> Result<Vec<u8>, Problem> 
 
 impl Problem {
     /// The error as a status, with grpc-go's message.
-    pub fn status(self, bytes_max: usize) -> Status {
+    pub(crate) fn status(self, bytes_max: usize) -> Status {
         match self {
             Problem::TooLarge => Status::resource_exhausted(format!(
                 "grpc: received message after decompression larger than max {bytes_max}"

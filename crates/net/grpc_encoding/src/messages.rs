@@ -12,11 +12,11 @@ use crate::gzip;
 use crate::request_body::Reserve;
 
 /// Length of a message's prefix: the flag and the length.
-pub const PREFIX_BYTES: usize = 5;
+pub(crate) const PREFIX_BYTES: usize = 5;
 
 /// Messages up to this size are compressed or decompressed on the connection's thread. Larger ones go to
 /// another thread, so that they do not delay other connections.
-pub const INLINE_BYTES_MAX: usize = 64 << 10;
+pub(crate) const INLINE_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Clone, Copy)]
 enum Direction {
@@ -25,7 +25,7 @@ enum Direction {
 }
 
 /// Compresses or decompresses ("converts") the messages of one body.
-pub struct Messages {
+pub(crate) struct Messages {
     direction: Direction,
     /// Received bytes that have not been converted.
     waiting: BytesMut,
@@ -41,11 +41,11 @@ pub struct Messages {
 
 impl Messages {
     /// Creates a converter that decompresses messages, and rejects those larger than `bytes_max`.
-    pub fn decompressing(bytes_max: usize) -> Self {
+    pub(crate) fn decompressing(bytes_max: usize) -> Self {
         Self::new(Direction::Decompress { bytes_max })
     }
 
-    pub fn compressing() -> Self {
+    pub(crate) fn compressing() -> Self {
         Self::new(Direction::Compress)
     }
 
@@ -61,12 +61,12 @@ impl Messages {
     }
 
     /// Adds a piece of the original body.
-    pub fn feed(&mut self, piece: &Bytes) {
+    pub(crate) fn feed(&mut self, piece: &Bytes) {
         self.waiting.extend_from_slice(piece);
     }
 
     /// Returns the next piece of the converted body, or `None` if it needs more of the original one.
-    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
+    pub(crate) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         loop {
             if let Some(message) = self.large.clone() {
                 let direction = self.direction;

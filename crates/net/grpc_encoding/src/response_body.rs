@@ -13,7 +13,7 @@ use crate::deadline::{Deadline, exceeded};
 use crate::messages::Messages;
 
 /// A response body with its messages compressed. It ends when the deadline passes.
-pub struct ResponseBody {
+pub(crate) struct ResponseBody {
     /// `None` once the response has ended. Dropping the original body ends the handler's stream.
     body: Option<Body>,
     deadline: Option<Deadline>,
@@ -21,7 +21,7 @@ pub struct ResponseBody {
 }
 
 impl ResponseBody {
-    pub fn new(body: Body, deadline: Option<Deadline>, compression: Option<Messages>) -> Self {
+    pub(crate) fn new(body: Body, deadline: Option<Deadline>, compression: Option<Messages>) -> Self {
         ResponseBody { body: Some(body), deadline, compression }
     }
 

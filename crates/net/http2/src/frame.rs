@@ -7,27 +7,27 @@ pub const HEAD_BYTES: usize = 9;
 pub const PAYLOAD_MAX: usize = 16_384;
 
 /// The flow-control windows that both sides start with.
-pub const INITIAL_WINDOW: i64 = 65_535;
+pub(crate) const INITIAL_WINDOW: i64 = 65_535;
 
 pub mod kind {
     pub const DATA: u8 = 0;
     pub const HEADERS: u8 = 1;
-    pub const PRIORITY: u8 = 2;
+    pub(crate) const PRIORITY: u8 = 2;
     pub const RST_STREAM: u8 = 3;
     pub const SETTINGS: u8 = 4;
-    pub const PUSH_PROMISE: u8 = 5;
-    pub const PING: u8 = 6;
+    pub(crate) const PUSH_PROMISE: u8 = 5;
+    pub(crate) const PING: u8 = 6;
     pub const GOAWAY: u8 = 7;
-    pub const WINDOW_UPDATE: u8 = 8;
+    pub(crate) const WINDOW_UPDATE: u8 = 8;
     pub const CONTINUATION: u8 = 9;
 }
 
 pub mod flag {
-    pub const ACK: u8 = 1;
+    pub(crate) const ACK: u8 = 1;
     pub const END_STREAM: u8 = 1;
     pub const END_HEADERS: u8 = 4;
-    pub const PADDED: u8 = 8;
-    pub const PRIORITY: u8 = 32;
+    pub(crate) const PADDED: u8 = 8;
+    pub(crate) const PRIORITY: u8 = 32;
 }
 
 /// Why a stream or a connection ends.
@@ -60,7 +60,7 @@ impl ConnectionError {
         ConnectionError { code, reason }
     }
 
-    pub const fn protocol(reason: &'static str) -> Self {
+    pub(crate) const fn protocol(reason: &'static str) -> Self {
         ConnectionError::new(ErrorCode::Protocol, reason)
     }
 }
@@ -98,19 +98,19 @@ impl FrameHead {
 }
 
 /// The increment in the payload of a WINDOW_UPDATE frame.
-pub fn window_increment(payload: [u8; 4]) -> u32 {
+pub(crate) fn window_increment(payload: [u8; 4]) -> u32 {
     u32::from_be_bytes(payload) & !(1 << 31)
 }
 
 /// A whole GOAWAY frame. `last` is the last stream that is served.
-pub fn goaway(last: u32, code: ErrorCode, reason: &str) -> Vec<u8> {
+pub(crate) fn goaway(last: u32, code: ErrorCode, reason: &str) -> Vec<u8> {
     let head = FrameHead::bytes(8 + reason.len(), kind::GOAWAY, 0, 0);
     let (last, code) = (last.to_be_bytes(), (code as u32).to_be_bytes());
     [&head[..], &last, &code, reason.as_bytes()].concat()
 }
 
 /// The payload of a DATA or HEADERS frame without its padding.
-pub fn without_padding(head: FrameHead, payload: &[u8]) -> Result<&[u8], ConnectionError> {
+pub(crate) fn without_padding(head: FrameHead, payload: &[u8]) -> Result<&[u8], ConnectionError> {
     if !head.has(flag::PADDED) {
         return Ok(payload);
     }

@@ -27,7 +27,7 @@ impl Field {
 }
 
 /// Maximum size of the dynamic tables. It is the protocol's default.
-pub const TABLE_BYTES: usize = 4096;
+pub(crate) const TABLE_BYTES: usize = 4096;
 
 macro_rules! fields {
     ($($name:literal $(= $value:literal)?,)*) => { [$(Field::fixed($name, fields!(@ $($value)?))),*] };
@@ -234,7 +234,7 @@ pub struct Encoder {
 
 impl Encoder {
     /// Applies a new table size from the client's SETTINGS. The next block empties the dynamic table.
-    pub fn set_table_size(&mut self, max: usize) {
+    pub(crate) fn set_table_size(&mut self, max: usize) {
         (self.table, self.size) = (Vec::new(), 0);
         self.max = Some(max.min(TABLE_BYTES));
         self.is_reset = true;

@@ -60,7 +60,7 @@ static DECODER: LazyLock<Decoder> = LazyLock::new(|| {
 });
 
 /// Decodes a string. Returns `None` if it is malformed.
-pub fn decode(bytes: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn decode(bytes: &[u8]) -> Option<Vec<u8>> {
     let decoder = &*DECODER;
     // No code is shorter than 5 bits.
     let mut text = Vec::with_capacity(bytes.len() * 8 / 5);

@@ -67,11 +67,11 @@ impl Budget {
         }
     }
 
-    pub fn spend(&mut self, now: Duration) -> Result<(), ConnectionError> {
+    pub(crate) fn spend(&mut self, now: Duration) -> Result<(), ConnectionError> {
         self.spend_many(1, now)
     }
 
-    pub fn spend_many(&mut self, frames: u32, now: Duration) -> Result<(), ConnectionError> {
+    pub(crate) fn spend_many(&mut self, frames: u32, now: Duration) -> Result<(), ConnectionError> {
         if self.left < frames {
             let passed = now.saturating_sub(self.refilled).as_secs_f64();
             self.refilled = now;
@@ -88,7 +88,7 @@ impl Budget {
         self.left = self.left.saturating_add(frames).min(self.limits.burst);
     }
 
-    pub fn window_update(&mut self, increment: u32, now: Duration) -> Result<(), ConnectionError> {
+    pub(crate) fn window_update(&mut self, increment: u32, now: Duration) -> Result<(), ConnectionError> {
         match self.unreturned.checked_sub(increment.into()) {
             Some(rest) if increment > 0 => {
                 self.unreturned = rest;
@@ -98,7 +98,7 @@ impl Budget {
         }
     }
 
-    pub fn ping(&mut self, now: Duration) -> Result<(), ConnectionError> {
+    pub(crate) fn ping(&mut self, now: Duration) -> Result<(), ConnectionError> {
         self.spend(now)?;
         let Some(interval) = self.limits.ping_interval_min else {
             return Ok(());

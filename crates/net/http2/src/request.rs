@@ -31,7 +31,7 @@ const KEPT_BLOCK_BYTES_MAX: usize = 64;
 
 /// The content of a header block.
 #[derive(Clone)]
-pub struct Headers {
+pub(crate) struct Headers {
     /// Size of all fields, including those beyond the limit.
     pub size: usize,
     /// Whether the block is valid as the trailers of a request.
@@ -43,7 +43,7 @@ pub struct Headers {
 /// Decodes and checks the header blocks of a connection. Calls of the same method often have identical
 /// blocks, so the last result is cached.
 #[derive(Default)]
-pub struct HeadersDecoder {
+pub(crate) struct HeadersDecoder {
     hpack: Decoder,
     last_block: Vec<u8>,
     /// The cached result for `last_block`. `None` if the last block changed the dynamic table, because the
@@ -53,7 +53,7 @@ pub struct HeadersDecoder {
 
 impl HeadersDecoder {
     /// `size_max` is the limit for the fields, and must be the same in each call.
-    pub fn decode(&mut self, block: &[u8], size_max: usize) -> Result<Headers, Malformed> {
+    pub(crate) fn decode(&mut self, block: &[u8], size_max: usize) -> Result<Headers, Malformed> {
         if let Some(last) = self.last.as_ref().filter(|_| self.last_block == block) {
             return Ok(last.clone());
         }

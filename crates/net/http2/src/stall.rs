@@ -13,7 +13,7 @@ pub const STALL_CHECKS: u32 = 6;
 
 /// The state of a blocked response since its last progress.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Stall {
+pub(crate) struct Stall {
     checks: u32,
     bytes: usize,
 }
@@ -21,7 +21,7 @@ pub struct Stall {
 impl Stall {
     /// Records that the client has accepted bytes of this response, or of other responses that were ahead of
     /// it.
-    pub fn advance(&mut self, bytes: usize) {
+    pub(crate) fn advance(&mut self, bytes: usize) {
         self.bytes += bytes;
         if self.bytes >= PROGRESS_BYTES {
             *self = Stall::default();
@@ -30,7 +30,7 @@ impl Stall {
 
     /// Counts a check that finds the response waiting. Returns whether it has made no progress for a whole
     /// timeout.
-    pub fn check(&mut self) -> bool {
+    pub(crate) fn check(&mut self) -> bool {
         self.checks += 1;
         self.checks > STALL_CHECKS
     }

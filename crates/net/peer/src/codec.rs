@@ -145,7 +145,7 @@ pub(crate) struct ReceiveBuffer {
 }
 
 impl ReceiveBuffer {
-    pub fn push(&mut self, bytes: &[u8]) {
+    pub(crate) fn push(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
 
@@ -159,7 +159,7 @@ impl ReceiveBuffer {
 
     /// Returns the next block without its length prefix, or `None` until it is complete. Fails if it is
     /// longer than `limit`.
-    pub fn block(&mut self, limit: u64) -> Result<Option<Bytes>, DecodeError> {
+    pub(crate) fn block(&mut self, limit: u64) -> Result<Option<Bytes>, DecodeError> {
         if self.announced.is_none() {
             let Some(length) = self.number() else {
                 return Ok(None);
@@ -177,7 +177,7 @@ impl ReceiveBuffer {
     }
 
     /// The bytes after the last block.
-    pub fn rest(self) -> Bytes {
+    pub(crate) fn rest(self) -> Bytes {
         self.bytes.freeze()
     }
 }

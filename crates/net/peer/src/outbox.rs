@@ -95,7 +95,7 @@ impl Queue {
 }
 
 impl Outbox {
-    pub fn new(write_timeout: Duration) -> Self {
+    pub(crate) fn new(write_timeout: Duration) -> Self {
         Outbox(Mutex::new(State {
             stream: 0,
             attached: false,
@@ -108,7 +108,7 @@ impl Outbox {
     }
 
     /// Queues a message if there is a stream.
-    pub fn push(&self, message: Message) -> Pushed {
+    pub(crate) fn push(&self, message: Message) -> Pushed {
         let mut state = self.0.lock();
         if !state.attached {
             return Pushed::NoStream(Box::new(message));
@@ -141,7 +141,7 @@ impl Outbox {
     }
 
     /// Ends the stream. Returns whether messages were lost.
-    pub fn close(&self) -> bool {
+    pub(crate) fn close(&self) -> bool {
         self.0.lock().detach()
     }
 
@@ -204,7 +204,7 @@ pub(crate) struct Stream {
 
 impl Stream {
     /// Opens a stream, which replaces the peer's older stream with the same codec.
-    pub fn open(peer: Arc<Peer>, codec: Codec) -> Self {
+    pub(crate) fn open(peer: Arc<Peer>, codec: Codec) -> Self {
         Stream {
             number: peer.outbox(codec).attach(),
             encoder: Encoder::new(codec),

@@ -49,13 +49,13 @@ pub(crate) struct Shared {
 
 impl Shared {
     /// The common request headers, plus this member's current lineage.
-    pub fn headers(&self) -> HeaderMap {
+    pub(crate) fn headers(&self) -> HeaderMap {
         let mut headers = self.request_headers.clone();
         self.add_lineage(&mut headers);
         headers
     }
 
-    pub fn add_lineage(&self, headers: &mut HeaderMap) {
+    pub(crate) fn add_lineage(&self, headers: &mut HeaderMap) {
         if let Some(lineage) = self.incoming.lineage() {
             headers.insert(LINEAGE_HEADER, lineage);
         }
@@ -63,13 +63,13 @@ impl Shared {
 
     /// Calls `Incoming::unreachable` from a separate task, since the caller may hold locks that the callback
     /// needs.
-    pub fn report_unreachable(self: &Arc<Self>, id: MemberId) {
+    pub(crate) fn report_unreachable(self: &Arc<Self>, id: MemberId) {
         let shared = Arc::clone(self);
         tasks::spawn_on(&self.handle, async move { shared.incoming.unreachable(id) });
     }
 
     /// Calls `Incoming::snapshot_sent` from a separate task, for a snapshot that can't be sent.
-    pub fn report_snapshot_failed(self: &Arc<Self>, id: MemberId) {
+    pub(crate) fn report_snapshot_failed(self: &Arc<Self>, id: MemberId) {
         let shared = Arc::clone(self);
         tasks::spawn_on(&self.handle, async move { shared.incoming.snapshot_sent(id, false) });
     }
@@ -125,7 +125,7 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    pub fn new(
+    pub(crate) fn new(
         id: MemberId,
         urls: &[String],
         shared: Arc<Shared>,
@@ -149,7 +149,7 @@ impl Peer {
     }
 
     /// Spawns a task that is canceled when the peer is stopped.
-    pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         let stopped = self.stopped();
         tasks::spawn_on(&self.shared.handle, async move {
             tokio::select! {
@@ -160,7 +160,7 @@ impl Peer {
     }
 
     /// Waits until the peer is stopped.
-    pub fn stopped(&self) -> impl Future<Output = ()> + Send + 'static {
+    pub(crate) fn stopped(&self) -> impl Future<Output = ()> + Send + 'static {
         let mut stopped = self.stopped.subscribe();
         async move {
             // An error means that the `Peer` was dropped, which counts as stopped.
@@ -169,13 +169,13 @@ impl Peer {
     }
 
     /// Ends all tasks and streams of the peer.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.stopped.send_replace(true);
         self.message.close();
         self.msgapp.close();
     }
 
-    pub fn outbox(&self, codec: Codec) -> &Outbox {
+    pub(crate) fn outbox(&self, codec: Codec) -> &Outbox {
         match codec {
             Codec::Message => &self.message,
             Codec::MsgApp => &self.msgapp,
@@ -183,28 +183,28 @@ impl Peer {
     }
 
     /// The URL to try next; `None` if the peer has none.
-    pub fn url(&self) -> Option<String> {
+    pub(crate) fn url(&self) -> Option<String> {
         let urls = self.urls.lock();
         urls.all.get(urls.current).cloned()
     }
 
-    pub fn urls(&self) -> Vec<String> {
+    pub(crate) fn urls(&self) -> Vec<String> {
         self.urls.lock().all.clone()
     }
 
-    pub fn url_count(&self) -> usize {
+    pub(crate) fn url_count(&self) -> usize {
         self.urls.lock().all.len()
     }
 
     /// Switches to the next URL, if `url` is still in use.
-    pub fn switch_url(&self, url: &str) {
+    pub(crate) fn switch_url(&self, url: &str) {
         let mut urls = self.urls.lock();
         if urls.all.get(urls.current).is_some_and(|current| current == url) {
             urls.current = (urls.current + 1) % urls.all.len();
         }
     }
 
-    pub fn update(&self, all: &[String]) {
+    pub(crate) fn update(&self, all: &[String]) {
         let mut urls = self.urls.lock();
         if urls.all != all {
             *urls = Urls { all: all.to_vec(), current: 0 };
@@ -214,17 +214,17 @@ impl Peer {
 
     /// Makes the readers reconnect without waiting out their retry delay. A reader that is connecting right
     /// now skips its next delay.
-    pub fn connect_now(&self) {
+    pub(crate) fn connect_now(&self) {
         self.connect_requests.iter().for_each(Notify::notify_one);
     }
 
     /// Waits for `connect_now`.
-    pub async fn connect_requested(&self, codec: Codec) {
+    pub(crate) async fn connect_requested(&self, codec: Codec) {
         self.connect_requests[codec as usize].notified().await;
     }
 
     /// Logs an error, but each one only once until the peer is reached again.
-    pub fn log_once(&self, reason: &str) {
+    pub(crate) fn log_once(&self, reason: &str) {
         let mut logged_errors = self.logged_errors.lock();
         if logged_errors.len() < LOGGED_ERRORS_MAX && logged_errors.insert(reason.to_owned()) {
             warn!(
@@ -238,12 +238,12 @@ impl Peer {
 
     // Streams from the peer.
 
-    pub fn active_since(&self) -> Option<Instant> {
+    pub(crate) fn active_since(&self) -> Option<Instant> {
         self.activity.lock().since
     }
 
     /// Counts an open stream from the peer until the returned value is dropped.
-    pub fn connected(self: &Arc<Self>) -> Connected {
+    pub(crate) fn connected(self: &Arc<Self>) -> Connected {
         let mut activity = self.activity.lock();
         activity.streams += 1;
         activity.was_connected = true;
@@ -276,7 +276,7 @@ impl Peer {
 
     /// Must be called when all URLs of the peer refuse connections. Reports the peer as lost if it was
     /// connected before and has no open stream now.
-    pub fn report_refused(&self) {
+    pub(crate) fn report_refused(&self) {
         let mut activity = self.activity.lock();
         let lost = activity.streams == 0 && std::mem::take(&mut activity.was_connected);
         drop(activity);
@@ -289,7 +289,7 @@ impl Peer {
 
     /// Sends a message over a stream, or posts it if there is none. Returns whether it was accepted. The
     /// caller has to wake the stream with the waker that is added to `wakers`.
-    pub fn send(self: &Arc<Self>, message: Message, wakers: &mut Vec<Waker>) -> bool {
+    pub(crate) fn send(self: &Arc<Self>, message: Message, wakers: &mut Vec<Waker>) -> bool {
         if message.r#type() == MessageType::MsgSnap {
             self.shared.report_snapshot_failed(self.id);
             return false;
@@ -326,7 +326,7 @@ impl Peer {
     }
 
     /// Logs that a stream from the peer was opened, or why it ended.
-    pub fn log_stream(&self, codec: Codec, lost: Option<&str>) {
+    pub(crate) fn log_stream(&self, codec: Codec, lost: Option<&str>) {
         let kind = match codec {
             Codec::Message => "stream Message",
             Codec::MsgApp => "stream MsgApp v2",
@@ -386,7 +386,7 @@ impl Peer {
     }
 
     /// Creates a POST request for the peer.
-    pub fn request<B>(&self, path: &'static str, content_type: &'static str, body: B) -> Request<B> {
+    pub(crate) fn request<B>(&self, path: &'static str, content_type: &'static str, body: B) -> Request<B> {
         let mut request = post_request(path, self.shared.headers(), body);
         let content_type = HeaderValue::from_static(content_type);
         request.headers_mut().insert(header::CONTENT_TYPE, content_type);
@@ -394,7 +394,7 @@ impl Peer {
     }
 
     /// Converts the peer's response to a POST into a result.
-    pub fn check_response(&self, response: &Response<Bytes>) -> Result<(), String> {
+    pub(crate) fn check_response(&self, response: &Response<Bytes>) -> Result<(), String> {
         let text = String::from_utf8_lossy(response.body());
         let text = text.trim_end();
         match response.status() {
@@ -411,7 +411,7 @@ impl Peer {
     }
 
     /// Describes why the peer and this member are not compatible.
-    pub fn incompatibility(&self, headers: &HeaderMap, text: &str) -> String {
+    pub(crate) fn incompatibility(&self, headers: &HeaderMap, text: &str) -> String {
         let config = &self.shared.config;
         let own = (config.version, config.cluster_id);
         let version = handshake::text(headers, handshake::SERVER_VERSION);

@@ -62,7 +62,7 @@ impl From<Refused> for Rejection {
 }
 
 impl Rejection {
-    pub fn text(self) -> &'static str {
+    pub(crate) fn text(self) -> &'static str {
         match self {
             Rejection::Removed => "cannot process message from removed member",
             Rejection::Mismatch => "cannot process message to mismatch member",

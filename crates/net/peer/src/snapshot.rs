@@ -117,12 +117,12 @@ pub(crate) async fn send(peer: Arc<Peer>, message: Message, len: u64, body: mpsc
 pub(crate) struct SendTracker(Option<Arc<Peer>>);
 
 impl SendTracker {
-    pub fn new(peer: &Arc<Peer>) -> Self {
+    pub(crate) fn new(peer: &Arc<Peer>) -> Self {
         peer.metrics.snapshot_send_began();
         SendTracker(Some(Arc::clone(peer)))
     }
 
-    pub fn end(&mut self, outcome: SnapshotOutcome) {
+    pub(crate) fn end(&mut self, outcome: SnapshotOutcome) {
         if let Some(peer) = self.0.take() {
             peer.metrics.snapshot_send_ended(outcome);
         }
@@ -189,7 +189,7 @@ impl Receiver {
     /// The file gets its final name only after it is complete, durable and accepted by [`Incoming::inspect`].
     /// Returns the MsgSnap to deliver, the file's path and its length. Otherwise no file is left behind, even
     /// if this future is dropped.
-    pub async fn save<B>(
+    pub(crate) async fn save<B>(
         self,
         message: Message,
         first: Bytes,

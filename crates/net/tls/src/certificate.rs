@@ -196,12 +196,12 @@ impl Certificate {
 
     /// Whether this certificate may sign others, provided that it is trusted. Certificates before version 3
     /// have no CA flag, so they count as authorities.
-    pub fn can_sign_certificates(&self) -> bool {
+    pub(crate) fn can_sign_certificates(&self) -> bool {
         self.may_sign && self.is_authority.unwrap_or(self.version < 3)
     }
 
     /// The subject in the form in which servers list the authorities they accept.
-    pub fn distinguished_name(&self) -> DistinguishedName {
+    pub(crate) fn distinguished_name(&self) -> DistinguishedName {
         DistinguishedName::in_sequence(nested_element(&self.subject, &[]).unwrap_or_default())
     }
 
@@ -240,7 +240,7 @@ fn is_essential(oid: &Oid<'_>) -> bool {
 }
 
 /// A serial number without leading zeros.
-pub fn serial_number(raw: &[u8]) -> Vec<u8> {
+pub(crate) fn serial_number(raw: &[u8]) -> Vec<u8> {
     let zeros = raw.iter().take_while(|byte| **byte == 0).count();
     raw[zeros..].to_vec()
 }

@@ -82,7 +82,7 @@ pub enum CertificateRefusal {
 }
 
 /// Formats seconds since 1970 as Go does.
-pub fn format_time(seconds: i64) -> String {
+pub(crate) fn format_time(seconds: i64) -> String {
     let Ok(time) = ASN1Time::from_timestamp(seconds) else {
         return seconds.to_string();
     };
@@ -319,7 +319,7 @@ fn is_in_chain(candidate: &Certificate, chain: &[&Certificate]) -> bool {
 }
 
 /// Checks that a certificate is valid at `now` and has no critical extension that is not supported.
-pub fn check_validity(certificate: &Certificate, now: i64) -> Result<(), CertificateRefusal> {
+pub(crate) fn check_validity(certificate: &Certificate, now: i64) -> Result<(), CertificateRefusal> {
     if certificate.has_unhandled_extension {
         return Err(CertificateRefusal::UnhandledExtension);
     }

@@ -35,13 +35,13 @@ impl std::error::Error for Refused {
 }
 
 /// Stores the reason for [`with_reason`], which runs the handshake.
-pub fn store_reason(refusal: CertificateRefusal) {
+pub(crate) fn store_reason(refusal: CertificateRefusal) {
     // This fails if the handshake runs outside `with_reason`, in which case nothing would read the reason.
     let _ = REFUSAL.try_with(|noted| noted.replace(Some(refusal)));
 }
 
 /// Runs a handshake, and adds the reason that was stored by [`store_reason`] to its error.
-pub async fn with_reason<T>(handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+pub(crate) async fn with_reason<T>(handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let noted = async {
         handshake.await.map_err(|error| match REFUSAL.with(RefCell::take) {
             Some(refusal) => io::Error::new(error.kind(), Refused { error, refusal }),

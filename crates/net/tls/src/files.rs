@@ -29,10 +29,10 @@ pub fn set_permission_hint(hint: &'static str) {
 
 /// The contents of a set of files, read together. A file that could not be read has its error text instead.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Contents(BTreeMap<PathBuf, Result<Vec<u8>, String>>);
+pub(crate) struct Contents(BTreeMap<PathBuf, Result<Vec<u8>, String>>);
 
 impl Contents {
-    pub fn read(files: &BTreeSet<PathBuf>) -> Self {
+    pub(crate) fn read(files: &BTreeSet<PathBuf>) -> Self {
         let cause = |error: io::Error| match PERMISSION_HINT.get() {
             Some(hint) if error.kind() == io::ErrorKind::PermissionDenied => format!("{error}; {hint}"),
             _ => error.to_string(),
@@ -54,7 +54,7 @@ impl Contents {
     /// Fails if a part of a file is cut off or damaged, as happens while the file is being written. Damage
     /// that is already in `used`, the contents currently in use, is tolerated so that it doesn't block the
     /// intact parts.
-    pub fn check_complete(&self, used: &Contents) -> Result<(), TlsError> {
+    pub(crate) fn check_complete(&self, used: &Contents) -> Result<(), TlsError> {
         for file in self.0.keys() {
             let parts = self.parts_of(file)?;
             if !parts.is_as_whole_as(&used.parts_of(file).unwrap_or_default()) {
@@ -65,7 +65,7 @@ impl Contents {
     }
 
     /// Reverts `files` to their contents in `used`. Returns whether any of them changed.
-    pub fn restore(&mut self, files: &[&Path], used: &Contents) -> bool {
+    pub(crate) fn restore(&mut self, files: &[&Path], used: &Contents) -> bool {
         let mut has_changed = false;
         for file in files {
             if let (Some(content), Some(used)) = (self.0.get_mut(*file), used.0.get(*file))
@@ -79,7 +79,11 @@ impl Contents {
     }
 
     /// Reads a key and its certificate, followed by the intermediate certificates.
-    pub fn identity(&self, identity: &Identity, provider: &CryptoProvider) -> Result<CertifiedKey, TlsError> {
+    pub(crate) fn identity(
+        &self,
+        identity: &Identity,
+        provider: &CryptoProvider,
+    ) -> Result<CertifiedKey, TlsError> {
         let parts = self.parts_of(&identity.key)?;
         let mut keys = vec![];
         for der in parts.private_keys() {
@@ -110,7 +114,7 @@ impl Contents {
 
     /// The trusted certificates in a file. Damaged blocks are skipped, but a certificate that can't be parsed
     /// is an error.
-    pub fn authorities(&self, file: &Path) -> Result<Arc<Authorities>, TlsError> {
+    pub(crate) fn authorities(&self, file: &Path) -> Result<Arc<Authorities>, TlsError> {
         let mut authorities = vec![];
         for der in self.certificates(file)? {
             let certificate = Certificate::read(&der).map_err(|cause| unusable(file, cause.to_string()))?;
@@ -144,7 +148,7 @@ impl Contents {
 
     /// The serial numbers on all revocation lists in a file. Every list must be readable, because skipping
     /// one would accept the certificates that it revokes.
-    pub fn revoked(&self, file: &Path) -> Result<BTreeSet<Vec<u8>>, TlsError> {
+    pub(crate) fn revoked(&self, file: &Path) -> Result<BTreeSet<Vec<u8>>, TlsError> {
         let parts = self.parts_of(file)?;
         let no_list = |cause: String| TlsError::NoRevocations { file: file.to_owned(), cause };
         if !parts.is_whole() || parts.of(PartKind::RevocationList).next().is_none() {
@@ -205,7 +209,7 @@ fn sort_chain(mut rest: Vec<CertificateDer<'static>>, place: usize) -> Vec<Certi
 
 /// The authorities that the operating system trusts, without those that can't be parsed. As in Go, they are
 /// read once per process.
-pub fn system_authorities() -> Arc<Authorities> {
+pub(crate) fn system_authorities() -> Arc<Authorities> {
     static SYSTEM: LazyLock<Arc<Authorities>> = LazyLock::new(|| {
         let certificates = rustls_native_certs::load_native_certs().certs;
         let readable = certificates.iter().filter_map(|der| Certificate::read(der).ok());
@@ -215,7 +219,7 @@ pub fn system_authorities() -> Arc<Authorities> {
 }
 
 /// Two commands that show whether a key and a certificate belong together.
-pub fn comparison_commands(identity: &Identity) -> String {
+pub(crate) fn comparison_commands(identity: &Identity) -> String {
     format!(
         "`openssl x509 -in {} -noout -pubkey` and `openssl pkey -in {} -pubout` must print the same",
         quoted(&identity.cert),

@@ -13,7 +13,7 @@ use crate::strict_der::Malformed;
 impl Names {
     /// Whether the certificate is valid for a host name or an address. A `*` stands for exactly one label,
     /// the first.
-    pub fn match_host(&self, host: &str) -> bool {
+    pub(crate) fn match_host(&self, host: &str) -> bool {
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         if let Ok(address) = bare.unwrap_or(host).parse::<IpAddr>() {
             return self.addresses.iter().any(|known| known.to_canonical() == address.to_canonical());

@@ -11,7 +11,7 @@ use crate::pem::elements;
 use crate::small_rsa::SmallRsaKey;
 
 /// Loads a key that signs handshakes. The error says what kind of key it is, if it is a known one.
-pub fn signing_key(
+pub(crate) fn signing_key(
     der: PrivateKeyDer<'static>,
     provider: &CryptoProvider,
 ) -> Result<Arc<dyn SigningKey>, String> {

@@ -40,12 +40,12 @@ impl Names {
 }
 
 /// Parses an address of four or sixteen bytes.
-pub fn parse_address(bytes: &[u8]) -> Option<IpAddr> {
+pub(crate) fn parse_address(bytes: &[u8]) -> Option<IpAddr> {
     let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
     v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
 /// Rejects names with characters outside of ASCII.
-pub fn require_ascii(text: &str) -> Result<String, Malformed> {
+pub(crate) fn require_ascii(text: &str) -> Result<String, Malformed> {
     text.is_ascii().then(|| text.to_owned()).ok_or(Malformed)
 }

@@ -135,12 +135,12 @@ impl PemParts {
     }
 
     /// Whether no part is cut off or damaged.
-    pub fn is_whole(&self) -> bool {
+    pub(crate) fn is_whole(&self) -> bool {
         !self.parts.iter().any(|part| matches!(part.kind, PartKind::CutOff | PartKind::Damaged))
     }
 
     /// Whether this file has at most as many cut-off parts, and at most as many damaged parts, as `other`.
-    pub fn is_as_whole_as(&self, other: &PemParts) -> bool {
+    pub(crate) fn is_as_whole_as(&self, other: &PemParts) -> bool {
         let mut kinds = [PartKind::CutOff, PartKind::Damaged].into_iter();
         kinds.all(|kind| self.of(kind).count() <= other.of(kind).count())
     }
@@ -258,7 +258,7 @@ fn explanation(found: PartKind, wanted: PartKind) -> (&'static str, &'static str
 }
 
 /// A path, quoted for a shell if necessary.
-pub fn quoted(file: &Path) -> String {
+pub(crate) fn quoted(file: &Path) -> String {
     let file = file.display().to_string();
     let is_plain = |letter: char| letter.is_alphanumeric() || "/._-+=:@%,".contains(letter);
     if file.chars().all(is_plain) { file } else { format!("'{}'", file.replace('\'', r"'\''")) }

@@ -78,7 +78,7 @@ impl ActivePolicy {
 
 /// Checks the policies of a chain, which begins with the presented certificate and ends with a trusted one.
 /// Each element holds a certificate's policies and whether it is self-issued (its issuer equals its subject).
-pub fn are_valid(chain: &[(&Policies, bool)]) -> bool {
+pub(crate) fn are_valid(chain: &[(&Policies, bool)]) -> bool {
     let count = chain.len().saturating_sub(1);
     let Some((last, _)) = chain[..count].first() else {
         return true;

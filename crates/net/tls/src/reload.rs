@@ -22,7 +22,7 @@ use crate::files::Contents;
 type Make<T> = Box<dyn Fn(&Contents) -> Result<T, TlsError> + Send + Sync>;
 
 /// A value made from files.
-pub struct Reloading<T> {
+pub(crate) struct Reloading<T> {
     files: BTreeSet<PathBuf>,
     make: Make<T>,
     contents: Mutex<LastContents>,
@@ -39,7 +39,7 @@ struct LastContents {
 
 impl<T: Send + Sync + 'static> Reloading<T> {
     /// Builds the first value. Fails if the files are not usable.
-    pub fn new(files: BTreeSet<PathBuf>, make: Make<T>) -> Result<Self, TlsError> {
+    pub(crate) fn new(files: BTreeSet<PathBuf>, make: Make<T>) -> Result<Self, TlsError> {
         let contents = Contents::read(&files);
         let newest = Arc::new(make(&contents)?);
         Ok(Reloading {
@@ -51,7 +51,7 @@ impl<T: Send + Sync + 'static> Reloading<T> {
     }
 
     /// Reads the files and returns the newest good value. This blocks, so async code uses [`Self::current`].
-    pub fn reload(&self) -> Arc<T> {
+    pub(crate) fn reload(&self) -> Arc<T> {
         let mut last = self.contents.lock();
         let read = Contents::read(&self.files);
         if read != last.read {
@@ -92,12 +92,12 @@ impl<T: Send + Sync + 'static> Reloading<T> {
     }
 
     /// Returns a receiver for every new value, regardless of which caller triggered the reload.
-    pub fn subscribe(&self) -> watch::Receiver<Arc<T>> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<T>> {
         self.newest.subscribe()
     }
 
     /// Like [`Self::reload`], for async code.
-    pub async fn current(self: &Arc<Self>) -> Arc<T> {
+    pub(crate) async fn current(self: &Arc<Self>) -> Arc<T> {
         let this = self.clone();
         match tasks::run_blocking(move || this.reload()).await {
             Ok(current) => current,

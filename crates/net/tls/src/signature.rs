@@ -44,7 +44,7 @@ const RSA: [(AlgorithmIdentifier, SignatureScheme); 6] = [
 ];
 
 /// Checks that a certificate was signed by a key.
-pub fn check(
+pub(crate) fn check(
     key: &PublicKey,
     signed: &Certificate,
     algorithms: &WebPkiSupportedAlgorithms,
@@ -74,7 +74,7 @@ fn unknown(algorithm: &[u8]) -> BadSignature {
 
 /// Checks the signature in a TLS 1.2 handshake, which proves that the other end has the key of its
 /// certificate.
-pub fn check_tls12(
+pub(crate) fn check_tls12(
     key: &PublicKey,
     message: &[u8],
     signed: &DigitallySignedStruct,
@@ -97,7 +97,7 @@ pub fn check_tls12(
 }
 
 /// Checks the signature in a TLS 1.3 handshake. TLS 1.3 allows fewer algorithms than TLS 1.2.
-pub fn check_tls13(
+pub(crate) fn check_tls13(
     key: &PublicKey,
     message: &[u8],
     signed: &DigitallySignedStruct,
@@ -126,7 +126,7 @@ fn valid(is_good: bool) -> Result<HandshakeSignatureValid, Error> {
 
 impl PublicKey {
     /// The key, if it is an RSA key too small for aws-lc-rs.
-    pub fn small_rsa(&self) -> Option<SmallRsa> {
+    pub(crate) fn small_rsa(&self) -> Option<SmallRsa> {
         let is_rsa = *self.algorithm == *alg_id::RSA_ENCRYPTION.as_ref();
         is_rsa.then(|| SmallRsa::read(&self.bits))?
     }

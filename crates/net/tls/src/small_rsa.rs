@@ -27,17 +27,17 @@ const SCHEMES: [SignatureScheme; 6] = [
     SignatureScheme::RSA_PKCS1_SHA512,
 ];
 
-pub struct SmallRsa(rsa::PublicKey);
+pub(crate) struct SmallRsa(rsa::PublicKey);
 
 impl SmallRsa {
     /// Parses a PKCS#1 public key. Returns `None` if its size is outside `BITS`.
-    pub fn read(der: &[u8]) -> Option<Self> {
+    pub(crate) fn read(der: &[u8]) -> Option<Self> {
         let key = rsa::PublicKey::from_pkcs1_der(der).ok()?;
         is_small(&key).then_some(SmallRsa(key))
     }
 
     /// Whether a signature was made by this key.
-    pub fn has_signed(&self, scheme: SignatureScheme, message: &[u8], signature: &[u8]) -> bool {
+    pub(crate) fn has_signed(&self, scheme: SignatureScheme, message: &[u8], signature: &[u8]) -> bool {
         let key = &self.0;
         let verified = match scheme {
             SignatureScheme::RSA_PSS_SHA256 => key.pss_verify::<Sha256>(message, signature),
@@ -58,7 +58,7 @@ fn is_small(key: &impl PublicKeyParts) -> bool {
 
 /// A private key that signs handshakes.
 #[derive(Clone, Debug)]
-pub struct SmallRsaKey {
+pub(crate) struct SmallRsaKey {
     key: Arc<rsa::PrivateKey>,
     /// The public key, as a DER-encoded SubjectPublicKeyInfo.
     public: Arc<[u8]>,
@@ -66,7 +66,7 @@ pub struct SmallRsaKey {
 
 impl SmallRsaKey {
     /// Parses a private key. Returns `None` unless it is an RSA key with a size in `BITS`.
-    pub fn read(der: &PrivateKeyDer<'_>) -> Option<Self> {
+    pub(crate) fn read(der: &PrivateKeyDer<'_>) -> Option<Self> {
         let key = match der {
             PrivateKeyDer::Pkcs1(key) => rsa::PrivateKey::from_pkcs1_der(key.secret_pkcs1_der()).ok()?,
             PrivateKeyDer::Pkcs8(key) => rsa::PrivateKey::from_pkcs8_der(key.secret_pkcs8_der()).ok()?,

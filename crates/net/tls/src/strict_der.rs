@@ -94,12 +94,12 @@ static EXTENSIONS: [(Oid<'static>, Form); 11] = [
 ];
 
 /// Whether a certificate is well formed. The values of extensions are checked separately, by `is_extension`.
-pub fn is_certificate(der: &[u8]) -> bool {
+pub(crate) fn is_certificate(der: &[u8]) -> bool {
     CERTIFICATE.skip(der).is_some()
 }
 
 /// Whether an extension's value is well formed. Extensions that are not in `EXTENSIONS` always pass.
-pub fn is_extension(extension: &X509Extension<'_>) -> bool {
+pub(crate) fn is_extension(extension: &X509Extension<'_>) -> bool {
     EXTENSIONS.iter().all(|(name, form)| *name != extension.oid || form.skip(extension.value).is_some())
 }
 

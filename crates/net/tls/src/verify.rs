@@ -18,7 +18,7 @@ use crate::describe::store_reason;
 use crate::signature::{check_tls12, check_tls13};
 
 /// A certificate's common name, if it is not empty. If there are several, this is the last one.
-pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
+pub(crate) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let name = Certificate::read(certificate).ok()?.common_name;
     name.filter(|name| !name.is_empty())
 }
@@ -37,7 +37,7 @@ fn check_allowed(allowed: &Allowed, certificate: &Certificate) -> Result<(), Err
     if is_allowed { Ok(()) } else { Err(CertificateError::NotValidForName.into()) }
 }
 
-pub fn serials(presented: &[CertificateDer<'_>]) -> BTreeSet<Vec<u8>> {
+pub(crate) fn serials(presented: &[CertificateDer<'_>]) -> BTreeSet<Vec<u8>> {
     presented
         .iter()
         .filter_map(|der| Certificate::read(der).ok())
@@ -111,7 +111,7 @@ macro_rules! verify_handshake_signatures {
 
 /// Verifies the certificates of clients.
 #[derive(Debug)]
-pub struct ClientVerifier {
+pub(crate) struct ClientVerifier {
     authorities: Arc<Authorities>,
     /// The names of the authorities. Servers send them, so that clients can choose a certificate.
     hints: Vec<DistinguishedName>,
@@ -121,7 +121,7 @@ pub struct ClientVerifier {
 }
 
 impl ClientVerifier {
-    pub fn new(
+    pub(crate) fn new(
         authorities: Arc<Authorities>,
         allowed: Allowed,
         revoked: Arc<BTreeSet<Vec<u8>>>,
@@ -163,7 +163,7 @@ impl ClientCertVerifier for ClientVerifier {
 
 /// The rule for accepting servers' certificates.
 #[derive(Clone, Debug)]
-pub enum ServerTrust {
+pub(crate) enum ServerTrust {
     /// Accept any certificate. The server must still prove that it has the certificate's private key.
     Anyone,
     /// Accept certificates signed by one of these authorities. The set may be empty, for example in a
@@ -174,7 +174,7 @@ pub enum ServerTrust {
 
 /// Verifies the certificates of servers.
 #[derive(Clone, Debug)]
-pub struct ServerVerifier {
+pub(crate) struct ServerVerifier {
     /// The host that the certificate must be valid for. Set only if rustls rejected the host name and was
     /// given a placeholder instead.
     pub host: Option<String>,

@@ -78,13 +78,13 @@ pub(crate) struct Catalog {
 
 impl Changes {
     /// The name of a new section follows from its number alone, so only one member can create it.
-    pub fn single(sequence: u64) -> Self {
+    pub(crate) fn single(sequence: u64) -> Self {
         Changes { first: sequence, last: sequence, ..Changes::default() }
     }
 
     /// Parses the name of a listed object. Returns `None` if the object is not below `changes/`, or its name
     /// is invalid.
-    pub fn of(listed: &Listed) -> Option<Self> {
+    pub(crate) fn of(listed: &Listed) -> Option<Self> {
         let (level, name) = listed.name.split_once("/changes/")?.1.split_once('/')?;
         let (first, last) = name.split_once('-').unwrap_or((name, name));
         let (level, first, last) = (level.parse().ok()?, first.parse().ok()?, last.parse().ok()?);
@@ -120,7 +120,7 @@ impl BaseName {
         })
     }
 
-    pub fn part(&self, number: u32, is_last: bool) -> String {
+    pub(crate) fn part(&self, number: u32, is_last: bool) -> String {
         format!("bases/{self}/{number:06}{}", if is_last { LAST } else { "" })
     }
 }
@@ -132,19 +132,19 @@ impl fmt::Display for BaseName {
 }
 
 impl Base {
-    pub fn part(&self, number: u32) -> String {
+    pub(crate) fn part(&self, number: u32) -> String {
         self.name.part(number, Some(number) == self.last_part)
     }
 
-    pub fn missing_part(&self) -> Option<u32> {
+    pub(crate) fn missing_part(&self) -> Option<u32> {
         (0..=self.last_part?).find(|number| !self.parts.contains_key(number))
     }
 
-    pub fn is_complete(&self) -> bool {
+    fn is_complete(&self) -> bool {
         self.last_part.is_some() && self.missing_part().is_none()
     }
 
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.parts.values().map(|it| it.bytes).sum()
     }
 }
@@ -171,7 +171,7 @@ impl fmt::Display for CheckName {
 impl Catalog {
     /// Adds an object, whose name must begin with the history's directory. Call [`Self::sort`] after the last
     /// one.
-    pub fn add(&mut self, listed: &Listed) {
+    pub(crate) fn add(&mut self, listed: &Listed) {
         let Listed { bytes, secs, tag, .. } = *listed;
         self.written_secs = self.written_secs.max(secs);
         (self.bytes, self.objects) = (self.bytes + bytes, self.objects + 1);
@@ -200,14 +200,14 @@ impl Catalog {
         }
     }
 
-    pub fn sort(&mut self) {
+    pub(crate) fn sort(&mut self) {
         self.changes.sort_unstable_by_key(|it| (it.first, Reverse(it.last), Reverse(it.level)));
         self.checks.sort();
     }
 
     /// Returns the objects that together hold all listed sections. It skips those that were merged into
     /// another.
-    pub fn needed(&self) -> impl Iterator<Item = Changes> {
+    pub(crate) fn needed(&self) -> impl Iterator<Item = Changes> {
         let mut last = 0;
         self.changes.iter().copied().filter(move |it| {
             let is_needed = it.last > last;
@@ -217,24 +217,24 @@ impl Catalog {
     }
 
     /// Returns the objects that hold the sections after `sequence`, up to the first missing section.
-    pub fn following(&self, sequence: u64) -> impl Iterator<Item = Changes> {
+    pub(crate) fn following(&self, sequence: u64) -> impl Iterator<Item = Changes> {
         let mut next = sequence + 1;
         let later = self.needed().filter(move |it| it.last > sequence);
         later.take_while(move |it| it.first <= std::mem::replace(&mut next, it.last + 1))
     }
 
-    pub fn last_sequence(&self) -> u64 {
+    pub(crate) fn last_sequence(&self) -> u64 {
         self.changes.iter().map(|it| it.last).max().unwrap_or(0)
     }
 
     /// Returns the highest section number in the name of any object, bases and checks included. If that
     /// exceeds the last section, sections were lost.
-    pub fn last_number(&self) -> u64 {
+    pub(crate) fn last_number(&self) -> u64 {
         let bases = self.base_names().map(|it| it.sequence);
         bases.fold(self.last_sequence(), u64::max)
     }
 
-    pub fn highest_revision(&self) -> i64 {
+    pub(crate) fn highest_revision(&self) -> i64 {
         let first = self.parent.map_or(0, |it| it.first_revision);
         self.base_names().map(|it| it.revision).fold(first, i64::max)
     }
@@ -244,39 +244,39 @@ impl Catalog {
         self.bases.iter().map(|it| it.name).chain(checked)
     }
 
-    pub fn has_failed_check(&self, base: BaseName) -> bool {
+    pub(crate) fn has_failed_check(&self, base: BaseName) -> bool {
         self.checks.iter().any(|it| it.has_failed && it.base == base)
     }
 
-    pub fn newest_base(&self) -> Option<&Base> {
+    pub(crate) fn newest_base(&self) -> Option<&Base> {
         self.complete_bases().next_back()
     }
 
     /// Whether the history has ever had a base. Retention may have removed the first one, so a check or a
     /// missing first section counts as evidence too.
-    pub fn has_begun(&self) -> bool {
+    pub(crate) fn has_begun(&self) -> bool {
         self.bases.iter().any(|it| it.last_part.is_some())
             || !self.checks.is_empty()
             || self.changes.first().is_some_and(|it| it.first > 1)
     }
 
     /// Returns the highest round in which this history has replaced another, or 0 if it has replaced none.
-    pub fn round(&self) -> u64 {
+    pub(crate) fn round(&self) -> u64 {
         self.replaced.iter().map(|it| it.round).max().unwrap_or(0)
     }
 
     /// Returns the last section that can be reached from `sequence` without passing a missing one.
-    pub fn reach(&self, sequence: u64) -> u64 {
+    pub(crate) fn reach(&self, sequence: u64) -> u64 {
         self.following(sequence).last().map_or(sequence, |it| it.last)
     }
 
-    pub fn complete_bases(&self) -> impl DoubleEndedIterator<Item = &Base> {
+    pub(crate) fn complete_bases(&self) -> impl DoubleEndedIterator<Item = &Base> {
         self.bases.iter().filter(|base| base.is_complete())
     }
 
     /// Returns the names of objects that should exist but are not listed. For a run of missing sections, it
     /// names only the first.
-    pub fn missing(&self) -> Vec<String> {
+    pub(crate) fn missing(&self) -> Vec<String> {
         let parts = self.bases.iter().filter_map(|base| Some(base.part(base.missing_part()?)));
         let start = self
             .complete_bases()

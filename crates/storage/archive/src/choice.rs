@@ -69,7 +69,7 @@ pub(crate) enum Choice {
 }
 
 impl HistoryFacts {
-    pub fn choose(&self) -> Choice {
+    pub(crate) fn choose(&self) -> Choice {
         let strongest = self.histories.iter().max_by_key(|it| (it.tie, it.name));
         let own = strongest.filter(|it| it.tie >= Tie::Lineage);
         let can_continue = |it: &&Candidate| match own {
@@ -93,7 +93,7 @@ impl HistoryFacts {
     /// Reads the end of each history that may belong to the cluster, and compares it with the store. The
     /// histories in `left` have contradicted the store before. They are not compared again, because they
     /// could seem to fit once the store has compacted their last change.
-    pub fn gather(
+    pub(crate) fn gather(
         member: &ArchivingMember<'_>,
         records: &[Recorded],
         (url, descent): (&str, &Descent),
@@ -177,7 +177,7 @@ fn tie(
 }
 
 impl LastSection {
-    pub fn fit(&self, member: &ArchivingMember<'_>) -> Result<Fit, Error> {
+    pub(crate) fn fit(&self, member: &ArchivingMember<'_>) -> Result<Fit, Error> {
         let SectionEnd { index, last, .. } = self.position;
         let has_reached = || {
             let commit = member.store.appended();

@@ -47,7 +47,7 @@ pub(crate) struct ReplacedName {
     pub history: HistoryName,
     /// The last section that the replaced history had at that time. If it gets another, it is no longer
     /// replaced.
-    pub sequence: u64,
+    sequence: u64,
     /// Each replacement gets a higher round than all earlier ones in the archive, so that a later choice
     /// overrules an earlier one.
     pub round: u64,
@@ -135,16 +135,16 @@ impl Archive {
 }
 
 impl Descent {
-    pub fn histories(&self) -> impl Iterator<Item = &(HistoryDirectory, Catalog)> {
+    pub(crate) fn histories(&self) -> impl Iterator<Item = &(HistoryDirectory, Catalog)> {
         self.0.iter()
     }
 
-    pub fn catalog(&self, name: HistoryName) -> Option<&Catalog> {
+    pub(crate) fn catalog(&self, name: HistoryName) -> Option<&Catalog> {
         self.0.iter().find(|(it, _)| it.name == name).map(|(_, it)| it)
     }
 
     /// Returns the history that a restore without flags reads.
-    pub fn default(&self) -> Result<HistoryDirectory, Error> {
+    pub(crate) fn default(&self) -> Result<HistoryDirectory, Error> {
         match &self.candidates()[..] {
             [] => Err(Error::NoBase),
             [(only, _)] => Ok(only.clone()),
@@ -159,7 +159,7 @@ impl Descent {
         self.0.iter().filter(|(it, catalog)| catalog.has_begun() && !self.is_replaced(it.name)).collect()
     }
 
-    pub fn is_replaced(&self, name: HistoryName) -> bool {
+    pub(crate) fn is_replaced(&self, name: HistoryName) -> bool {
         let Some(own) = self.catalog(name) else {
             return false;
         };
@@ -200,7 +200,7 @@ impl Descent {
 
     /// Reads where a restore from this archive has forked the cluster. If it has restored the parent's very
     /// end, this also returns the number of that section.
-    pub fn restored_from(&self, tables: &Tables) -> Option<(Fork, Option<u64>)> {
+    pub(crate) fn restored_from(&self, tables: &Tables) -> Option<(Fork, Option<u64>)> {
         let (fork, sequence) = Fork::parse(meta_row(tables, FORK_ROW)?)?;
         self.catalog(fork.parent)?;
         Some((fork, u64::try_from(sequence).ok().filter(|it| *it > 0)))
@@ -208,7 +208,7 @@ impl Descent {
 
     /// Returns the generation for a new history. The generation of a removed history is not reused while
     /// another history still names it as replaced.
-    pub fn next_generation(&self) -> u32 {
+    pub(crate) fn next_generation(&self) -> u32 {
         let names = self.0.iter().flat_map(|(history, catalog)| {
             let named = catalog.replaced.iter().map(|it| it.history);
             named.chain([history.name])
@@ -216,7 +216,7 @@ impl Descent {
         names.map(|it| it.generation).max().unwrap_or(0).saturating_add(1)
     }
 
-    pub fn record_replaced(
+    pub(crate) fn record_replaced(
         &self,
         by: &HistoryDirectory,
         history: HistoryName,
@@ -285,7 +285,7 @@ impl Fork {
 }
 
 impl ParentName {
-    pub fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         Fork::parse(text).map(|(fork, first_revision)| ParentName { fork, first_revision })
     }
 }
@@ -297,7 +297,7 @@ impl fmt::Display for ParentName {
 }
 
 impl ReplacedName {
-    pub fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         let (history, [sequence, round]) = name_and_numbers(text)?;
         Some(ReplacedName { history, sequence: sequence.unsigned_abs(), round: round.unsigned_abs() })
     }

@@ -69,7 +69,7 @@ impl Keys {
     }
 
     /// Returns the public half of the key that encrypts new objects, or an empty string if there is no key.
-    pub fn public_key(&self) -> String {
+    pub(crate) fn public_key(&self) -> String {
         #[allow(deprecated, reason = "`generate_key` makes this kind of key")]
         let classic = self.first.parse().map(|key: age::x25519::Identity| key.to_public().to_string());
         let post_quantum = |_| self.first.parse().map(|key: age::pq::Identity| key.to_public().to_string());

@@ -30,7 +30,7 @@ pub(crate) struct Findings {
 impl Findings {
     /// Fails if an object that a restore from `base` reads no longer has its expected tag. The tags of all
     /// other objects are dropped.
-    pub fn compare_tags(
+    pub(crate) fn compare_tags(
         &mut self,
         history: &HistoryDirectory,
         catalog: &Catalog,
@@ -53,7 +53,13 @@ impl Findings {
     }
 
     /// Notes that a check has read the objects in `catalog`. Their present tags become the expected ones.
-    pub fn note_check(&mut self, history: &HistoryDirectory, catalog: &Catalog, base: &Base, sequence: u64) {
+    pub(crate) fn note_check(
+        &mut self,
+        history: &HistoryDirectory,
+        catalog: &Catalog,
+        base: &Base,
+        sequence: u64,
+    ) {
         history.archive.bucket.take_written();
         self.tags.clear();
         self.checked = self.compare_tags(history, catalog, base).is_ok().then_some(sequence);

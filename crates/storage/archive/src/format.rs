@@ -95,7 +95,7 @@ pub struct LastChange {
     #[prost(uint32, tag = "2")]
     pub sub: u32,
     #[prost(fixed32, tag = "3")]
-    pub crc: u32,
+    crc: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -164,14 +164,14 @@ impl From<TableChange> for ObjectKind {
 }
 
 impl Row {
-    pub fn table(&self) -> Option<Table> {
+    pub(crate) fn table(&self) -> Option<Table> {
         Table::from_number(self.table.try_into().ok()?)
     }
 }
 
 impl ObjectKind {
     /// Whether this may change leases, users or roles.
-    pub fn changes_client_tables(&self) -> bool {
+    pub(crate) fn changes_client_tables(&self) -> bool {
         let tables = [Table::Lease, Table::Auth, Table::AuthUsers, Table::AuthRoles];
         match self {
             ObjectKind::Row(row) => row.table().is_some_and(|table| tables.contains(&table)),
@@ -180,7 +180,7 @@ impl ObjectKind {
     }
 
     /// Applies the event to `tables`. Key changes and marks have no effect.
-    pub fn apply_to(&self, tables: &mut Tables) {
+    pub(crate) fn apply_to(&self, tables: &mut Tables) {
         match self {
             ObjectKind::ClearTables(()) => tables.clear(),
             ObjectKind::Row(row) => {
@@ -218,7 +218,7 @@ pub(crate) fn all_rows(tables: &Tables) -> impl Iterator<Item = ObjectKind> {
 impl Section {
     /// Whether table changes are missing from this section. The tables are then unknown from its start until
     /// they are replaced as a whole.
-    pub fn lacks_rows(&self) -> bool {
+    pub(crate) fn lacks_rows(&self) -> bool {
         let has = |is_kind: fn(&ObjectKind) -> bool| {
             self.events.iter().filter_map(|it| it.kind.as_ref()).any(is_kind)
         };
@@ -231,7 +231,7 @@ impl Section {
         self.has_each_row.map_or_else(seems_to, |has_each| !has_each)
     }
 
-    pub fn has_only_marks(&self) -> bool {
+    pub(crate) fn has_only_marks(&self) -> bool {
         self.events.iter().all(|event| matches!(event.kind, Some(ObjectKind::Mark(_))))
     }
 }

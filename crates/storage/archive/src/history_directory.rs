@@ -294,7 +294,7 @@ impl HistoryDirectory {
 impl LastSection {
     /// Whether the member's current tables differ from those at the end of this section. It is false if the
     /// section has no digest.
-    pub fn has_other_tables(&self, member: &ArchivingMember<'_>) -> Result<bool, Error> {
+    pub(crate) fn has_other_tables(&self, member: &ArchivingMember<'_>) -> Result<bool, Error> {
         let own = state_transfer::digest_tables(member.snapshot()?.tables());
         Ok(self.tables.is_some_and(|digest| digest != own))
     }

@@ -405,7 +405,7 @@ impl Archived {
     }
 
     /// Whether `member` is the uploader, and has yet to check the sections that it has continued.
-    pub fn awaits_check(&self, member: u64) -> bool {
+    pub(crate) fn awaits_check(&self, member: u64) -> bool {
         self.position.uploader == member && self.findings.lock().checked.is_none()
     }
 

@@ -202,11 +202,11 @@ pub(crate) struct ImportFile {
 }
 
 impl ImportFile {
-    pub fn label(&self) -> Option<u64> {
+    pub(crate) fn label(&self) -> Option<u64> {
         self.reader.label().ok().flatten()
     }
 
-    pub fn open(disk: &dyn Disk, path: &Path) -> Result<Self, ImportError> {
+    pub(crate) fn open(disk: &dyn Disk, path: &Path) -> Result<Self, ImportError> {
         let file = disk.open(path).map_err(|error| ImportError::Open { file: path.to_owned(), error })?;
         let bytes = file.len().map_err(|error| ImportError::Open { file: path.to_owned(), error })?;
         let reader =
@@ -215,11 +215,11 @@ impl ImportFile {
     }
 
     /// Size of the database, without the checksum at the end of a backup.
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.bytes - self.bytes % 512
     }
 
-    pub fn buckets(&self) -> Result<Vec<String>, ImportError> {
+    pub(crate) fn buckets(&self) -> Result<Vec<String>, ImportError> {
         let names = self.reader.buckets().map_err(|error| self.unread(error))?;
         Ok(names.iter().map(|name| String::from_utf8_lossy(name).into_owned()).collect())
     }
@@ -228,7 +228,7 @@ impl ImportFile {
         ImportError::Read { file: self.path.to_owned(), error }
     }
 
-    pub fn damaged(&self, bucket: &str, key: &[u8], what: &'static str) -> ImportError {
+    pub(crate) fn damaged(&self, bucket: &str, key: &[u8], what: &'static str) -> ImportError {
         ImportError::Damaged {
             file: self.path.to_owned(),
             bucket: bucket.to_owned(),
@@ -237,7 +237,7 @@ impl ImportFile {
         }
     }
 
-    pub fn rows(
+    pub(crate) fn rows(
         &self,
         bucket: &str,
     ) -> Result<impl Iterator<Item = Result<(Bytes, Bytes), ImportError>>, ImportError> {
@@ -245,7 +245,7 @@ impl ImportFile {
     }
 
     /// Returns the rows of a bucket whose keys are at or above `start`.
-    pub fn rows_from(
+    pub(crate) fn rows_from(
         &self,
         bucket: &str,
         start: &[u8],
@@ -258,7 +258,7 @@ impl ImportFile {
     }
 
     /// Reads all small buckets.
-    pub fn tables(&self) -> Result<Tables, ImportError> {
+    pub(crate) fn tables(&self) -> Result<Tables, ImportError> {
         let mut tables = Tables::new();
         let mut has_keys = false;
         for name in self.buckets()? {
@@ -283,7 +283,11 @@ impl ImportFile {
 
     /// Moves the index, term, conf state and compaction rows from bbolt's `meta` into a `Commit`. The caller
     /// has to set its revision, which is not known yet.
-    pub fn take_commit(&self, tables: &mut Tables, position: &LogPosition) -> Result<Commit, ImportError> {
+    pub(crate) fn take_commit(
+        &self,
+        tables: &mut Tables,
+        position: &LogPosition,
+    ) -> Result<Commit, ImportError> {
         let meta = tables.entry(Table::Meta).or_default();
         let damaged = |key: &str, what| self.damaged(Table::Meta.name(), key.as_bytes(), what);
         if let Some(version) = meta.get(STORAGE_VERSION.as_bytes()) {
@@ -386,7 +390,7 @@ impl ImportFile {
     /// Sets the commit's revision. That is the revision of the last change, or the compact revision if that
     /// is later. Returns the last row of `--bump-revision`. Earlier ones need not be kept, because etcd's
     /// compaction removes them.
-    pub fn read_changes(
+    pub(crate) fn read_changes(
         &self,
         commit: &mut Commit,
         report: OnProgress<'_>,

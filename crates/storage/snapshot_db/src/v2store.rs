@@ -24,7 +24,7 @@ pub fn raft_snapshot(state: &store::Snapshot) -> serde_json::Result<Snapshot> {
 }
 
 /// Encodes the members and the cluster version in a store's tables as a v2 store.
-pub fn of_tables(tables: &Tables) -> serde_json::Result<Vec<u8>> {
+fn of_tables(tables: &Tables) -> serde_json::Result<Vec<u8>> {
     let rows = tables.get(&Table::Members).into_iter().flatten();
     let members = rows
         .map(|(_, row)| serde_json::from_slice::<state_machine::Member>(row))

@@ -10,7 +10,7 @@ pub struct Amount {
 }
 
 impl Amount {
-    pub fn percent(self) -> u64 {
+    pub(crate) fn percent(self) -> u64 {
         self.done.saturating_mul(100) / self.total.max(1)
     }
 }

@@ -118,14 +118,14 @@ impl From<Revision> for TransferPosition {
 }
 
 impl TransferPosition {
-    pub fn revision(&self) -> Revision {
+    pub(crate) fn revision(&self) -> Revision {
         Revision::new(self.main, self.sub)
     }
 }
 
 impl Part {
     /// The changes, whose records have checksums of their own.
-    pub fn changes(&self) -> Result<impl Iterator<Item = Result<Change, FormatError>>, FormatError> {
+    pub(crate) fn changes(&self) -> Result<impl Iterator<Item = Result<Change, FormatError>>, FormatError> {
         let records = match self.plain_len {
             0 => self.records.clone(),
             len => decompress(&self.records, len).ok_or(FormatError::Unknown)?,
@@ -147,7 +147,7 @@ impl Part {
 }
 
 impl LastRequest {
-    pub fn new(message: raftpb::Message, commit: Commit, tables: &Tables) -> LastRequest {
+    pub(crate) fn new(message: raftpb::Message, commit: Commit, tables: &Tables) -> LastRequest {
         let rows = tables.iter().flat_map(|(table, rows)| {
             rows.iter().map(|(key, value)| TableEntry {
                 table: *table as u32,
@@ -158,7 +158,7 @@ impl LastRequest {
         LastRequest { message, commit, tables: rows.collect(), ..LastRequest::default() }
     }
 
-    pub fn tables(&self) -> Result<Tables, FormatError> {
+    pub(crate) fn tables(&self) -> Result<Tables, FormatError> {
         let mut tables = Tables::new();
         for TableEntry { table, key, value } in &self.tables {
             let table = u8::try_from(*table).ok().and_then(Table::from_number);

@@ -20,7 +20,7 @@ pub(crate) struct LiveList {
 
 impl LiveList {
     /// Adds a change. Revisions must ascend.
-    pub fn push(&mut self, size: ChangeSize) {
+    pub(crate) fn push(&mut self, size: ChangeSize) {
         let ChangeSize { rev, .. } = size;
         let has_sub = rev.sub > 0;
         encode_varint(((rev.main - self.last) as u64) << 1 | u64::from(has_sub), &mut self.bytes);
@@ -38,7 +38,7 @@ impl LiveList {
 pub(crate) struct Checksum(pub u64);
 
 impl Checksum {
-    pub fn add(&mut self, size: ChangeSize) {
+    pub(crate) fn add(&mut self, size: ChangeSize) {
         let ChangeSize { rev, tombstone, kv_len } = size;
         for word in [rev.main as u64, rev.sub.into(), (kv_len as u64) << 1 | u64::from(tombstone)] {
             self.0 = (self.0.rotate_left(23) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -50,7 +50,7 @@ impl Checksum {
 pub(crate) struct LiveChanges(Bytes);
 
 impl LiveChanges {
-    pub fn parse(bytes: Bytes) -> Result<LiveChanges, FormatError> {
+    pub(crate) fn parse(bytes: Bytes) -> Result<LiveChanges, FormatError> {
         let (mut rest, mut last) = (&bytes[..], Revision::default());
         while !rest.is_empty() {
             let next = read(&mut rest, last.main).filter(|next| *next > last);
@@ -59,7 +59,7 @@ impl LiveChanges {
         Ok(LiveChanges(bytes))
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = Revision> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Revision> {
         let (mut rest, mut main) = (&self.0[..], 0);
         std::iter::from_fn(move || {
             let next = read(&mut rest, main)?;

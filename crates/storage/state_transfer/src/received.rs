@@ -53,7 +53,7 @@ pub struct TransferProgress {
     pub received: u64,
     pub total: u64,
     /// The first revision that has not arrived.
-    pub position: Revision,
+    position: Revision,
 }
 
 impl TransferProgress {

@@ -47,7 +47,7 @@ pub(crate) struct StoredRecord<'a> {
 
 impl StoredRecord<'_> {
     /// Appends the record to `out`, compressed if there is a `compressor` and compression makes it smaller.
-    pub fn encode(
+    pub(crate) fn encode(
         &self,
         out: &mut BytesMut,
         rev: Revision,

@@ -11,7 +11,7 @@ use types::Revision;
 #[error("{doing} {}: {source}", path.display())]
 pub struct DiskError {
     /// The operation, for example `writing`.
-    pub doing: &'static str,
+    doing: &'static str,
     pub path: PathBuf,
     pub source: io::Error,
 }

@@ -124,27 +124,27 @@ pub(crate) struct DeadChanges {
 }
 
 impl ManifestSegment {
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.length == 0
     }
 }
 
 impl StateFile {
     /// The end of the records that the checkpoint includes.
-    pub fn position(&self) -> StorePosition {
+    pub(crate) fn position(&self) -> StorePosition {
         StorePosition { segment_id: self.segment_id, offset: self.segment_offset }
     }
 }
 
 impl DeadFile {
-    pub fn by_segment(self) -> HashMap<u64, BitSet> {
+    pub(crate) fn by_segment(self) -> HashMap<u64, BitSet> {
         self.segments.into_iter().map(|dead| (dead.segment_id, BitSet::from_words(dead.bits))).collect()
     }
 }
 
 impl Manifest {
     /// Reads the manifest. Returns `None` if there is none.
-    pub fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<Manifest>, OpenError> {
+    pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<Manifest>, OpenError> {
         let path = dir.join(MANIFEST);
         if !exists(disk, &path)? {
             return Ok(None);
@@ -165,7 +165,7 @@ impl Manifest {
 
     /// Syncs the directory, so that the files that this manifest lists survive a crash, and writes the
     /// manifest under its temporary name.
-    pub fn stage(&self, disk: &dyn Disk, dir: &Path) -> Result<Arc<dyn File>, DiskError> {
+    pub(crate) fn stage(&self, disk: &dyn Disk, dir: &Path) -> Result<Arc<dyn File>, DiskError> {
         disk.sync_dir(dir).map_err(DiskError::at("syncing", dir))?;
         let path = dir.join(MANIFEST_NEXT);
         let write = || {
@@ -178,7 +178,7 @@ impl Manifest {
     }
 
     /// Replaces the current manifest by the staged one, durably.
-    pub fn publish(disk: &dyn Disk, dir: &Path, staged: &dyn File) -> Result<(), DiskError> {
+    pub(crate) fn publish(disk: &dyn Disk, dir: &Path, staged: &dyn File) -> Result<(), DiskError> {
         let path = dir.join(MANIFEST);
         disk::publish(disk, staged, &dir.join(MANIFEST_NEXT), &path, IfTaken::Replace)
             .map_err(DiskError::at("replacing", &path))
@@ -186,7 +186,7 @@ impl Manifest {
 
     /// Sets the lowest format version that covers all segments, so that older releases can open the store if
     /// possible.
-    pub fn set_version(&mut self) {
+    pub(crate) fn set_version(&mut self) {
         self.version = if self.segments.iter().any(|segment| segment.is_compressed) {
             COMPRESSED_VERSION
         } else {
@@ -195,7 +195,7 @@ impl Manifest {
     }
 
     /// Whether the manifest names this file.
-    pub fn contains(&self, name: &str) -> bool {
+    pub(crate) fn contains(&self, name: &str) -> bool {
         let segment = |entry: &ManifestSegment| segment_name(entry.first_revision, entry.id);
         name == self.state_checkpoint
             || name == self.dead_checkpoint
@@ -204,7 +204,7 @@ impl Manifest {
     }
 
     /// Returns an ID that no file has had before.
-    pub fn new_id(&mut self) -> u64 {
+    pub(crate) fn new_id(&mut self) -> u64 {
         self.next_id += 1;
         self.next_id - 1
     }
@@ -278,7 +278,7 @@ pub(crate) fn check_frame(head: &[u8; FRAME_LEN], body: &[u8]) -> bool {
 }
 
 /// Returns the checksum and length that precede a message, and the encoded message.
-pub(crate) fn frame(message: &impl Message) -> io::Result<[Vec<u8>; 2]> {
+fn frame(message: &impl Message) -> io::Result<[Vec<u8>; 2]> {
     let body = message.encode_to_vec();
     let field = length_field(body.len())?;
     let crc = crc32c::crc32c_append(crc32c::crc32c(&field), &body);

@@ -102,7 +102,7 @@ pub(crate) struct KeysPart {
 
 impl KeysPart {
     /// Adds the next key. `changes` is not empty.
-    pub fn push(&mut self, key: KeyParts<'_>, changes: &[RestoredChange]) {
+    pub(crate) fn push(&mut self, key: KeyParts<'_>, changes: &[RestoredChange]) {
         let KeysPart { bytes, last, key: buf, .. } = self;
         buf.clear();
         key.write_to(buf);
@@ -132,11 +132,11 @@ impl KeysPart {
         self.count += 1;
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    pub fn into_part(self) -> IndexPart {
+    pub(crate) fn into_part(self) -> IndexPart {
         IndexPart { keys: Some(self.bytes.into()), ..IndexPart::default() }
     }
 }
@@ -202,7 +202,7 @@ pub(crate) struct IndexCheckpoint {
 impl IndexCheckpoint {
     /// Reads a checkpoint. A second thread reads and checks the parts while the calling thread fills the
     /// index.
-    pub fn load(disk: &dyn Disk, path: &Path) -> Result<IndexCheckpoint, OpenError> {
+    pub(crate) fn load(disk: &dyn Disk, path: &Path) -> Result<IndexCheckpoint, OpenError> {
         std::thread::scope(|scope| {
             let (give, take) = sync_channel(READ_AHEAD);
             scope.spawn(move || {

@@ -30,7 +30,7 @@ pub(crate) struct KeptTombstones {
 }
 
 impl Writer {
-    pub fn next_index_action(&mut self, store: &Store) -> Result<IndexAction, SyncError> {
+    pub(crate) fn next_index_action(&mut self, store: &Store) -> Result<IndexAction, SyncError> {
         let kept = self.kept_tombstone_bytes(store)?;
         let (bytes, negligible) = (self.index_coverage.bytes, store.options.segment_bytes_min);
         // A change takes less space in a checkpoint than in its record. So a checkpoint this large consists
@@ -52,7 +52,7 @@ impl Writer {
     }
 
     /// Bytes of the dead tombstones that rewriting has to keep.
-    pub fn kept_tombstone_bytes(&mut self, store: &Store) -> Result<u64, SyncError> {
+    pub(crate) fn kept_tombstone_bytes(&mut self, store: &Store) -> Result<u64, SyncError> {
         let after = self.tombstones_kept_after();
         if after == i64::MAX {
             return Ok(0);

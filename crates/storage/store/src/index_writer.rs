@@ -48,22 +48,22 @@ pub(crate) struct IndexCoverage {
 
 impl IndexCoverage {
     /// The coverage of a store without an index checkpoint.
-    pub fn none() -> IndexCoverage {
+    pub(crate) fn none() -> IndexCoverage {
         IndexCoverage { revision: i64::MAX, bytes: 0, segments: HashSet::new() }
     }
 
     /// The coverage of a checkpoint that is wrong or could not be read. Unlike a missing checkpoint, it might
     /// still be used by a later restart.
-    pub fn unusable() -> IndexCoverage {
+    pub(crate) fn unusable() -> IndexCoverage {
         IndexCoverage { revision: 0, ..IndexCoverage::none() }
     }
 
     /// Whether there is a checkpoint with the changes of this main revision.
-    pub fn has(&self, main: i64) -> bool {
+    pub(crate) fn has(&self, main: i64) -> bool {
         self.bytes > 0 && main <= self.revision
     }
 
-    pub fn is_unusable(&self) -> bool {
+    pub(crate) fn is_unusable(&self) -> bool {
         self.revision == 0
     }
 }
@@ -134,7 +134,7 @@ impl Writer {
 
     /// Discards the index checkpoint, so that rewriting may drop all dead tombstones. Until a new checkpoint
     /// is written, a restart reads every segment.
-    pub fn discard_index_checkpoint(&mut self, store: &Store) -> Result<(), SyncError> {
+    pub(crate) fn discard_index_checkpoint(&mut self, store: &Store) -> Result<(), SyncError> {
         self.abandon_index_job(store);
         let mut manifest = self.manifest.clone();
         manifest.index_checkpoint.clear();
@@ -144,7 +144,7 @@ impl Writer {
         Ok(())
     }
 
-    pub fn abandon_index_job(&mut self, store: &Store) {
+    pub(crate) fn abandon_index_job(&mut self, store: &Store) {
         if let Some(job) = self.index_job.take() {
             remove_leftover(store, &job.name);
         }
@@ -152,7 +152,7 @@ impl Writer {
 
     /// Tombstones after this main revision must stay in the files, even if they are dead. Otherwise a start
     /// from an index checkpoint that has the key, but not its deletion, would bring the key back.
-    pub fn tombstones_kept_after(&self) -> i64 {
+    pub(crate) fn tombstones_kept_after(&self) -> i64 {
         let job = self.index_job.as_ref().map_or(i64::MAX, |job| job.revision);
         self.index_coverage.revision.min(job)
     }
@@ -221,7 +221,7 @@ impl Writer {
 }
 
 impl IndexJob {
-    pub fn file_name(&self) -> String {
+    pub(crate) fn file_name(&self) -> String {
         self.name.clone()
     }
 

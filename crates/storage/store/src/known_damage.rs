@@ -21,33 +21,33 @@ pub(crate) struct KnownDamage {
 }
 
 impl KnownDamage {
-    pub fn note(&self) {
+    pub(crate) fn note(&self) {
         self.is_found.store(true, Ordering::Relaxed);
     }
 
-    pub fn is_found(&self) -> bool {
+    pub(crate) fn is_found(&self) -> bool {
         self.is_found.load(Ordering::Relaxed)
     }
 
-    pub fn restore(&self, rev: Revision, kv: Bytes) {
+    pub(crate) fn restore(&self, rev: Revision, kv: Bytes) {
         self.restored.write().insert(rev, kv);
     }
 
-    pub fn restored(&self, rev: Revision) -> Option<Bytes> {
+    pub(crate) fn restored(&self, rev: Revision) -> Option<Bytes> {
         self.restored.read().get(&rev).cloned()
     }
 
-    pub fn request_rewrite(&self) {
+    pub(crate) fn request_rewrite(&self) {
         self.is_rewrite_due.store(true, Ordering::Relaxed);
     }
 
-    pub fn is_rewrite_due(&self) -> bool {
+    pub(crate) fn is_rewrite_due(&self) -> bool {
         self.is_rewrite_due.load(Ordering::Relaxed)
     }
 
     /// Clears the rewrite request and returns whether it was set. If the rewrite fails, it has to be
     /// requested again.
-    pub fn take_rewrite_request(&self) -> bool {
+    pub(crate) fn take_rewrite_request(&self) -> bool {
         self.is_rewrite_due.swap(false, Ordering::Relaxed)
     }
 }

@@ -69,7 +69,7 @@ impl Drop for NewFiles<'_> {
 impl NewFiles<'_> {
     /// Returns a name for a new checkpoint of this kind, and registers the file for removal if the load is
     /// dropped.
-    pub fn checkpoint(&mut self, kind: &str, revision: i64) -> Result<String, LoadError> {
+    pub(crate) fn checkpoint(&mut self, kind: &str, revision: i64) -> Result<String, LoadError> {
         let id = self.store.writer()?.manifest.new_id();
         let name = checkpoint_name(kind, revision, id);
         self.names.extend([name.clone(), format!("{name}.tmp")]);

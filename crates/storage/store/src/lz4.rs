@@ -46,7 +46,7 @@ struct Match {
 }
 
 impl Compressor {
-    pub fn new(dictionary: &[u8]) -> Self {
+    pub(crate) fn new(dictionary: &[u8]) -> Self {
         let dictionary = dictionary[dictionary.len().saturating_sub(DISTANCE_MAX)..].to_vec();
         let mut in_dictionary = vec![0; 1 << HASH_BITS];
         for at in (0..dictionary.len()).step_by(DICTIONARY_STEP) {
@@ -65,7 +65,7 @@ impl Compressor {
     }
 
     /// Compresses `input`, which must be smaller than 4 GiB, into one LZ4 block.
-    pub fn compress(&mut self, input: &[u8]) -> &[u8] {
+    pub(crate) fn compress(&mut self, input: &[u8]) -> &[u8] {
         self.count_on(input.len() as u32);
         self.block.clear();
         let mut next = 0;

@@ -14,20 +14,20 @@ pub(crate) struct Offsets {
 
 impl Offsets {
     /// Adds an offset that is not below the last one.
-    pub fn push(&mut self, offset: u64) {
+    pub(crate) fn push(&mut self, offset: u64) {
         self.wraps.resize((offset >> 32) as usize, self.low.len() as u64);
         self.low.push(offset as u32);
     }
 
     #[inline]
-    pub fn get(&self, i: usize) -> Option<u64> {
+    pub(crate) fn get(&self, i: usize) -> Option<u64> {
         let high = self.wraps.partition_point(|wrap| *wrap <= i as u64) as u64;
         Some(high << 32 | u64::from(*self.low.get(i)?))
     }
 
     /// Returns the first offset that is greater than `offset`.
     #[inline]
-    pub fn first_above(&self, offset: u64) -> Option<u64> {
+    pub(crate) fn first_above(&self, offset: u64) -> Option<u64> {
         let position = |high: usize| self.wraps.get(high).map_or(self.low.len(), |wrap| *wrap as usize);
         let high = (offset >> 32) as usize;
         let from = high.checked_sub(1).map_or(0, position);
@@ -35,7 +35,7 @@ impl Offsets {
     }
 
     /// Whether the offsets ascend strictly. Used to validate offsets that were read from a file.
-    pub fn is_valid(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         self.wraps.is_sorted()
             && self.wraps.last().is_none_or(|last| *last < self.low.len() as u64)
             && (0..self.low.len()).map(|i| self.get(i)).is_sorted_by(|a, b| a < b)

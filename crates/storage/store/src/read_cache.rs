@@ -98,12 +98,12 @@ impl Default for Content {
 }
 
 impl ReadCache {
-    pub fn read(&self) -> CacheReader<'_> {
+    pub(crate) fn read(&self) -> CacheReader<'_> {
         CacheReader(self.content.read())
     }
 
     /// Notes that a change was read from a file, and caches it if it was also read shortly before.
-    pub fn offer(&self, rev: Revision, kv: &[u8]) {
+    pub(crate) fn offer(&self, rev: Revision, kv: &[u8]) {
         if kv.len() > KV_BYTES_MAX {
             return;
         }
@@ -137,7 +137,7 @@ impl ReadCache {
 
 impl CacheReader<'_> {
     /// Returns the `KeyValue` of the change at `rev`, if it is cached.
-    pub fn get(&self, rev: Revision) -> Option<&Bytes> {
+    pub(crate) fn get(&self, rev: Revision) -> Option<&Bytes> {
         if !self.0.tags[set_of(rev)].may_contain(rev) {
             return None;
         }

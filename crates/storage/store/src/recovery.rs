@@ -287,12 +287,12 @@ pub(crate) struct KeptContent {
 }
 
 impl StoreFiles {
-    pub fn read(disk: &dyn Disk, dir: &Path, manifest: &Manifest) -> Result<StoreFiles, OpenError> {
+    pub(crate) fn read(disk: &dyn Disk, dir: &Path, manifest: &Manifest) -> Result<StoreFiles, OpenError> {
         StoreFiles::read_after(KeptContent::default(), disk, dir, manifest)
     }
 
     /// Like [`read`](Self::read), for a manifest that names only what follows `kept`.
-    pub fn read_after(
+    pub(crate) fn read_after(
         kept: KeptContent,
         disk: &dyn Disk,
         dir: &Path,
@@ -421,7 +421,7 @@ impl StoreFiles {
     }
 
     /// Converts what was read into the in-memory state of a store.
-    pub fn into_parts(self, manifest: Manifest) -> StoreParts {
+    pub(crate) fn into_parts(self, manifest: Manifest) -> StoreParts {
         let StoreFiles { sealed, open, commit, tables, index, .. } = self;
         let all = || sealed.iter().chain([&open]);
         let size = all().map(|segment| segment.len).sum();

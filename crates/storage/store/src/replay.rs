@@ -89,7 +89,7 @@ pub(crate) struct Limits {
 
 impl Limits {
     /// Number of bytes after the state checkpoint.
-    pub fn bytes_after_checkpoint(&self) -> u64 {
+    pub(crate) fn bytes_after_checkpoint(&self) -> u64 {
         self.end - self.checkpoint_end.clamp(u64::from(SEGMENT_HEADER), self.end)
     }
 }
@@ -114,7 +114,7 @@ impl Replay {
     /// Starts from the state checkpoint, if there is one, and from an `index` that has all changes up to main
     /// revision `indexed`. `compacted` is a compact revision of the store, and the segments must have all
     /// changes after it, because the index counts key versions from there.
-    pub fn new(
+    pub(crate) fn new(
         state: Option<StateFile>,
         compacted: i64,
         mut index: KeyIndex,
@@ -139,7 +139,7 @@ impl Replay {
     }
 
     /// Reads the segments, given in revision order.
-    pub fn run(&mut self, segments: Vec<(Segment, Limits)>) -> Result<(), OpenError> {
+    pub(crate) fn run(&mut self, segments: Vec<(Segment, Limits)>) -> Result<(), OpenError> {
         std::thread::scope(|scope| {
             let (give, take) = sync_channel(READ_AHEAD);
             scope.spawn(move || {
@@ -181,7 +181,7 @@ impl Replay {
 
     /// Compacts the index and counts live bytes as of the last commit. `rewritten_at` is the compact revision
     /// that the last rewrite relied on. An error describes the data that is missing from the open segment.
-    pub fn finish(&mut self, rewritten_at: i64) -> Result<(), &'static str> {
+    pub(crate) fn finish(&mut self, rewritten_at: i64) -> Result<(), &'static str> {
         let Commit { revision, compact_revision, .. } = self.commit;
         let last = self.segments.iter().filter_map(|segment| segment.revisions.last()).next_back();
         if last.is_some_and(|last| revision < last.main) {

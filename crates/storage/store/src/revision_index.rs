@@ -25,20 +25,20 @@ use crate::offsets::Offsets;
 pub(crate) struct BitSet(Vec<u64>);
 
 impl BitSet {
-    pub fn contains(&self, i: usize) -> bool {
+    pub(crate) fn contains(&self, i: usize) -> bool {
         self.0.get(i / 64).is_some_and(|word| word >> (i % 64) & 1 == 1)
     }
 
-    pub fn from_words(words: Vec<u64>) -> Self {
+    pub(crate) fn from_words(words: Vec<u64>) -> Self {
         BitSet(words)
     }
 
     /// Bit `i` of word `w` says whether `64 w + i` is in the set.
-    pub fn words(&self) -> &[u64] {
+    pub(crate) fn words(&self) -> &[u64] {
         &self.0
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = usize> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = usize> {
         let bits = |(at, word): (usize, &u64)| {
             let word = *word;
             (0..64).filter(move |bit| word >> bit & 1 == 1).map(move |bit| 64 * at + bit)
@@ -47,7 +47,7 @@ impl BitSet {
     }
 
     /// Adds `i`. Returns false if it was there already.
-    pub fn insert(&mut self, i: usize) -> bool {
+    pub(crate) fn insert(&mut self, i: usize) -> bool {
         if self.0.len() <= i / 64 {
             self.0.resize(i / 64 + 1, 0);
         }
@@ -91,7 +91,7 @@ pub(crate) struct RevisionIndex {
 
 impl RevisionIndex {
     /// An empty array, for a segment whose records begin at `start`.
-    pub fn new(start: u32) -> Self {
+    pub(crate) fn new(start: u32) -> Self {
         RevisionIndex {
             bases: Vec::new(),
             mains: Vec::new(),
@@ -107,7 +107,7 @@ impl RevisionIndex {
 
     /// Restores what [`changes`](Self::changes) returned, for a segment whose records are between `start` and
     /// `end`. Returns `None` if the data violates an invariant that lookups rely on.
-    pub fn restore(changes: SegmentChanges, start: u64, end: u64) -> Option<RevisionIndex> {
+    pub(crate) fn restore(changes: SegmentChanges, start: u64, end: u64) -> Option<RevisionIndex> {
         let SegmentChanges { bases, mains, subs, starts, gaps, lengths, tombstones, with_lease, .. } =
             changes;
         let count = mains.len();
@@ -155,14 +155,14 @@ impl RevisionIndex {
     }
 
     /// Bytes of the records that are not in `dead`.
-    pub fn bytes_without(&self, dead: &BitSet) -> u64 {
+    pub(crate) fn bytes_without(&self, dead: &BitSet) -> u64 {
         let live = (0..self.len()).filter(|i| !dead.contains(*i));
         live.map(|i| self.record_len(i)).sum()
     }
 
     /// Exports the arrays for an index checkpoint, in pieces of `piece_len` changes. The reader has to merge
     /// the pieces.
-    pub fn changes(&self, piece_len: usize) -> impl Iterator<Item = SegmentChanges> {
+    pub(crate) fn changes(&self, piece_len: usize) -> impl Iterator<Item = SegmentChanges> {
         let base = |(from, main): &(usize, i64)| Base { from: *from as u64, main: *main };
         let first = SegmentChanges {
             bases: self.bases.iter().map(base).collect(),
@@ -190,7 +190,7 @@ impl RevisionIndex {
     }
 
     /// Adds a change after all others: revisions and offsets ascend.
-    pub fn push(&mut self, change: NewChange) {
+    pub(crate) fn push(&mut self, change: NewChange) {
         let NewChange { rev, start, len, kv_len, .. } = change;
         debug_assert!(start >= self.end && self.last().is_none_or(|last| last < rev));
         let base = self.bases.last().map(|(_, base)| rev.main - base);
@@ -224,11 +224,11 @@ impl RevisionIndex {
         self.end = start + u64::from(len);
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.mains.len()
     }
 
-    pub fn revision(&self, i: usize) -> Revision {
+    pub(crate) fn revision(&self, i: usize) -> Revision {
         let base = self.bases.partition_point(|(from, _)| *from <= i) - 1;
         self.revision_over(self.bases[base].1, i)
     }
@@ -237,44 +237,44 @@ impl RevisionIndex {
         Revision::new(base + i64::from(self.mains[i]), self.subs.get(i).copied().unwrap_or(0))
     }
 
-    pub fn last(&self) -> Option<Revision> {
+    pub(crate) fn last(&self) -> Option<Revision> {
         self.len().checked_sub(1).map(|i| self.revision(i))
     }
 
-    pub fn tombstone(&self, i: usize) -> bool {
+    pub(crate) fn tombstone(&self, i: usize) -> bool {
         self.tombstones.contains(i)
     }
 
     /// The indexes of the changes that are tombstones.
-    pub fn tombstones(&self) -> impl Iterator<Item = usize> {
+    pub(crate) fn tombstones(&self) -> impl Iterator<Item = usize> {
         self.tombstones.iter()
     }
 
-    pub fn has_lease(&self, i: usize) -> bool {
+    pub(crate) fn has_lease(&self, i: usize) -> bool {
         self.with_lease.contains(i)
     }
 
     /// Byte range of the `i`th change's record.
-    pub fn bytes(&self, i: usize) -> Range<u64> {
+    pub(crate) fn bytes(&self, i: usize) -> Range<u64> {
         let start = self.starts.get(i).expect("the number of a change");
         let next = self.starts.get(i + 1).unwrap_or(self.end);
         start..self.gaps.first_above(start).map_or(next, |gap| gap.min(next))
     }
 
-    pub fn record_len(&self, i: usize) -> u64 {
+    pub(crate) fn record_len(&self, i: usize) -> u64 {
         let Range { start, end } = self.bytes(i);
         end - start
     }
 
     /// Size of the `i`th change's `KeyValue` before compression.
-    pub fn kv_len(&self, i: usize) -> u32 {
+    pub(crate) fn kv_len(&self, i: usize) -> u32 {
         let stored = || self.record_len(i) as u32 - HEADER_LEN as u32;
         self.lengths.get(i).copied().unwrap_or_else(stored)
     }
 
     /// Total size of the records without compression. If there are gaps, the result may include them and is
     /// an upper bound.
-    pub fn plain_bytes(&self) -> u64 {
+    pub(crate) fn plain_bytes(&self) -> u64 {
         match (self.starts.get(0), self.lengths.len()) {
             (None, _) => 0,
             (Some(first), 0) => self.end - first,
@@ -285,7 +285,7 @@ impl RevisionIndex {
     }
 
     /// Returns the index of the first change at or after `rev`.
-    pub fn seek(&self, rev: Revision) -> usize {
+    pub(crate) fn seek(&self, rev: Revision) -> usize {
         let over = self.bases.partition_point(|(_, base)| *base <= rev.main);
         let Some(&(low, base)) = over.checked_sub(1).and_then(|i| self.bases.get(i)) else {
             return 0;
@@ -310,18 +310,18 @@ impl RevisionIndex {
     }
 
     /// Returns the index of the change at exactly `rev`.
-    pub fn find(&self, rev: Revision) -> Option<usize> {
+    pub(crate) fn find(&self, rev: Revision) -> Option<usize> {
         let i = self.seek(rev);
         self.is_at(i, rev).then_some(i)
     }
 
     /// Whether the `i`th change exists and has this revision.
-    pub fn is_at(&self, i: usize, rev: Revision) -> bool {
+    pub(crate) fn is_at(&self, i: usize, rev: Revision) -> bool {
         i < self.len() && self.revision(i) == rev
     }
 
     /// Frees unused capacity.
-    pub fn shrink(&mut self) {
+    pub(crate) fn shrink(&mut self) {
         self.mains.shrink_to_fit();
         self.subs.shrink_to_fit();
         self.starts.low.shrink_to_fit();

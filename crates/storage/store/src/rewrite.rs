@@ -405,7 +405,7 @@ impl Writer {
 }
 
 impl Job {
-    pub fn output_name(&self) -> String {
+    pub(crate) fn output_name(&self) -> String {
         self.output.file_name()
     }
 

@@ -33,7 +33,7 @@ pub(crate) enum RewritePolicy {
 pub(crate) const THOROUGH_DEAD_PART: u64 = 20;
 
 impl Extent {
-    pub fn has_more_dead_than(&self, one_part_in: u64) -> bool {
+    pub(crate) fn has_more_dead_than(&self, one_part_in: u64) -> bool {
         (self.payload - self.live) * one_part_in > self.payload
     }
 

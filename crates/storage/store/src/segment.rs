@@ -51,7 +51,7 @@ impl SegmentFile {
     }
 
     /// Offset of the first record after the dictionary.
-    pub fn records_start(&self) -> u64 {
+    fn records_start(&self) -> u64 {
         match self.dictionary.len() {
             0 => SEGMENT_HEADER.into(),
             len => (SEGMENT_HEADER as usize + HEADER_LEN + len) as u64,
@@ -102,12 +102,12 @@ pub(crate) struct Extent {
 impl Segment {
     /// Creates the file of a segment that is not compressed, with its header, and syncs it. The caller has to
     /// sync the directory.
-    pub fn create(disk: &dyn Disk, dir: &Path, first: i64, id: u64) -> Result<Segment, DiskError> {
+    pub(crate) fn create(disk: &dyn Disk, dir: &Path, first: i64, id: u64) -> Result<Segment, DiskError> {
         Segment::create_with(disk, dir, first, id, vec![])
     }
 
     /// Like [`create`](Self::create), for records that are compressed with this dictionary.
-    pub fn create_with(
+    pub(crate) fn create_with(
         disk: &dyn Disk,
         dir: &Path,
         first: i64,
@@ -135,7 +135,7 @@ impl Segment {
     }
 
     /// Opens a segment that the manifest names, and checks its header.
-    pub fn open(disk: &dyn Disk, dir: &Path, entry: &ManifestSegment) -> Result<Segment, OpenError> {
+    pub(crate) fn open(disk: &dyn Disk, dir: &Path, entry: &ManifestSegment) -> Result<Segment, OpenError> {
         let path = dir.join(segment_name(entry.first_revision, entry.id));
         if !exists(disk, &path)? {
             return Err(Damage::new(&path, 0, "the file is missing").into());
@@ -173,26 +173,26 @@ impl Segment {
     }
 
     /// Reads the header from the file again and returns whether it is as expected.
-    pub fn has_intact_header(&self) -> bool {
+    pub(crate) fn has_intact_header(&self) -> bool {
         let mut found = [0; SEGMENT_HEADER as usize];
         self.file.file.read_exact_at(&mut found, 0).is_ok()
             && found == header(self.id, self.first, !self.file.dictionary.is_empty())
     }
 
     /// Adds a change after all others.
-    pub fn push(&mut self, change: NewChange) {
+    pub(crate) fn push(&mut self, change: NewChange) {
         self.plain_bytes += HEADER_LEN as u64 + u64::from(change.kv_len);
         self.liveness.get_mut().live_bytes += u64::from(change.len);
         self.revisions.push(change);
     }
 
     /// Marks a change as dropped by the key index. Returns how many bytes this makes dead.
-    pub fn mark_dead(&self, rev: Revision) -> u64 {
+    pub(crate) fn mark_dead(&self, rev: Revision) -> u64 {
         self.revisions.find(rev).map_or(0, |i| self.mark_dead_at(i))
     }
 
     /// Like [`mark_dead`](Self::mark_dead), for the `i`th change.
-    pub fn mark_dead_at(&self, i: usize) -> u64 {
+    pub(crate) fn mark_dead_at(&self, i: usize) -> u64 {
         let mut liveness = self.liveness.lock();
         if !liveness.dead.insert(i) {
             return 0;
@@ -202,7 +202,7 @@ impl Segment {
         len
     }
 
-    pub fn location(&self, i: usize) -> RecordLocation {
+    pub(crate) fn location(&self, i: usize) -> RecordLocation {
         RecordLocation {
             file: self.file.clone(),
             bytes: self.revisions.bytes(i),
@@ -214,12 +214,12 @@ impl Segment {
     }
 
     /// The segment's entry in the manifest while it is open.
-    pub fn open_entry(&self) -> ManifestSegment {
+    pub(crate) fn open_entry(&self) -> ManifestSegment {
         ManifestSegment { length: 0, ..self.entry() }
     }
 
     /// The segment's entry in the manifest once it is sealed.
-    pub fn entry(&self) -> ManifestSegment {
+    pub(crate) fn entry(&self) -> ManifestSegment {
         ManifestSegment {
             id: self.id,
             first_revision: self.first,
@@ -229,12 +229,12 @@ impl Segment {
     }
 
     /// Bytes of the live changes.
-    pub fn live_bytes(&self) -> u64 {
+    pub(crate) fn live_bytes(&self) -> u64 {
         self.liveness.lock().live_bytes
     }
 
     /// The dead changes, if there are any.
-    pub fn dead_changes(&self) -> Option<DeadChanges> {
+    pub(crate) fn dead_changes(&self) -> Option<DeadChanges> {
         let liveness = self.liveness.lock();
         let bits = liveness.dead.words();
         (!bits.is_empty()).then(|| DeadChanges { segment_id: self.id, bits: bits.to_vec() })
@@ -242,7 +242,7 @@ impl Segment {
 
     /// Exports the positions and dead bits of the changes for an index checkpoint, in short pieces. The
     /// reader has to merge the pieces.
-    pub fn changes(&self) -> impl Iterator<Item = SegmentChanges> {
+    pub(crate) fn changes(&self) -> impl Iterator<Item = SegmentChanges> {
         let liveness = self.liveness.lock();
         let first = SegmentChanges {
             segment_id: self.id,
@@ -255,7 +255,7 @@ impl Segment {
 
     /// Restores what [`changes`](Self::changes) returned, for a sealed segment of `len` bytes. Returns false,
     /// and changes nothing, if the data is inconsistent.
-    pub fn restore(&mut self, mut changes: SegmentChanges, len: u64) -> bool {
+    pub(crate) fn restore(&mut self, mut changes: SegmentChanges, len: u64) -> bool {
         let dead = BitSet::from_words(std::mem::take(&mut changes.dead));
         let live_bytes = changes.live_bytes;
         let revisions = RevisionIndex::restore(changes, self.file.records_start(), len);
@@ -268,18 +268,18 @@ impl Segment {
         true
     }
 
-    pub fn file_name(&self) -> String {
+    pub(crate) fn file_name(&self) -> String {
         segment_name(self.first, self.id)
     }
 
     /// Whether the `i`th change is a tombstone after main revision `tombstones_after`. The index checkpoint
     /// needs such a tombstone even if it is dead.
-    pub fn is_kept(&self, i: usize, tombstones_after: i64) -> bool {
+    pub(crate) fn is_kept(&self, i: usize, tombstones_after: i64) -> bool {
         self.revisions.tombstone(i) && self.revisions.revision(i).main > tombstones_after
     }
 
     /// Bytes of the dead tombstones after main revision `tombstones_after`.
-    pub fn kept_tombstone_bytes(&self, tombstones_after: i64) -> u64 {
+    pub(crate) fn kept_tombstone_bytes(&self, tombstones_after: i64) -> u64 {
         if self.revisions.last().is_none_or(|last| last.main <= tombstones_after) {
             return 0;
         }
@@ -291,7 +291,7 @@ impl Segment {
 
     /// Returns the sizes of the segment. Dead tombstones after main revision `tombstones_after` count as
     /// live, because rewriting keeps them.
-    pub fn extent(&self, tombstones_after: i64) -> Extent {
+    pub(crate) fn extent(&self, tombstones_after: i64) -> Extent {
         // Count the dead tombstones before the live bytes, so that a tombstone that dies in between is not
         // counted twice.
         let live = self.kept_tombstone_bytes(tombstones_after) + self.live_bytes();
@@ -307,7 +307,7 @@ impl Segment {
     }
 
     /// Checks the invariants.
-    pub fn check(&self) {
+    pub(crate) fn check(&self) {
         let liveness = self.liveness.lock();
         let live_bytes = self.revisions.bytes_without(&liveness.dead);
         assert_eq!(liveness.live_bytes, live_bytes, "{}", self.file.path.display());
@@ -316,7 +316,7 @@ impl Segment {
     }
 
     /// Returns a copy that later changes do not affect.
-    pub fn freeze(&self) -> Segment {
+    pub(crate) fn freeze(&self) -> Segment {
         Segment {
             file: self.file.clone(),
             revisions: self.revisions.clone(),
@@ -479,7 +479,7 @@ impl RecordLocation {
     }
 
     /// Builds the `Change` for a record that was read from this location.
-    pub fn change(&self, record: StoredRecord<'_>) -> Change {
+    pub(crate) fn change(&self, record: StoredRecord<'_>) -> Change {
         Change { rev: self.rev, tombstone: self.tombstone, kv: record.kv, offset: self.bytes.start }
     }
 }
@@ -516,11 +516,11 @@ pub(crate) enum Scanned<'a> {
 
 impl Scanner {
     /// Reads the records from offset `start` to offset `end`.
-    pub fn new(file: Arc<SegmentFile>, start: u64, end: u64) -> Self {
+    pub(crate) fn new(file: Arc<SegmentFile>, start: u64, end: u64) -> Self {
         Scanner { file, window: Vec::new(), window_at: start, at: start, end }
     }
 
-    pub fn next(&mut self) -> Result<Scanned<'_>, DiskError> {
+    pub(crate) fn next(&mut self) -> Result<Scanned<'_>, DiskError> {
         let left = self.end - self.at;
         if left == 0 {
             return Ok(Scanned::End);

@@ -60,18 +60,18 @@ pub(crate) fn has_lease(change: &Change) -> bool {
 
 impl StoreState {
     /// All segments, in revision order.
-    pub fn segments(&self) -> impl DoubleEndedIterator<Item = &Segment> {
+    pub(crate) fn segments(&self) -> impl DoubleEndedIterator<Item = &Segment> {
         self.sealed.iter().map(|segment| &**segment).chain([&self.open])
     }
 
     /// The position just after the last synced batch.
-    pub fn end(&self) -> StorePosition {
+    pub(crate) fn end(&self) -> StorePosition {
         StorePosition { segment_id: self.open.id, offset: self.open.len }
     }
 
     /// Returns the next batches to write to the open segment. The last of them may take the segment beyond
     /// `target` bytes. Returns `None` if everything is written.
-    pub fn next_write(&self, target: u64) -> Option<PendingWrite> {
+    pub(crate) fn next_write(&self, target: u64) -> Option<PendingWrite> {
         let mut end = self.open.len;
         let mut batches = vec![];
         for batch in self.tail.unsynced() {
@@ -87,7 +87,7 @@ impl StoreState {
 
     /// Marks `batch`, the oldest unsynced one, as durable. `keep`: bytes of synced batches to keep in memory
     /// for readers.
-    pub fn mark_synced(&mut self, batch: &SealedBatch, keep: u64) {
+    pub(crate) fn mark_synced(&mut self, batch: &SealedBatch, keep: u64) {
         let start = self.open.len;
         for change in &batch.changes {
             self.open.push(NewChange {
@@ -108,7 +108,7 @@ impl StoreState {
     }
 
     /// Makes `next` the open segment.
-    pub fn seal(&mut self, next: Segment) {
+    pub(crate) fn seal(&mut self, next: Segment) {
         let mut full = std::mem::replace(&mut self.open, next);
         full.revisions.shrink();
         Arc::make_mut(&mut self.sealed).push(Arc::new(full));
@@ -116,7 +116,7 @@ impl StoreState {
 
     /// Replaces a range of sealed segments by the one that their live records were copied to, or by nothing.
     /// Returns the live bytes before and after.
-    pub fn replace(&mut self, range: Range<usize>, output: Option<Segment>) -> [u64; 2] {
+    pub(crate) fn replace(&mut self, range: Range<usize>, output: Option<Segment>) -> [u64; 2] {
         let dead = self.rewriting.take().map_or(vec![], |rewriting| rewriting.dead);
         for (rev, output) in dead.into_iter().zip(output.iter().cycle()) {
             output.mark_dead(rev);
@@ -127,7 +127,7 @@ impl StoreState {
     }
 
     /// Marks a change as dropped by the key index. Returns how many bytes this makes dead.
-    pub fn mark_dead(&mut self, rev: Revision) -> u64 {
+    pub(crate) fn mark_dead(&mut self, rev: Revision) -> u64 {
         if let Some(rewriting) =
             self.rewriting.as_mut().filter(|rewriting| rewriting.mains.contains(&rev.main))
         {
@@ -145,7 +145,7 @@ impl StoreState {
     ///
     /// # Panics
     /// If one is violated.
-    pub fn check(&self) {
+    pub(crate) fn check(&self) {
         let mut all = self.segments().peekable();
         while let Some(segment) = all.next() {
             segment.check();

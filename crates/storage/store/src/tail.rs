@@ -50,7 +50,7 @@ impl Recent {
 }
 
 impl Tail {
-    pub fn push(&mut self, batch: SealedBatch) {
+    pub(crate) fn push(&mut self, batch: SealedBatch) {
         let before = self.batches.back().map_or(Revision::default(), |recent| recent.last);
         let last = batch.changes.last().map_or(before, |change| change.rev);
         assert!(batch.changes.first().is_none_or(|change| before < change.rev), "revisions ascend");
@@ -58,30 +58,30 @@ impl Tail {
         self.batches.push_back(Recent { batch: Arc::new(batch), last });
     }
 
-    pub fn unsynced_bytes(&self) -> u64 {
+    pub(crate) fn unsynced_bytes(&self) -> u64 {
         self.unsynced_bytes
     }
 
     /// Bytes of the live changes in unsynced batches.
-    pub fn unsynced_live_bytes(&self) -> u64 {
+    pub(crate) fn unsynced_live_bytes(&self) -> u64 {
         let changes = self.unsynced().flat_map(|batch| &batch.changes);
         let live = changes.filter(|change| !self.dead.contains(&change.rev));
         live.map(|change| u64::from(change.len())).sum()
     }
 
     /// The batches to write next, oldest first.
-    pub fn unsynced(&self) -> impl Iterator<Item = &Arc<SealedBatch>> {
+    pub(crate) fn unsynced(&self) -> impl Iterator<Item = &Arc<SealedBatch>> {
         self.batches.range(self.synced..).map(|recent| &recent.batch)
     }
 
     /// Dead changes in unsynced batches.
-    pub fn dead(&self) -> &BTreeSet<Revision> {
+    pub(crate) fn dead(&self) -> &BTreeSet<Revision> {
         &self.dead
     }
 
     /// Marks the oldest unsynced batch as synced, and removes old synced batches until they take at most
     /// `keep` bytes of memory. Returns the revisions in the batch that are already dead.
-    pub fn mark_synced(&mut self, keep: u64) -> BTreeSet<Revision> {
+    pub(crate) fn mark_synced(&mut self, keep: u64) -> BTreeSet<Revision> {
         let Some(Recent { batch, last }) = self.batches.get(self.synced) else {
             return BTreeSet::new();
         };
@@ -101,7 +101,7 @@ impl Tail {
     }
 
     /// Returns the change at `rev`, if it is in memory.
-    pub fn find(&self, rev: Revision) -> Option<&Change> {
+    pub(crate) fn find(&self, rev: Revision) -> Option<&Change> {
         if rev < self.dropped_before {
             return None;
         }
@@ -119,12 +119,12 @@ impl Tail {
     }
 
     /// The first revision in memory. All later ones are in memory, too.
-    pub fn first(&self) -> Option<Revision> {
+    pub(crate) fn first(&self) -> Option<Revision> {
         self.batches.iter().find_map(|recent| recent.batch.changes.first()).map(|change| change.rev)
     }
 
     /// The changes from `rev` on.
-    pub fn changes_from(&self, rev: Revision) -> impl Iterator<Item = &Change> {
+    pub(crate) fn changes_from(&self, rev: Revision) -> impl Iterator<Item = &Change> {
         let at = self.batches.partition_point(|recent| recent.last < rev);
         let changes = self.batches.range(at..).flat_map(|recent| &recent.batch.changes);
         changes.skip_while(move |change| change.rev < rev)
@@ -132,7 +132,7 @@ impl Tail {
 
     /// Marks a change as dropped by the key index, if it is in an unsynced batch. Returns how many bytes this
     /// makes dead.
-    pub fn mark_dead(&mut self, rev: Revision) -> u64 {
+    pub(crate) fn mark_dead(&mut self, rev: Revision) -> u64 {
         let at = self.batches.partition_point(|recent| recent.last < rev);
         let Some(change) = (at >= self.synced).then(|| self.find(rev)).flatten() else {
             return 0;

@@ -50,7 +50,7 @@ struct Current {
 
 impl Verification {
     /// Starts with the segments that the index checkpoint describes, or from which it has changes.
-    pub fn new(state: &StoreState, coverage: &IndexCoverage) -> Verification {
+    pub(crate) fn new(state: &StoreState, coverage: &IndexCoverage) -> Verification {
         let all = state.segments();
         let covered =
             all.filter(|segment| coverage.segments.contains(&segment.id) || coverage.has(segment.first));

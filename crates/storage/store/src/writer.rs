@@ -80,7 +80,7 @@ pub(crate) struct Staged {
 
 impl Writer {
     /// Writes and syncs everything that was appended. Seals the open segment whenever it is full.
-    pub fn sync(&mut self, store: &Store) -> Result<(), SyncError> {
+    pub(crate) fn sync(&mut self, store: &Store) -> Result<(), SyncError> {
         let target_min = match store.state.read().tail.unsynced_bytes() {
             ..BUSY_SYNC_BYTES => 0,
             _ => BUSY_SEGMENT_BYTES.min(store.options.segment_bytes_max),
@@ -118,7 +118,7 @@ impl Writer {
     }
 
     /// Seals the open segment and starts the next one.
-    pub fn seal(&mut self, store: &Store) -> Result<(), SyncError> {
+    pub(crate) fn seal(&mut self, store: &Store) -> Result<(), SyncError> {
         let (full, first) = {
             let state = store.state.read();
             (state.open.entry(), state.synced.revision + 1)
@@ -139,7 +139,7 @@ impl Writer {
     }
 
     /// Syncs, and writes a state checkpoint of everything.
-    pub fn close(&mut self, store: &Store) -> Result<(), SyncError> {
+    pub(crate) fn close(&mut self, store: &Store) -> Result<(), SyncError> {
         self.sync(store)?;
         let end = store.state.read().end();
         if self.checkpoint == Some(end) {
@@ -149,7 +149,7 @@ impl Writer {
     }
 
     /// Returns the names of all files of the store.
-    pub fn file_names(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn file_names(&self) -> impl Iterator<Item = String> {
         let Manifest { segments, state_checkpoint, dead_checkpoint, index_checkpoint, .. } = &self.manifest;
         let checkpoints =
             [state_checkpoint, dead_checkpoint, index_checkpoint].into_iter().filter(|name| !name.is_empty());
@@ -159,13 +159,13 @@ impl Writer {
         segments.chain(checkpoints.cloned()).chain(job).chain(index_job)
     }
 
-    pub fn edit(&mut self, store: &Store, edit: Edit) -> Result<(), SyncError> {
+    pub(crate) fn edit(&mut self, store: &Store, edit: Edit) -> Result<(), SyncError> {
         let staged = self.stage(store, edit).map_err(SyncError::retryable)?;
         self.publish(store, staged)
     }
 
     /// Writes everything that an edit needs before it takes effect. After an error the store is unchanged.
-    pub fn stage(&self, store: &Store, edit: Edit) -> Result<Staged, DiskError> {
+    pub(crate) fn stage(&self, store: &Store, edit: Edit) -> Result<Staged, DiskError> {
         let (disk, dir) = (&*store.disk, &store.dir);
         let Edit { mut manifest, state, dead } = edit;
         let commit = store.state.read().synced.clone();
@@ -197,7 +197,7 @@ impl Writer {
     }
 
     /// Puts a staged edit into effect.
-    pub fn publish(&mut self, store: &Store, staged: Staged) -> Result<(), SyncError> {
+    pub(crate) fn publish(&mut self, store: &Store, staged: Staged) -> Result<(), SyncError> {
         Manifest::publish(&*store.disk, &store.dir, &*staged.file).map_err(SyncError::Disk)?;
         self.manifest = staged.manifest;
         if let Some((position, bytes)) = staged.state {

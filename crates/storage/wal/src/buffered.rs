@@ -20,16 +20,16 @@ pub(crate) struct BufferedFile<'a> {
 }
 
 impl<'a> BufferedFile<'a> {
-    pub fn new(file: &'a dyn File) -> io::Result<Self> {
+    pub(crate) fn new(file: &'a dyn File) -> io::Result<Self> {
         Ok(BufferedFile { file, len: file.len()?, buffer: Vec::new(), start: 0 })
     }
 
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.len
     }
 
     /// Returns at least `min_len` bytes of the file from offset `at`, or fewer if the file ends first.
-    pub fn get(&mut self, at: u64, min_len: u64) -> io::Result<&[u8]> {
+    pub(crate) fn get(&mut self, at: u64, min_len: u64) -> io::Result<&[u8]> {
         let left = self.len.saturating_sub(at);
         let end = self.start + self.buffer.len() as u64;
         if at < self.start || end.saturating_sub(at) < min_len.min(left) {
@@ -46,7 +46,7 @@ impl<'a> BufferedFile<'a> {
     }
 
     /// Whether a range of the file contains only zeros. The range may reach past the end of the file.
-    pub fn is_zero(&mut self, mut range: Range<u64>) -> io::Result<bool> {
+    pub(crate) fn is_zero(&mut self, mut range: Range<u64>) -> io::Result<bool> {
         loop {
             let some = self.get(range.start, 1)?;
             let wanted = usize::try_from(range.end.saturating_sub(range.start)).unwrap_or(usize::MAX);

@@ -15,7 +15,7 @@ pub struct DataLimit<'a> {
 }
 
 impl DataLimit<'static> {
-    pub const NONE: Self = DataLimit { bytes: usize::MAX, can_drop: &|_| false };
+    pub(crate) const NONE: Self = DataLimit { bytes: usize::MAX, can_drop: &|_| false };
 }
 
 pub(crate) struct Entries<'a> {
@@ -30,19 +30,19 @@ pub(crate) struct Entries<'a> {
 }
 
 impl<'a> Entries<'a> {
-    pub fn new(limit: DataLimit<'a>) -> Self {
+    pub(crate) fn new(limit: DataLimit<'a>) -> Self {
         Entries { limit, all: Vec::new(), recent: 0, recent_bytes: 0, dropped: 0 }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.all.len()
     }
 
-    pub fn last(&self) -> Option<&Entry> {
+    pub(crate) fn last(&self) -> Option<&Entry> {
         self.all.last()
     }
 
-    pub fn push(&mut self, entry: Entry) {
+    pub(crate) fn push(&mut self, entry: Entry) {
         self.recent_bytes += data_bytes(&entry);
         self.all.push(entry);
         while self.recent_bytes > self.limit.bytes {
@@ -57,7 +57,7 @@ impl<'a> Entries<'a> {
     }
 
     /// Keeps the first `len` entries. `len` must not exceed the number of entries.
-    pub fn truncate(&mut self, len: usize) {
+    pub(crate) fn truncate(&mut self, len: usize) {
         let removed = &self.all[len.max(self.recent)..];
         self.recent_bytes -= removed.iter().map(data_bytes).sum::<usize>();
         self.recent = self.recent.min(len);
@@ -66,7 +66,7 @@ impl<'a> Entries<'a> {
     }
 
     /// Returns the entries, and the index after which all of them have their data.
-    pub fn finish(self) -> (Vec<Entry>, Index) {
+    pub(crate) fn finish(self) -> (Vec<Entry>, Index) {
         (self.all, self.dropped)
     }
 }

@@ -52,7 +52,7 @@ pub(crate) struct Record<'a> {
 impl Record<'_> {
     /// Verifies the record's checksum and returns it. `before` is the running checksum of all earlier
     /// records.
-    pub fn verify(&self, before: u32) -> Result<u32, Damage> {
+    pub(crate) fn verify(&self, before: u32) -> Result<u32, Damage> {
         let computed = match self.kind {
             WalRecordType::Checksum => before,
             _ => crc32c::crc32c_append(before, self.data),
@@ -212,7 +212,7 @@ pub(crate) struct Encoder {
 impl Encoder {
     /// Appends a record whose data is the concatenation of `parts`. Without parts, the record has no data
     /// field.
-    pub fn push(&mut self, kind: WalRecordType, parts: &[&[u8]]) {
+    pub(crate) fn push(&mut self, kind: WalRecordType, parts: &[&[u8]]) {
         if kind != WalRecordType::Checksum {
             self.crc = parts.iter().fold(self.crc, |crc, part| crc32c::crc32c_append(crc, part));
         }
@@ -236,7 +236,7 @@ impl Encoder {
 
     /// Appends a sync mark, which shows recovery that everything before it was synced. `offset` is the
     /// position of the buffer in the file.
-    pub fn push_sync_mark(&mut self, offset: u64) {
+    pub(crate) fn push_sync_mark(&mut self, offset: u64) {
         let own = offset + self.bytes.len() as u64;
         self.push(WalRecordType::Checksum, &[&sync_mark_data(own)]);
     }

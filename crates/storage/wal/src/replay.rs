@@ -72,7 +72,7 @@ pub(crate) struct Orphans {
 }
 
 impl<'a> Replayer<'a> {
-    pub fn new(start: &walpb::Snapshot, limit: DataLimit<'a>) -> Self {
+    pub(crate) fn new(start: &walpb::Snapshot, limit: DataLimit<'a>) -> Self {
         Replayer {
             start: start.clone(),
             replay: Replay::default(),
@@ -85,7 +85,7 @@ impl<'a> Replayer<'a> {
         }
     }
 
-    pub fn apply(&mut self, record: &Record<'_>, position: RecordBoundary) -> Result<(), Damage> {
+    pub(crate) fn apply(&mut self, record: &Record<'_>, position: RecordBoundary) -> Result<(), Damage> {
         if let Some(Orphans { index, .. }) = self.orphans {
             return match record.kind {
                 WalRecordType::Entry => entry(record.data).map(drop),
@@ -150,14 +150,14 @@ impl<'a> Replayer<'a> {
     }
 
     /// Checks that the log has all committed entries. Call this after the last record.
-    pub fn check(&self) -> Result<(), Damage> {
+    pub(crate) fn check(&self) -> Result<(), Damage> {
         let commit = self.replay.hard_state.commit;
         let last = self.entries.last().map_or(self.start.index, |entry| entry.index);
         if commit > last { Err(Damage::Commit { commit, last }) } else { Ok(()) }
     }
 
     /// Returns the result, and the index after which all entries have their data.
-    pub fn finish(self) -> (Replay, Index) {
+    pub(crate) fn finish(self) -> (Replay, Index) {
         let (entries, dropped) = self.entries.finish();
         (Replay { entries, ..self.replay }, dropped)
     }
@@ -171,7 +171,7 @@ pub(crate) struct Snapshots {
 }
 
 impl Snapshots {
-    pub fn apply(&mut self, record: &Record<'_>) -> Result<(), Damage> {
+    pub(crate) fn apply(&mut self, record: &Record<'_>) -> Result<(), Damage> {
         match record.kind {
             WalRecordType::Snapshot => self.found.push(snapshot(record.data)?),
             WalRecordType::HardState => self.commit = hard_state(record.data)?.commit,
@@ -182,7 +182,7 @@ impl Snapshots {
 
     /// Returns the snapshots that a member may start from. A snapshot above the commit index is left out,
     /// because the write that recorded it was cut short before its hard state.
-    pub fn usable(mut self) -> Vec<walpb::Snapshot> {
+    pub(crate) fn usable(mut self) -> Vec<walpb::Snapshot> {
         self.found.retain(|snapshot| snapshot.index <= self.commit);
         self.found
     }

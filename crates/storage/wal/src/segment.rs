@@ -28,7 +28,7 @@ pub(crate) struct Name {
 }
 
 impl Name {
-    pub fn parse(file: &str) -> Option<Name> {
+    pub(crate) fn parse(file: &str) -> Option<Name> {
         let (sequence, first) = file.strip_suffix(".wal")?.split_once('-')?;
         let number = |hex: &str| match hex.len() {
             16 => u64::from_str_radix(hex, 16).ok(),
@@ -40,11 +40,11 @@ impl Name {
 
     /// The segment's initial checksum, if it is known without the previous segment: 0 for the first segment
     /// of a log.
-    pub fn initial_crc(&self) -> Option<u32> {
+    pub(crate) fn initial_crc(&self) -> Option<u32> {
         (self.sequence == 0).then_some(0)
     }
 
-    pub fn file_name(&self) -> String {
+    pub(crate) fn file_name(&self) -> String {
         format!("{:016x}-{:016x}.wal", self.sequence, self.first)
     }
 }

@@ -18,7 +18,7 @@ pub use line::{Line, Style, display_width, escape, pad, pad_left};
 pub use screen::FullScreen;
 
 /// Columns and rows to assume if the terminal does not report its size.
-pub const SIZE_DEFAULT: (usize, usize) = (80, 24);
+const SIZE_DEFAULT: (usize, usize) = (80, 24);
 
 /// Keeps the terminal in raw mode until dropped: each key is delivered at once, is not echoed, and raises no
 /// signal.

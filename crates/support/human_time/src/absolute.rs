@@ -13,7 +13,7 @@ const WEEKDAYS: &str = "monday tuesday wednesday thursday friday saturday sunday
 const ADD_OFFSET: &str = "add the offset, such as +08:00, or UTC";
 
 /// Parses an absolute time into seconds since 1970.
-pub fn parse(text: &str, now: i64, zone: &Zone) -> Result<i64, String> {
+pub(crate) fn parse(text: &str, now: i64, zone: &Zone) -> Result<i64, String> {
     match unix_time(text) {
         Some(secs) => Ok(secs),
         None => TimeParts::parse(text).ok_or(FORMS)?.resolve(now, zone),
@@ -33,7 +33,7 @@ fn unix_time(text: &str) -> Option<i64> {
 }
 
 #[derive(Default)]
-pub struct TimeParts<'a> {
+pub(crate) struct TimeParts<'a> {
     /// The day of the week, where 0 is Monday.
     weekday: Option<i8>,
     year: Option<i16>,
@@ -50,7 +50,7 @@ pub struct TimeParts<'a> {
 }
 
 impl<'a> TimeParts<'a> {
-    pub fn parse(text: &'a str) -> Option<Self> {
+    pub(crate) fn parse(text: &'a str) -> Option<Self> {
         let text = text.strip_prefix('[').and_then(|it| it.strip_suffix(']')).unwrap_or(text);
         let mut parts = TimeParts::default();
         // Skip the monotonic clock reading (`m=+0.123`) that Go appends when it prints a time.

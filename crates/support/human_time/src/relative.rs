@@ -16,7 +16,7 @@ const UNITS: [(&[&str], f64); 6] = [
 ];
 
 /// Returns how long ago the time is, or `None` if `text` is not a relative time.
-pub fn parse(text: &str) -> Option<Duration> {
+pub(crate) fn parse(text: &str) -> Option<Duration> {
     let text = text.trim().to_ascii_lowercase();
     if text == "now" {
         return Some(Duration::ZERO);

@@ -14,7 +14,7 @@ use std::ops::RangeInclusive;
 
 /// The maximum number of marks: enough for three days with a write in every second, in 6 MB. Beyond that, the
 /// oldest mark is dropped.
-pub const MARKS_MAX: usize = 1 << 18;
+const MARKS_MAX: usize = 1 << 18;
 
 /// At the start of this second, the cluster was at this revision and log index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

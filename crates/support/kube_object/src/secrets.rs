@@ -20,7 +20,7 @@ const MASKED_MAPS: [&str; 3] = ["/data", "/stringData", "/metadata/annotations"]
 
 /// Masks the values of a Secret, and marks those that differ from the `earlier` version. Objects of other
 /// kinds are left unchanged.
-pub fn mask(object: &mut Value, earlier: Option<&Value>) {
+pub(crate) fn mask(object: &mut Value, earlier: Option<&Value>) {
     if object["kind"] != "Secret" {
         return;
     }

@@ -16,7 +16,7 @@ use serde::Serialize;
 
 /// Prefixes the `Debug` output of a [`json`] value, so that the formatter inserts it unquoted. Neither JSON
 /// nor any ordinary `Debug` output begins with this control character.
-pub const JSON_MARK: char = '\u{1e}';
+pub(crate) const JSON_MARK: char = '\u{1e}';
 
 /// Marks a value that is to be logged as JSON.
 pub fn json<T: Serialize + ?Sized>(value: &T) -> tracing::field::DebugValue<Json<'_, T>> {

@@ -12,12 +12,12 @@ use std::path::Path;
 use crate::severity::Severity;
 
 /// Socket on which the journal listens.
-pub const SOCKET: &str = "/run/systemd/journal/socket";
+pub(crate) const SOCKET: &str = "/run/systemd/journal/socket";
 
-pub struct Journal(UnixDatagram);
+pub(crate) struct Journal(UnixDatagram);
 
 impl Journal {
-    pub fn connect(socket: &Path) -> io::Result<Self> {
+    pub(crate) fn connect(socket: &Path) -> io::Result<Self> {
         let journal = UnixDatagram::unbound()?;
         journal.connect(socket)?;
         // Logging must not wait for the journal.
@@ -25,7 +25,7 @@ impl Journal {
         Ok(Journal(journal))
     }
 
-    pub fn send(&self, severity: Severity, line: &str) -> io::Result<()> {
+    pub(crate) fn send(&self, severity: Severity, line: &str) -> io::Result<()> {
         let mut datagram = Vec::new();
         field(&mut datagram, "PRIORITY", priority(severity));
         field(&mut datagram, "SYSLOG_IDENTIFIER", "etcd");

@@ -13,7 +13,7 @@ use crate::rotation::{Rotated, Rotation, open_to_append};
 use crate::severity::Severity;
 
 /// Permissions of a new log file, before the umask.
-pub const LOG_MODE: u32 = 0o666;
+pub(crate) const LOG_MODE: u32 = 0o666;
 
 /// An output, as `--log-outputs` or `--audit-log` names it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,7 +107,7 @@ impl Destination {
     }
 
     /// Path of the file, if it is rotated.
-    pub fn rotated_file(&self) -> Option<PathBuf> {
+    pub(crate) fn rotated_file(&self) -> Option<PathBuf> {
         match self {
             Destination::Rotated(path, _) => Some(path.into()),
             _ => None,
@@ -184,7 +184,7 @@ fn may_write(path: &Path, creates_directories: bool) -> io::Result<()> {
 }
 
 /// An open output.
-pub enum Output {
+pub(crate) enum Output {
     Stream(Box<dyn Write + Send>),
     File(File),
     Rotated(Rotated),
@@ -215,7 +215,7 @@ impl Output {
         Ok(())
     }
 
-    pub fn write_line(&mut self, severity: Severity, line: &str) -> io::Result<()> {
+    pub(crate) fn write_line(&mut self, severity: Severity, line: &str) -> io::Result<()> {
         match self {
             Output::Stream(stream) => stream.write_all(line.as_bytes()),
             Output::File(file) => file.write_all(line.as_bytes()),

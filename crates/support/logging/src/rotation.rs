@@ -102,7 +102,7 @@ impl Rotation {
     }
 
     /// Logs a warning for each unknown key.
-    pub fn advise(&self) {
+    pub(crate) fn advise(&self) {
         for key in &self.unknown {
             warn!(key, "unknown key in --log-rotation-config-json is ignored; known keys are {KEYS}");
         }
@@ -118,7 +118,7 @@ impl Rotation {
 }
 
 /// A log file that is rotated.
-pub struct Rotated {
+pub(crate) struct Rotated {
     path: PathBuf,
     rotation: Rotation,
     max_bytes: u64,
@@ -131,7 +131,7 @@ pub struct Rotated {
 
 impl Rotated {
     /// Opens the file at `path`, and creates it and its directory if needed.
-    pub fn open(path: PathBuf, rotation: Rotation) -> io::Result<Self> {
+    pub(crate) fn open(path: PathBuf, rotation: Rotation) -> io::Result<Self> {
         let made = DirBuilder::new().recursive(true).mode(0o755).create(directory(&path));
         made.map_err(|error| match error.kind() {
             ErrorKind::AlreadyExists => rustix::io::Errno::NOTDIR.into(),
@@ -155,12 +155,12 @@ impl Rotated {
         })
     }
 
-    pub fn file(&self) -> &File {
+    pub(crate) fn file(&self) -> &File {
         &self.file
     }
 
     /// Writes a line, to a new file if the current one would get too long.
-    pub fn write_line(&mut self, line: &[u8]) -> io::Result<()> {
+    pub(crate) fn write_line(&mut self, line: &[u8]) -> io::Result<()> {
         if self.length > 0 && self.length + line.len() as u64 > self.max_bytes {
             // Reset the length even if the rotation fails, so that the next attempt waits for another
             // `max_bytes` of output.
@@ -204,7 +204,7 @@ impl Rotated {
     }
 }
 
-pub fn open_to_append(path: &Path, mode: u32) -> io::Result<File> {
+pub(crate) fn open_to_append(path: &Path, mode: u32) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).mode(mode).open(path)
 }
 

@@ -5,7 +5,7 @@ use tracing::level_filters::LevelFilter;
 
 /// The severity of a line. `tracing` has no levels above error, so it uses `ERROR` for the last three too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Severity {
+pub(crate) enum Severity {
     Debug,
     Info,
     Warn,
@@ -16,7 +16,7 @@ pub enum Severity {
 }
 
 impl Severity {
-    pub const NAMES: [(&'static str, Severity); 7] = [
+    pub(crate) const NAMES: [(&'static str, Severity); 7] = [
         ("debug", Severity::Debug),
         ("info", Severity::Info),
         ("warn", Severity::Warn),
@@ -26,7 +26,7 @@ impl Severity {
         ("fatal", Severity::Fatal),
     ];
 
-    pub fn parse(name: &str) -> Option<Self> {
+    pub(crate) fn parse(name: &str) -> Option<Self> {
         if name.eq_ignore_ascii_case("warning") {
             return Some(Severity::Warn);
         }
@@ -35,11 +35,11 @@ impl Severity {
             .find_map(|(known, severity)| name.eq_ignore_ascii_case(known).then_some(severity))
     }
 
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         Self::NAMES[self as usize].0
     }
 
-    pub fn of(level: &Level) -> Self {
+    pub(crate) fn of(level: &Level) -> Self {
         match *level {
             Level::ERROR => Severity::Error,
             Level::WARN => Severity::Warn,
@@ -48,7 +48,7 @@ impl Severity {
         }
     }
 
-    pub fn filter(self) -> LevelFilter {
+    pub(crate) fn filter(self) -> LevelFilter {
         match self {
             Severity::Debug => LevelFilter::DEBUG,
             Severity::Info => LevelFilter::INFO,

@@ -5,7 +5,6 @@
 
 mod eager;
 mod periodic;
-mod sockets;
 
 use std::future::poll_fn;
 use std::pin::Pin;

@@ -26,7 +26,7 @@ const METRICS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// State of a member as its process and metrics show it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Role {
+pub(crate) enum Role {
     /// The process runs, but has not responded yet.
     #[default]
     Starting,
@@ -41,7 +41,7 @@ pub enum Role {
 }
 
 #[derive(Debug, Default)]
-pub struct DemoMember {
+pub(crate) struct DemoMember {
     child: Option<Child>,
     is_to_start: bool,
     /// Whether the member's data is to be deleted before its next start.
@@ -63,7 +63,7 @@ pub struct DemoMember {
 
 /// All members. Dropping the cluster kills their processes.
 #[derive(Debug)]
-pub struct Cluster {
+pub(crate) struct Cluster {
     plan: DemoPlan,
     relays: Relays,
     members: Vec<DemoMember>,
@@ -72,7 +72,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// The processes are not started here, but by the first [`Cluster::poll_members`].
-    pub fn new(mut plan: DemoPlan) -> Self {
+    pub(crate) fn new(mut plan: DemoPlan) -> Self {
         let listeners = mem::take(&mut plan.listeners);
         Self {
             relays: Relays::open(&plan.planned_members, listeners),
@@ -82,22 +82,22 @@ impl Cluster {
         }
     }
 
-    pub fn members(&self) -> &[DemoMember] {
+    pub(crate) fn members(&self) -> &[DemoMember] {
         &self.members
     }
 
-    pub fn plan(&self) -> &DemoPlan {
+    pub(crate) fn plan(&self) -> &DemoPlan {
         &self.plan
     }
 
     /// Returns and clears the pending messages for the user. They describe events that the members' states do
     /// not show.
-    pub fn take_news(&mut self) -> Vec<String> {
+    pub(crate) fn take_news(&mut self) -> Vec<String> {
         mem::take(&mut self.news)
     }
 
     /// Calls [`Cluster::reap`], then updates the state of each member from its metrics.
-    pub async fn poll_members(&mut self) -> Result<(), String> {
+    pub(crate) async fn poll_members(&mut self) -> Result<(), String> {
         self.reap()?;
         let responses = tasks::join_all(self.plan.planned_members.iter().map(request_metrics)).await;
         for (member, response) in self.members.iter_mut().zip(responses) {
@@ -111,7 +111,7 @@ impl Cluster {
     }
 
     /// Notices processes that have ended, and starts those that should run.
-    pub fn reap(&mut self) -> Result<(), String> {
+    pub(crate) fn reap(&mut self) -> Result<(), String> {
         (0..self.members.len()).try_for_each(|number| self.reap_one(number))
     }
 
@@ -148,7 +148,7 @@ impl Cluster {
     }
 
     /// Carries out a command on the member with this number, which counts from 1.
-    pub fn carry_out(&mut self, verb: Verb, number: usize) -> Result<(), String> {
+    pub(crate) fn carry_out(&mut self, verb: Verb, number: usize) -> Result<(), String> {
         let others = (1..).zip(&self.members).filter(|(at, it)| *at != number && it.has_leader());
         let (count, name) = (self.members.len(), &self.plan.planned_members[number - 1].name);
         let is_replaceable = others.count() > count / 2;
@@ -214,7 +214,7 @@ impl DemoMember {
     }
 
     /// Whether the member knows a leader and has not been signaled to end.
-    pub fn has_leader(&self) -> bool {
+    pub(crate) fn has_leader(&self) -> bool {
         matches!(self.role, Role::Leader | Role::Follower) && !self.is_to_end
     }
 

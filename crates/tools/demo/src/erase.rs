@@ -17,7 +17,7 @@ const ALL: &str = "\0";
 /// reaches the archive within a second.
 const ATTEMPTS_MAX: usize = 400;
 
-pub async fn erase_and_restore(client: Client, report: impl Fn(String)) -> Result<(), Error> {
+pub(crate) async fn erase_and_restore(client: Client, report: impl Fn(String)) -> Result<(), Error> {
     let mut revision = 0;
     for name in ["a", "b", "c"] {
         revision = client.put(put(name, "precious".into())).await?.header.unwrap_or_default().revision;

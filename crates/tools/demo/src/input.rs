@@ -11,7 +11,7 @@ const COMMANDS_MAX: usize = 16;
 
 /// An action on a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verb {
+pub(crate) enum Verb {
     /// Kills the process, as a power failure does.
     Kill,
     /// Stops the process gracefully, as a service manager does.
@@ -40,7 +40,7 @@ impl Verb {
         })
     }
 
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Verb::Kill => "kill",
             Verb::Stop => "stop",
@@ -53,7 +53,7 @@ impl Verb {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Command {
+pub(crate) enum Command {
     /// An action on the member with this number, which counts from 1.
     Member(Verb, usize),
     /// Fills the store up to its quota, and then frees the space again.
@@ -86,7 +86,7 @@ impl Command {
 
 /// Input from the user.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Input {
+pub(crate) enum Input {
     Command(Command),
     /// A verb that still needs the number of a member. `None` if Esc has cancelled it.
     PendingVerb(Option<Verb>),
@@ -121,7 +121,7 @@ impl Input {
 }
 
 /// Starts a thread that reads commands: single keys on a terminal, otherwise lines until the input ends.
-pub fn read_input(is_terminal: bool, members: usize) -> Receiver<Input> {
+pub(crate) fn read_input(is_terminal: bool, members: usize) -> Receiver<Input> {
     let (sender, receiver) = channel(COMMANDS_MAX);
     thread::spawn(
         move || {

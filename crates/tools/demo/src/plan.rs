@@ -14,7 +14,7 @@ use thiserror::Error;
 use tls::{IssueError, NewCertificate};
 
 /// The maximum number of members, so that a single digit key can select each.
-pub const MEMBERS_MAX: usize = 9;
+pub(crate) const MEMBERS_MAX: usize = 9;
 
 /// The client ports of the three members in etcd's examples. A member's peer port is its client port + 1, and
 /// its metrics port is + 2.
@@ -41,7 +41,7 @@ const DIRECTORY_PREFIX: &str = "etcd-demo-";
 const LOCK_FILE: &str = "alive";
 
 #[derive(Debug, Error)]
-pub enum PlanError {
+pub(crate) enum PlanError {
     #[error("cannot write to {}: {error}; set TMPDIR to another directory", directory.display())]
     Directory { directory: PathBuf, error: io::Error },
     #[error("cannot find free ports: {0}")]
@@ -52,7 +52,7 @@ pub enum PlanError {
 
 /// Name and ports of a member.
 #[derive(Debug)]
-pub struct PlannedMember {
+pub(crate) struct PlannedMember {
     pub name: String,
     /// Port for clients.
     pub client: u16,
@@ -65,7 +65,7 @@ pub struct PlannedMember {
 }
 
 #[derive(Debug)]
-pub struct DemoPlan {
+pub(crate) struct DemoPlan {
     /// Directory for data, logs and certificates.
     pub directory: TempDir,
     _lock: File,
@@ -78,7 +78,7 @@ pub struct DemoPlan {
 
 impl DemoPlan {
     /// Chooses the ports, and creates the directory and the certificates.
-    pub fn new(members: usize, tls: bool) -> Result<Self, PlanError> {
+    pub(crate) fn new(members: usize, tls: bool) -> Result<Self, PlanError> {
         let parent = std::env::temp_dir();
         let failed = |error| PlanError::Directory { directory: parent.clone(), error };
         let directory = TempDir::with_prefix_in(DIRECTORY_PREFIX, &parent).map_err(failed)?;
@@ -98,22 +98,22 @@ impl DemoPlan {
     }
 
     /// Returns the client URL of a member.
-    pub fn endpoint(&self, member: &PlannedMember) -> String {
+    pub(crate) fn endpoint(&self, member: &PlannedMember) -> String {
         self.url(member.client)
     }
 
     /// Path of a member's log file.
-    pub fn log(&self, member: &PlannedMember) -> PathBuf {
+    pub(crate) fn log(&self, member: &PlannedMember) -> PathBuf {
         self.directory.path().join(format!("{}.log", member.name))
     }
 
     /// Directory of a member's data.
-    pub fn data_dir(&self, member: &PlannedMember) -> PathBuf {
+    pub(crate) fn data_dir(&self, member: &PlannedMember) -> PathBuf {
         self.directory.path().join(&member.name)
     }
 
     /// The directory of the archive. A member that starts as a new cluster needs it to be empty.
-    pub fn archive_dir(&self) -> PathBuf {
+    pub(crate) fn archive_dir(&self) -> PathBuf {
         self.directory.path().join("archive")
     }
 
@@ -126,12 +126,12 @@ impl DemoPlan {
     }
 
     /// Path of the CA certificate that clients need.
-    pub fn ca_path(&self) -> PathBuf {
+    pub(crate) fn ca_path(&self) -> PathBuf {
         self.directory.path().join("ca.crt")
     }
 
     /// Shell commands that make etcdctl use this cluster.
-    pub fn exports(&self) -> Vec<String> {
+    pub(crate) fn exports(&self) -> Vec<String> {
         let endpoints: Vec<_> = self.planned_members.iter().map(|member| self.endpoint(member)).collect();
         let mut exports = vec![format!("export ETCDCTL_ENDPOINTS={}", endpoints.join(","))];
         if self.tls {
@@ -142,7 +142,7 @@ impl DemoPlan {
     }
 
     /// Command-line flags of a member.
-    pub fn flags(&self, member: &PlannedMember) -> Vec<String> {
+    pub(crate) fn flags(&self, member: &PlannedMember) -> Vec<String> {
         let cluster = self
             .planned_members
             .iter()
@@ -193,7 +193,7 @@ fn lock_directory(directory: &Path) -> io::Result<File> {
 }
 
 /// Removes the directories that killed demos of this user have left behind. Returns their paths.
-pub fn remove_leftovers(parent: &Path) -> Vec<PathBuf> {
+pub(crate) fn remove_leftovers(parent: &Path) -> Vec<PathBuf> {
     let named = fs::read_dir(parent)
         .into_iter()
         .flatten()

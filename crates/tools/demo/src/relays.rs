@@ -60,14 +60,14 @@ struct Relay {
 
 /// The relays of all members.
 #[derive(Clone, Debug)]
-pub struct Relays {
+pub(crate) struct Relays {
     state: Arc<watch::Sender<State>>,
 }
 
 impl Relays {
     /// Starts a relay for each member on its listener. It accepts connections only while the member has a
     /// process.
-    pub fn open(planned_members: &[PlannedMember], listeners: Vec<std::net::TcpListener>) -> Self {
+    pub(crate) fn open(planned_members: &[PlannedMember], listeners: Vec<std::net::TcpListener>) -> Self {
         let relays = Self {
             state: Arc::new(watch::Sender::new(State {
                 cut: BTreeSet::new(),
@@ -82,12 +82,12 @@ impl Relays {
     }
 
     /// Records that a member has a new process, or none.
-    pub fn set_process(&self, member: usize, process: Option<u32>) {
+    pub(crate) fn set_process(&self, member: usize, process: Option<u32>) {
         self.state.send_modify(|state| state.processes[member] = process);
     }
 
     /// Cuts a member off, or connects it again. Returns whether it is cut off now.
-    pub fn toggle(&self, member: usize) -> bool {
+    pub(crate) fn toggle(&self, member: usize) -> bool {
         let mut is_cut = false;
         self.state.send_modify(|state| is_cut = !state.cut.remove(&member) && state.cut.insert(member));
         is_cut

@@ -19,7 +19,7 @@ const CLEAR: &str = "\x1b[2J\x1b[H";
 const CLEAR_BELOW: &str = "\x1b[J";
 
 #[derive(Debug)]
-pub struct Screen {
+pub(crate) struct Screen {
     /// Keeps the terminal in raw mode. `None` if the demo prints plain lines instead of the table.
     raw_mode: Option<RawMode>,
     has_color: bool,
@@ -38,7 +38,7 @@ pub struct Screen {
 
 impl Screen {
     /// Creates the screen, and prints the instructions for connecting to the cluster.
-    pub fn new(plan: &DemoPlan, is_terminal: bool) -> Self {
+    pub(crate) fn new(plan: &DemoPlan, is_terminal: bool) -> Self {
         let members = plan.planned_members.len();
         let raw_mode = is_terminal.then(RawMode::enable).and_then(Result::ok);
         let mut screen = Self {
@@ -60,17 +60,17 @@ impl Screen {
     }
 
     /// Whether the output is a terminal, on which single keys are read.
-    pub fn is_terminal(&self) -> bool {
+    pub(crate) fn is_terminal(&self) -> bool {
         self.raw_mode.is_some()
     }
 
     /// Whether the output is closed.
-    pub fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.is_closed
     }
 
     /// Shows a message: below the table on a terminal, otherwise as a printed line.
-    pub fn add_news(&mut self, text: &str) {
+    pub(crate) fn add_news(&mut self, text: &str) {
         if !self.is_terminal() {
             return self.write(&format!("{text}\n"));
         }
@@ -81,18 +81,18 @@ impl Screen {
     }
 
     /// Sets the verb that still needs a member's number, for the prompt.
-    pub fn set_pending_verb(&mut self, pending_verb: Option<Verb>) {
+    pub(crate) fn set_pending_verb(&mut self, pending_verb: Option<Verb>) {
         self.pending_verb = pending_verb;
     }
 
     /// Clears the terminal and starts again, because a resize has moved the text.
-    pub fn redraw(&mut self) {
+    pub(crate) fn redraw(&mut self) {
         self.write(&format!("{CLEAR}{}", self.head));
         self.drawn.clear();
     }
 
     /// Shows the current state of the cluster.
-    pub fn show(&mut self, cluster: &mut Cluster) {
+    pub(crate) fn show(&mut self, cluster: &mut Cluster) {
         for line in self.changes(cluster).into_iter().chain(cluster.take_news()) {
             self.add_news(&line);
         }

@@ -6,17 +6,17 @@ use std::process::Child;
 use std::thread;
 
 /// The delay for a slow disk. An SSD takes a millisecond or less, and an idle hard disk about ten.
-pub const SLOW_DISK_MS: u32 = 200;
+pub(crate) const SLOW_DISK_MS: u32 = 200;
 
 /// Sets the delay of a member's disk.
-pub fn set(member: &mut Child, delay_ms: u32) {
+pub(crate) fn set(member: &mut Child, delay_ms: u32) {
     // If this fails, the process has ended.
     let _ = member.stdin.as_mut().map(|input| writeln!(input, "{delay_ms}"));
 }
 
 /// Called in the member's process. Starts a thread that reads delays from standard input and applies them to
 /// the disk.
-pub fn obey() {
+pub(crate) fn obey() {
     thread::spawn(|| {
         for line in stdin().lock().lines().map_while(Result::ok) {
             if let Ok(delay_ms) = line.parse() {

@@ -25,12 +25,12 @@ const PREFIX: &str = "demo/";
 const FILL_BYTES: usize = 1 << 20;
 
 /// Pause between two writes.
-pub const PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const PAUSE: Duration = Duration::from_millis(50);
 /// The timeout of a call. It leaves time for an election, which takes about a second.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
-pub struct Writer {
+pub(crate) struct Writer {
     config: Config,
     news: Sender<String>,
     constant: Option<JoinHandle<()>>,
@@ -39,7 +39,7 @@ pub struct Writer {
 
 impl Writer {
     /// Creates the writer, and a receiver for its messages to the user.
-    pub fn new(plan: &DemoPlan) -> (Self, Receiver<String>) {
+    pub(crate) fn new(plan: &DemoPlan) -> (Self, Receiver<String>) {
         let (news, receiver) = channel(UNREAD_NEWS_MAX);
         let endpoints = plan.planned_members.iter().map(|member| plan.endpoint(member));
         let config = Config {
@@ -54,7 +54,7 @@ impl Writer {
     }
 
     /// Starts or stops the task that writes constantly.
-    pub fn write_constantly(&mut self, is_on: bool) {
+    pub(crate) fn write_constantly(&mut self, is_on: bool) {
         if !is_on {
             self.constant.take().inspect(JoinHandle::abort);
         } else if self.constant.is_none() {
@@ -68,13 +68,13 @@ impl Writer {
     }
 
     /// Starts a job that fills the store up to its quota, and then frees the space again.
-    pub fn fill(&mut self) {
+    pub(crate) fn fill(&mut self) {
         let (config, news) = (self.config.clone(), self.news.clone());
         self.begin("fill the store", async move { fill(config, &news).await });
     }
 
     /// Deletes all keys, and gets them back from the archive.
-    pub fn erase(&mut self) {
+    pub(crate) fn erase(&mut self) {
         let (config, news) = (self.config.clone(), self.news.clone());
         let report = move |text| drop(news.try_send(text));
         self.begin("get the keys back", async move {
@@ -139,7 +139,7 @@ async fn fill(config: Config, news: &Sender<String>) -> Result<(), Error> {
     Ok(())
 }
 
-pub fn put(name: &str, value: Vec<u8>) -> PutRequest {
+pub(crate) fn put(name: &str, value: Vec<u8>) -> PutRequest {
     PutRequest { key: format!("{PREFIX}{name}").into(), value: value.into(), ..PutRequest::default() }
 }
 

@@ -3,6 +3,8 @@
 //! [`arguments`] defines the command line, and [`output`] prints the results. The work itself is done by the
 //! crates `snapshot_db`, for single files, and `data_dir`, for whole directories.
 
+#![allow(unreachable_pub, reason = "a binary exports nothing")]
+
 mod archive;
 mod arguments;
 mod backup;

@@ -18,20 +18,20 @@ static CONNECTIONS: Limit =
 /// The wait after `accept` has failed, which means that the process has run out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-pub struct Acceptor {
+pub(crate) struct Acceptor {
     listener: TcpListener,
     permits: Arc<Semaphore>,
 }
 
 impl Acceptor {
-    pub fn new(listener: TcpListener) -> Self {
+    pub(crate) fn new(listener: TcpListener) -> Self {
         let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         Acceptor { listener, permits }
     }
 
     /// Accepts the next connection. It counts against the limit until its permit is dropped. Returns `None`
     /// only if the semaphore is closed.
-    pub async fn accept(&self) -> Option<(TcpStream, OwnedSemaphorePermit)> {
+    pub(crate) async fn accept(&self) -> Option<(TcpStream, OwnedSemaphorePermit)> {
         if self.permits.available_permits() == 0 {
             CONNECTIONS.reached(None);
         }

@@ -32,7 +32,7 @@ pub struct Discovery {
 
 /// The party that opens the TLS connection to a member, and so verifies its certificate.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum TlsOrigin {
+pub(crate) enum TlsOrigin {
     /// The gRPC proxy. It sends its callers' tokens and data to the hosts in the SRV records, so it must
     /// verify those hosts.
     Proxy,
@@ -42,7 +42,7 @@ pub enum TlsOrigin {
 }
 
 /// Looks up the endpoints. Unless `is_insecure` is set, they are validated.
-pub async fn discover(discovery: &Discovery, origin: TlsOrigin) -> Result<Vec<Target>, ProxyError> {
+pub(crate) async fn discover(discovery: &Discovery, origin: TlsOrigin) -> Result<Vec<Target>, ProxyError> {
     let Discovery { domain, service_name, .. } = discovery;
     let found = srv::members(&Dns::system(), domain, service_name).await?;
     info!("srv-server" = domain, endpoints = urls(&found), "discovered cluster from SRV");
@@ -96,7 +96,7 @@ fn urls(targets: &[Target]) -> String {
 }
 
 /// Listens at `host:port`, with the socket that `bind` returns.
-pub async fn listen<T, F>(address: &str, bind: impl FnOnce(SocketAddr) -> F) -> Result<T, ProxyError>
+pub(crate) async fn listen<T, F>(address: &str, bind: impl FnOnce(SocketAddr) -> F) -> Result<T, ProxyError>
 where
     F: Future<Output = io::Result<T>>,
 {
@@ -110,7 +110,7 @@ where
 }
 
 /// Refuses targets that are the listener itself: connections to them would be forwarded forever.
-pub async fn refuse_loops(listen: &str, targets: &[Target]) -> Result<(), ProxyError> {
+pub(crate) async fn refuse_loops(listen: &str, targets: &[Target]) -> Result<(), ProxyError> {
     let (host, port) =
         dialer::split_host_port(listen).ok_or_else(|| ProxyError::Endpoint(listen.to_owned()))?;
     let own = addresses(host, port).await?;

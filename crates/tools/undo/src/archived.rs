@@ -9,9 +9,9 @@ use crate::state::SourceIds;
 use crate::{ArchiveLocation, Error, Moment, Selection};
 
 /// At most this many messages are read ahead of their consumer.
-pub const QUEUED_MAX: usize = 2;
+pub(crate) const QUEUED_MAX: usize = 2;
 
-pub struct Archived {
+pub(crate) struct Archived {
     messages: Messages,
     is_complete: bool,
     /// The IDs are known only if the archive is read directly.
@@ -28,7 +28,7 @@ enum Messages {
 
 /// Returns the request for the changes up to a moment. With `since_revision` 0, the response is only sure to
 /// contain the state at that moment, not all earlier changes.
-pub fn request(selection: &Selection, until: Moment, since_revision: i64) -> ArchiveReadRequest {
+pub(crate) fn request(selection: &Selection, until: Moment, since_revision: i64) -> ArchiveReadRequest {
     let (revision, secs) = match until {
         Moment::Latest => (0, 0),
         Moment::Revision(revision) => (revision, 0),
@@ -46,7 +46,10 @@ pub fn request(selection: &Selection, until: Moment, since_revision: i64) -> Arc
 
 impl Archived {
     /// Returns `None` if no member has an archive.
-    pub async fn of_cluster(client: &Client, request: &ArchiveReadRequest) -> Result<Option<Self>, Error> {
+    pub(crate) async fn of_cluster(
+        client: &Client,
+        request: &ArchiveReadRequest,
+    ) -> Result<Option<Self>, Error> {
         let stream = ArchiveStream::open(client, request).await?;
         Ok(stream.map(|stream| Archived {
             messages: Messages::Member(Box::new(stream)),
@@ -56,7 +59,7 @@ impl Archived {
         }))
     }
 
-    pub async fn at(location: &ArchiveLocation, request: ArchiveReadRequest) -> Result<Self, Error> {
+    pub(crate) async fn at(location: &ArchiveLocation, request: ArchiveReadRequest) -> Result<Self, Error> {
         let location = location.clone();
         tasks::run_blocking(move || Archived::start(location, request)).await?
     }
@@ -85,7 +88,7 @@ impl Archived {
     /// Returns the next message. The stream ends with `None` only after the final message, which has the
     /// revision of the moment. An earlier end is an error, because it would look like a state in which the
     /// other keys don't exist.
-    pub async fn next(&mut self) -> Result<Option<ArchiveReadResponse>, Error> {
+    pub(crate) async fn next(&mut self) -> Result<Option<ArchiveReadResponse>, Error> {
         let message = match &mut self.messages {
             Messages::Member(stream) => stream.next().await?,
             Messages::Bucket(receiver) => receiver.recv().await.transpose()?,

@@ -10,7 +10,7 @@ use crate::{spool, temporary};
 /// Beyond this size, the changes are kept in a temporary file.
 const MEMORY_BYTES_MAX: usize = 8 << 20;
 
-pub struct Backlog {
+pub(crate) struct Backlog {
     file: SpooledTempFile,
     /// The revision of each change, its offset in the file, and whether it is a deletion.
     entries: Vec<(i64, u64, bool)>,
@@ -28,7 +28,7 @@ impl Default for Backlog {
 }
 
 impl Backlog {
-    pub fn push(&mut self, kv: &KeyValue, is_deletion: bool) -> io::Result<()> {
+    pub(crate) fn push(&mut self, kv: &KeyValue, is_deletion: bool) -> io::Result<()> {
         let record = spool::record(kv);
         self.entries.push((kv.mod_revision, self.bytes, is_deletion));
         self.bytes += record.len() as u64;
@@ -37,7 +37,7 @@ impl Backlog {
 
     /// Yields the changes in the order of their revisions. Those of one revision stay in the order in which
     /// they arrived.
-    pub fn into_changes(mut self) -> impl Iterator<Item = io::Result<(KeyValue, bool)>> {
+    pub(crate) fn into_changes(mut self) -> impl Iterator<Item = io::Result<(KeyValue, bool)>> {
         self.entries.sort_unstable();
         self.entries.into_iter().map(move |(_, offset, is_deletion)| {
             self.file.seek(SeekFrom::Start(offset))?;

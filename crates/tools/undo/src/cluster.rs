@@ -17,7 +17,11 @@ use crate::{Error, KeyState, Moment, Selection, Source};
 
 /// Checks that a revision can be read, without fetching any keys. Revision 0 is the current one. Returns the
 /// header of the response.
-pub async fn probe(client: &Client, selection: &Selection, revision: i64) -> Result<ResponseHeader, Error> {
+pub(crate) async fn probe(
+    client: &Client,
+    selection: &Selection,
+    revision: i64,
+) -> Result<ResponseHeader, Error> {
     let request =
         RangeRequest { key: selection.key.clone(), revision, count_only: true, ..Default::default() };
     match client.range(request).await {
@@ -27,12 +31,12 @@ pub async fn probe(client: &Client, selection: &Selection, revision: i64) -> Res
 }
 
 /// The key as it is now.
-pub async fn current(client: &Client, key: Bytes) -> Result<Option<KeyValue>, Error> {
+pub(crate) async fn current(client: &Client, key: Bytes) -> Result<Option<KeyValue>, Error> {
     Ok(client.range(Selection::range(key, "").request()).await?.kvs.pop())
 }
 
 /// Passes each selected key, as it is now, to `take`.
-pub async fn each_key(
+pub(crate) async fn each_key(
     client: &Client,
     selection: &Selection,
     mut take: impl FnMut(KeyValue),
@@ -45,12 +49,12 @@ pub async fn each_key(
     Ok(())
 }
 
-pub fn mark(mark: &v1::Mark) -> Mark {
+pub(crate) fn mark(mark: &v1::Mark) -> Mark {
     Mark { secs: mark.secs, revision: mark.revision, index: 0 }
 }
 
 /// Returns the times of revisions that one member knows, or `None` if it records none.
-pub async fn times(member: &Client) -> Result<Option<Timeline>, Error> {
+pub(crate) async fn times(member: &Client) -> Result<Option<Timeline>, Error> {
     match member.times(TimesRequest::default()).await {
         Err(error) if has_code(&error, Code::Unimplemented) => Ok(None),
         response => Ok(Some(response?.marks.iter().map(mark).collect())),
@@ -58,7 +62,7 @@ pub async fn times(member: &Client) -> Result<Option<Timeline>, Error> {
 }
 
 /// The revision at the start of a second, from the first member that knows it.
-pub async fn revision_at(client: &Client, secs: i64) -> Result<i64, Error> {
+pub(crate) async fn revision_at(client: &Client, secs: i64) -> Result<i64, Error> {
     let mut members = Members::of(client);
     let mut failure = None;
     while let Some(member) = members.next().await {
@@ -76,14 +80,14 @@ pub async fn revision_at(client: &Client, secs: i64) -> Result<i64, Error> {
 }
 
 /// A call of `Archive.Read` that a member has accepted.
-pub struct ArchiveStream {
+pub(crate) struct ArchiveStream {
     first: Option<ArchiveReadResponse>,
     rest: Answers<ArchiveReadRequest, ArchiveReadResponse>,
 }
 
 impl ArchiveStream {
     /// Returns `None` if no member has an archive.
-    pub async fn open(client: &Client, request: &ArchiveReadRequest) -> Result<Option<Self>, Error> {
+    pub(crate) async fn open(client: &Client, request: &ArchiveReadRequest) -> Result<Option<Self>, Error> {
         let mut members = Members::of(client);
         let mut failure = None;
         while let Some(member) = members.next().await {
@@ -102,7 +106,7 @@ impl ArchiveStream {
         failure.map_or(Ok(None), |error| Err(error.into()))
     }
 
-    pub async fn next(&mut self) -> Result<Option<ArchiveReadResponse>, Error> {
+    pub(crate) async fn next(&mut self) -> Result<Option<ArchiveReadResponse>, Error> {
         match self.first.take() {
             Some(first) => Ok(Some(first)),
             None => Ok(self.rest.next().await.transpose()?),

@@ -98,6 +98,6 @@ macro_rules! from_errors {
 from_errors!(archive::Error => Archive, mvcc::RangeError => Read, prost::DecodeError => Read, tasks::Stopped => Read);
 
 /// Whether the server has responded with this error of etcd's.
-pub fn is_kind(error: &client::Error, kind: ErrorKind) -> bool {
+pub(crate) fn is_kind(error: &client::Error, kind: ErrorKind) -> bool {
     error.kind() == Some(kind)
 }

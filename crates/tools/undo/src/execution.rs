@@ -32,17 +32,17 @@ const ROUND_PAUSE: Duration = Duration::from_secs(2);
 
 /// The maximum size of a transaction. It is halved when the cluster refuses one as too large.
 #[derive(Clone, Copy)]
-pub struct Limits {
+pub(crate) struct Limits {
     steps: usize,
     bytes: usize,
 }
 
 impl Limits {
     /// These limits are within the defaults of `--max-txn-ops` and `--max-request-bytes`.
-    pub const DEFAULT: Limits = Limits { steps: 128, bytes: 1 << 20 };
+    pub(crate) const DEFAULT: Limits = Limits { steps: 128, bytes: 1 << 20 };
 
     /// Whether a transaction of this size may be sent. A single step is always tried, however large it is.
-    pub fn admit(self, steps: usize, bytes: usize) -> bool {
+    pub(crate) fn admit(self, steps: usize, bytes: usize) -> bool {
         steps <= 1 || (steps <= self.steps && bytes <= self.bytes)
     }
 }

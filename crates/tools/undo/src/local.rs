@@ -31,7 +31,7 @@ use crate::state::SourceIds;
 use crate::{Error, Moment, Selection, cluster, temporary};
 
 /// A backup or a data directory at one of its revisions.
-pub struct Copy {
+pub(crate) struct Copy {
     pub mvcc: Arc<Mvcc>,
     pub revision: i64,
     pub ids: SourceIds,
@@ -39,7 +39,7 @@ pub struct Copy {
     pub warning: Option<String>,
 }
 
-pub async fn open_path(path: &Path, moment: Moment) -> Result<Copy, Error> {
+pub(crate) async fn open_path(path: &Path, moment: Moment) -> Result<Copy, Error> {
     match path.metadata() {
         Ok(found) if found.is_file() || found.is_dir() => {}
         Ok(_) => return Err(Error::Path(format!("{} is not a regular file", path.display()))),
@@ -65,7 +65,7 @@ pub async fn open_path(path: &Path, moment: Moment) -> Result<Copy, Error> {
 }
 
 /// The times in a data directory. Backups have none.
-pub fn times(path: &Path) -> Option<Timeline> {
+pub(crate) fn times(path: &Path) -> Option<Timeline> {
     let store = match RestoreSource::at(path) {
         RestoreSource::Member(member) => member.join("kv"),
         RestoreSource::Store(store) => store,
@@ -115,7 +115,7 @@ fn unreadable(path: &Path, error: ImportError) -> Error {
 
 /// Returns the selected keys as they are after the last of the archived changes, and the last mark before
 /// that.
-pub async fn load(
+pub(crate) async fn load(
     archived: &mut Archived,
     selection: &Selection,
 ) -> Result<(Arc<Mvcc>, Option<Mark>), Error> {
@@ -172,7 +172,7 @@ fn private_directory() -> io::Result<TempDir> {
 }
 
 /// Responds to a request as a server would.
-pub fn range(mvcc: &Arc<Mvcc>, request: RangeRequest) -> Result<RangeResponse, Error> {
+pub(crate) fn range(mvcc: &Arc<Mvcc>, request: RangeRequest) -> Result<RangeResponse, Error> {
     let result = mvcc.range(&state_machine::range_options(&request), Wait::Yes)?;
     Ok(RangeResponse {
         header: Some(header(result.revision)),
@@ -183,6 +183,6 @@ pub fn range(mvcc: &Arc<Mvcc>, request: RangeRequest) -> Result<RangeResponse, E
 }
 
 /// Returns a header for a response that was computed locally, and so has only a revision.
-pub fn header(revision: i64) -> ResponseHeader {
+pub(crate) fn header(revision: i64) -> ResponseHeader {
     ResponseHeader { revision, ..Default::default() }
 }

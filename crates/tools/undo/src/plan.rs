@@ -79,7 +79,7 @@ pub(crate) struct Header {
 }
 
 impl Header {
-    pub fn new(
+    pub(crate) fn new(
         statement: Statement,
         present: &ResponseHeader,
         selection: &Selection,
@@ -97,11 +97,11 @@ impl Header {
         }
     }
 
-    pub fn allows(&self, allow: Allow) -> bool {
+    pub(crate) fn allows(&self, allow: Allow) -> bool {
         self.allowed.iter().any(|name| name == allow.name())
     }
 
-    pub fn overrides(&self, reason: Reason) -> bool {
+    pub(crate) fn overrides(&self, reason: Reason) -> bool {
         reason.overridden_by().is_some_and(|allow| self.allows(allow))
     }
 }
@@ -170,7 +170,7 @@ pub(crate) struct Builder<'a> {
 }
 
 impl<'a> Builder<'a> {
-    pub fn new(client: &'a Client, header: Header) -> Result<Self, Error> {
+    pub(crate) fn new(client: &'a Client, header: Header) -> Result<Self, Error> {
         Ok(Builder {
             client,
             steps: Writer::new()?,
@@ -187,13 +187,13 @@ impl<'a> Builder<'a> {
 
     /// Adds a step, unless its key has the wanted content already. A reason that the caller has set takes
     /// precedence over those found here.
-    pub async fn add(&mut self, step: Step) -> Result<(), Error> {
+    pub(crate) async fn add(&mut self, step: Step) -> Result<(), Error> {
         let number = self.steps.len() + self.objects.len();
         self.add_numbered(step, number, None).await
     }
 
     /// Like [`add`](Self::add), for a step of a saved plan. `last_reason` applies if no other one does.
-    pub async fn add_numbered(
+    pub(crate) async fn add_numbered(
         &mut self,
         mut step: Step,
         number: u64,
@@ -262,7 +262,7 @@ impl<'a> Builder<'a> {
         Ok(has_ended)
     }
 
-    pub async fn finish(mut self) -> Result<(UndoPlan, Review), Error> {
+    pub(crate) async fn finish(mut self) -> Result<(UndoPlan, Review), Error> {
         let (mut objects, mut dependents, mut round) = (self.objects.finish()?.start, HashSet::new(), 0);
         for place in self.order.into_sorted() {
             (objects.offset, round) = (place.offset, place.round);

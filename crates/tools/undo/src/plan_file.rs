@@ -220,7 +220,7 @@ pub(crate) struct SavedFile {
 impl SavedFile {
     /// Opens the journal for further entries. A torn last entry is removed, because no entry after it could
     /// be read.
-    pub fn reopen(&self) -> Result<PlanFile, Error> {
+    pub(crate) fn reopen(&self) -> Result<PlanFile, Error> {
         let open = || -> io::Result<File> {
             let file = OpenOptions::new().append(true).open(&self.path)?;
             // If the length has changed, another process has continued the plan since it was read, so nothing

@@ -16,7 +16,7 @@ use crate::{Diff, Error, KeyState, Moment, Selection, Source, cluster};
 /// At most this many pages of the cluster, about 2,000 keys, are compared with the source.
 const CLUSTER_PAGES_MAX: usize = 6;
 
-pub enum Provenance {
+pub(crate) enum Provenance {
     /// The cluster had the same keys at the source's revision.
     ThisCluster,
     /// The archive records that this cluster was restored from the source's history. That history may have
@@ -32,7 +32,7 @@ pub enum Provenance {
 
 impl Provenance {
     /// `header` must come from a current response of the cluster.
-    pub async fn of(
+    pub(crate) async fn of(
         source: &KeyState,
         client: &Client,
         header: &ResponseHeader,
@@ -82,7 +82,7 @@ impl Provenance {
     }
 
     /// The error for a source with this name, unless it can be used without a flag.
-    pub fn refusal(&self, name: &str) -> Option<Error> {
+    pub(crate) fn refusal(&self, name: &str) -> Option<Error> {
         Some(Error::OtherCluster(match self {
             Provenance::ThisCluster | Provenance::Parent | Provenance::Unconfirmed => return None,
             Provenance::OtherIds(why) => format!("{name} may be of another cluster: {why}"),
@@ -90,7 +90,7 @@ impl Provenance {
         }))
     }
 
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         match self {
             Provenance::ThisCluster => "which is of this cluster".into(),
             Provenance::Parent => "from which this cluster was restored".into(),

@@ -11,7 +11,7 @@ use crate::{Alternative, Error, KeyState, Moment, Note, Selection, Source, UndoP
 
 /// Fails if a bound may be a stray word, and the plan writes a key that neither bound names. Returns a note
 /// if the end of the range names existing keys, because the range excludes them.
-pub async fn check(
+pub(crate) async fn check(
     plan: &UndoPlan,
     source: &Source,
     target: &KeyState,

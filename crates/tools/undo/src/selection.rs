@@ -78,7 +78,7 @@ impl Selection {
         Selection { filter: Some(Filter::Namespace(namespace)), ..all }
     }
 
-    pub fn contains(&self, key: &[u8]) -> bool {
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
         KeyRange::from_wire(self.key.clone(), self.range_end.clone()).contains(key)
             && match &self.filter {
                 None => true,

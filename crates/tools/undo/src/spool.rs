@@ -29,24 +29,24 @@ struct StepRecord {
 }
 
 /// Writes to a temporary file that has no name.
-pub struct Writer {
+pub(crate) struct Writer {
     file: BufWriter<File>,
     steps: u64,
     bytes: u64,
 }
 
 impl Writer {
-    pub fn new() -> io::Result<Self> {
+    pub(crate) fn new() -> io::Result<Self> {
         let file = BufWriter::new(tempfile::tempfile_in(temporary::directory())?);
         Ok(Writer { file, steps: 0, bytes: 0 })
     }
 
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.steps
     }
 
     /// Returns the offset of the step.
-    pub fn push(&mut self, step: &Step) -> io::Result<u64> {
+    pub(crate) fn push(&mut self, step: &Step) -> io::Result<u64> {
         let record = record(&StepRecord {
             number: step.number,
             round: step.round,
@@ -61,25 +61,25 @@ impl Writer {
         self.file.write_all(&record).map(|()| offset)
     }
 
-    pub fn finish(self) -> io::Result<Spool> {
+    pub(crate) fn finish(self) -> io::Result<Spool> {
         Ok(Spool { start: FileCursor::start(Arc::new(self.file.into_inner()?)), steps: self.steps })
     }
 }
 
 #[derive(Clone)]
-pub struct Spool {
+pub(crate) struct Spool {
     pub start: FileCursor,
     pub steps: u64,
 }
 
 impl Spool {
-    pub fn into_steps(self) -> impl Iterator<Item = io::Result<Step>> + Send + Sync {
+    pub(crate) fn into_steps(self) -> impl Iterator<Item = io::Result<Step>> + Send + Sync {
         let mut reader = BufReader::new(self.start);
         (0..self.steps).map(move |_| read_step(&mut reader))
     }
 }
 
-pub fn read_step(reader: &mut impl Read) -> io::Result<Step> {
+pub(crate) fn read_step(reader: &mut impl Read) -> io::Result<Step> {
     let record: StepRecord = read_record(reader)?;
     let reason = |name: String| Reason::parse(&name).ok_or_else(damaged);
     Ok(Step {
@@ -94,13 +94,13 @@ pub fn read_step(reader: &mut impl Read) -> io::Result<Step> {
 }
 
 /// Encodes a record: the length of the message, its checksum, and then the message.
-pub fn record(message: &impl Message) -> Vec<u8> {
+pub(crate) fn record(message: &impl Message) -> Vec<u8> {
     let body = message.encode_to_vec();
     [&(body.len() as u32).to_le_bytes()[..], &crc32c::crc32c(&body).to_le_bytes(), &body].concat()
 }
 
 /// The kind of the error is `UnexpectedEof` if the file ends before the record does.
-pub fn read_record<M: Message + Default>(reader: &mut impl Read) -> io::Result<M> {
+pub(crate) fn read_record<M: Message + Default>(reader: &mut impl Read) -> io::Result<M> {
     let (mut length, mut crc, mut body) = ([0; 4], [0; 4], Vec::new());
     reader.read_exact(&mut length)?;
     reader.read_exact(&mut crc)?;
@@ -117,7 +117,7 @@ pub fn read_record<M: Message + Default>(reader: &mut impl Read) -> io::Result<M
 /// Whether a crash can have left these last bytes of a file: nothing, zeros, or the start of one record. A
 /// record with a damaged length also reaches beyond the end of the file. It is recognized because its
 /// checksum fits a shorter body, or because whole records follow it.
-pub fn is_torn(tail: &[u8], body_bytes_max: usize) -> bool {
+pub(crate) fn is_torn(tail: &[u8], body_bytes_max: usize) -> bool {
     let Some((length, crc, rest)) = split_record(tail) else {
         return true;
     };
@@ -138,19 +138,19 @@ fn split_record(bytes: &[u8]) -> Option<(usize, u32, &[u8])> {
     Some((u32::from_le_bytes(*length) as usize, u32::from_le_bytes(*crc), rest))
 }
 
-pub fn damaged() -> io::Error {
+pub(crate) fn damaged() -> io::Error {
     io::Error::new(ErrorKind::InvalidData, "it is damaged")
 }
 
 /// Reads a file independently of its other readers.
 #[derive(Clone)]
-pub struct FileCursor {
+pub(crate) struct FileCursor {
     file: Arc<File>,
     pub offset: u64,
 }
 
 impl FileCursor {
-    pub fn start(file: Arc<File>) -> Self {
+    pub(crate) fn start(file: Arc<File>) -> Self {
         FileCursor { file, offset: 0 }
     }
 }

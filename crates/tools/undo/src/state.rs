@@ -54,7 +54,7 @@ enum Keys {
 
 /// The IDs in a source.
 #[derive(Clone, Default)]
-pub struct SourceIds {
+pub(crate) struct SourceIds {
     /// The cluster ID, if the source is a data directory with its log, or an archive that is read directly.
     pub cluster_id: Option<u64>,
     /// The voters in a backup or a data directory.

@@ -25,7 +25,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Dropping it closes its connections.
-pub struct ApiServer {
+pub(crate) struct ApiServer {
     caches: Vec<Arc<Cache>>,
     tasks: JoinSet<Result<(), Failure>>,
 }
@@ -39,7 +39,7 @@ struct Cache {
 
 impl ApiServer {
     /// Returns when all watches are created. They begin after `revision`, or after a list if there is none.
-    pub async fn start(
+    pub(crate) async fn start(
         runtime: &Handle,
         tls: &TlsFiles,
         endpoint: &str,
@@ -70,7 +70,7 @@ impl ApiServer {
     }
 
     /// Waits until each watch has delivered the last write of its resource.
-    pub async fn catch_up(&mut self, objects: &Objects) -> Result<(), Failure> {
+    pub(crate) async fn catch_up(&mut self, objects: &Objects) -> Result<(), Failure> {
         let last_write = |cache: &Cache| cache.resource.map_or(0, |resource| objects.last_write(resource));
         self.reach("catch up", CATCH_UP_TIMEOUT, last_write).await
     }

@@ -23,22 +23,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use proto::etcdserverpb::RangeRequest;
 
-pub const PODS_PER_NODE: u64 = 30;
-pub const PODS_PER_DEPLOYMENT: u64 = 50;
-pub const EVENT_TTL_SECS: u64 = 3_600;
-pub const EVENTS_PER_LEASE: u64 = 1_000;
-pub const WATCHES: usize = 56;
-pub const PAGE_KEYS: i64 = 10_000;
+pub(crate) const PODS_PER_NODE: u64 = 30;
+pub(crate) const PODS_PER_DEPLOYMENT: u64 = 50;
+pub(crate) const EVENT_TTL_SECS: u64 = 3_600;
+pub(crate) const EVENTS_PER_LEASE: u64 = 1_000;
+pub(crate) const WATCHES: usize = 56;
+pub(crate) const PAGE_KEYS: i64 = 10_000;
 /// Nodes are added in groups of this size, whose events share a lease.
-pub const GROUP_NODES: u64 = 50;
+pub(crate) const GROUP_NODES: u64 = 50;
 /// The time between two requests of a replacement. It is not recorded, and does not change any rate.
-pub const REQUEST_GAP: Duration = Duration::from_millis(50);
+pub(crate) const REQUEST_GAP: Duration = Duration::from_millis(50);
 const NAMESPACES: u64 = 50;
 /// Each node has one of its pods replaced in this time.
 const REPLACEMENT_SECS: u64 = 500;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Resource {
+pub(crate) enum Resource {
     Lease,
     Node,
     Pod,
@@ -48,10 +48,10 @@ pub enum Resource {
 }
 
 impl Resource {
-    pub const ALL: [Self; 6] =
+    pub(crate) const ALL: [Self; 6] =
         [Self::Lease, Self::Node, Self::Pod, Self::Deployment, Self::ReplicaSet, Self::Event];
 
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Lease => "leases",
             Self::Node => "minions",
@@ -62,7 +62,7 @@ impl Resource {
         }
     }
 
-    pub fn value_len(self) -> usize {
+    pub(crate) fn value_len(self) -> usize {
         match self {
             Self::Lease => 305,
             Self::Node => 2_940,
@@ -74,7 +74,7 @@ impl Resource {
     }
 
     /// The number of objects that a group of nodes has.
-    pub fn per_group(self) -> u64 {
+    pub(crate) fn per_group(self) -> u64 {
         let is_event = |request: &&Request| matches!(request, Request::CreateEvent);
         let events = REPLACEMENT.iter().filter(is_event).count() as u64;
         match self {
@@ -86,7 +86,7 @@ impl Resource {
     }
 
     /// The key of an object. The order of the keys is unrelated to the order of their creation.
-    pub fn key(self, number: u64) -> Bytes {
+    pub(crate) fn key(self, number: u64) -> Bytes {
         let (name, hash) = (self.name(), types::random::nth(0, number));
         let namespace = hash % NAMESPACES;
         Bytes::from(match self {
@@ -98,7 +98,7 @@ impl Resource {
 }
 
 /// A request for all objects of the resource with this name.
-pub fn all_of(name: &str) -> RangeRequest {
+pub(crate) fn all_of(name: &str) -> RangeRequest {
     RangeRequest {
         key: format!("/registry/{name}/").into(),
         range_end: format!("/registry/{name}0").into(),
@@ -108,7 +108,7 @@ pub fn all_of(name: &str) -> RangeRequest {
 
 /// A request of a replacement. Each write is a transaction that compares the mod revision.
 #[derive(Clone, Copy)]
-pub enum Request {
+pub(crate) enum Request {
     /// Creates or updates the pod, with a value of this length.
     WritePod(usize),
     ReadPod,
@@ -121,7 +121,7 @@ pub enum Request {
 }
 
 /// A pod is created, bound and started. Then another is marked for deletion, stopped and deleted.
-pub const REPLACEMENT: [Request; 14] = [
+pub(crate) const REPLACEMENT: [Request; 14] = [
     Request::WritePod(2_200),
     Request::WritePod(2_250),
     Request::CreateEvent,
@@ -140,7 +140,7 @@ pub const REPLACEMENT: [Request; 14] = [
 
 /// What happens again and again.
 #[derive(Clone, Copy)]
-pub enum Activity {
+pub(crate) enum Activity {
     Update(Resource),
     ReplacePod,
     ReadRevision,
@@ -148,7 +148,7 @@ pub enum Activity {
 }
 
 /// Each activity, and how often it begins per second.
-pub fn rates(nodes: u64, api_servers: usize) -> [(Activity, f64); 5] {
+pub(crate) fn rates(nodes: u64, api_servers: usize) -> [(Activity, f64); 5] {
     let (nodes, polls) = (nodes as f64, api_servers as f64 / 60.0);
     [
         (Activity::Update(Resource::Lease), nodes / 10.0),

@@ -35,7 +35,7 @@ const MIN_TTL_SECS: u64 = 30;
 /// Objects that the load creates are numbered from here, apart from those that come with new nodes.
 const FIRST_CREATED: u64 = 1 << 40;
 
-pub struct Objects {
+pub(crate) struct Objects {
     /// By `Resource`.
     collections: Vec<Collection>,
     values: Vec<Bytes>,
@@ -71,7 +71,7 @@ impl Object {
 
 impl Objects {
     /// Fails if the cluster has keys, because the load would compact their history or overwrite them.
-    pub async fn connect(target: &Target) -> Result<Self, Failure> {
+    pub(crate) async fn connect(target: &Target) -> Result<Self, Failure> {
         let mut collections = Vec::new();
         for _ in Resource::ALL {
             collections.push(Collection {
@@ -95,16 +95,16 @@ impl Objects {
         Ok(objects)
     }
 
-    pub fn nodes(&self) -> u64 {
+    pub(crate) fn nodes(&self) -> u64 {
         self.nodes.load(Ordering::Relaxed)
     }
 
-    pub fn last_write(&self, resource: Resource) -> i64 {
+    pub(crate) fn last_write(&self, resource: Resource) -> i64 {
         self.collection(resource).last_write.load(Ordering::Relaxed)
     }
 
     /// The store's revision. Every member has applied the earlier writes when this returns.
-    pub async fn revision(&self) -> Result<i64, Failure> {
+    pub(crate) async fn revision(&self) -> Result<i64, Failure> {
         let mut revision = 0;
         for channel in &self.collection(Resource::Node).channels {
             revision = read(channel.clone(), "/registry".into()).await?;
@@ -112,14 +112,14 @@ impl Objects {
         Ok(revision)
     }
 
-    pub async fn compact(&self, revision: i64) -> Result<(), Failure> {
+    pub(crate) async fn compact(&self, revision: i64) -> Result<(), Failure> {
         let request = CompactionRequest { revision, physical: false };
         KvClient::new(self.channel(Resource::Node)).compact(request).await?;
         Ok(())
     }
 
     /// Adds nodes with all their objects, until there are `nodes`.
-    pub async fn grow(&self, nodes: u64) -> Result<(), Failure> {
+    pub(crate) async fn grow(&self, nodes: u64) -> Result<(), Failure> {
         let groups = self.nodes.swap(nodes, Ordering::Relaxed) / mix::GROUP_NODES..nodes / mix::GROUP_NODES;
         let additions = stream::iter(groups).map(|group| self.add_group(group));
         additions.buffer_unordered(FILL_GROUPS).try_collect().await
@@ -148,7 +148,7 @@ impl Objects {
 
     /// Begins activities at random times until `stop` resolves, and waits for their ends. Returns the
     /// latencies of the writes that were due between `start` and then.
-    pub async fn send_load(
+    pub(crate) async fn send_load(
         self: &Arc<Self>,
         start: Instant,
         mut stop: oneshot::Receiver<()>,

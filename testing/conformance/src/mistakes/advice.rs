@@ -2,7 +2,7 @@
 
 /// The least drastic advice is first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Advice {
+pub(crate) enum Advice {
     /// Start the member again as it is.
     Restart,
     /// Of a store and a database of Go, move aside the one that did not come with the log.
@@ -22,13 +22,13 @@ pub enum Advice {
 }
 
 /// This advice is also about the members of the other lineage, which may not know of the meeting.
-pub const CHOOSE_A_HISTORY: &str = "move their data directories away";
+pub(crate) const CHOOSE_A_HISTORY: &str = "move their data directories away";
 
 /// This advice comes with [`Advice::Restart`].
-pub const LIST_THE_MEMBERS: &str = "list the members that `etcdctl member list` shows";
+pub(crate) const LIST_THE_MEMBERS: &str = "list the members that `etcdctl member list` shows";
 
 /// A cluster of one prints this before it can take other members.
-pub const UPDATE_THE_URL: &str = "new members call the listed URLs";
+pub(crate) const UPDATE_THE_URL: &str = "new members call the listed URLs";
 
 const PHRASES: &[(&str, Advice)] = &[
     ("start the member again", Advice::Restart),
@@ -54,7 +54,7 @@ const PHRASES: &[(&str, Advice)] = &[
     ("to start a new cluster", Advice::BeginEmpty),
 ];
 
-pub fn recognize(text: &str) -> Vec<Advice> {
+pub(crate) fn recognize(text: &str) -> Vec<Advice> {
     let text = text.to_lowercase();
     let printed = PHRASES.iter().filter(|(phrase, _)| text.contains(phrase));
     printed.map(|(_, advice)| *advice).collect()

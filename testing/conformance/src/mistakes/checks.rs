@@ -22,7 +22,7 @@ const SEARCHES: usize = 3;
 
 /// Checks that each disk still has the acknowledged writes that it had. A member can't know whether its copy is
 /// the only one, so it must keep all.
-pub fn check_disks(site: &mut Site) -> Result<(), String> {
+pub(crate) fn check_disks(site: &mut Site) -> Result<(), String> {
     for member in site.members() {
         let mut lost = site[member].found.clone();
 
@@ -52,13 +52,13 @@ pub fn check_disks(site: &mut Site) -> Result<(), String> {
 }
 
 /// Accepts what the operator has removed from a disk.
-pub fn accept_disk(machine: &mut Machine) -> Result<(), String> {
+pub(crate) fn accept_disk(machine: &mut Machine) -> Result<(), String> {
     machine.found = machine.find_writes()?;
     Ok(())
 }
 
 /// Checks that every member of ours serves, or says why not. The sequence continues if one does not.
-pub async fn check_members(site: &mut Site) {
+pub(crate) async fn check_members(site: &mut Site) {
     let ours = site.machines.iter_mut().filter(|it| !it.settings.is_go);
     let results = join_all(ours.map(serves_or_explains)).await;
     for fault in results.into_iter().filter_map(Result::err) {
@@ -92,7 +92,7 @@ async fn serves_or_explains(machine: &mut Machine) -> Result<(), String> {
 
 /// Checks that a client with all endpoints can write and watch, if most members serve as one cluster. It sends
 /// its calls to any member that accepts its connection, and passes over only those that report no leader.
-pub async fn check_endpoints(site: &mut Site) {
+pub(crate) async fn check_endpoints(site: &mut Site) {
     let has_quorum = |site: &Site| {
         let branches: Vec<_> = site.machines.iter().filter_map(Machine::serving).collect();
         let count = |branch| branches.iter().filter(|it| *it == branch).count();
@@ -148,7 +148,7 @@ async fn watch_a_write(machine: &Machine) -> Result<(), tonic::Status> {
 }
 
 /// The reason that `/health` gives on the metrics port. `None` if the member is healthy, or does not respond.
-pub async fn health_problem(machine: &Machine) -> Option<String> {
+pub(crate) async fn health_problem(machine: &Machine) -> Option<String> {
     let request = http::request(machine.ports.at(machine.ports.metrics), "GET", "/health", "");
     let response = timeout(TIMEOUT / 5, request).await.ok()?.ok()?;
     let health: Value = serde_json::from_slice(&response.body).ok()?;

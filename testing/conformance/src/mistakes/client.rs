@@ -29,7 +29,7 @@ const MARK_PREFIX: &str = "branch/mark/";
 const WRITE_PREFIX: &str = "write/";
 
 #[derive(Clone)]
-pub struct Client {
+pub(crate) struct Client {
     pub ledger: Rc<RefCell<Ledger>>,
     pub process: ProcessId,
     pub ports: Ports,
@@ -39,7 +39,7 @@ pub struct Client {
 
 impl Client {
     /// Runs until it is dropped.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let kv = KvClient::new(channel(self.ports.at(self.ports.client)));
         let write = async {
             // The first read tells the ledger which marks the writes need.

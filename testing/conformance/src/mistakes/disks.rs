@@ -21,14 +21,14 @@ const NUMBER_MAX: Number = 1 << 20;
 const ZEROS: &[u8] = &[0; 64 << 10];
 
 /// The value of a write. The padding takes the ends of the repetitions that compression finds around it.
-pub fn value(number: Number) -> Vec<u8> {
+pub(crate) fn value(number: Number) -> Vec<u8> {
     let scrambled = number.wrapping_mul(SCRAMBLE[0]).to_be_bytes();
     let padding = number.wrapping_mul(SCRAMBLE[1]).to_be_bytes();
     [&padding[..4], &[MARKER], &scrambled, &padding[4..]].concat()
 }
 
 /// The writes in all files below a path. A running member may rename a file meanwhile, which is then missed.
-pub fn find_writes(path: &Path) -> Result<Writes, String> {
+pub(crate) fn find_writes(path: &Path) -> Result<Writes, String> {
     let mut writes = Writes::new();
     search(path, &mut writes).map_err(|error| format!("{}: {error}", path.display()))?;
     Ok(writes)
@@ -62,19 +62,19 @@ fn parse_all(mut bytes: &[u8]) -> impl Iterator<Item = Number> {
 }
 
 /// Copies the files of a directory into another, where files with other names stay.
-pub async fn copy(from: &Path, to: &Path) -> Result<(), String> {
+pub(crate) async fn copy(from: &Path, to: &Path) -> Result<(), String> {
     let [from, to] = [from, to].map(|path| path.display().to_string());
     run_on_thread(Path::new("cp"), &["-aT", &from, &to]).await.map(drop)
 }
 
-pub fn log_segments(data_dir: &Path) -> Vec<PathBuf> {
+pub(crate) fn log_segments(data_dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(data_dir.join("member/wal")).into_iter().flatten().flatten();
     let paths = entries.map(|entry| entry.path());
     paths.filter(|path| path.extension() == Some("wal".as_ref())).collect()
 }
 
 /// Flips a bit at the beginning of the raft log in a data directory, if that has one.
-pub fn damage_log(data_dir: &Path) -> Result<(), String> {
+pub(crate) fn damage_log(data_dir: &Path) -> Result<(), String> {
     const OFFSET: u64 = 40;
     let damage = || {
         let first = log_segments(data_dir).into_iter().min();
@@ -87,13 +87,13 @@ pub fn damage_log(data_dir: &Path) -> Result<(), String> {
 }
 
 /// Removes a directory, if it exists.
-pub fn remove(path: &Path) -> Result<(), String> {
+pub(crate) fn remove(path: &Path) -> Result<(), String> {
     ignore_missing(fs::remove_dir_all(path)).map_err(|error| format!("{}: {error}", path.display()))
 }
 
 /// Moves the files of a directory into a new or empty one. A member that has the first directory open keeps its
 /// right to use it.
-pub fn move_content(from: &Path, to: &Path) -> Result<(), String> {
+pub(crate) fn move_content(from: &Path, to: &Path) -> Result<(), String> {
     let move_entry = |entry: io::Result<fs::DirEntry>| {
         let entry = entry?;
         fs::rename(entry.path(), to.join(entry.file_name()))

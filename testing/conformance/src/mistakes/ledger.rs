@@ -12,15 +12,15 @@ use std::time::Duration;
 use super::step::Member;
 
 /// Time for which a witness must have been running. Until lineages meet, each serves its clients.
-pub const MEETING_TIME: Duration = Duration::from_secs(2);
+pub(crate) const MEETING_TIME: Duration = Duration::from_secs(2);
 
 /// Writes and marks are numbered by one counter, so a higher number is a later one.
-pub type Number = u64;
+pub(crate) type Number = u64;
 
-pub type Writes = BTreeSet<Number>;
+pub(crate) type Writes = BTreeSet<Number>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Branch {
+pub(crate) struct Branch {
     /// The first write to the empty store. `None` if there was none yet.
     pub bootstrap: Option<Number>,
     /// One for each time that the lineage went on from a backup, a forced start or an earlier copy.
@@ -29,7 +29,7 @@ pub struct Branch {
 
 /// The known contents of a data directory. It may have more.
 #[derive(Clone, Debug, Default)]
-pub struct Data {
+pub(crate) struct Data {
     pub writes: Writes,
     /// The marks that clients add when they write to a member with this data.
     pub marks: BTreeSet<Number>,
@@ -42,10 +42,10 @@ pub struct Data {
 
 /// One run of a member, from its start to its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ProcessId(usize);
+pub(crate) struct ProcessId(usize);
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Start {
+pub(crate) struct Start {
     pub time: Duration,
     /// Whether the flags list other members.
     pub lists_others: bool,
@@ -78,7 +78,7 @@ struct Write {
 
 /// A linearizable read of all keys.
 #[derive(Debug)]
-pub struct Read {
+pub(crate) struct Read {
     pub process: ProcessId,
     pub begin: Duration,
     pub end: Duration,
@@ -88,7 +88,7 @@ pub struct Read {
 
 /// A reason for which a read may lack an acknowledged write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Excuse {
+pub(crate) enum Excuse {
     /// The operator has ordered a new beginning from data that lacks the write.
     Ordered,
     /// Old copies of data directories may have formed a quorum without the write, or without a write that the
@@ -109,7 +109,7 @@ pub enum Excuse {
 }
 
 #[derive(Debug, Default)]
-pub struct Ledger {
+pub(crate) struct Ledger {
     /// The reads that have had an earlier write.
     pub checked_reads: usize,
     last_number: Number,
@@ -126,12 +126,12 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    pub fn next_number(&mut self) -> Number {
+    pub(crate) fn next_number(&mut self) -> Number {
         self.last_number += 1;
         self.last_number
     }
 
-    pub fn start(&mut self, member: Member, data: Data, start: Start) -> ProcessId {
+    pub(crate) fn start(&mut self, member: Member, data: Data, start: Start) -> ProcessId {
         self.processes.push(Process {
             member,
             data,
@@ -146,34 +146,34 @@ impl Ledger {
     }
 
     /// The data of a process, with all that it has shown since its start.
-    pub fn data(&self, process: ProcessId) -> Data {
+    pub(crate) fn data(&self, process: ProcessId) -> Data {
         let process = &self.processes[process.0];
         let mut data = process.data.clone();
         data.writes.extend(process.shown.keys());
         data
     }
 
-    pub fn marks(&self, process: ProcessId) -> BTreeSet<Number> {
+    pub(crate) fn marks(&self, process: ProcessId) -> BTreeSet<Number> {
         self.processes[process.0].data.marks.clone()
     }
 
     /// Records that a running process may go on with this data, which has arrived in its directory.
-    pub fn offer(&mut self, process: ProcessId, data: &Data) {
+    pub(crate) fn offer(&mut self, process: ProcessId, data: &Data) {
         let own = &mut self.processes[process.0].data;
         own.marks.extend(&data.marks);
         own.is_isolated |= data.is_isolated;
     }
 
-    pub fn last_write(&self, process: ProcessId) -> Option<&(Branch, Duration)> {
+    pub(crate) fn last_write(&self, process: ProcessId) -> Option<&(Branch, Duration)> {
         self.processes[process.0].last_write.as_ref()
     }
 
-    pub fn last_read(&self, process: ProcessId) -> &Writes {
+    pub(crate) fn last_read(&self, process: ProcessId) -> &Writes {
         &self.processes[process.0].last_read
     }
 
     /// Records that the flags no longer name any cluster that exists.
-    pub fn disown(&mut self) {
+    pub(crate) fn disown(&mut self) {
         self.disowned_before = self.next_number();
     }
 
@@ -184,7 +184,7 @@ impl Ledger {
     }
 
     /// The bootstrap of the lineage that this data belongs to, or the last new beginning that was ordered in it.
-    pub fn beginning(&self, data: &Data) -> Option<Number> {
+    pub(crate) fn beginning(&self, data: &Data) -> Option<Number> {
         let last = data.writes.iter().rev().find_map(|number| self.writes.get(number));
         let marks = last.iter().flat_map(|write| &write.branch.marks).chain(&data.marks);
         let orders = marks.copied().filter(|mark| self.orders.contains_key(mark));
@@ -192,14 +192,14 @@ impl Ledger {
     }
 
     /// Records that the operator orders a new beginning from this data.
-    pub fn order(&mut self, data: &mut Data) {
+    pub(crate) fn order(&mut self, data: &mut Data) {
         let mark = self.next_number();
         data.marks.insert(mark);
         self.orders.insert(mark, data.writes.clone());
     }
 
     /// Records that a member gets data which may be outdated. `others` is the data of all other members.
-    pub fn put_back(&mut self, data: &mut Data, others: &[Data]) {
+    pub(crate) fn put_back(&mut self, data: &mut Data, others: &[Data]) {
         data.marks.insert(self.next_number());
         let (size, bootstrap) = (others.len() + 1, self.bootstrap(data));
         let may_be_outvoted = |(number, write): &(&Number, &Write)| {
@@ -213,15 +213,15 @@ impl Ledger {
     }
 
     /// Whether a write was acknowledged, and no quorum of old copies can have replaced it.
-    pub fn must_be_kept(&self, number: Number) -> bool {
+    pub(crate) fn must_be_kept(&self, number: Number) -> bool {
         self.writes.contains_key(&number) && !self.outvoted.contains(&number)
     }
 
-    pub fn record_reachable(&mut self, process: ProcessId, now: Duration) {
+    pub(crate) fn record_reachable(&mut self, process: ProcessId, now: Duration) {
         self.processes[process.0].reachable.get_or_insert((now, now)).1 = now;
     }
 
-    pub fn record_write(&mut self, process: ProcessId, number: Number, branch: Branch, now: Duration) {
+    pub(crate) fn record_write(&mut self, process: ProcessId, number: Number, branch: Branch, now: Duration) {
         let process = &mut self.processes[process.0];
         process.shown.entry(number).or_insert(now);
         process.first_write.get_or_insert(now);
@@ -230,7 +230,7 @@ impl Ledger {
         self.writes.insert(number, write);
     }
 
-    pub fn record_read(&mut self, mut read: Read) {
+    pub(crate) fn record_read(&mut self, mut read: Read) {
         let writes = std::mem::take(&mut read.writes);
         let earlier = self.writes.iter().filter(|(_, write)| write.acknowledged < read.begin);
         self.checked_reads += usize::from(earlier.clone().any(|(number, _)| writes.contains(number)));
@@ -270,7 +270,7 @@ impl Ledger {
     }
 
     /// Describes the first read that lacks a write which it must have.
-    pub fn check_reads(&self) -> Result<(), String> {
+    pub(crate) fn check_reads(&self) -> Result<(), String> {
         for (read, missing) in &self.incomplete {
             let witnessed = |number: &Number| Some((*number, self.witness(read, *number).ok()?));
             let mut lacking = missing.iter().filter_map(witnessed);
@@ -295,7 +295,7 @@ impl Ledger {
     }
 
     /// The excuses of the reads that lack writes. Each is listed once for a read.
-    pub fn excuses(&self) -> Vec<Excuse> {
+    pub(crate) fn excuses(&self) -> Vec<Excuse> {
         let of_read = |(read, missing): &(Read, Writes)| {
             BTreeSet::from_iter(missing.iter().filter_map(|number| self.witness(read, *number).err()))
         };

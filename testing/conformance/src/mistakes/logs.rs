@@ -46,7 +46,7 @@ impl<'a> Line<'a> {
 }
 
 /// Warnings, errors and reasons to wait. Of those with the same message, it has the last one.
-pub fn problems(log: &[String]) -> Vec<&str> {
+pub(crate) fn problems(log: &[String]) -> Vec<&str> {
     let mut messages = BTreeSet::new();
     let lines = log.iter().rev().map(|text| Line::parse(text));
     let lines = lines.filter(|line| line.is_problem() && messages.insert(line.message.clone()));
@@ -56,7 +56,7 @@ pub fn problems(log: &[String]) -> Vec<&str> {
 }
 
 /// Whether a process has logged a reason for its end. A panic is none.
-pub fn explains_exit(log: &[String]) -> bool {
+pub(crate) fn explains_exit(log: &[String]) -> bool {
     let is_reason = |line: Line<'_>| {
         matches!(line.level.as_deref(), Some("error" | "fatal"))
             || line.text.contains("removed from the cluster")

@@ -32,15 +32,15 @@ const REPLACE_SOON: &str = "--auto-replace-delay=500ms";
 const SHORT_LOG_FLAGS: [&str; 2] = ["--snapshot-count=20", "--snapshot-catchup-entries=5"];
 
 /// The names of directories on the disk.
-pub const DATA: &str = "data";
-pub const WRONG_DATA: &str = "wrong-data";
-pub const VOLUME: &str = "volume";
+pub(crate) const DATA: &str = "data";
+pub(crate) const WRONG_DATA: &str = "wrong-data";
+pub(crate) const VOLUME: &str = "volume";
 /// The name of a file in [`Settings::outside`].
-pub const JWT_KEY: &str = "jwt-key";
+pub(crate) const JWT_KEY: &str = "jwt-key";
 
 /// The settings of a member for its next start.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub(crate) struct Settings {
     pub is_go: bool,
     pub has_short_log: bool,
     /// A directory with the JWT key, and for a Unix socket.
@@ -57,7 +57,7 @@ pub struct Settings {
     pub advertised: Ports,
 }
 
-pub struct Machine {
+pub(crate) struct Machine {
     pub member: Member,
     pub ports: Ports,
     pub settings: Settings,
@@ -84,7 +84,7 @@ struct Process {
 }
 
 impl Machine {
-    pub fn new(
+    pub(crate) fn new(
         member: Member,
         ports: Ports,
         settings: Settings,
@@ -107,7 +107,7 @@ impl Machine {
         }
     }
 
-    pub fn start(&mut self, tools: &Tools) -> Result<(), String> {
+    pub(crate) fn start(&mut self, tools: &Tools) -> Result<(), String> {
         self.kill();
         let settings = &self.settings;
         let config = MemberConfig {
@@ -182,7 +182,7 @@ impl Machine {
         flags.into_iter().map(str::to_owned).chain(own).collect()
     }
 
-    pub async fn stop(&mut self) {
+    pub(crate) async fn stop(&mut self) {
         if self.is_running()
             && let Some(process) = &mut self.process
         {
@@ -192,7 +192,7 @@ impl Machine {
         self.kill();
     }
 
-    pub fn kill(&mut self) {
+    pub(crate) fn kill(&mut self) {
         if let Some(process) = &mut self.process
             && let Some(directory) = process.directory.take()
         {
@@ -204,7 +204,7 @@ impl Machine {
 
     /// Whether a process ended between the two steps of its replacement, and the next one bootstraps a cluster of one. Once the
     /// removal is committed, no member calls it, so it can't know of its former cluster.
-    pub fn has_left_its_cluster(&self) -> bool {
+    pub(crate) fn has_left_its_cluster(&self) -> bool {
         let log = self.all_logs();
         let mut while_alone = log.iter().rev().take_while(|line| !line.contains("peer became active"));
         while_alone.any(|line| line.contains("removing the ID of this member"))
@@ -212,66 +212,66 @@ impl Machine {
             && !self.data_dir().join("member").exists()
     }
 
-    pub fn is_running(&mut self) -> bool {
+    pub(crate) fn is_running(&mut self) -> bool {
         let process = self.process.as_mut();
         process.is_some_and(|process| matches!(process.server.try_exit_status(), Ok(None)))
     }
 
     /// The status of a process that has ended by itself.
-    pub fn exit_status(&mut self) -> Option<ExitStatus> {
+    pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
         self.process.as_mut()?.server.try_exit_status().ok()?
     }
 
     /// The branch on which this member acknowledges writes. `None` if it does not.
-    pub fn serving(&self) -> Option<Branch> {
+    pub(crate) fn serving(&self) -> Option<Branch> {
         self.serving_since(Instant::now().checked_sub(SERVING_TIME)?)
     }
 
     /// The same, if it has acknowledged a write since then. A busy machine makes long pauses between writes.
-    pub fn serving_since(&self, since: Instant) -> Option<Branch> {
+    pub(crate) fn serving_since(&self, since: Instant) -> Option<Branch> {
         let process = self.process.as_ref().filter(|it| it.directory.is_some())?;
         let (branch, time) = self.ledger.borrow().last_write(process.id)?.clone();
         (since < self.epoch + time).then_some(branch)
     }
 
     /// Whether the last process has begun to serve after it had learned of its removal, and has acknowledged a write.
-    pub fn has_served_after_removal(&self) -> bool {
+    pub(crate) fn has_served_after_removal(&self) -> bool {
         let has_written = |process: &Process| self.ledger.borrow().last_write(process.id).is_some();
         let mut after = self.log().into_iter().skip_while(|line| !line.contains("permanently removed"));
         self.process.as_ref().is_some_and(has_written) && after.any(|line| line.contains("ready to serve"))
     }
 
     /// Whether this member serves, and its last read had these writes.
-    pub fn serves_with(&self, writes: &Writes) -> bool {
+    pub(crate) fn serves_with(&self, writes: &Writes) -> bool {
         self.serving().is_some() && writes.is_subset(&self.last_read())
     }
 
-    pub fn last_read(&self) -> Writes {
+    pub(crate) fn last_read(&self) -> Writes {
         let read = |process: &Process| self.ledger.borrow().last_read(process.id).clone();
         self.process.as_ref().map(read).unwrap_or_default()
     }
 
-    pub fn path(&self, directory: &str) -> PathBuf {
+    pub(crate) fn path(&self, directory: &str) -> PathBuf {
         self.disk.join(directory)
     }
 
-    pub fn data_dir(&self) -> PathBuf {
+    pub(crate) fn data_dir(&self) -> PathBuf {
         self.path(self.settings.data_dir)
     }
 
     /// The contents of the data directory.
-    pub fn data(&self) -> Data {
+    pub(crate) fn data(&self) -> Data {
         self.data_in(self.settings.data_dir)
     }
 
     /// The same, without writes that a process has shown, but had not saved when it was killed.
-    pub fn saved_data(&self) -> Result<Data, String> {
+    pub(crate) fn saved_data(&self) -> Result<Data, String> {
         let mut data = self.data();
         data.writes = &data.writes & &disks::find_writes(&self.data_dir())?;
         Ok(data)
     }
 
-    pub fn data_in(&self, directory: &str) -> Data {
+    pub(crate) fn data_in(&self, directory: &str) -> Data {
         match &self.process {
             Some(process) if process.directory.as_deref() == Some(directory) => {
                 self.ledger.borrow().data(process.id)
@@ -281,7 +281,7 @@ impl Machine {
     }
 
     /// Records what the operator has put into the data directory.
-    pub fn set_data(&mut self, data: Data) {
+    pub(crate) fn set_data(&mut self, data: Data) {
         if let Some(process) = self.process.as_ref().filter(|it| it.directory.is_some()) {
             self.ledger.borrow_mut().offer(process.id, &data);
         }
@@ -289,7 +289,7 @@ impl Machine {
     }
 
     /// Moves the content of the data directory to a new one. A running process keeps the files that it has open.
-    pub fn move_data_to(&mut self, directory: &str) -> Result<(), String> {
+    pub(crate) fn move_data_to(&mut self, directory: &str) -> Result<(), String> {
         disks::move_content(&self.data_dir(), &self.path(directory))?;
         let data = self.directories.remove(self.settings.data_dir);
         self.directories.insert(directory.to_owned(), data.unwrap_or_default());
@@ -299,13 +299,13 @@ impl Machine {
         Ok(())
     }
 
-    pub fn move_data_aside(&mut self) -> Result<(), String> {
+    pub(crate) fn move_data_aside(&mut self) -> Result<(), String> {
         let number = self.ledger.borrow_mut().next_number();
         self.move_data_to(&format!("aside-{number}"))
     }
 
     /// Copies the data directory. A running process is frozen meanwhile.
-    pub async fn copy_data(&mut self, to: &Path) -> Result<Data, String> {
+    pub(crate) async fn copy_data(&mut self, to: &Path) -> Result<Data, String> {
         let (data, is_running) = (self.data(), self.is_running());
         let running = self.process.as_ref().filter(|_| is_running);
         running.map(|process| process.server.freeze()).transpose()?;
@@ -318,17 +318,17 @@ impl Machine {
         copied.map(|()| data)
     }
 
-    pub fn find_writes(&self) -> Result<Writes, String> {
+    pub(crate) fn find_writes(&self) -> Result<Writes, String> {
         disks::find_writes(&self.disk)
     }
 
     /// The log of the last process.
-    pub fn log(&self) -> Vec<String> {
+    pub(crate) fn log(&self) -> Vec<String> {
         let process = self.process.as_ref();
         process.map(|process| process.server.log_lines()).unwrap_or_default()
     }
 
-    pub fn all_logs(&self) -> Vec<String> {
+    pub(crate) fn all_logs(&self) -> Vec<String> {
         [self.earlier_logs.clone(), self.log()].concat()
     }
 }

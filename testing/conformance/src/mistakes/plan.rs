@@ -13,7 +13,7 @@ use rand::{Rng, SeedableRng};
 use super::step::{Arrival, ClusterState, Member, Restore, Step};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Plan {
+pub(crate) struct Plan {
     pub size: usize,
     /// The members that begin with Go's etcd.
     pub in_go: Vec<Member>,
@@ -72,7 +72,7 @@ const SIZES: [usize; 8] = [1, 2, 3, 3, 3, 3, 4, 5];
 
 impl Plan {
     /// `with_go` permits steps that need Go's etcd.
-    pub fn new(seed: u64, with_go: bool) -> Self {
+    pub(crate) fn new(seed: u64, with_go: bool) -> Self {
         let mut planner = Planner::new(seed, with_go);
         let in_go = planner.in_go.clone();
         let has_short_log = planner.random.random_bool(0.4);

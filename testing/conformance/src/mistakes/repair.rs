@@ -37,7 +37,7 @@ impl Serving {
     }
 }
 
-pub async fn repair(site: &mut Site) -> Result<(), String> {
+pub(crate) async fn repair(site: &mut Site) -> Result<(), String> {
     // An advice is followed once for a member, as long as the cluster is the same.
     let mut followed = Vec::new();
     let mut failure = String::new();

@@ -28,21 +28,21 @@ use crate::command::{etcdctl, run_on_thread};
 use crate::grpc_client::{channel, with_timeout};
 
 /// The ports of the largest cluster, and those of a twin.
-pub type SitePorts = [Ports; 6];
+pub(crate) type SitePorts = [Ports; 6];
 
 /// The suffix of the second backup.
 const LATER: &str = ".later";
 
 const PAUSE: Duration = Duration::from_millis(600);
-pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The time for what must succeed. It takes a second or two, but more on a busy machine.
-pub const TIMEOUT: Duration = Duration::from_secs(40);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The time for which a process has to live before a rollout goes on.
 const ROLLOUT_TIME: Duration = Duration::from_secs(10);
 
-pub struct Site {
+pub(crate) struct Site {
     pub tools: Tools,
     pub machines: Vec<Machine>,
     pub twin: Option<Machine>,
@@ -71,7 +71,12 @@ pub struct Site {
 }
 
 impl Site {
-    pub fn new(tools: &Tools, plan: &Plan, ports: SitePorts, is_go_only: bool) -> Result<Self, String> {
+    pub(crate) fn new(
+        tools: &Tools,
+        plan: &Plan,
+        ports: SitePorts,
+        is_go_only: bool,
+    ) -> Result<Self, String> {
         let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
         let (ledger, epoch) = (Rc::<RefCell<Ledger>>::default(), Instant::now());
         let outside = directory.path().join("outside");
@@ -117,15 +122,15 @@ impl Site {
         })
     }
 
-    pub fn note(&mut self, text: impl Display) {
+    pub(crate) fn note(&mut self, text: impl Display) {
         self.journal.push(format!("{:5.1}s {text}", self.epoch.elapsed().as_secs_f64()));
     }
 
-    pub fn members(&self) -> Vec<Member> {
+    pub(crate) fn members(&self) -> Vec<Member> {
         self.machines.iter().map(|machine| machine.member).collect()
     }
 
-    pub async fn carry_out(&mut self, step: &Step) -> Result<(), String> {
+    pub(crate) async fn carry_out(&mut self, step: &Step) -> Result<(), String> {
         if *step != Step::Pause {
             self.note(step);
         }
@@ -269,7 +274,7 @@ impl Site {
     }
 
     /// Starts members with the flags of a new cluster, and waits until they serve.
-    pub async fn bootstrap(&mut self, members: &[Member]) -> Result<(), String> {
+    pub(crate) async fn bootstrap(&mut self, members: &[Member]) -> Result<(), String> {
         for member in members {
             self.set_bootstrap_members(*member, members);
         }
@@ -278,7 +283,7 @@ impl Site {
     }
 
     /// Starts those that are not running.
-    pub fn start(&mut self, members: &[Member]) -> Result<(), String> {
+    pub(crate) fn start(&mut self, members: &[Member]) -> Result<(), String> {
         for member in members {
             let machine = &mut self.machines[member.0];
             if !machine.is_running() {
@@ -293,12 +298,12 @@ impl Site {
         Ok(())
     }
 
-    pub async fn stop(&mut self, members: &[Member]) {
+    pub(crate) async fn stop(&mut self, members: &[Member]) {
         let machines = self.machines.iter_mut().filter(|it| members.contains(&it.member));
         join_all(machines.map(Machine::stop)).await;
     }
 
-    pub async fn wait_until_serving(&mut self, members: &[Member]) -> Result<(), String> {
+    pub(crate) async fn wait_until_serving(&mut self, members: &[Member]) -> Result<(), String> {
         let deadline = Instant::now() + TIMEOUT;
         while !members.iter().all(|member| self[*member].serving().is_some()) {
             if Instant::now() > deadline || members.iter().any(|member| !self[*member].is_running()) {
@@ -310,7 +315,7 @@ impl Site {
     }
 
     /// Adds a member without data to the cluster of another one, starts it, and waits until it serves.
-    pub async fn add(&mut self, member: Member, at: Member) -> Result<(), String> {
+    pub(crate) async fn add(&mut self, member: Member, at: Member) -> Result<(), String> {
         let request =
             MemberAddRequest { peer_ur_ls: vec![self[member].ports.peer_url()], ..Default::default() };
         let added = with_timeout(self.cluster_client(at).member_add(request)).await;
@@ -321,7 +326,7 @@ impl Site {
     }
 
     /// Sets the flags with which a member joins the cluster of these members.
-    pub fn join_listed(&mut self, member: Member, listed: &[proto::etcdserverpb::Member]) {
+    pub(crate) fn join_listed(&mut self, member: Member, listed: &[proto::etcdserverpb::Member]) {
         let mut members = self.members();
         members.retain(|it| listed.iter().any(|listed| listed.peer_ur_ls == [self[*it].ports.peer_url()]));
         self[member].settings.initial_cluster = self.initial_cluster(&members);
@@ -329,7 +334,7 @@ impl Site {
     }
 
     /// Removes a member from the cluster of another one, if that lists it.
-    pub async fn remove(&mut self, member: Member, at: Member) -> Result<(), String> {
+    pub(crate) async fn remove(&mut self, member: Member, at: Member) -> Result<(), String> {
         let url = self[member].ports.peer_url();
         let listed = self.member_list(at).await?.members;
         if let Some(listed) = listed.iter().find(|listed| listed.peer_ur_ls.contains(&url)) {
@@ -341,7 +346,7 @@ impl Site {
     }
 
     /// Makes a member list itself with the peer URL in its flags.
-    pub async fn update_url(&self, member: Member) -> Result<(), String> {
+    pub(crate) async fn update_url(&self, member: Member) -> Result<(), String> {
         let header = self.member_list(member).await?.header;
         let request = MemberUpdateRequest {
             id: header.map_or(0, |header| header.member_id),
@@ -351,7 +356,7 @@ impl Site {
         updated.map(drop).map_err(|status| format!("member update: {status}"))
     }
 
-    pub async fn member_list(&self, at: Member) -> Result<MemberListResponse, String> {
+    pub(crate) async fn member_list(&self, at: Member) -> Result<MemberListResponse, String> {
         let request = MemberListRequest { linearizable: true };
         let list = with_timeout(self.cluster_client(at).member_list(request)).await;
         list.map_err(|status| format!("member list: {status}"))
@@ -362,13 +367,13 @@ impl Site {
         ClusterClient::new(channel(ports.at(ports.client)))
     }
 
-    pub fn initial_cluster(&self, members: &[Member]) -> String {
+    pub(crate) fn initial_cluster(&self, members: &[Member]) -> String {
         let entry = |member: &Member| format!("{member}={}", self[*member].ports.peer_url());
         members.iter().map(entry).collect::<Vec<_>>().join(",")
     }
 
     /// Runs a command of `etcdutl` that creates the data directory of a member, for a cluster of `bootstrap_members`.
-    pub async fn create_data(
+    pub(crate) async fn create_data(
         &self,
         is_by_go: bool,
         command: &[&str],
@@ -454,12 +459,12 @@ impl Site {
         self.directory.path().join(format!("copied-over-{member}"))
     }
 
-    pub fn can_copy_again(&self, member: Member) -> bool {
+    pub(crate) fn can_copy_again(&self, member: Member) -> bool {
         self.merged.contains_key(&member)
     }
 
     /// Moves the data of a stopped member aside, and copies to it what was last copied over its directory.
-    pub async fn copy_again(&mut self, member: Member) -> Result<(), String> {
+    pub(crate) async fn copy_again(&mut self, member: Member) -> Result<(), String> {
         let data = self.merged.remove(&member).ok_or("nothing was copied")?;
         self[member].kill();
         self[member].move_data_aside()?;

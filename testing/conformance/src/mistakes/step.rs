@@ -4,25 +4,25 @@ use std::fmt;
 
 /// A member by its position. The first one is named `a`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Member(pub usize);
+pub(crate) struct Member(pub usize);
 
 /// The flag `--initial-cluster-state`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClusterState {
+pub(crate) enum ClusterState {
     New,
     Existing,
 }
 
 /// The treatment of a data directory's files when others are copied there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Arrival {
+pub(crate) enum Arrival {
     Replacing,
     /// As with `cp -a`: files with other names stay.
     Merging,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub(crate) enum Step {
     /// Starts these members as a new cluster, and waits until they serve.
     Bootstrap(Vec<Member>),
     /// Adds a member, whose flags list those before it, and waits until it serves.
@@ -86,7 +86,7 @@ pub enum Step {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Restore {
+pub(crate) struct Restore {
     /// Whether it uses Go's `etcdutl`.
     pub is_by_go: bool,
     pub has_new_token: bool,
@@ -96,7 +96,7 @@ pub struct Restore {
 
 impl Step {
     /// The member whose own data this step takes away, or whose place another process may take.
-    pub fn victim(&self) -> Option<Member> {
+    pub(crate) fn victim(&self) -> Option<Member> {
         match *self {
             Step::Wipe(member)
             | Step::CopyDirectory { to: member, .. }
@@ -119,7 +119,7 @@ impl fmt::Display for Member {
     }
 }
 
-pub fn names(members: &[Member]) -> String {
+pub(crate) fn names(members: &[Member]) -> String {
     let names: Vec<_> = members.iter().map(Member::to_string).collect();
     names.join(", ")
 }

@@ -17,10 +17,10 @@ use super::step::{Member, Step, names};
 const GRACE_FOR_GO: Duration = Duration::from_secs(2);
 
 /// The members that served correctly on etcd, by the number of the step.
-pub type Served = BTreeMap<usize, Vec<Member>>;
+pub(crate) type Served = BTreeMap<usize, Vec<Member>>;
 
 /// Follows the steps of one run.
-pub struct Yardstick {
+pub(crate) struct Yardstick {
     size: usize,
     intact: BTreeSet<Member>,
     /// The writes that a majority of intact members has returned, and that the operator has not given up.
@@ -28,7 +28,7 @@ pub struct Yardstick {
 }
 
 impl Yardstick {
-    pub fn new(size: usize) -> Self {
+    pub(crate) fn new(size: usize) -> Self {
         Yardstick { size, intact: (0..size).map(Member).collect(), kept: Writes::new() }
     }
 
@@ -48,7 +48,7 @@ impl Yardstick {
     }
 
     /// Has to be called before each step is carried out.
-    pub fn follow(&mut self, site: &Site, step: &Step) {
+    pub(crate) fn follow(&mut self, site: &Site, step: &Step) {
         let correct = self.correct(site);
         if self.is_majority(correct.len()) {
             let reads = correct.iter().map(|member| site[*member].last_read());
@@ -75,7 +75,7 @@ impl Yardstick {
     }
 
     /// Checks that these members, which served correctly on etcd, do so here.
-    pub async fn check(&self, site: &Site, served: &[Member]) -> Result<(), String> {
+    pub(crate) async fn check(&self, site: &Site, served: &[Member]) -> Result<(), String> {
         let correct = self.wait_for(site, served, TIMEOUT / 2).await;
         let mut failing = served.to_vec();
         failing.retain(|member| !correct.contains(member));
@@ -100,7 +100,7 @@ fn comparable_steps(plan: &Plan) -> usize {
 }
 
 /// Runs a plan on a site with etcd alone, as far as etcd gets.
-pub async fn measure(mut site: Site, plan: &Plan) -> Served {
+pub(crate) async fn measure(mut site: Site, plan: &Plan) -> Served {
     let (mut yardstick, mut served) = (Yardstick::new(plan.size), Served::new());
     for (number, step) in plan.steps[..comparable_steps(plan)].iter().enumerate() {
         yardstick.follow(&site, step);

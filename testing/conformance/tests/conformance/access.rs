@@ -20,7 +20,7 @@ use self::requests::range;
 use self::table::{ALARM, AUTH_DISABLE, LEASE_REVOKE, RANGE, Row, table};
 use crate::callers::{AuthServer, CALLERS, Outcome};
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     let mut trials = vec![Trial::new("table_covers_every_rpc", |_| check_table_is_complete())];
     trials.extend(on_each(
         "rpcs_and_http_paths_admit_the_right_callers",
@@ -65,7 +65,7 @@ fn check_table_is_complete() -> Result<(), String> {
 
 /// The server under test.
 #[derive(Clone, Copy, PartialEq)]
-pub enum TestedServer {
+pub(crate) enum TestedServer {
     Ours,
     Etcd,
     EtcdBefore3_7,

@@ -20,7 +20,7 @@ use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
 use testkit::{eventually, http};
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     vec![
         Trial::new("directory_restores_random_revisions_after_kills_and_compactions", |tools: &Tools| {
             trial::runtime()?.block_on(load::check(&tools.with_our_tools(), &Place::directory(tools)?, None))
@@ -70,7 +70,7 @@ pub fn trials() -> Vec<Trial> {
 }
 
 /// An archive, and the key and the variables for it.
-pub struct Place {
+pub(crate) struct Place {
     dir: TempDir,
     url: String,
     variables: Vec<(&'static str, String)>,
@@ -156,7 +156,7 @@ fn expect_error(result: Result<String, String>, part: &str) -> Result<(), String
 }
 
 /// The flags with which a restore makes the data of this server.
-pub fn member_flags(server: &Server) -> [String; 4] {
+pub(crate) fn member_flags(server: &Server) -> [String; 4] {
     [
         format!("--data-dir={}", server.data_dir().display()),
         format!("--name={}", server.name()),

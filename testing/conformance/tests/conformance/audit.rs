@@ -32,7 +32,7 @@ const SECRET_BASE64: &str = "czNjcjN0";
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     fn new(name: &str, work: impl AsyncFn(&Tools) -> Result<(), String> + Send + 'static) -> Trial {
         Trial::new(name, move |tools| trial::runtime()?.block_on(work(tools)))
     }

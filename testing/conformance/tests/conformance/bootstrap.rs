@@ -21,7 +21,7 @@ const NEW_TOKEN: &str = "--initial-cluster-token=again";
 const WAIT_FOR_ALL: &str = "--wait-for-all-bootstrap-members";
 const WAIT_TO_JOIN: &str = "--join-timeout=1h";
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     vec![
         Trial::new("member_that_knows_its_cluster_bootstraps_none_after_a_restart", |tools| {
             trial::runtime()?.block_on(restart_all_during_the_wait(tools))

@@ -43,7 +43,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
 /// The callers, in the order of the tables in [`crate::access`].
-pub const CALLERS: [&str; 7] = ["nobody", "bad", "expired", "norole", "keyed", "root", "named"];
+pub(crate) const CALLERS: [&str; 7] = ["nobody", "bad", "expired", "norole", "keyed", "root", "named"];
 
 /// The time after which an unused token expires. This is the smallest value.
 const TTL_SECS: u64 = 1;
@@ -58,7 +58,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const CLOSED: &str = "there was no message";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// The caller has access, and the call succeeded.
     Succeeded,
     /// The call failed, because of missing access or for another reason.
@@ -105,7 +105,7 @@ impl Outcome {
     /// * `u`: the server does not have the call.
     /// * `?`: an unexpected error.
     /// * `.`: the caller has access, even if the call failed for another reason.
-    pub fn letter(&self) -> char {
+    pub(crate) fn letter(&self) -> char {
         let Outcome::Failed(code, text) = self else {
             return '.';
         };
@@ -126,14 +126,14 @@ impl Outcome {
     }
 
     /// Whether the caller has access.
-    pub fn has_access(&self) -> bool {
+    pub(crate) fn has_access(&self) -> bool {
         self.letter() == '.'
     }
 }
 
 /// A server with users and TLS.
 #[derive(Debug)]
-pub struct AuthServer {
+pub(crate) struct AuthServer {
     pub server: Server,
     /// The directory with the certificates.
     dir: PathBuf,
@@ -143,7 +143,7 @@ pub struct AuthServer {
 
 impl AuthServer {
     /// Starts a server and creates the users. `flags` come after the usual ones.
-    pub async fn open(binary: &Path, dir: &Path, flags: &[&str]) -> Result<Self, String> {
+    pub(crate) async fn open(binary: &Path, dir: &Path, flags: &[&str]) -> Result<Self, String> {
         let authority = Authority::new("ours")?;
         certificates::write(&dir.join("ca.pem"), authority.pem())?;
         for name in ["member", "named", "stranger", "root"] {
@@ -209,7 +209,7 @@ impl AuthServer {
     }
 
     /// Enables authentication. It has no effect if that is enabled already.
-    pub async fn enable_auth(&self) -> Result<(), String> {
+    pub(crate) async fn enable_auth(&self) -> Result<(), String> {
         self.set_up("Auth/AuthEnable", AuthEnableRequest {}).await
     }
 
@@ -237,7 +237,7 @@ impl AuthServer {
     }
 
     /// Creates the leases with their keys, unless they exist.
-    pub async fn create_leases(&mut self) -> Result<(), String> {
+    pub(crate) async fn create_leases(&mut self) -> Result<(), String> {
         for (id, key) in [(7, "f"), (8, "k")] {
             let grant = LeaseGrantRequest { id, ttl: 1000 };
             let put = PutRequest { key: key.into(), lease: id, ..Default::default() };
@@ -251,13 +251,18 @@ impl AuthServer {
     }
 
     /// Makes a call as one of the [`CALLERS`].
-    pub async fn call_as(&mut self, caller: &str, path: &str, request: Vec<u8>) -> Result<Outcome, String> {
+    pub(crate) async fn call_as(
+        &mut self,
+        caller: &str,
+        path: &str,
+        request: Vec<u8>,
+    ) -> Result<Outcome, String> {
         self.as_caller(caller, &Call::Grpc(path, request)).await
     }
 
     /// Makes a call as one of the [`CALLERS`], through the JSON gateway with TLS. `route` is below `/v3/`.
     /// `headers` are additional header lines.
-    pub async fn json_as(
+    pub(crate) async fn json_as(
         &mut self,
         caller: &str,
         (call, route): (&str, &str),
@@ -320,7 +325,7 @@ impl AuthServer {
     }
 
     /// Makes a call with this metadata. With a certificate, it uses TLS.
-    pub async fn call(
+    pub(crate) async fn call(
         &mut self,
         path: &str,
         request: Vec<u8>,
@@ -342,7 +347,7 @@ impl AuthServer {
     }
 
     /// Makes an HTTP/1.1 request as one of the [`CALLERS`]. Returns its status.
-    pub async fn http_as(&mut self, caller: &str, method: &str, path: &str) -> Result<String, String> {
+    pub(crate) async fn http_as(&mut self, caller: &str, method: &str, path: &str) -> Result<String, String> {
         let token = self.token(caller).await?;
         let header = token.map_or(String::new(), |token| format!("Authorization: {token}\r\n"));
         let at = self.server.address();
@@ -379,7 +384,7 @@ impl AuthServer {
     }
 
     /// Logs in as a user. Returns the token.
-    pub async fn log_in(&self, name: &str) -> Result<String, String> {
+    pub(crate) async fn log_in(&self, name: &str) -> Result<String, String> {
         let response = self.try_to_log_in(name).await?;
         let response = response.map_err(|status| format!("{name} can't sign in: {status}"))?;
         let response = AuthenticateResponse::decode(response).map_err(|e| e.to_string())?;
@@ -387,7 +392,7 @@ impl AuthServer {
     }
 
     /// Logs in as a user. Returns the encoded response, or the server's error.
-    pub async fn try_to_log_in(&self, name: &str) -> Result<Result<Bytes, Status>, String> {
+    pub(crate) async fn try_to_log_in(&self, name: &str) -> Result<Result<Bytes, Status>, String> {
         let request = AuthenticateRequest { name: name.into(), password: "pw".into() };
         let path = "etcdserverpb.Auth/Authenticate";
         self.first_response(&self.plain(), path, request.encode_to_vec(), &[]).await

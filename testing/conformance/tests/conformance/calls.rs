@@ -23,7 +23,7 @@ use testkit::raw_grpc::{self, Response, framed, uncompressed};
 use testkit::server::Server;
 use testkit::tools::Tools;
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     vec![
         Trial::new("gzip_requests_get_gzip_responses", gzip),
         Trial::new("message_limit_applies_to_the_decompressed_size", decompressed_size),
@@ -44,7 +44,7 @@ const RANGE: &str = "/etcdserverpb.KV/Range";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const GZIP: (&str, &str) = ("grpc-encoding", "gzip");
 
-pub fn compressed(message: &[u8]) -> Bytes {
+pub(crate) fn compressed(message: &[u8]) -> Bytes {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
     encoder.write_all(message).expect("memory takes everything");
     framed(1, &encoder.finish().expect("memory takes everything"))

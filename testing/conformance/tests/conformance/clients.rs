@@ -23,7 +23,7 @@ use testkit::{eventually, http};
 
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     macro_rules! trials {
         ($($work:ident),* $(,)?) => {
             vec![$(Trial::new(stringify!($work), |tools: &Tools| {

@@ -19,7 +19,7 @@ use testkit::tools::Tools;
 use self::faults::NetworkKind::{Namespaces, Relays};
 use self::faults::{ALL_FAULTS, Fault, Members, NetworkKind, SOME_FAULTS};
 
-pub mod faults;
+pub(crate) mod faults;
 mod full_store;
 mod health;
 mod kept_data;
@@ -31,7 +31,7 @@ mod renewals;
 mod slow_disk;
 mod users;
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     match std::env::var("KEELSON_CLUSTERS").as_deref() {
         Ok("all") => all_trials(),
         Ok("real") => vec![

@@ -20,7 +20,7 @@ fn with_addresses(file: &str, directory: &Path, ports: Ports) -> String {
         .replace("METRICS", &address(ports.metrics))
 }
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     vec![
         Trial::new("config_file_has_the_same_effect_as_with_etcd", |tools| {
             trial::runtime()?.block_on(compare_effects(tools))
@@ -66,7 +66,7 @@ host-whitelist: 'a.example,127.0.0.1'
 ";
 
 /// Starts both servers with each file, and compares their behavior.
-pub async fn compare_effects(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn compare_effects(tools: &Tools) -> Result<(), String> {
     let json = json(MEMBER_SETTINGS, "\"max-txn-ops\": 2, \"enable-grpc-gateway\": true, \"cors\": \"\"");
     for file in [[MEMBER_SETTINGS, YAML].concat(), [MEMBER_SETTINGS, YAML_1_1].concat(), json] {
         let ports = Ports::free();
@@ -161,7 +161,7 @@ const REFUSED: [(&str, bool); 12] = [
 
 /// Starts both servers with each invalid setting. Where ours accepts the setting, it ends as well, because
 /// its peer port is in use.
-pub fn compare_refusals(tools: &Tools) -> Result<(), String> {
+pub(crate) fn compare_refusals(tools: &Tools) -> Result<(), String> {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").map_err(|e| e.to_string())?;
     let port = listener.local_addr().map_err(|e| e.to_string())?.port();
     let directory = tempfile::tempdir().map_err(|e| e.to_string())?;

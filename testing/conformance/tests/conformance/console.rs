@@ -23,7 +23,7 @@ use testkit::tools::Tools;
 use testkit::{eventually, http};
 use tokio::net::TcpStream;
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     vec![
         Trial::new("shows_the_next_leader", next_leader),
         Trial::new("shows_certificates_and_disks_of_doctor", findings::certificate_and_disk),

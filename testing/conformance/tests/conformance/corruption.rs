@@ -26,7 +26,7 @@ use crate::damage::{expect, get};
 use crate::lineages::wait_for_health;
 use crate::replacement::doctor_on_thread;
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     vec![
         corrupt_member("alarm_names_our_member_after_a_txn_on_corrupt_data", Check::Rolling, 3),
         corrupt_member("rolling_hash_only_reports_without_a_periodic_check", Check::None, 3),
@@ -59,7 +59,7 @@ const CORRUPT_VALUE: &str = "ten million and one";
 
 /// A corruption check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Check {
+pub(crate) enum Check {
     /// None that raises an alarm.
     None,
     /// The rolling state hash, beside a periodic check that is not due for long.
@@ -90,7 +90,7 @@ impl Check {
 
 /// Starts three members, changes the data of the last one, and waits until the check finds it. It has to
 /// raise the alarm CORRUPT for this member only. With [`Check::Initial`], the member has to refuse to start.
-pub async fn check_detection(tools: &Tools, binaries: [&Path; 3], check: Check) -> Result<(), String> {
+pub(crate) async fn check_detection(tools: &Tools, binaries: [&Path; 3], check: Check) -> Result<(), String> {
     let flags: Vec<_> = check.flags().iter().map(|flag| (*flag).to_owned()).collect();
     let mut cluster = Cluster::start(Network::relayed()?, &binaries, &flags).await?;
     let corrupt = binaries.len() - 1;

@@ -5,7 +5,7 @@
 use conformance::crash;
 use conformance::trial::{self, Trial, number};
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     let rounds = number("KEELSON_CRASH_ROUNDS", 50);
     vec![
         Trial::new("acknowledged_writes_survive_sigkill", move |tools| run(&tools.ours, rounds)),

@@ -28,7 +28,7 @@ use crate::lost_data::{Members, content, copy};
 
 const VICTIMS: [&str; 2] = ["victim/0", "victim/1"];
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     vec![
         Trial::new("damaged_files_of_each_kind_are_repaired_under_load", |tools: &Tools| {
             trial::runtime()?.block_on(damage_each_kind_of_file(tools))
@@ -313,12 +313,12 @@ async fn wait_until_intact(server: &Server) -> Result<(), String> {
     .await
 }
 
-pub async fn get(server: &Server, path: &str) -> Result<String, String> {
+pub(crate) async fn get(server: &Server, path: &str) -> Result<String, String> {
     let response = http::request(server.ports.at(server.ports.metrics), "GET", path, "").await;
     Ok(String::from_utf8_lossy(&response.map_err(|error| error.to_string())?.body).into_owned())
 }
 
-pub fn expect(holds: bool, otherwise: &str) -> Result<(), String> {
+pub(crate) fn expect(holds: bool, otherwise: &str) -> Result<(), String> {
     holds.then_some(()).ok_or_else(|| otherwise.to_owned())
 }
 
@@ -389,7 +389,7 @@ async fn locate_victim(server: &Server, key: &str) -> Result<(PathBuf, u64), Str
     eventually("the value is in a segment", async || find(key)).await
 }
 
-pub fn files_ending(dir: &Path, ending: &str) -> Result<Vec<PathBuf>, String> {
+pub(crate) fn files_ending(dir: &Path, ending: &str) -> Result<Vec<PathBuf>, String> {
     let entries = fs::read_dir(dir).map_err(|error| error.to_string())?;
     let mut paths: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
     paths.retain(|path| path.to_string_lossy().ends_with(ending));
@@ -397,7 +397,7 @@ pub fn files_ending(dir: &Path, ending: &str) -> Result<Vec<PathBuf>, String> {
     Ok(paths)
 }
 
-pub fn flip_bit(path: &Path, at: u64) -> Result<(), String> {
+pub(crate) fn flip_bit(path: &Path, at: u64) -> Result<(), String> {
     let flip = || {
         let (file, mut byte) = (File::options().read(true).write(true).open(path)?, [0]);
         file.read_exact_at(&mut byte, at)?;

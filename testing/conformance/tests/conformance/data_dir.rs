@@ -17,7 +17,7 @@ use tokio::net::TcpListener;
 
 use crate::lost_data::{LAST, Members, content, copy};
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     macro_rules! trial {
         ($check:ident) => {
             Trial::new(stringify!($check), |tools| {

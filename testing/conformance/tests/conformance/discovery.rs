@@ -29,7 +29,7 @@ use testkit::tools::Tools;
 
 mod clients;
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     vec![
         Trial::new("mixed_cluster_forms_through_the_discovery_service_of_etcd", |tools| {
             trial::runtime()?.block_on(check_discovery_service(tools))
@@ -63,7 +63,7 @@ pub(crate) const DOMAIN: &str = "cluster.test";
 
 /// Two of our members and one of etcd form a cluster through a discovery service that requires certificates
 /// and a password.
-pub async fn check_discovery_service(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn check_discovery_service(tools: &Tools) -> Result<(), String> {
     let files = Files::new()?;
     let (cert, key) = files.identity("127.0.0.1")?;
     let (ports, tls_port) = (Ports::free(), Ports::next());
@@ -131,7 +131,7 @@ pub async fn check_discovery_service(tools: &Tools) -> Result<(), String> {
 }
 
 /// Three members form a cluster. The only thing they know is the domain.
-pub async fn check_srv_records(binaries: [&Path; 3]) -> Result<(), String> {
+pub(crate) async fn check_srv_records(binaries: [&Path; 3]) -> Result<(), String> {
     let files = Files::new()?;
     let ports = binaries.map(|_| Ports::free());
     let mut records = Vec::new();
@@ -162,7 +162,7 @@ pub async fn check_srv_records(binaries: [&Path; 3]) -> Result<(), String> {
 }
 
 /// Checks whether this machine supports a DNS server and a separate `/etc/resolv.conf` for a test.
-pub fn check_srv_support() -> Result<(), String> {
+pub(crate) fn check_srv_support() -> Result<(), String> {
     UdpSocket::bind(dns_address()).map_err(|error| format!("port 53 can't be had: {error}"))?;
     let mount = "mount --bind /dev/null /etc/resolv.conf";
     let tried = Command::new("unshare").args(["--mount", "sh", "-c", mount]).output();
@@ -228,7 +228,7 @@ async fn check_refusal(member: &mut Server, reason: &str) -> Result<(), String> 
     }
 }
 
-pub async fn put(client: u16, key: &str, value: &str) -> Result<(), String> {
+pub(crate) async fn put(client: u16, key: &str, value: &str) -> Result<(), String> {
     let request =
         PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..PutRequest::default() };
     let done = KvClient::new(channel((Ipv4Addr::LOCALHOST, client).into())).put(request).await;
@@ -236,7 +236,7 @@ pub async fn put(client: u16, key: &str, value: &str) -> Result<(), String> {
 }
 
 /// The values of all keys from `from` on.
-pub async fn values(client: u16, from: &str) -> Result<Vec<String>, String> {
+pub(crate) async fn values(client: u16, from: &str) -> Result<Vec<String>, String> {
     let request =
         RangeRequest { key: from.to_owned().into(), range_end: "\0".into(), ..RangeRequest::default() };
     let found = KvClient::new(channel((Ipv4Addr::LOCALHOST, client).into())).range(request).await;
@@ -246,7 +246,7 @@ pub async fn values(client: u16, from: &str) -> Result<Vec<String>, String> {
 }
 
 /// The names of all members, sorted.
-pub async fn names(client: u16) -> Result<Vec<String>, String> {
+pub(crate) async fn names(client: u16) -> Result<Vec<String>, String> {
     let request = MemberListRequest { linearizable: true };
     let list = ClusterClient::new(channel((Ipv4Addr::LOCALHOST, client).into())).member_list(request).await;
     let members = list.map_err(|status| status.to_string())?.into_inner().members;

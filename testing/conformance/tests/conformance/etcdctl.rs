@@ -8,7 +8,7 @@ use testkit::ports::{MEMBER_NAME, Ports};
 use testkit::server::Server;
 use testkit::tools::Tools;
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     let mut trials = script::trials::of_directory("etcdctl");
     trials.extend([
         Trial::new("etcd_restores_our_backup", etcd_restores_our_backup).with_etcd(),

@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 
 use crate::lost_data::{content, copy};
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     macro_rules! trial {
         ($check:ident) => {
             Trial::new(stringify!($check), |tools| {

@@ -21,7 +21,7 @@ use tonic::{Code, Status, Streaming};
 const MIB: u64 = 1 << 20;
 const CLEAR_SOON: &str = "--nospace-clear-delay=1s";
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     vec![
         Trial::new("stalled_backup_is_aborted_to_free_its_space", |tools| {
             trial::runtime()?.block_on(stalled_backup(tools))

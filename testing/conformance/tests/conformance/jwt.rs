@@ -30,7 +30,7 @@ const METHODS: [(&str, Option<&SignatureAlgorithm>); 6] = [
     ("HS512", None),
 ];
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     let mut trials = Vec::new();
     for (method, algorithm) in METHODS {
         trials.extend(Trial::on_each(

@@ -14,7 +14,7 @@ use crate::lost_data::{LAST, Members, append_uncommitted};
 
 const REPLACE_AT_ONCE: &str = "--auto-replace-delay=1ms";
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     let mut trials = vec![
         Trial::new("lineage_bootstrapped_again_serves_beside_a_forgotten_member", |tools| {
             trial::runtime()?.block_on(bootstrap_again(tools, true))
@@ -524,7 +524,7 @@ async fn wait_for_one_identity(members: &Members) -> Result<String, String> {
     .await
 }
 
-pub async fn wait_for_exit_without_quorum(server: &mut Server) -> Result<(), String> {
+pub(crate) async fn wait_for_exit_without_quorum(server: &mut Server) -> Result<(), String> {
     let (status, log) = (server.wait_for_exit().await?, server.log_end());
     let last = log.lines().last().unwrap_or_default();
     // On a busy machine, the last request may have timed out.
@@ -532,7 +532,7 @@ pub async fn wait_for_exit_without_quorum(server: &mut Server) -> Result<(), Str
     (status.code() == Some(1) && says_why).then_some(()).ok_or(log)
 }
 
-pub async fn wait_for_health(server: &Server, parts: &[&str]) -> Result<(), String> {
+pub(crate) async fn wait_for_health(server: &Server, parts: &[&str]) -> Result<(), String> {
     eventually("a member says why it does not serve", async || {
         let health = http::request(server.ports.at(server.ports.metrics), "GET", "/health", "").await;
         let health = String::from_utf8_lossy(&health.map_err(|error| error.to_string())?.body).into_owned();
@@ -545,7 +545,12 @@ pub async fn wait_for_health(server: &Server, parts: &[&str]) -> Result<(), Stri
     .await
 }
 
-pub async fn has_keys(tools: &Tools, members: &Members, number: usize, expected: &str) -> Result<(), String> {
+pub(crate) async fn has_keys(
+    tools: &Tools,
+    members: &Members,
+    number: usize,
+    expected: &str,
+) -> Result<(), String> {
     match members.etcdctl(tools, number, &["get", "", "--prefix"]).await? {
         keys if keys == expected => Ok(()),
         keys => Err(format!("member {number} has {keys:?}")),

@@ -38,7 +38,7 @@ const CALLERS: u64 = 6;
 const TTL_SECS: i64 = 3600;
 const NAME: &str = "prize";
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     let trial = |name, service| Trial::new(name, move |tools: &Tools| run(tools, service));
     vec![
         trial("lock_has_one_holder_while_waiting_callers_fail", Service::Lock),

@@ -21,7 +21,7 @@ use testkit::{eventually, http};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     let losses = [
         ("member_without_data_is_refused", DataLoss::Missing),
         ("member_without_data_is_refused_when_it_joins", DataLoss::MissingAndExisting),
@@ -97,18 +97,18 @@ pub fn trials() -> Vec<Trial> {
 }
 
 /// The server binaries of three members. The last `ours` of them are Keelson's.
-pub fn binaries(tools: &Tools, ours: usize) -> [&Path; 3] {
+pub(crate) fn binaries(tools: &Tools, ours: usize) -> [&Path; 3] {
     let mut binaries = tools.member_binaries(ours);
     binaries.reverse();
     binaries
 }
 
 /// The member whose data is lost.
-pub const LAST: usize = 2;
+pub(crate) const LAST: usize = 2;
 
 /// The damage to the data of the last member while it is stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DataLoss {
+pub(crate) enum DataLoss {
     /// The data is gone. The member starts with the flags of its first start.
     Missing,
     /// The data is gone. The flags say that the member joins an existing cluster.
@@ -136,7 +136,7 @@ impl DataLoss {
 
 /// Starts three members, damages the data of the last one, checks that it is refused, and replaces it as the
 /// error says.
-pub async fn check_refusal_and_replacement(
+pub(crate) async fn check_refusal_and_replacement(
     tools: &Tools,
     binaries: [&Path; 3],
     loss: DataLoss,
@@ -229,7 +229,7 @@ async fn check_bootstrap_member_killed_in_an_election(
 }
 
 /// Appends to the log of a stopped member what a crash can leave: a vote, and perhaps a put that is not known to be committed.
-pub fn append_uncommitted(server: &Server, key: Option<&'static str>) -> Result<(), String> {
+pub(crate) fn append_uncommitted(server: &Server, key: Option<&'static str>) -> Result<(), String> {
     let append = || -> Result<(), Box<dyn std::error::Error>> {
         let (disk, options) = (Arc::new(disk::RealDisk), wal::Options::default());
         let dir = server.data_dir().join("member/wal");
@@ -298,7 +298,7 @@ async fn check_report_during_replay(tools: &Tools) -> Result<(), String> {
 /// The first and the last member acknowledge a write while the second is down. The last member loses its data,
 /// and the first is down too: the two that remain must not go on without the write. When the first member
 /// returns, the last one is replaced.
-pub async fn check_waiting_for_quorum(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
+pub(crate) async fn check_waiting_for_quorum(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
     let mut members = Members::start(binaries).await?;
     members.0[1].stop().await?;
     eventually("two of three members write", async || {
@@ -354,7 +354,7 @@ pub async fn check_waiting_for_quorum(tools: &Tools, binaries: [&Path; 3]) -> Re
 
 /// All members are stopped, and the first two are left. The second one lacks a write, and a backup lacks all.
 /// `etcdutl recover` has to choose the first one, and must not change anything.
-pub async fn check_recovery(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
+pub(crate) async fn check_recovery(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
     let mut members = Members::start(binaries).await?;
     let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
     let backup = directory.path().join("backup.db").display().to_string();
@@ -399,7 +399,7 @@ pub async fn check_recovery(tools: &Tools, binaries: [&Path; 3]) -> Result<(), S
 }
 
 /// The content of all files in a directory.
-pub fn content(directory: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>, String> {
+pub(crate) fn content(directory: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>, String> {
     let read = || {
         let mut files = BTreeMap::new();
         for entry in fs::read_dir(directory)? {
@@ -416,7 +416,7 @@ pub fn content(directory: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>, String> {
 }
 
 /// Restores a backup on all members, which is the right way to return to it. The last member starts later.
-pub async fn check_restore_on_all_members(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
+pub(crate) async fn check_restore_on_all_members(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
     let mut members = Members::start(binaries).await?;
     members.etcdctl(tools, 0, &["put", "saved", "kept"]).await?;
     let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
@@ -442,7 +442,7 @@ pub async fn check_restore_on_all_members(tools: &Tools, binaries: [&Path; 3]) -
 
 /// All members are stopped, and the last one has lost its data. It starts before the others, and is restarted
 /// before they are back. The log that it has created meanwhile must not keep it from being replaced.
-pub async fn check_restart_without_data(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
+pub(crate) async fn check_restart_without_data(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
     let mut members = Members::start(binaries).await?;
     members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
     members.0.iter_mut().for_each(Server::kill);
@@ -469,7 +469,7 @@ pub async fn check_restart_without_data(tools: &Tools, binaries: [&Path; 3]) -> 
 }
 
 /// The last member loses its data again after it was added with a new ID, while it may still be a learner.
-pub async fn check_second_loss(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
+pub(crate) async fn check_second_loss(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
     let mut members = Members::start(binaries).await?;
     let first_id = members.id_of(tools, LAST).await?;
     members.0[LAST].kill();
@@ -493,7 +493,7 @@ pub async fn check_second_loss(tools: &Tools, binaries: [&Path; 3]) -> Result<()
 }
 
 /// The last member starts from an older copy of its data directory, as after the rollback of a virtual machine.
-pub async fn check_older_copy(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
+pub(crate) async fn check_older_copy(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
     let mut members = Members::start(binaries).await?;
     let saved = tempfile::tempdir().map_err(|error| error.to_string())?;
     members.0[LAST].stop().await?;
@@ -578,7 +578,7 @@ async fn members_with_a_repeated_term(tools: &Tools) -> Result<Members, String> 
 }
 
 /// The last member has the longer log when it meets the first, and must not continue that one's log.
-pub async fn check_repeated_term(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn check_repeated_term(tools: &Tools) -> Result<(), String> {
     let mut members = members_with_a_repeated_term(tools).await?;
     members.0[0].spawn()?;
     members.0[LAST].spawn()?;
@@ -607,7 +607,10 @@ async fn keys_of_stopped(tools: &Tools, members: &mut Members) -> Result<String,
 
 /// A backup is restored on the first two members, with the same token as before. The last member starts with its
 /// old data. It has more log entries than the new cluster, but must not replace the new ones.
-pub async fn check_member_left_out_of_restore(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
+pub(crate) async fn check_member_left_out_of_restore(
+    tools: &Tools,
+    binaries: [&Path; 3],
+) -> Result<(), String> {
     let mut members = Members::start(binaries).await?;
     members.etcdctl(tools, 0, &["put", "saved", "kept"]).await?;
     let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
@@ -645,7 +648,7 @@ pub async fn check_member_left_out_of_restore(tools: &Tools, binaries: [&Path; 3
 
 /// The second of two etcd members restarts without its data, which the real etcd allows. Thereby the cluster
 /// loses a write that our member has acknowledged. Our member has to report this when it starts again.
-pub async fn check_contradicting_logs(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn check_contradicting_logs(tools: &Tools) -> Result<(), String> {
     let mut members = Members::start([&tools.ours, &tools.reference, &tools.reference]).await?;
     members.0[1].stop().await?;
     eventually("two of three members write", async || {
@@ -679,14 +682,14 @@ pub async fn check_contradicting_logs(tools: &Tools) -> Result<(), String> {
 }
 
 /// Members without relays between them.
-pub struct Members(pub Vec<Server>);
+pub(crate) struct Members(pub Vec<Server>);
 
 impl Members {
-    pub async fn start<const N: usize>(binaries: [&Path; N]) -> Result<Self, String> {
+    pub(crate) async fn start<const N: usize>(binaries: [&Path; N]) -> Result<Self, String> {
         Self::start_with_flags(binaries, &[]).await
     }
 
-    pub async fn start_with_flags<const N: usize>(
+    pub(crate) async fn start_with_flags<const N: usize>(
         binaries: [&Path; N],
         flags: &[String],
     ) -> Result<Self, String> {
@@ -696,7 +699,7 @@ impl Members {
     }
 
     /// The bootstrap members of a cluster, which are not started yet.
-    pub fn new<const N: usize>(binaries: [&Path; N], flags: &[String]) -> Result<Self, String> {
+    pub(crate) fn new<const N: usize>(binaries: [&Path; N], flags: &[String]) -> Result<Self, String> {
         let ports = binaries.map(|_| Ports::free());
         let named = ports.iter().enumerate();
         let all: Vec<String> =
@@ -713,7 +716,7 @@ impl Members {
     }
 
     /// Grows a cluster of three as kubeadm does: each member's flags list only itself and those before it.
-    pub async fn grow(tools: &Tools, binary: &Path, flags: &[String]) -> Result<Self, String> {
+    pub(crate) async fn grow(tools: &Tools, binary: &Path, flags: &[String]) -> Result<Self, String> {
         let (mut members, mut listed) = (Members(Vec::new()), Vec::new());
         for number in 0..=LAST {
             let (name, ports) = (format!("m{}", number + 1), Ports::free());
@@ -735,7 +738,7 @@ impl Members {
     }
 
     /// Starts all members, and waits until they are ready.
-    pub async fn launch(&mut self) -> Result<(), String> {
+    pub(crate) async fn launch(&mut self) -> Result<(), String> {
         self.0.iter_mut().try_for_each(Server::spawn)?;
         for server in &mut self.0 {
             server.ready().await?;
@@ -743,14 +746,14 @@ impl Members {
         Ok(())
     }
 
-    pub fn initial_cluster(&self) -> String {
+    pub(crate) fn initial_cluster(&self) -> String {
         let all = self.0.iter();
         let all = all.map(|server| format!("{}={}", server.name(), server.peer_url()));
         all.collect::<Vec<_>>().join(",")
     }
 
     /// Changes the flags of a member for its next start, so that it joins an existing cluster.
-    pub fn join_existing_as(&mut self, number: usize) {
+    pub(crate) fn join_existing_as(&mut self, number: usize) {
         let member = MemberConfig {
             initial_cluster: self.initial_cluster(),
             joins: true,
@@ -759,11 +762,22 @@ impl Members {
         self.0[number].set_member(member);
     }
 
-    pub async fn etcdctl(&self, tools: &Tools, number: usize, words: &[&str]) -> Result<String, String> {
+    pub(crate) async fn etcdctl(
+        &self,
+        tools: &Tools,
+        number: usize,
+        words: &[&str],
+    ) -> Result<String, String> {
         etcdctl(tools, self.0[number].address(), words).await
     }
 
-    pub fn restore(&self, tools: &Tools, number: usize, backup: &str, more: &[&str]) -> Result<(), String> {
+    pub(crate) fn restore(
+        &self,
+        tools: &Tools,
+        number: usize,
+        backup: &str,
+        more: &[&str],
+    ) -> Result<(), String> {
         let server = &self.0[number];
         let flags = [
             format!("--data-dir={}", server.data_dir().display()),
@@ -778,7 +792,7 @@ impl Members {
     }
 
     /// The ID that the cluster has for a member.
-    pub async fn id_of(&self, tools: &Tools, number: usize) -> Result<String, String> {
+    pub(crate) async fn id_of(&self, tools: &Tools, number: usize) -> Result<String, String> {
         let url = self.0[number].peer_url();
         let list = self.etcdctl(tools, 0, &["member", "list"]).await?;
         let line = list.lines().find(|line| line.contains(&url));
@@ -808,7 +822,7 @@ impl Members {
     }
 }
 
-pub fn copy(from: &Path, to: &Path) -> Result<(), String> {
+pub(crate) fn copy(from: &Path, to: &Path) -> Result<(), String> {
     let copied = || {
         fs::create_dir_all(to)?;
         for entry in fs::read_dir(from)? {

@@ -41,7 +41,7 @@ const VALUE_BYTES: usize = 1_000_000;
 /// The values of these keys together are larger than the limit.
 const KEYS: u8 = 150;
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     vec![Trial::new("member_survives_large_values_and_lists", |tools| {
         let group = Cgroup::new()?;
         let survived = trial::runtime()?.block_on(run_members(tools, &group));

@@ -13,7 +13,7 @@ use testkit::eventually;
 use testkit::metrics::{Label, Scrape, Selector};
 use testkit::tools::Tools;
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     vec![Trial::new("metrics_satisfy_the_official_mixin_and_match_the_list_of_etcd", check_metrics)]
 }
 

@@ -12,7 +12,7 @@ const SEEDS: &str = "68,75,170,304,331,361";
 /// These have a forgotten member, Go members that differ, and a forced start after a restore by Go's `etcdutl`.
 const SEEDS_WITH_GO: &str = "38,41,230";
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     let trial = |name: &str, with_go: bool, usual: &'static str| {
         let trial = Trial::new(name, move |tools| {
             let seeds = std::env::var("KEELSON_MISTAKE_SEEDS").unwrap_or(usual.into());

@@ -15,7 +15,7 @@ use testkit::tools::Tools;
 /// How often to check whether a change has arrived. Each check takes some milliseconds.
 const CHECKS_MAX: usize = 3000;
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     let mut trials = Vec::new();
     for script in script::in_directory("our_tools") {
         let script = Arc::new(script);

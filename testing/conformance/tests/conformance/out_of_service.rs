@@ -19,7 +19,7 @@ use crate::lost_data::{LAST, Members, copy};
 
 const CHANGE_AT_ONCE: &str = "--strict-reconfig-check=false";
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     vec![
         Trial::new("removed_members_that_return_together_do_not_serve", |tools| {
             trial::runtime()?.block_on(return_after_force(tools))
@@ -58,7 +58,7 @@ pub fn trials() -> Vec<Trial> {
 }
 
 /// Waits until the client port takes no gRPC connection, and refuses the JSON gateway.
-pub async fn wait_until_refusing(server: &Server) -> Result<(), String> {
+pub(crate) async fn wait_until_refusing(server: &Server) -> Result<(), String> {
     eventually("the member is out of service", async || {
         let read = r#"{"key":"AA==","serializable":true}"#;
         let response = http::request(server.address(), "POST", "/v3/kv/range", read).await;

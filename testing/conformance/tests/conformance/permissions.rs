@@ -25,7 +25,7 @@ use rand::{Rng, SeedableRng};
 use testkit::tools::Tools;
 use tonic::{Code, Status};
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     vec![
         Trial::new("random_permissions_are_enforced_as_by_etcd", |tools| {
             let rounds = number("KEELSON_PERMISSION_ROUNDS", 2);
@@ -62,7 +62,7 @@ const ETCD: usize = 0;
 const OURS: usize = 1;
 
 /// Makes rounds of random requests, and compares the members.
-pub async fn compare_random_requests(tools: &Tools, rounds: usize, seed: u64) -> Result<(), String> {
+pub(crate) async fn compare_random_requests(tools: &Tools, rounds: usize, seed: u64) -> Result<(), String> {
     let cluster = with_users(&[&tools.reference, &tools.ours]).await?;
     for round in 0..rounds as u64 {
         let mut requests = RandomRequests {
@@ -79,7 +79,7 @@ pub async fn compare_random_requests(tools: &Tools, rounds: usize, seed: u64) ->
 
 /// Grants one range twice, after another permission with the same first key. The second grant replaces the
 /// first one; in etcd, the first one stays.
-pub async fn check_repeated_grant(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn check_repeated_grant(tools: &Tools) -> Result<(), String> {
     let cluster = with_users(&[&tools.ours]).await?;
     for (perm_type, key, end) in
         [(Type::Write, "foo", "fop"), (Type::Write, "foo", "foq"), (Type::Read, "foo", "foq")]
@@ -101,7 +101,7 @@ pub async fn check_repeated_grant(tools: &Tools) -> Result<(), String> {
 
 /// Renews a lease at a member that has not yet applied that a key was attached to it, which the user may not
 /// write.
-pub async fn check_renewal_on_lagging_member(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn check_renewal_on_lagging_member(tools: &Tools) -> Result<(), String> {
     /// Longer than the calls before the renewal take.
     const DELAY: Duration = Duration::from_millis(500);
     const LEASE: i64 = 7;

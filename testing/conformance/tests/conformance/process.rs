@@ -13,7 +13,7 @@ use testkit::ports::Ports;
 use testkit::server::Server;
 use testkit::tools::Tools;
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     vec![
         Trial::new("signals_end_process_1", signals_end_process_1),
         Trial::new("server_starts_if_a_filter_kills_for_landlock", |tools: &Tools| {

@@ -7,7 +7,7 @@ use testkit::tools::Tools;
 
 use crate::lost_data::Members;
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     let trial = |(name, has_run): (&str, bool)| {
         let work = move |tools: &Tools| trial::runtime()?.block_on(migrate_after_restore(tools, has_run));
         Trial::new(name, work).with_etcd()

@@ -7,7 +7,7 @@ use testkit::http;
 use testkit::server::Server;
 use testkit::tools::Tools;
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     let work = |tools: &Tools| trial::runtime()?.block_on(each_interval_gets_its_file(tools));
     vec![Trial::new("each_interval_gets_its_file", work)]
 }

@@ -29,7 +29,7 @@ use testkit::tools::Tools;
 
 use crate::cluster::faults;
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     let name = "our_member_and_etcd_members_reach_the_same_state";
     let work = |tools: &Tools| {
         let rounds = number("KEELSON_RANDOM_ROUNDS", 1);

@@ -20,7 +20,7 @@ use crate::lost_data::{LAST, Members, binaries};
 const REPLACE_AT_ONCE: &str = "--auto-replace-delay=1ms";
 const NEEDS_OPERATOR: &str = "`etcdctl member replace NAME`";
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     let mut trials = vec![Trial::new("doctor_finds_the_leaders_of_two_clusters", |tools| {
         trial::runtime()?.block_on(examine_two_clusters(tools))
     })];
@@ -55,12 +55,12 @@ pub fn trials() -> Vec<Trial> {
 }
 
 /// The findings of our `etcdctl doctor` for these servers, as JSON.
-pub fn doctor(tools: &Tools, servers: &[&Server]) -> Result<String, String> {
+pub(crate) fn doctor(tools: &Tools, servers: &[&Server]) -> Result<String, String> {
     prepare_doctor(tools, servers)()
 }
 
 /// Like [`doctor`], for a cluster whose relays run on this thread.
-pub async fn doctor_on_thread(tools: &Tools, server: &Server) -> Result<String, String> {
+pub(crate) async fn doctor_on_thread(tools: &Tools, server: &Server) -> Result<String, String> {
     let report = tokio::task::spawn_blocking(prepare_doctor(tools, &[server])).await;
     report.map_err(|error| error.to_string())?
 }
@@ -82,7 +82,7 @@ fn contains(text: &str, parts: &[&str]) -> Result<(), String> {
     }
 }
 
-pub fn wipe(server: &mut Server) -> Result<(), String> {
+pub(crate) fn wipe(server: &mut Server) -> Result<(), String> {
     server.kill();
     server.remove_data()
 }

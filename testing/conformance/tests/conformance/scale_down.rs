@@ -12,7 +12,7 @@ use crate::damage::expect;
 use crate::lineages::has_keys;
 use crate::lost_data::Members;
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     vec![
         Trial::new("members_that_are_scaled_away_remove_themselves", |tools| {
             trial::runtime()?.block_on(scale_to_one(tools))

@@ -22,7 +22,7 @@ use tonic::Code;
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     vec![
         Trial::new("passwords_and_tokens_are_not_written_to_files", secrets),
         Trial::new("short_passwords_are_refused", short_passwords),

@@ -14,7 +14,7 @@ use testkit::tools::Tools;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     vec![
         Trial::new("honest_proxy_writes_and_reads_many_of_the_largest_values", |tools| {
             with_channel(tools, largest_values)

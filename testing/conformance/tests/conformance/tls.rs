@@ -19,7 +19,7 @@ mod listeners;
 mod own_files;
 mod rotation;
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     let mut trials = Vec::new();
     for (name, variant) in [
         ("listeners_accept_only_valid_certificates", Variant::Standard),

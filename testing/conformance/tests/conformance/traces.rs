@@ -34,7 +34,7 @@ const EXPORTS_MAX: usize = 64;
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 const CALLER: &str = "b7ad6b7169203331";
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     vec![
         Trial::new("put_and_range_spans_reach_the_collector", check_spans),
         Trial::new("burst_of_spans_within_the_limit_is_complete", check_burst),

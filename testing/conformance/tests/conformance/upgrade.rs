@@ -20,7 +20,7 @@ use testkit::tools::Tools;
 /// A revision in the middle of the history.
 const OLD_REVISION: &str = "--rev=4200";
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     let data_is_complete = |commit: &'static str| {
         Trial::new(format!("data_of_release_{commit}_is_complete"), move |tools| {
             trial::runtime()?.block_on(format_2::check_data(&tools.with_our_tools(), commit))

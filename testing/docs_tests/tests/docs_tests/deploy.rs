@@ -52,7 +52,7 @@ const PROCESSES: [Started; 9] = [
 ];
 
 /// `lacks` says why the servers can't run on this machine, if so.
-pub fn trials(programs: &'static Result<Programs, String>, lacks: &Option<String>) -> Vec<Trial> {
+pub(crate) fn trials(programs: &'static Result<Programs, String>, lacks: &Option<String>) -> Vec<Trial> {
     let files = FILES.map(|(name, check)| Trial::test(name, check));
     let platforms =
         PLATFORMS.map(|(name, program, check)| needs::trial(name, needs::program(program), check));

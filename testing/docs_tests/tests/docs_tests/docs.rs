@@ -19,7 +19,7 @@ type Told = Result<(), Failed>;
 const FOR_ANY_TOOL: [&str; 2] = ["docs/reference/ports.md", "docs/zh-TW/ports.md"];
 
 /// `lacks` says why the commands can't run on this machine, if so.
-pub fn trials(
+pub(crate) fn trials(
     programs: &'static Result<Programs, String>,
     lacks: &Option<String>,
 ) -> Result<Vec<Trial>, String> {

@@ -61,7 +61,10 @@ const SCRIPTS: [Script; 6] = [
 ];
 
 /// `lacks` says why the scripts can't run on this machine, if so.
-pub fn trials(programs: &'static Result<Programs, String>, lacks: &Option<String>) -> [Trial; SCRIPTS.len()] {
+pub(crate) fn trials(
+    programs: &'static Result<Programs, String>,
+    lacks: &Option<String>,
+) -> [Trial; SCRIPTS.len()] {
     let lacks = lacks.clone().or_else(not_root);
     SCRIPTS.map(|script| {
         let no_static = || {

@@ -6,7 +6,7 @@ use std::process::Command;
 use docs_tests::programs::Programs;
 use libtest_mimic::{Failed, Trial};
 
-pub fn trial(programs: &'static Result<Programs, String>) -> Trial {
+pub(crate) fn trial(programs: &'static Result<Programs, String>) -> Trial {
     Trial::test("no_program_has_names_looked_up_by_the_c_library", move || {
         check_lookups(programs.as_ref().map_err(Failed::from)?);
         Ok(())

@@ -44,7 +44,7 @@ const SCENARIOS: [Scenario; 8] = [
 ];
 
 /// `lacks` says why the servers can't run on this machine, if so.
-pub fn trials(programs: &'static Result<Programs, String>, lacks: &Option<String>) -> Vec<Trial> {
+pub(crate) fn trials(programs: &'static Result<Programs, String>, lacks: &Option<String>) -> Vec<Trial> {
     let tools = ["curl", "lsof", "netstat", "python3"];
     let lacks = lacks.clone().or_else(|| needs::programs(&tools));
     let scenarios = SCENARIOS.map(|(name, run)| {

@@ -13,7 +13,7 @@ use crate::process::{Data, ProcessError, failed};
 
 /// Compares what a member has in memory about each key with the model. Transactions rely on it, whereas ranges return
 /// the records.
-pub fn check_index(model: &Model, id: u64, data: &Data) {
+pub(crate) fn check_index(model: &Model, id: u64, data: &Data) {
     let view = data.mvcc.view();
     let keys = model.range(b"\0", b"\0", view.revision());
     let count = view.count(&KeyRange::All, Wait::Yes).expect("a view can be counted");
@@ -36,12 +36,12 @@ pub fn check_index(model: &Model, id: u64, data: &Data) {
 }
 
 /// Whether a store has no more dead bytes than rewriting may leave: half of each segment, and the newest segments.
-pub fn is_compact(store: &Store, options: &store::Options) -> bool {
+pub(crate) fn is_compact(store: &Store, options: &store::Options) -> bool {
     store.size() <= 2 * store.size_in_use() + 4 * options.segment_bytes_min
 }
 
 /// A frozen state of a store, which is read in steps.
-pub struct Backup {
+pub(crate) struct Backup {
     snapshot: Snapshot,
     next: Revision,
     /// The number of changes that are not read yet.
@@ -49,13 +49,13 @@ pub struct Backup {
 }
 
 impl Backup {
-    pub fn begin(store: &Store) -> Result<Backup, ProcessError> {
+    pub(crate) fn begin(store: &Store) -> Result<Backup, ProcessError> {
         let snapshot = store.snapshot().map_err(failed("beginning a backup"))?;
         Ok(Backup { left: snapshot.sizes().count(), next: Revision::default(), snapshot })
     }
 
     /// Compares the next changes with the model. Returns whether they were the last.
-    pub fn read(&mut self, model: &Model, count: usize) -> Result<bool, ProcessError> {
+    pub(crate) fn read(&mut self, model: &Model, count: usize) -> Result<bool, ProcessError> {
         let mut changes = self.snapshot.changes_from(self.next);
         for _ in 0..count.min(self.left) {
             let change = changes.next().expect("a backup has the changes that it began with");

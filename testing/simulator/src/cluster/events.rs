@@ -11,7 +11,7 @@ use crate::faults::End;
 use crate::transfer::Image;
 
 /// A task for the process of a host.
-pub enum Task {
+pub(crate) enum Task {
     /// A heartbeat interval has passed.
     Tick,
     /// The log loop finishes its current write.
@@ -40,7 +40,7 @@ pub enum Task {
 
 /// A future event.
 #[allow(clippy::large_enum_variant, reason = "few exist at a time")]
-pub enum Event {
+pub(crate) enum Event {
     /// A task for a host.
     Task {
         host: u64,

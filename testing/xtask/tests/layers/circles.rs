@@ -41,7 +41,7 @@ fn circles_are_found_through_groups_exports_and_paths_in_code() {
 }
 
 /// Reads the modules in a directory, except tests and generated code.
-pub fn read_modules(dir: &Path, parent: &[String], sources: &mut BTreeMap<ItemPath, String>) {
+pub(crate) fn read_modules(dir: &Path, parent: &[String], sources: &mut BTreeMap<ItemPath, String>) {
     for entry in fs::read_dir(dir).expect("a directory") {
         let path = entry.expect("an entry").path();
         let name = path.file_stem().expect("a name").to_string_lossy().into_owned();

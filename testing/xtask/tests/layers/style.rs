@@ -46,7 +46,9 @@ fn words_are_found_in_names_and_comments_but_not_in_strings() {
 /// A table row and a raw string can't be wrapped.
 fn is_too_wide(line: &str) -> bool {
     let is_row = line.trim_start().trim_start_matches(['/', '!', ' ']).starts_with('|');
-    line.chars().count() > COLUMNS_MAX && !is_row && !["r#\"", " r\"", "(r\""].iter().any(|it| line.contains(it))
+    line.chars().count() > COLUMNS_MAX
+        && !is_row
+        && !["r#\"", " r\"", "(r\""].iter().any(|it| line.contains(it))
 }
 
 /// The words of names and comments, in lower case. Strings are left out, because released output and file

@@ -21,23 +21,23 @@ use proto::raftpb::{
 use types::{Index, MemberId, Term};
 
 /// SplitMix64.
-pub struct Rng(pub u64);
+pub(crate) struct Rng(pub u64);
 
 impl Rng {
-    pub fn next(&mut self) -> u64 {
+    pub(crate) fn next(&mut self) -> u64 {
         types::random::next(&mut self.0)
     }
 
-    pub fn below(&mut self, end: usize) -> usize {
+    pub(crate) fn below(&mut self, end: usize) -> usize {
         (self.next() % end as u64) as usize
     }
 
-    pub fn one_in(&mut self, n: usize) -> bool {
+    pub(crate) fn one_in(&mut self, n: usize) -> bool {
         self.below(n) == 0
     }
 }
 
-pub fn conf_change(kind: ConfChangeType, node_id: u64, context: &'static [u8]) -> ConfChange {
+pub(crate) fn conf_change(kind: ConfChangeType, node_id: u64, context: &'static [u8]) -> ConfChange {
     ConfChange::V1(proto::raftpb::ConfChange {
         r#type: kind as i32,
         node_id,
@@ -48,7 +48,7 @@ pub fn conf_change(kind: ConfChangeType, node_id: u64, context: &'static [u8]) -
 
 /// The part of a node that survives a crash.
 #[derive(Clone, Default)]
-pub struct Disk {
+pub(crate) struct Disk {
     hard_state: HardState,
     snapshot: SnapshotMetadata,
     entries: Vec<Entry>,
@@ -78,7 +78,7 @@ impl Disk {
 /// The state machine, reduced to its applied index and its configuration. Its data is the same on all
 /// members, and the observer knows it.
 #[derive(Clone, Default)]
-pub struct Machine {
+pub(crate) struct Machine {
     pub applied: Index,
     pub conf: ConfState,
 }
@@ -88,7 +88,7 @@ enum Work {
     Install(Snapshot),
 }
 
-pub struct Node {
+pub(crate) struct Node {
     pub id: u64,
     /// `None` while the process is down.
     pub raft: Option<Consensus>,
@@ -122,7 +122,7 @@ struct Observer {
     request_ids: BTreeSet<Bytes>,
 }
 
-pub struct Cluster {
+pub(crate) struct Cluster {
     pub seed: u64,
     pub rng: Rng,
     pub nodes: BTreeMap<u64, Node>,
@@ -139,7 +139,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// A new cluster of the members 1 to `voters`, and `more` nodes that can be added to it.
-    pub fn new(voters: u64, more: u64, seed: u64) -> Self {
+    pub(crate) fn new(voters: u64, more: u64, seed: u64) -> Self {
         let mut cluster = Cluster {
             seed,
             rng: Rng(seed),
@@ -183,20 +183,20 @@ impl Cluster {
         cluster
     }
 
-    pub fn ids(&self) -> Vec<u64> {
+    pub(crate) fn ids(&self) -> Vec<u64> {
         self.nodes.keys().copied().collect()
     }
 
-    pub fn node(&mut self, id: u64) -> &mut Node {
+    pub(crate) fn node(&mut self, id: u64) -> &mut Node {
         self.nodes.get_mut(&id).expect("the node exists")
     }
 
     /// Panics if the node is down.
-    pub fn raft(&mut self, id: u64) -> &mut Consensus {
+    pub(crate) fn raft(&mut self, id: u64) -> &mut Consensus {
         self.node(id).raft.as_mut().expect("the node is up")
     }
 
-    pub fn is_up(&self, id: u64) -> bool {
+    pub(crate) fn is_up(&self, id: u64) -> bool {
         self.nodes.get(&id).is_some_and(|node| node.raft.is_some() && !node.paused)
     }
 
@@ -205,12 +205,12 @@ impl Cluster {
         self.nodes[&id].raft.is_some()
     }
 
-    pub fn committed(&self) -> &[Entry] {
+    pub(crate) fn committed(&self) -> &[Entry] {
         &self.observer.committed
     }
 
     /// The leader of the highest term, among the nodes with a process.
-    pub fn leader(&self) -> Option<u64> {
+    pub(crate) fn leader(&self) -> Option<u64> {
         let leads = |node: &&Node| {
             let leadership = node.raft.as_ref().map(|raft| raft.status().leadership);
             leadership.filter(|leadership| leadership.role == Role::Leader)
@@ -219,7 +219,7 @@ impl Cluster {
         leaders.max().map(|(_, id)| id)
     }
 
-    pub fn start(&mut self, id: u64) {
+    pub(crate) fn start(&mut self, id: u64) {
         let seed = self.seed;
         let observer = &self.observer;
         let node = self.nodes.get_mut(&id).expect("the node exists");
@@ -243,7 +243,7 @@ impl Cluster {
     }
 
     /// Kills a process. Some of the writes that were not durable yet may be on disk nevertheless.
-    pub fn crash(&mut self, id: u64) {
+    pub(crate) fn crash(&mut self, id: u64) {
         let survives = self.rng.below(self.nodes[&id].appends.len() + 1);
         let node = self.node(id);
         for append in node.appends.drain(..).take(survives) {
@@ -256,7 +256,7 @@ impl Cluster {
     }
 
     /// Replaces the disk of a node by the copy that `older` has, as after the rollback of a virtual machine.
-    pub fn roll_back(&mut self, id: u64, older: (Disk, Machine)) {
+    pub(crate) fn roll_back(&mut self, id: u64, older: (Disk, Machine)) {
         self.crash(id);
         let node = self.node(id);
         (node.disk, node.flushed) = older;
@@ -266,11 +266,11 @@ impl Cluster {
 
     // Inputs.
 
-    pub fn tick(&mut self, id: u64) {
+    pub(crate) fn tick(&mut self, id: u64) {
         self.raft(id).tick();
     }
 
-    pub fn propose(&mut self, id: u64) -> bool {
+    pub(crate) fn propose(&mut self, id: u64) -> bool {
         self.proposals += 1;
         let data = Bytes::from(format!("proposal {}", self.proposals));
         let taken = self.raft(id).propose(vec![data]).is_ok();
@@ -278,14 +278,14 @@ impl Cluster {
         taken
     }
 
-    pub fn change(&mut self, id: u64, change: &ConfChange) -> bool {
+    pub(crate) fn change(&mut self, id: u64, change: &ConfChange) -> bool {
         let taken = self.raft(id).propose_conf_change(change).is_ok();
         self.log(format!("{change:?} at {id}: {taken}"));
         taken
     }
 
     /// Requests a read index and returns the ID of the request.
-    pub fn read(&mut self, id: u64) -> u64 {
+    pub(crate) fn read(&mut self, id: u64) -> u64 {
         self.last_read_id += 1;
         let read_id = self.last_read_id;
         self.observer.reads.insert((id, read_id), self.observer.committed.len() as u64);
@@ -295,7 +295,7 @@ impl Cluster {
 
     /// Delivers the message at this position of the network, if its receiver is up and connected to its
     /// sender.
-    pub fn deliver(&mut self, at: usize) {
+    pub(crate) fn deliver(&mut self, at: usize) {
         let message = self.network.remove(at);
         self.log(format!("deliver {}", summary(&message)));
         let (from, to) = (message.from, message.to);
@@ -315,7 +315,7 @@ impl Cluster {
         }
     }
 
-    pub fn lose(&mut self, at: usize) {
+    pub(crate) fn lose(&mut self, at: usize) {
         let message = self.network.remove(at);
         if message.r#type() == MessageType::MsgSnap && self.runs(message.from) {
             self.raft(message.from).report_snapshot(MemberId(message.to), false);
@@ -325,7 +325,7 @@ impl Cluster {
     // Effects.
 
     /// Takes a node's effects and passes them to its disk, its state machine and the network.
-    pub fn take(&mut self, id: u64) {
+    pub(crate) fn take(&mut self, id: u64) {
         while self.raft(id).has_effects() {
             let effects = self.raft(id).take_effects();
             self.raft(id).check();
@@ -432,7 +432,7 @@ impl Cluster {
     }
 
     /// Makes the oldest pending write of this node durable.
-    pub fn persist(&mut self, id: u64) {
+    pub(crate) fn persist(&mut self, id: u64) {
         let node = self.node(id);
         if let Some(append) = node.appends.pop_front() {
             node.disk.write(&append);
@@ -443,7 +443,7 @@ impl Cluster {
     }
 
     /// Lets the state machine apply one entry or install one snapshot.
-    pub fn apply(&mut self, id: u64) {
+    pub(crate) fn apply(&mut self, id: u64) {
         match self.node(id).work.pop_front() {
             Some(Work::Apply(entry)) => self.apply_entry(id, &entry),
             Some(Work::Install(snapshot)) => {
@@ -481,13 +481,13 @@ impl Cluster {
     }
 
     /// Flushes a node's state machine to disk.
-    pub fn flush(&mut self, id: u64) {
+    pub(crate) fn flush(&mut self, id: u64) {
         let node = self.node(id);
         node.flushed = node.machine.clone();
     }
 
     /// Takes a snapshot of the flushed state machine and drops the log before it.
-    pub fn compact(&mut self, id: u64, catch_up: u64) {
+    pub(crate) fn compact(&mut self, id: u64, catch_up: u64) {
         let node = &self.nodes[&id];
         if node.flushed.applied <= node.disk.snapshot.index {
             return;
@@ -504,7 +504,7 @@ impl Cluster {
     // Many steps at once.
 
     /// Does everything there is to do, without advancing time.
-    pub fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         for _ in 0..10_000 {
             let mut busy = false;
             for id in self.ids() {
@@ -531,7 +531,7 @@ impl Cluster {
 
     /// Lets every node do one step of work without advancing time. The state machine of `stopped` does
     /// nothing.
-    pub fn step_with_stopped_machine(&mut self, stopped: u64) {
+    pub(crate) fn step_with_stopped_machine(&mut self, stopped: u64) {
         for id in self.ids() {
             self.take(id);
             self.persist(id);
@@ -543,7 +543,7 @@ impl Cluster {
     }
 
     /// A snapshot message with the current state of the leader's state machine.
-    pub fn snapshot_message(&self, leader: u64, to: u64) -> Message {
+    pub(crate) fn snapshot_message(&self, leader: u64, to: u64) -> Message {
         let node = &self.nodes[&leader];
         let raft = node.raft.as_ref().expect("the leader is up");
         Message {
@@ -556,7 +556,7 @@ impl Cluster {
         }
     }
 
-    pub fn deliver_in_order(&mut self) {
+    pub(crate) fn deliver_in_order(&mut self) {
         for message in std::mem::take(&mut self.network) {
             self.network.push(message);
             let last = self.network.len() - 1;
@@ -565,7 +565,7 @@ impl Cluster {
     }
 
     /// Advances time, and does everything there is to do after each tick, until `done` returns true.
-    pub fn run_until(&mut self, what: &str, mut done: impl FnMut(&mut Cluster) -> bool) {
+    pub(crate) fn run_until(&mut self, what: &str, mut done: impl FnMut(&mut Cluster) -> bool) {
         for _ in 0..400 {
             self.settle();
             if done(self) {
@@ -580,7 +580,7 @@ impl Cluster {
         self.require(false, format!("never happened: {what}"));
     }
 
-    pub fn elect(&mut self) -> u64 {
+    pub(crate) fn elect(&mut self) -> u64 {
         self.run_until("a leader that all know", |cluster| {
             let leader = cluster.leader();
             let voters = leader.map(|id| cluster.nodes[&id].machine.conf.voters.clone()).unwrap_or_default();
@@ -594,7 +594,7 @@ impl Cluster {
     }
 
     /// Lets some random events happen: mostly normal operation, rarely a fault.
-    pub fn run_random_events(&mut self, changes: bool) {
+    pub(crate) fn run_random_events(&mut self, changes: bool) {
         let ids = self.ids();
         let id = ids[self.rng.below(ids.len())];
         let other = ids[self.rng.below(ids.len())];
@@ -660,7 +660,7 @@ impl Cluster {
     }
 
     /// Ends all faults and checks that the cluster makes progress.
-    pub fn recover(&mut self) {
+    pub(crate) fn recover(&mut self) {
         self.cut.clear();
         for id in self.ids() {
             self.node(id).paused = false;
@@ -727,7 +727,7 @@ impl Observer {
 }
 
 /// The entry that adds a member of a new cluster.
-pub fn bootstrap_entry(id: u64) -> Entry {
+pub(crate) fn bootstrap_entry(id: u64) -> Entry {
     let change = proto::raftpb::ConfChange {
         r#type: ConfChangeType::ConfChangeAddNode as i32,
         node_id: id,
@@ -742,7 +742,7 @@ pub fn bootstrap_entry(id: u64) -> Entry {
     }
 }
 
-pub fn summary(message: &Message) -> String {
+pub(crate) fn summary(message: &Message) -> String {
     format!(
         "{:?} {}->{} t{} i{} c{} n{}{}",
         message.r#type(),

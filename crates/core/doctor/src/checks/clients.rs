@@ -5,7 +5,7 @@ use super::each_member;
 use crate::facts::ClusterFacts;
 use crate::finding::{Finding, Gravity, Problem};
 
-pub fn root_password(facts: &ClusterFacts) -> Vec<Finding> {
+pub(crate) fn root_password(facts: &ClusterFacts) -> Vec<Finding> {
     each_member(facts, |member| {
         member.is_root_password_unused.then_some((Gravity::Warning, Problem::RootPasswordUnused))
     })
@@ -13,7 +13,7 @@ pub fn root_password(facts: &ClusterFacts) -> Vec<Finding> {
 
 /// Finds watchers that start at a future revision. Compares with the newest revision of any member, because a
 /// lagging member may be behind revisions that its clients have already seen.
-pub fn future_watches(facts: &ClusterFacts) -> Vec<Finding> {
+pub(crate) fn future_watches(facts: &ClusterFacts) -> Vec<Finding> {
     let Some(revision) = facts.members.iter().filter_map(|member| member.measurements.revision).max() else {
         return Vec::new();
     };

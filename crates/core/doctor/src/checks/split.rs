@@ -12,7 +12,7 @@ fn servers(facts: &ClusterFacts) -> impl Iterator<Item = &MemberFacts> {
     facts.members.iter().chain(&facts.unlisted)
 }
 
-pub fn histories(facts: &ClusterFacts) -> Vec<Finding> {
+pub(crate) fn histories(facts: &ClusterFacts) -> Vec<Finding> {
     let finding = |member: &MemberFacts| {
         let notice = member.notice(Notice::TwoHistories)?;
         let sides = notice.split_once(CHOOSE_HISTORY).map_or(notice, |(sides, _)| sides.trim_end());
@@ -22,7 +22,7 @@ pub fn histories(facts: &ClusterFacts) -> Vec<Finding> {
     servers(facts).filter_map(finding).collect()
 }
 
-pub fn contents(facts: &ClusterFacts) -> Vec<Finding> {
+pub(crate) fn contents(facts: &ClusterFacts) -> Vec<Finding> {
     each_member(facts, |member| {
         let notice = member.notice(Notice::ContentsDiffer)?;
         let how = notice.split_once(". ").map_or(notice, |(how, _)| how).to_owned();
@@ -30,7 +30,7 @@ pub fn contents(facts: &ClusterFacts) -> Vec<Finding> {
     })
 }
 
-pub fn hashes(facts: &ClusterFacts) -> Vec<Finding> {
+pub(crate) fn hashes(facts: &ClusterFacts) -> Vec<Finding> {
     let known = || facts.members.iter().filter_map(|member| Some((member, member.hash?)));
     let differs = |one: KeyHash| {
         known().any(|(_, it)| it.compact_revision == one.compact_revision && it.hash != one.hash)
@@ -51,7 +51,7 @@ pub fn hashes(facts: &ClusterFacts) -> Vec<Finding> {
 
 /// Finds two leaders that can't belong to one cluster. Two leaders with different terms are not enough
 /// evidence, because that can happen during an election.
-pub fn leaders(facts: &ClusterFacts) -> Vec<Finding> {
+pub(crate) fn leaders(facts: &ClusterFacts) -> Vec<Finding> {
     let leaders: Vec<(&MemberFacts, &StatusFacts)> = servers(facts)
         .filter_map(|member| Some((member, member.status.as_ref()?)))
         .filter(|(member, status)| status.leader == member.id)
@@ -74,7 +74,7 @@ pub fn leaders(facts: &ClusterFacts) -> Vec<Finding> {
     Vec::new()
 }
 
-pub fn member_lists(facts: &ClusterFacts) -> Vec<Finding> {
+pub(crate) fn member_lists(facts: &ClusterFacts) -> Vec<Finding> {
     let known: Vec<(String, &BTreeSet<u64>)> =
         servers(facts).filter_map(|member| Some((member.label(), member.listed.as_ref()?))).collect();
     if known.windows(2).all(|pair| pair[0].1 == pair[1].1) {

@@ -8,7 +8,7 @@ use crate::finding::Problem;
 
 const REPLACE_WRONG_MEMBERS: &str = "請對每個成員執行 `etcdctl get --consistency=s`，找出正確的資料。再替換每個錯誤的成員；若所有成員都是 Keelson，也可對它執行：etcdctl endpoint refetch --from=NAME";
 
-pub fn texts(problem: &Problem, members: &[String]) -> Text {
+pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
     let member = members.join("、");
     match problem {
         Problem::NoLeader { are_enough_up } => Text::new(

@@ -9,7 +9,7 @@ use crate::finding::Problem;
 const REPLACE_WRONG_MEMBERS: &str = "Find the right data with `etcdctl get --consistency=s` at each member. Then replace \
     each wrong member, or if all run Keelson, run at it: etcdctl endpoint refetch --from=NAME";
 
-pub fn texts(problem: &Problem, members: &[String]) -> Text {
+pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
     let member = members.join(", ");
     match problem {
         Problem::NoLeader { are_enough_up } => Text::new(

@@ -6,7 +6,7 @@
 use std::cmp::Ordering;
 
 /// Length of the common prefix.
-pub fn common(a: &[u8], b: &[u8]) -> usize {
+pub(crate) fn common(a: &[u8], b: &[u8]) -> usize {
     let mut len = 0;
     for (a, b) in a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0) {
         let differ = u64::from_le_bytes(*a) ^ u64::from_le_bytes(*b);
@@ -19,14 +19,14 @@ pub fn common(a: &[u8], b: &[u8]) -> usize {
 }
 
 /// Compares two byte strings lexicographically.
-pub fn order(a: &[u8], b: &[u8]) -> Ordering {
+pub(crate) fn order(a: &[u8], b: &[u8]) -> Ordering {
     let shared = common(a, b);
     a.get(shared).cmp(&b.get(shared))
 }
 
 /// Returns what follows the prefix. If the string does not begin with the prefix, returns whether it sorts
 /// before or after the strings that do.
-pub fn strip<'a>(bytes: &'a [u8], prefix: &[u8]) -> Result<&'a [u8], Ordering> {
+pub(crate) fn strip<'a>(bytes: &'a [u8], prefix: &[u8]) -> Result<&'a [u8], Ordering> {
     let shared = common(bytes, prefix);
     if shared == prefix.len() {
         return Ok(&bytes[prefix.len()..]);

@@ -23,7 +23,7 @@ pub(super) struct Fences {
 
 impl Fences {
     /// The child that holds `key`.
-    pub fn find(&self, key: &[u8]) -> usize {
+    pub(crate) fn find(&self, key: &[u8]) -> usize {
         let rest = match strip(key, &self.bytes[..self.prefix_len]) {
             Ok(rest) => rest,
             Err(Ordering::Less) => return 0,
@@ -46,12 +46,12 @@ impl Fences {
     }
 
     /// The fence on the right of a child.
-    pub fn right_of(&self, child: usize) -> Option<&[u8]> {
+    pub(crate) fn right_of(&self, child: usize) -> Option<&[u8]> {
         (child < self.len()).then(|| self.fence(child))
     }
 
     /// Inserts a fence on the right of a child. The fence that was there moves one position to the right.
-    pub fn insert(&mut self, child: usize, fence: &[u8]) {
+    pub(crate) fn insert(&mut self, child: usize, fence: &[u8]) {
         let start = self.start(child);
         self.bytes.splice(start..start, fence.iter().copied());
         self.ends.insert(child, start);
@@ -64,7 +64,7 @@ impl Fences {
     }
 
     /// Removes the fence on the right of a child.
-    pub fn remove(&mut self, child: usize) {
+    pub(crate) fn remove(&mut self, child: usize) {
         let gone = self.start(child)..self.ends[child];
         self.ends.remove(child);
         self.ends[child..].iter_mut().for_each(|end| *end -= gone.len());
@@ -76,7 +76,7 @@ impl Fences {
     }
 
     /// Splits between the children `at - 1` and `at`. Returns the fence between them and all fences after it.
-    pub fn split_off(&mut self, at: usize) -> (Vec<u8>, Fences) {
+    pub(crate) fn split_off(&mut self, at: usize) -> (Vec<u8>, Fences) {
         let fence = self.fence(at - 1).to_vec();
         let (left, right) = (self.start(at - 1), self.ends[at - 1]);
         let mut behind = Fences {
@@ -91,7 +91,7 @@ impl Fences {
         (fence, behind)
     }
 
-    pub fn allocated_bytes(&self) -> usize {
+    pub(crate) fn allocated_bytes(&self) -> usize {
         self.bytes.capacity()
             + self.heads.capacity() * size_of::<u128>()
             + self.ends.capacity() * size_of::<usize>()
@@ -124,7 +124,7 @@ impl Fences {
 
     /// Panics if an invariant does not hold.
     #[cfg(test)]
-    pub fn check(&self) {
+    pub(crate) fn check(&self) {
         assert!((1..self.len()).all(|at| self.fence(at - 1) < self.fence(at)));
         assert_eq!(self.heads.len(), self.len());
         assert_eq!(self.start(self.len()), self.bytes.len());

@@ -110,12 +110,12 @@ impl Default for Leaf {
 }
 
 impl Leaf {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
     /// Returns the position of the key, or `Err` with the position at which to insert it.
-    pub fn find(&self, key: &[u8]) -> Result<usize, usize> {
+    pub(crate) fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let rest = match strip(key, self.prefix()) {
             Ok(rest) => rest,
             Err(Ordering::Less) => return Err(0),
@@ -147,12 +147,12 @@ impl Leaf {
     }
 
     #[inline]
-    pub fn key(&self, at: usize) -> KeyParts<'_> {
+    pub(crate) fn key(&self, at: usize) -> KeyParts<'_> {
         KeyParts { leaf: self, at }
     }
 
     /// Returns a contiguous copy of the key.
-    pub fn key_to_vec(&self, at: usize) -> Vec<u8> {
+    pub(crate) fn key_to_vec(&self, at: usize) -> Vec<u8> {
         let key = self.key(at);
         let mut out = Vec::with_capacity(key.len());
         key.write_to(&mut out);
@@ -160,17 +160,17 @@ impl Leaf {
     }
 
     #[inline(always)]
-    pub fn slot(&self, at: usize) -> Slot {
+    pub(crate) fn slot(&self, at: usize) -> Slot {
         let row = &self.bytes[self.prefix_len + usize::from(self.starts[at])..];
         Slot::unpack(row[0] >> FORM_SHIFT, &row[1..])
     }
 
-    pub fn slots(&self, which: Range<usize>) -> impl Iterator<Item = Slot> {
+    pub(crate) fn slots(&self, which: Range<usize>) -> impl Iterator<Item = Slot> {
         which.map(|at| self.slot(at))
     }
 
     /// Changes a slot, and updates the leaf's counts.
-    pub fn update<T>(&mut self, at: usize, change: impl FnOnce(&mut Slot) -> T) -> T {
+    pub(crate) fn update<T>(&mut self, at: usize, change: impl FnOnce(&mut Slot) -> T) -> T {
         let mut slot = self.slot(at);
         self.dead -= u16::from(slot.newest.is_tombstone());
         self.aged -= u16::from(slot.is_aged());
@@ -213,7 +213,7 @@ impl Leaf {
 
     /// Inserts a key in place. Returns false if that needs a shorter prefix or more space.
     #[must_use]
-    pub fn insert(&mut self, at: usize, key: &[u8], slot: Slot) -> bool {
+    pub(crate) fn insert(&mut self, at: usize, key: &[u8], slot: Slot) -> bool {
         let Some(rest) = key.strip_prefix(self.prefix()) else {
             return false;
         };
@@ -239,7 +239,7 @@ impl Leaf {
         true
     }
 
-    pub fn allocated_bytes(&self) -> usize {
+    pub(crate) fn allocated_bytes(&self) -> usize {
         size_of::<Leaf>() + self.bytes.capacity()
     }
 
@@ -284,7 +284,7 @@ impl Leaf {
 
     /// Panics if an invariant does not hold.
     #[cfg(test)]
-    pub fn check(&self) {
+    pub(crate) fn check(&self) {
         let keys: Vec<_> = (0..self.len).map(|at| self.key_to_vec(at)).collect();
         assert!(keys.is_sorted_by(|a, b| a < b));
         for (at, key) in keys.iter().enumerate() {
@@ -324,16 +324,16 @@ pub(super) struct Unpacked {
 }
 
 impl Unpacked {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.slots.len()
     }
 
-    pub fn key(&self, at: usize) -> &[u8] {
+    pub(crate) fn key(&self, at: usize) -> &[u8] {
         &self.keys[at.checked_sub(1).map_or(0, |before| self.ends[before])..self.ends[at]]
     }
 
     /// Appends the keys of a leaf at `which`.
-    pub fn extend(&mut self, leaf: &Leaf, which: Range<usize>) {
+    pub(crate) fn extend(&mut self, leaf: &Leaf, which: Range<usize>) {
         for at in which {
             leaf.key(at).write_to(&mut self.keys);
             self.ends.push(self.keys.len());
@@ -341,13 +341,13 @@ impl Unpacked {
         }
     }
 
-    pub fn push(&mut self, key: &[u8], slot: Slot) {
+    pub(crate) fn push(&mut self, key: &[u8], slot: Slot) {
         self.keys.extend_from_slice(key);
         self.ends.push(self.keys.len());
         self.slots.push(slot);
     }
 
-    pub fn remove_first(&mut self, count: usize) {
+    pub(crate) fn remove_first(&mut self, count: usize) {
         let start = count.checked_sub(1).map_or(0, |last| self.ends[last]);
         self.keys.drain(..start);
         self.slots.drain(..count);
@@ -357,7 +357,7 @@ impl Unpacked {
 
     /// Returns the position near `near` at which adjacent keys have the shortest common prefix. If a leaf is
     /// split there, both parts have long prefixes and different heads.
-    pub fn split_point(&self, near: usize) -> usize {
+    pub(crate) fn split_point(&self, near: usize) -> usize {
         let reach = self.len() / 8;
         let places = near.saturating_sub(reach).max(1)..(near + reach + 1).min(self.len());
         let shared = |at: &usize| common(self.key(at - 1), self.key(*at));
@@ -365,7 +365,7 @@ impl Unpacked {
     }
 
     /// Packs a range of the keys into a leaf, if they fit.
-    pub fn pack(&self, which: Range<usize>) -> Option<Box<Leaf>> {
+    pub(crate) fn pack(&self, which: Range<usize>) -> Option<Box<Leaf>> {
         let mut leaf = Box::<Leaf>::default();
         if which.is_empty() {
             return Some(leaf);

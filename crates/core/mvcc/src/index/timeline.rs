@@ -81,11 +81,11 @@ impl OlderRevisionsId {
 }
 
 impl Entry {
-    pub fn is_tombstone(&self) -> bool {
+    pub(crate) fn is_tombstone(&self) -> bool {
         self.version == 0
     }
 
-    pub fn rev(&self) -> Revision {
+    pub(crate) fn rev(&self) -> Revision {
         Revision::new(self.main, self.sub)
     }
 
@@ -102,11 +102,11 @@ impl Entry {
 
 impl Slot {
     /// Maximum size of a packed slot in bytes.
-    pub const LEN_MAX: usize = 24;
+    pub(crate) const LEN_MAX: usize = 24;
 
     /// Bytes of a slot that was packed in this form.
     #[inline]
-    pub fn packed_len(form: u8) -> usize {
+    pub(crate) fn packed_len(form: u8) -> usize {
         PACKED_LENS[usize::from(form) % PACKED_LENS.len()].into()
     }
 
@@ -115,7 +115,7 @@ impl Slot {
     ///
     /// Most keys were put once, by a transaction that put nothing else. Such a slot has only the low five
     /// bytes of its main revision.
-    pub fn pack(self) -> (u8, [u8; Slot::LEN_MAX]) {
+    pub(crate) fn pack(self) -> (u8, [u8; Slot::LEN_MAX]) {
         let Entry { main, sub, version } = self.newest;
         let mut bytes = [0; Slot::LEN_MAX];
         bytes[..8].copy_from_slice(&main.to_le_bytes());
@@ -134,7 +134,7 @@ impl Slot {
 
     /// Returns the slot that was packed in this form at the beginning of `bytes`.
     #[inline(always)]
-    pub fn unpack(form: u8, bytes: &[u8]) -> Slot {
+    pub(crate) fn unpack(form: u8, bytes: &[u8]) -> Slot {
         let (main, mut rest) = match (form & LONG_MAIN, bytes) {
             (0, &[a, b, c, d, e, ref rest @ ..]) => ([a, b, c, d, e, 0, 0, 0], rest),
             (_, &[a, b, c, d, e, f, g, h, ref rest @ ..]) => ([a, b, c, d, e, f, g, h], rest),
@@ -157,7 +157,7 @@ impl Slot {
 
     /// Returns the slot of a key with one known change. For a tombstone, `version` is 0 and `create_rev` is
     /// `rev.main`.
-    pub fn first(rev: Revision, create_rev: i64, version: i64, pool: &mut OlderRevisionsPool) -> Self {
+    pub(crate) fn first(rev: Revision, create_rev: i64, version: i64, pool: &mut OlderRevisionsPool) -> Self {
         let mut slot =
             Slot { newest: entry(rev, version), age: age(rev, create_rev), older: OlderRevisionsId::NONE };
         if slot.is_saturated() {
@@ -167,7 +167,7 @@ impl Slot {
     }
 
     /// Builds the slot of a key with these changes. The versions of `later` are counted from that of `first`.
-    pub fn of_changes(
+    pub(crate) fn of_changes(
         first: &RestoredChange,
         later: &[RestoredChange],
         pool: &mut OlderRevisionsPool,
@@ -188,13 +188,13 @@ impl Slot {
     }
 
     /// Whether a compaction may find something to drop: a tombstone or older revisions.
-    pub fn is_aged(&self) -> bool {
+    pub(crate) fn is_aged(&self) -> bool {
         self.newest.is_tombstone() || self.older != OlderRevisionsId::NONE
     }
 
     /// The key's state after all its changes.
     #[inline]
-    pub fn live(&self, pool: &OlderRevisionsPool) -> Option<KeyMeta> {
+    fn live(&self, pool: &OlderRevisionsPool) -> Option<KeyMeta> {
         if self.newest.is_tombstone() {
             return None;
         }
@@ -210,7 +210,7 @@ impl Slot {
 
     /// The key's state at main revision `at`.
     #[inline(always)]
-    pub fn live_at(&self, at: i64, pool: &OlderRevisionsPool) -> Option<KeyMeta> {
+    pub(crate) fn live_at(&self, at: i64, pool: &OlderRevisionsPool) -> Option<KeyMeta> {
         if self.newest.main <= at { self.live(pool) } else { self.older_at(at, pool) }
     }
 
@@ -222,7 +222,7 @@ impl Slot {
     }
 
     /// The key's state after its oldest change.
-    pub fn oldest(&self, pool: &OlderRevisionsPool) -> Option<KeyMeta> {
+    pub(crate) fn oldest(&self, pool: &OlderRevisionsPool) -> Option<KeyMeta> {
         match self.older(pool) {
             Some(older) => older.meta(self, 0),
             None => self.live(pool),
@@ -230,7 +230,7 @@ impl Slot {
     }
 
     /// The newest change up to main revision `at`.
-    pub fn entry_at(&self, at: i64, pool: &OlderRevisionsPool) -> Option<Entry> {
+    pub(crate) fn entry_at(&self, at: i64, pool: &OlderRevisionsPool) -> Option<Entry> {
         if self.newest.main <= at {
             return Some(self.newest);
         }
@@ -240,7 +240,7 @@ impl Slot {
     }
 
     /// Appends the changes up to main revision `upto`, oldest first.
-    pub fn changes(&self, upto: i64, pool: &OlderRevisionsPool, out: &mut Vec<RestoredChange>) {
+    pub(crate) fn changes(&self, upto: i64, pool: &OlderRevisionsPool, out: &mut Vec<RestoredChange>) {
         if let Some(older) = self.older(pool) {
             let upto = older.entries.partition_point(|entry| entry.main <= upto);
             let changes = older.entries[..upto].iter().enumerate();
@@ -252,7 +252,7 @@ impl Slot {
     }
 
     /// Whether `rev` is on the timeline.
-    pub fn has(&self, rev: Revision, pool: &OlderRevisionsPool) -> bool {
+    pub(crate) fn has(&self, rev: Revision, pool: &OlderRevisionsPool) -> bool {
         self.newest.rev() == rev
             || self
                 .older(pool)
@@ -260,7 +260,7 @@ impl Slot {
     }
 
     /// Appends a put. Returns the key's state before.
-    pub fn put(&mut self, rev: Revision, pool: &mut OlderRevisionsPool) -> Option<KeyMeta> {
+    pub(crate) fn put(&mut self, rev: Revision, pool: &mut OlderRevisionsPool) -> Option<KeyMeta> {
         let prev = self.live(pool);
         let (create_rev, version) = match prev {
             Some(prev) => (prev.create_rev, prev.version.saturating_add(1)),
@@ -273,7 +273,7 @@ impl Slot {
 
     /// Appends a tombstone. Returns the key's state before. If the key does not exist, returns `None` and
     /// changes nothing.
-    pub fn tombstone(&mut self, rev: Revision, pool: &mut OlderRevisionsPool) -> Option<KeyMeta> {
+    pub(crate) fn tombstone(&mut self, rev: Revision, pool: &mut OlderRevisionsPool) -> Option<KeyMeta> {
         let prev = self.live(pool)?;
         self.push(entry(rev, 0), pool);
         self.age = 0;
@@ -282,7 +282,7 @@ impl Slot {
 
     /// Drops the changes up to `compacted`, except for the newest of them. That one is dropped too if it is a
     /// tombstone older than `compacted`. Returns whether any change is left.
-    pub fn compact(
+    pub(crate) fn compact(
         &mut self,
         compacted: i64,
         pool: &mut OlderRevisionsPool,
@@ -310,7 +310,7 @@ impl Slot {
     }
 
     /// Drops all changes except for the newest one.
-    pub fn forget(&mut self, pool: &mut OlderRevisionsPool) {
+    pub(crate) fn forget(&mut self, pool: &mut OlderRevisionsPool) {
         if self.older != OlderRevisionsId::NONE {
             pool.remove(self.older);
             self.older = OlderRevisionsId::NONE;
@@ -349,7 +349,7 @@ impl Slot {
 
     /// Whether the key has [`OlderRevisions`].
     #[cfg(test)]
-    pub fn has_older(&self) -> bool {
+    pub(crate) fn has_older(&self) -> bool {
         self.older != OlderRevisionsId::NONE
     }
 
@@ -410,7 +410,7 @@ impl OlderRevisionsPool {
     /// Items per chunk: 10 kB.
     const CHUNK: usize = 256;
 
-    pub fn allocated_bytes(&self) -> usize {
+    pub(crate) fn allocated_bytes(&self) -> usize {
         let older = |older: &OlderRevisions| older.entries.capacity() * size_of::<Entry>();
         let chunk = |chunk: &Chunk| {
             chunk.all.capacity() * size_of::<OlderRevisions>()
@@ -424,7 +424,7 @@ impl OlderRevisionsPool {
 
     /// Number of entries in use.
     #[cfg(test)]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.chunks.iter().map(Chunk::used).sum()
     }
 

@@ -9,7 +9,7 @@ use types::Revision;
 
 /// Values that count their reads. They can also call a function just before a read, or behave as if they were on disk.
 #[derive(Default)]
-pub struct Hooked {
+pub(crate) struct Hooked {
     pub values: Arc<MemoryValues>,
     pub before_read: Mutex<Option<Box<dyn FnOnce() + Send>>>,
     pub on_disk: bool,

@@ -15,9 +15,9 @@ use raft_node::{
 };
 use types::{ErrorKind, Index, MemberId};
 
-pub const TICK_MS: u64 = 100;
+pub(crate) const TICK_MS: u64 = 100;
 
-pub struct Host {
+pub(crate) struct Host {
     pub node: RaftNode,
     /// Numbers of the appends that are not yet durable.
     pub appends: Vec<u64>,
@@ -40,7 +40,7 @@ pub struct Host {
     pub last_status: Status,
 }
 
-pub struct Cluster {
+pub(crate) struct Cluster {
     pub now_ms: u64,
     pub hosts: BTreeMap<u64, Host>,
     pub network: Vec<Message>,
@@ -49,13 +49,13 @@ pub struct Cluster {
     last_id: u64,
 }
 
-pub fn conf_change(kind: ConfChangeType, node_id: u64) -> ConfChange {
+pub(crate) fn conf_change(kind: ConfChangeType, node_id: u64) -> ConfChange {
     ConfChange::V1(raftpb::ConfChange { r#type: kind as i32, node_id, ..Default::default() })
 }
 
 impl Cluster {
     /// A new cluster of the members 1 to `voters`, and `more` nodes that can be added to it.
-    pub fn new(voters: u64, more: u64) -> Self {
+    pub(crate) fn new(voters: u64, more: u64) -> Self {
         let entries: Vec<_> = (1..=voters)
             .map(|id| {
                 let first = raftpb::ConfChange { node_id: id, ..Default::default() };
@@ -102,7 +102,7 @@ impl Cluster {
     }
 
     /// A new cluster in which every member knows the leader. Returns the leader as well.
-    pub fn with_leader(voters: u64, more: u64) -> (Self, u64) {
+    pub(crate) fn with_leader(voters: u64, more: u64) -> (Self, u64) {
         let mut cluster = Cluster::new(voters, more);
         for _ in 0..100 {
             cluster.tick();
@@ -114,22 +114,22 @@ impl Cluster {
         panic!("no leader was elected");
     }
 
-    pub fn at(&mut self, id: u64) -> &mut Host {
+    pub(crate) fn at(&mut self, id: u64) -> &mut Host {
         self.hosts.get_mut(&id).expect("a member")
     }
 
-    pub fn leader(&self) -> Option<u64> {
+    pub(crate) fn leader(&self) -> Option<u64> {
         let mut leaders = self.hosts.values().map(|host| host.node.status()).collect::<Vec<_>>();
         leaders.sort_by_key(|status| status.term);
         leaders.last().and_then(|status| status.leader).map(|id| id.0)
     }
 
-    pub fn step(&mut self, id: u64, input: Input) {
+    pub(crate) fn step(&mut self, id: u64, input: Input) {
         let now_ms = self.now_ms;
         self.at(id).node.step(now_ms, input);
     }
 
-    pub fn propose(&mut self, id: u64, number: u64) {
+    pub(crate) fn propose(&mut self, id: u64, number: u64) {
         let payload = Payload::Request(Bytes::from(format!("request {number}")));
         self.step(
             id,
@@ -143,7 +143,7 @@ impl Cluster {
         );
     }
 
-    pub fn change(&mut self, id: u64, change: ConfChange) {
+    pub(crate) fn change(&mut self, id: u64, change: ConfChange) {
         let payload = Payload::ConfChange(change);
         self.step(
             id,
@@ -157,21 +157,21 @@ impl Cluster {
         );
     }
 
-    pub fn read(&mut self, at: u64) -> ReadId {
+    pub(crate) fn read(&mut self, at: u64) -> ReadId {
         self.last_id += 1;
         let id = ReadId(self.last_id);
         self.step(at, Input::ReadIndex { id });
         id
     }
 
-    pub fn transfer(&mut self, at: u64, to: u64) -> TransferId {
+    pub(crate) fn transfer(&mut self, at: u64, to: u64) -> TransferId {
         self.last_id += 1;
         let id = TransferId(self.last_id);
         self.step(at, Input::TransferLeader { id, to: MemberId(to) });
         id
     }
 
-    pub fn outcome(&mut self, id: u64, read: ReadId) -> Option<Result<Index, ErrorKind>> {
+    pub(crate) fn outcome(&mut self, id: u64, read: ReadId) -> Option<Result<Index, ErrorKind>> {
         let mut outcomes = self.at(id).reads.iter().filter(|(of, _)| *of == read).map(|(_, it)| *it);
         let outcome = outcomes.next();
         assert!(outcomes.next().is_none(), "a read has one outcome");
@@ -179,7 +179,7 @@ impl Cluster {
     }
 
     /// Takes a member's effects and carries them out.
-    pub fn take(&mut self, id: u64) {
+    pub(crate) fn take(&mut self, id: u64) {
         while self.at(id).node.has_effects() {
             let effects = self.at(id).node.take_effects();
             self.at(id).node.consensus().check();
@@ -221,7 +221,7 @@ impl Cluster {
     }
 
     /// Lets the disk and the state machine of a member do all their work, unless they are stopped.
-    pub fn work(&mut self, id: u64) {
+    pub(crate) fn work(&mut self, id: u64) {
         let host = self.at(id);
         if !host.disk_stopped {
             let (held, appends) = (std::mem::take(&mut host.held), std::mem::take(&mut host.appends));
@@ -245,7 +245,7 @@ impl Cluster {
     }
 
     /// Does everything there is to do, without advancing time.
-    pub fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         for _ in 0..1000 {
             let ids: Vec<_> = self.hosts.keys().copied().collect();
             for id in ids {
@@ -262,7 +262,7 @@ impl Cluster {
         panic!("the members do not come to rest");
     }
 
-    pub fn deliver(&mut self) {
+    pub(crate) fn deliver(&mut self) {
         for message in std::mem::take(&mut self.network) {
             self.sent.push(message.clone());
             if !self.cut.contains(&message.from) && !self.cut.contains(&message.to) {
@@ -272,32 +272,32 @@ impl Cluster {
     }
 
     /// Advances time by one tick, and does everything there is to do then.
-    pub fn tick(&mut self) {
+    pub(crate) fn tick(&mut self) {
         self.now_ms += TICK_MS;
         let ids: Vec<_> = self.hosts.keys().copied().collect();
         ids.into_iter().for_each(|id| self.step(id, Input::Tick));
         self.settle();
     }
 
-    pub fn ticks(&mut self, count: usize) {
+    pub(crate) fn ticks(&mut self, count: usize) {
         (0..count).for_each(|_| self.tick());
     }
 
     /// The number of messages of a type that were sent since the last call.
-    pub fn count_sent(&mut self, kind: MessageType) -> usize {
+    pub(crate) fn count_sent(&mut self, kind: MessageType) -> usize {
         let count = self.sent.iter().filter(|message| message.r#type() == kind).count();
         self.sent.clear();
         count
     }
 
-    pub fn snapshot_of(&self, id: u64) -> SnapshotMetadata {
+    pub(crate) fn snapshot_of(&self, id: u64) -> SnapshotMetadata {
         let host = &self.hosts[&id];
         let last = host.applied.last().expect("something is applied");
         SnapshotMetadata { index: last.index, term: last.term, conf_state: Some(host.conf.clone()) }
     }
 
     /// How many times a member has applied a request.
-    pub fn times_applied(&self, id: u64, number: u64) -> usize {
+    pub(crate) fn times_applied(&self, id: u64, number: u64) -> usize {
         let data = Bytes::from(format!("request {number}"));
         self.hosts[&id].applied.iter().filter(|entry| entry.data.as_ref() == Some(&data)).count()
     }

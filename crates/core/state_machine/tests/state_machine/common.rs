@@ -16,12 +16,12 @@ use proto::raftpb;
 use state_machine::{Applied, Config, Effect, Fatal, Machine, Outcome};
 use types::{ErrorKind, KeyRange, LeaseId, Revision};
 
-pub const CONFIG: Config = Config { learners_max: 1 };
-pub const LESSOR: lease::Config = lease::Config { min_ttl_secs: 2, revoke_retry_ms: 7000 };
+pub(crate) const CONFIG: Config = Config { learners_max: 1 };
+pub(crate) const LESSOR: lease::Config = lease::Config { min_ttl_secs: 2, revoke_retry_ms: 7000 };
 
-pub type RequestResult = Result<Outcome, ErrorKind>;
+pub(crate) type RequestResult = Result<Outcome, ErrorKind>;
 
-pub struct Replica {
+pub(crate) struct Replica {
     pub mvcc: Arc<Mvcc>,
     values: Arc<MemoryValues>,
     pub head: Head,
@@ -33,7 +33,7 @@ pub struct Replica {
 }
 
 impl Replica {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let values = Arc::new(MemoryValues::default());
         let mvcc = Mvcc::new(KeyIndex::new(), values.clone(), Revision::FIRST, -1);
         Replica {
@@ -49,7 +49,7 @@ impl Replica {
     }
 
     /// Applies an entry without publishing its changes.
-    pub fn apply_entry(&mut self, entry: &raftpb::Entry) -> Result<Applied, Fatal> {
+    pub(crate) fn apply_entry(&mut self, entry: &raftpb::Entry) -> Result<Applied, Fatal> {
         let lessor = Mutex::new(std::mem::replace(&mut self.lessor, Lessor::new(LESSOR)));
         let applied = self.machine.apply(&mut self.head, &lessor, entry, self.now_ms);
         self.lessor = lessor.into_inner();
@@ -60,7 +60,7 @@ impl Replica {
     }
 
     /// Ends the batch and publishes it to readers.
-    pub fn publish(&mut self) {
+    pub(crate) fn publish(&mut self) {
         let sealed = self.head.seal(self.applied, 1, None);
         for change in &sealed.tables {
             let row = (change.table, change.key.clone());
@@ -74,24 +74,24 @@ impl Replica {
         self.lessor.check().unwrap();
     }
 
-    pub fn propose(&mut self, request: InternalRaftRequest) -> Applied {
+    pub(crate) fn propose(&mut self, request: InternalRaftRequest) -> Applied {
         let applied = self.apply_entry(&entry(self.applied + 1, &request)).unwrap();
         self.publish();
         applied
     }
 
-    pub fn request(&mut self, request: InternalRaftRequest) -> RequestResult {
+    pub(crate) fn request(&mut self, request: InternalRaftRequest) -> RequestResult {
         self.propose(request).outcome
     }
 
-    pub fn put(&mut self, request: PutRequest) -> Result<proto::etcdserverpb::PutResponse, ErrorKind> {
+    pub(crate) fn put(&mut self, request: PutRequest) -> Result<proto::etcdserverpb::PutResponse, ErrorKind> {
         match self.request(InternalRaftRequest { put: Some(request), ..Default::default() })? {
             Outcome::Put(answer) => Ok(decoded(&answer)),
             other => panic!("{other:?}"),
         }
     }
 
-    pub fn delete(
+    pub(crate) fn delete(
         &mut self,
         request: DeleteRangeRequest,
     ) -> Result<proto::etcdserverpb::DeleteRangeResponse, ErrorKind> {
@@ -101,20 +101,20 @@ impl Replica {
         }
     }
 
-    pub fn txn(&mut self, request: TxnRequest) -> Result<proto::etcdserverpb::TxnResponse, ErrorKind> {
+    pub(crate) fn txn(&mut self, request: TxnRequest) -> Result<proto::etcdserverpb::TxnResponse, ErrorKind> {
         match self.request(InternalRaftRequest { txn: Some(request), ..Default::default() })? {
             Outcome::Txn(answer) => Ok(decoded(&answer)),
             other => panic!("{other:?}"),
         }
     }
 
-    pub fn compact(&mut self, revision: i64) -> Result<Effect, ErrorKind> {
+    pub(crate) fn compact(&mut self, revision: i64) -> Result<Effect, ErrorKind> {
         let compaction = Some(CompactionRequest { revision, physical: false });
         let applied = self.propose(InternalRaftRequest { compaction, ..Default::default() });
         applied.outcome.map(|_| applied.effect)
     }
 
-    pub fn grant(&mut self, id: i64, ttl: i64) -> Result<i64, ErrorKind> {
+    pub(crate) fn grant(&mut self, id: i64, ttl: i64) -> Result<i64, ErrorKind> {
         let lease_grant = Some(LeaseGrantRequest { id, ttl });
         match self.request(InternalRaftRequest { lease_grant, ..Default::default() })? {
             Outcome::LeaseGrant(lease) => Ok(lease.ttl_secs),
@@ -122,13 +122,13 @@ impl Replica {
         }
     }
 
-    pub fn revoke(&mut self, id: i64) -> RequestResult {
+    pub(crate) fn revoke(&mut self, id: i64) -> RequestResult {
         let lease_revoke = Some(LeaseRevokeRequest { id });
         self.request(InternalRaftRequest { lease_revoke, ..Default::default() })
     }
 
     /// The current `key=value` pairs.
-    pub fn dump(&self) -> String {
+    pub(crate) fn dump(&self) -> String {
         let all = RangeOptions::new(KeyRange::All);
         let found = self.mvcc.view().range(&all, Wait::Yes).unwrap();
         let pair = |kv: &Bytes| {
@@ -139,29 +139,29 @@ impl Replica {
     }
 
     /// All changes that the store still holds.
-    pub fn history(&self) -> Vec<Change> {
+    pub(crate) fn history(&self) -> Vec<Change> {
         let mut changes = vec![];
         self.values.scan(Revision::new(0, 0), i64::MAX, usize::MAX, &mut changes).unwrap();
         changes
     }
 
     /// Deletes revisions that the index has dropped from the store.
-    pub fn remove_values(&self, dropped: &[Revision]) {
+    pub(crate) fn remove_values(&self, dropped: &[Revision]) {
         self.values.remove(dropped);
     }
 
-    pub fn lease_keys(&self, id: i64) -> String {
+    pub(crate) fn lease_keys(&self, id: i64) -> String {
         let keys = self.lessor.keys(LeaseId(id)).map(|key| key.escape_ascii().to_string());
         keys.collect::<Vec<_>>().join(" ")
     }
 
-    pub fn table(&self, table: Table) -> Vec<(Bytes, Bytes)> {
+    pub(crate) fn table(&self, table: Table) -> Vec<(Bytes, Bytes)> {
         let rows = self.tables.iter().filter(|((of, _), _)| *of == table);
         rows.map(|((_, key), value)| (key.clone(), value.clone())).collect()
     }
 
     /// The machine and the lessor of a member that restores what this one has stored.
-    pub fn restored(&self) -> (Machine, Lessor) {
+    pub(crate) fn restored(&self) -> (Machine, Lessor) {
         let mut lessor = Lessor::new(LESSOR);
         let rows = self.tables.iter().map(|((table, key), value)| (*table, key.clone(), value.clone()));
         let machine = Machine::restore(CONFIG, &mut lessor, rows).unwrap();
@@ -174,50 +174,50 @@ impl Replica {
     }
 
     /// The leases and their keys.
-    pub fn lease_facts(lessor: &Lessor) -> Vec<(lease::Lease, Vec<lease::AttachedKey>)> {
+    pub(crate) fn lease_facts(lessor: &Lessor) -> Vec<(lease::Lease, Vec<lease::AttachedKey>)> {
         lessor.iter().map(|lease| (lease, lessor.keys(lease.id).cloned().collect())).collect()
     }
 }
 
 /// A response as a client decodes it.
-pub fn decoded<T: Message + Default>(raw: &impl Message) -> T {
+pub(crate) fn decoded<T: Message + Default>(raw: &impl Message) -> T {
     T::decode(&raw.encode_to_vec()[..]).unwrap()
 }
 
-pub fn entry(index: u64, request: &InternalRaftRequest) -> raftpb::Entry {
+pub(crate) fn entry(index: u64, request: &InternalRaftRequest) -> raftpb::Entry {
     normal(index, Bytes::from(request.encode_to_vec()))
 }
 
-pub fn normal(index: u64, data: Bytes) -> raftpb::Entry {
+pub(crate) fn normal(index: u64, data: Bytes) -> raftpb::Entry {
     raftpb::Entry { term: 1, index, r#type: 0, data: Some(data) }
 }
 
-pub fn bytes(text: &str) -> Bytes {
+pub(crate) fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-pub fn put(key: &str, value: &str) -> PutRequest {
+pub(crate) fn put(key: &str, value: &str) -> PutRequest {
     PutRequest { key: bytes(key), value: bytes(value), ..Default::default() }
 }
 
-pub fn put_with_lease(key: &str, lease: i64) -> PutRequest {
+pub(crate) fn put_with_lease(key: &str, lease: i64) -> PutRequest {
     PutRequest { lease, ..put(key, "") }
 }
 
-pub fn del(key: &str, range_end: &str) -> DeleteRangeRequest {
+pub(crate) fn del(key: &str, range_end: &str) -> DeleteRangeRequest {
     DeleteRangeRequest { key: bytes(key), range_end: bytes(range_end), ..Default::default() }
 }
 
-pub fn get(key: &str, range_end: &str) -> RangeRequest {
+pub(crate) fn get(key: &str, range_end: &str) -> RangeRequest {
     RangeRequest { key: bytes(key), range_end: bytes(range_end), ..Default::default() }
 }
 
-pub fn op(op: impl Into<Op>) -> RequestOp {
+pub(crate) fn op(op: impl Into<Op>) -> RequestOp {
     RequestOp { request: Some(op.into().0) }
 }
 
 /// Lets every kind of operation be written as `op(...)`.
-pub struct Op(request_op::Request);
+pub(crate) struct Op(request_op::Request);
 
 macro_rules! op_from {
     ($($request:ident => $variant:ident),*) => {$(
@@ -235,11 +235,11 @@ op_from!(
 );
 
 /// A transaction without compares, so that all operations run.
-pub fn all(success: impl Into<Vec<RequestOp>>) -> TxnRequest {
+pub(crate) fn all(success: impl Into<Vec<RequestOp>>) -> TxnRequest {
     TxnRequest { success: success.into(), ..Default::default() }
 }
 
 /// A transaction that runs one of two branches.
-pub fn when(compare: Compare, success: Vec<RequestOp>, failure: Vec<RequestOp>) -> TxnRequest {
+pub(crate) fn when(compare: Compare, success: Vec<RequestOp>, failure: Vec<RequestOp>) -> TxnRequest {
     TxnRequest { compare: vec![compare], success, failure }
 }

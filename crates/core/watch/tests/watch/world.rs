@@ -14,26 +14,26 @@ use watch::{
     StreamId,
 };
 
-pub const HEADER: HeaderFields = HeaderFields { cluster_id: 11, member_id: 22, raft_term: 33 };
+pub(crate) const HEADER: HeaderFields = HeaderFields { cluster_id: 11, member_id: 22, raft_term: 33 };
 
 /// One change of a transaction.
 #[derive(Clone, Debug)]
-pub enum Op {
+pub(crate) enum Op {
     Put(&'static str, String),
     Delete(&'static str),
 }
 
-pub fn put(key: &'static str, value: &str) -> Op {
+pub(crate) fn put(key: &'static str, value: &str) -> Op {
     Op::Put(key, value.to_owned())
 }
 
-pub fn delete(key: &'static str) -> Op {
+pub(crate) fn delete(key: &'static str) -> Op {
     Op::Delete(key)
 }
 
 /// The simplest possible store: a list of all changes.
 #[derive(Default)]
-pub struct Store {
+pub(crate) struct Store {
     pub changes: Vec<(i64, mvccpb::Event)>,
     pub revision: i64,
     pub compacted: i64,
@@ -41,7 +41,7 @@ pub struct Store {
 
 impl Store {
     /// Applies a transaction; one that changes nothing makes no revision.
-    pub fn apply(&mut self, ops: &[Op]) {
+    pub(crate) fn apply(&mut self, ops: &[Op]) {
         let revision = self.revision + 1;
         let before = self.changes.len();
         for op in ops {
@@ -80,7 +80,7 @@ impl Store {
         }
     }
 
-    pub fn value_at(&self, key: &[u8], revision: i64) -> Option<KeyValue> {
+    pub(crate) fn value_at(&self, key: &[u8], revision: i64) -> Option<KeyValue> {
         let of_key = |event: &&(i64, mvccpb::Event)| event.1.kv.as_ref().unwrap().key == key;
         let upto = self.changes.iter().take_while(|(at, _)| *at <= revision);
         let (_, last) = upto.filter(of_key).last()?;
@@ -88,12 +88,12 @@ impl Store {
     }
 
     /// The events that clients have to see for `from..=upto`.
-    pub fn history(&self, from: i64, upto: i64) -> impl Iterator<Item = &mvccpb::Event> {
+    pub(crate) fn history(&self, from: i64, upto: i64) -> impl Iterator<Item = &mvccpb::Event> {
         self.changes.iter().filter(move |(at, _)| (from..=upto).contains(at)).map(|(_, event)| event)
     }
 
     /// The changes in the form that the hub takes.
-    pub fn events(&self, from: i64, upto: i64) -> Vec<Event> {
+    pub(crate) fn events(&self, from: i64, upto: i64) -> Vec<Event> {
         let stored = |event: &mvccpb::Event| {
             let kv = event.kv.clone().unwrap();
             let tombstone = event.r#type() == EventType::Delete;
@@ -111,7 +111,7 @@ impl Store {
 }
 
 /// History that was read at one time, to be delivered at another.
-pub struct HistoryBatch {
+pub(crate) struct HistoryBatch {
     job: CatchUp,
     events: Vec<Event>,
     reached: i64,
@@ -119,7 +119,7 @@ pub struct HistoryBatch {
 }
 
 /// One client's stream, and everything it has received.
-pub struct Client {
+pub(crate) struct Client {
     pub id: StreamId,
     pub outbox: Outbox,
     pub frames: Option<Frames>,
@@ -129,7 +129,7 @@ pub struct Client {
 
 impl Client {
     /// Reads up to `count` responses, and returns them.
-    pub fn read(&mut self, count: usize) -> &[WatchResponse] {
+    pub(crate) fn read(&mut self, count: usize) -> &[WatchResponse] {
         let first = self.received.len();
         let mut cx = Context::from_waker(Waker::noop());
         for _ in 0..count {
@@ -148,13 +148,13 @@ impl Client {
         &self.received[first..]
     }
 
-    pub fn read_all(&mut self) -> &[WatchResponse] {
+    pub(crate) fn read_all(&mut self) -> &[WatchResponse] {
         self.read(usize::MAX)
     }
 }
 
 #[derive(Default)]
-pub struct WakeCount(AtomicUsize);
+pub(crate) struct WakeCount(AtomicUsize);
 
 impl Wake for WakeCount {
     fn wake(self: Arc<Self>) {
@@ -162,7 +162,7 @@ impl Wake for WakeCount {
     }
 }
 
-pub struct World {
+pub(crate) struct World {
     pub store: Store,
     pub hub: Hub,
     pub opener: Opener,
@@ -174,15 +174,15 @@ pub struct World {
 }
 
 /// Limits that a test can reach with a few events.
-pub fn small_limits() -> Limits {
+pub(crate) fn small_limits() -> Limits {
     Limits { outbox_frames: 4, ..Limits::default() }
 }
 
-pub const PROGRESS_INTERVAL_MS: u64 = 1000;
+pub(crate) const PROGRESS_INTERVAL_MS: u64 = 1000;
 
 impl World {
     /// A store at revision 1, like an empty etcd.
-    pub fn new(limits: Limits) -> Self {
+    pub(crate) fn new(limits: Limits) -> Self {
         let wakes = Arc::new(WakeCount::default());
         let options = Options { limits, progress_interval_ms: PROGRESS_INTERVAL_MS };
         let hub = Hub::new(HEADER, 1, 0, options, Waker::from(wakes.clone()));
@@ -192,7 +192,7 @@ impl World {
     }
 
     /// Opens a stream, and returns its number.
-    pub fn connect(&mut self) -> usize {
+    pub(crate) fn connect(&mut self) -> usize {
         let (outbox, frames) = self.opener.open();
         self.hub.open(outbox.clone(), self.now_ms);
         let id = outbox.id();
@@ -200,31 +200,31 @@ impl World {
         self.clients.len() - 1
     }
 
-    pub fn create(&mut self, client: usize, create: Create) {
+    pub(crate) fn create(&mut self, client: usize, create: Create) {
         self.hub.create(self.clients[client].id, create, self.store.revision);
         self.hub.check().unwrap();
     }
 
-    pub fn cancel(&mut self, client: usize, watch_id: i64) {
+    pub(crate) fn cancel(&mut self, client: usize, watch_id: i64) {
         self.hub.cancel(self.clients[client].id, watch_id);
         self.hub.check().unwrap();
     }
 
-    pub fn progress(&mut self, client: usize) {
+    pub(crate) fn progress(&mut self, client: usize) {
         self.hub.progress(self.clients[client].id);
     }
 
     /// Applies a transaction without notifying the hub.
-    pub fn apply(&mut self, ops: &[Op]) {
+    pub(crate) fn apply(&mut self, ops: &[Op]) {
         self.store.apply(ops);
     }
 
     /// Publishes all changes that were applied.
-    pub fn publish(&mut self) {
+    pub(crate) fn publish(&mut self) {
         self.publish_upto(self.store.revision);
     }
 
-    pub fn publish_upto(&mut self, revision: i64) {
+    pub(crate) fn publish_upto(&mut self, revision: i64) {
         let World { store, hub, lookups, .. } = self;
         let events = store.events(hub.revision() + 1, revision);
         hub.publish(revision, &events, &mut |key, at| {
@@ -235,46 +235,46 @@ impl World {
     }
 
     /// Publishes all changes from the beginning, including those that the hub has already seen.
-    pub fn republish(&mut self, revision: i64) {
+    pub(crate) fn republish(&mut self, revision: i64) {
         let events = self.store.events(0, revision);
         self.hub.publish(revision, &events, &mut |_, _| Ok(None));
         self.hub.check().unwrap();
     }
 
     /// Applies and publishes a transaction.
-    pub fn commit(&mut self, ops: &[Op]) {
+    pub(crate) fn commit(&mut self, ops: &[Op]) {
         self.apply(ops);
         self.publish();
     }
 
-    pub fn overflow(&mut self) {
+    pub(crate) fn overflow(&mut self) {
         self.hub.overflow(self.store.revision);
         self.hub.check().unwrap();
     }
 
     /// Compacts the store without notifying the hub.
-    pub fn compact_quietly(&mut self, revision: i64) {
+    pub(crate) fn compact_quietly(&mut self, revision: i64) {
         self.store.compacted = self.store.compacted.max(revision);
     }
 
-    pub fn compact(&mut self, revision: i64) {
+    pub(crate) fn compact(&mut self, revision: i64) {
         self.compact_quietly(revision);
         self.hub.compacted(revision);
         self.hub.check().unwrap();
     }
 
-    pub fn collect(&mut self) {
+    pub(crate) fn collect(&mut self) {
         self.hub.collect();
         self.hub.check().unwrap();
     }
 
-    pub fn tick(&mut self) {
+    pub(crate) fn tick(&mut self) {
         self.now_ms += PROGRESS_INTERVAL_MS;
         self.hub.tick(self.now_ms);
     }
 
     /// Reads the history that the hub requests, at most `revisions` of it. Compacted changes are missing.
-    pub fn read_history(&self, revisions: i64) -> Option<HistoryBatch> {
+    pub(crate) fn read_history(&self, revisions: i64) -> Option<HistoryBatch> {
         let job = self.hub.next_job()?;
         let reached = job.upto.min(job.from + revisions - 1);
         let compacted = self.store.compacted;
@@ -282,7 +282,7 @@ impl World {
         Some(HistoryBatch { job, events, reached, compacted })
     }
 
-    pub fn deliver(&mut self, batch: &HistoryBatch) {
+    pub(crate) fn deliver(&mut self, batch: &HistoryBatch) {
         let World { store, hub, lookups, .. } = self;
         let history =
             MissedEvents { events: &batch.events, reached: batch.reached, compacted: batch.compacted };
@@ -294,7 +294,7 @@ impl World {
     }
 
     /// Delivers history until no outbox has room for more.
-    pub fn catch_up(&mut self) {
+    pub(crate) fn catch_up(&mut self) {
         self.send_deferred();
         self.collect();
         while let Some(batch) = self.read_history(3) {
@@ -303,14 +303,14 @@ impl World {
         self.send_deferred();
     }
 
-    pub fn send_deferred(&mut self) {
+    pub(crate) fn send_deferred(&mut self) {
         let store = &self.store;
         self.hub.send_deferred(&mut |key, at| Ok(store.lookup(key, at)));
         self.hub.check().unwrap();
     }
 
     /// Lets the clients read and the hub deliver until nothing changes any more.
-    pub fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         loop {
             self.catch_up();
             let read: usize = self.clients.iter_mut().map(|client| client.read_all().len()).sum();
@@ -321,34 +321,34 @@ impl World {
     }
 
     /// Reads all responses to client 0, in the format of [`describe`].
-    pub fn read(&mut self) -> Vec<String> {
+    pub(crate) fn read(&mut self) -> Vec<String> {
         self.read_of(0)
     }
 
-    pub fn read_of(&mut self, client: usize) -> Vec<String> {
+    pub(crate) fn read_of(&mut self, client: usize) -> Vec<String> {
         self.clients[client].read_all().iter().map(describe).collect()
     }
 
-    pub fn wakes(&self) -> usize {
+    pub(crate) fn wakes(&self) -> usize {
         self.wakes.0.load(Ordering::Relaxed)
     }
 }
 
-pub fn one(key: &'static str) -> Create {
+pub(crate) fn one(key: &'static str) -> Create {
     Create::new(KeyRange::One(key.into()))
 }
 
-pub fn span(from: &'static str, to: &'static str) -> Create {
+pub(crate) fn span(from: &'static str, to: &'static str) -> Create {
     Create::new(KeyRange::from_wire(from.into(), to.into()))
 }
 
-pub fn from(create: Create, start_revision: i64) -> Create {
+pub(crate) fn from(create: Create, start_revision: i64) -> Create {
     Create { start_revision, ..create }
 }
 
 /// `#id@header: created canceled compact=5 "reason" PUT k=v@2 (was u) DELETE k@3 ...`; the dots mean
 /// that a fragment follows.
-pub fn describe(response: &WatchResponse) -> String {
+pub(crate) fn describe(response: &WatchResponse) -> String {
     let header = response.header.unwrap();
     assert_eq!((header.cluster_id, header.member_id, header.raft_term), (11, 22, 33));
     let mut words = vec![format!("#{}@{}:", response.watch_id, header.revision)];

@@ -16,7 +16,7 @@ use settings::ArchiveConfig;
 
 const FILE_NAME: &str = "ARCHIVE";
 
-pub struct RecordFile {
+pub(crate) struct RecordFile {
     path: PathBuf,
     /// The inode of the store's directory, by which a copy of that directory is recognized.
     inode: u64,
@@ -25,7 +25,7 @@ pub struct RecordFile {
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Content {
+pub(crate) struct Content {
     #[serde(flatten)]
     pub entry: Entry,
     /// This member's retention, and the inode of the directory in which it was set.
@@ -42,19 +42,19 @@ pub struct Content {
 /// The history that a member has last continued, and the URL at which it did so.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Entry {
+pub(crate) struct Entry {
     history: String,
     /// Only a hash of the URL is kept, because the peer port shows this entry, and only root may see the URL.
     url_hash: u64,
 }
 
 impl Entry {
-    pub fn new(history: HistoryName, url: &str) -> Entry {
+    pub(crate) fn new(history: HistoryName, url: &str) -> Entry {
         let add = |hash: u64, byte: u8| types::random::nth(hash ^ u64::from(byte), 0);
         Entry { history: history.to_string(), url_hash: url.trim_end_matches('/').bytes().fold(0, add) }
     }
 
-    pub fn seen_from(&self, url: &str) -> Option<Recorded> {
+    pub(crate) fn seen_from(&self, url: &str) -> Option<Recorded> {
         let history = HistoryName::parse(&self.history)?;
         // Release 0.4.0 did not record the URL. A `file:` URL is assumed to be unchanged then, so that a
         // volume that is not mounted is noticed. That is likely after the reboot that often comes with an
@@ -66,7 +66,7 @@ impl Entry {
 
 impl RecordFile {
     /// Reads the record in the directory of a store. One that can't be read counts as empty.
-    pub fn read(dir: &Path) -> RecordFile {
+    pub(crate) fn read(dir: &Path) -> RecordFile {
         let path = dir.join(FILE_NAME);
         let read = || serde_json::from_slice(&disk::read_file(&*RealDisk.open(&path).ok()?).ok()?).ok();
         let content = Mutex::new(read().unwrap_or_default());
@@ -76,7 +76,7 @@ impl RecordFile {
 
     /// Reads the record, and notes the member's settings in it. A lower retention for the same URL has to
     /// wait for [`lower_retention`](Self::lower_retention).
-    pub fn at_start(dir: &Path, config: &ArchiveConfig) -> RecordFile {
+    pub(crate) fn at_start(dir: &Path, config: &ArchiveConfig) -> RecordFile {
         let (record, secs) = (RecordFile::read(dir), config.retention.as_secs());
         record.change(|it| {
             if let Some(Recorded { history, is_here: true }) = it.entry.seen_from(&config.url) {
@@ -94,7 +94,7 @@ impl RecordFile {
 
     /// Sets the retention to `secs`, unless the store's directory is a copy. A copy must not shorten the
     /// history of the original.
-    pub fn lower_retention(&self, secs: u64) {
+    pub(crate) fn lower_retention(&self, secs: u64) {
         self.change(|it| {
             if it.inode == self.inode {
                 it.retention_secs = secs;
@@ -102,13 +102,13 @@ impl RecordFile {
         });
     }
 
-    pub fn get(&self) -> Content {
+    pub(crate) fn get(&self) -> Content {
         self.content.lock().clone()
     }
 
     /// Changes the record and saves it. If the file can't be written, the change lasts only until the member
     /// stops.
-    pub fn change(&self, change: impl FnOnce(&mut Content)) {
+    pub(crate) fn change(&self, change: impl FnOnce(&mut Content)) {
         let mut content = self.content.lock();
         let before = content.clone();
         change(&mut content);

@@ -17,14 +17,14 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
-pub struct SharedState {
+pub(crate) struct SharedState {
     state: Mutex<ArchiverState>,
     /// Notified when the member stops, and when the last upload has ended.
     changed: Condvar,
 }
 
 #[derive(Default)]
-pub struct ArchiverState {
+pub(crate) struct ArchiverState {
     pub archived: Option<Archived>,
     /// The public half of the key with which this member encrypts objects.
     pub public_key: String,
@@ -47,12 +47,12 @@ pub struct ArchiverState {
 }
 
 impl SharedState {
-    pub fn lock(&self) -> MutexGuard<'_, ArchiverState> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, ArchiverState> {
         self.state.lock()
     }
 
     /// Waits until the wall clock reaches the next multiple of `interval`. Returns false if the member stops.
-    pub fn wait(&self, interval: Duration) -> bool {
+    pub(crate) fn wait(&self, interval: Duration) -> bool {
         let now = SystemTime::now().duration_since(UNIX_EPOCH + MARK_DELAY);
         let passed = Duration::from_nanos((now.unwrap_or_default().as_nanos() % interval.as_nanos()) as u64);
         let mut state = self.lock();
@@ -62,7 +62,11 @@ impl SharedState {
 
     /// Retries a request's work for up to `limit`, as long as it fails only because it came too early. A
     /// member that is starting or busy must not look as if it had failed.
-    pub fn retry<T>(&self, limit: Duration, mut work: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
+    pub(crate) fn retry<T>(
+        &self,
+        limit: Duration,
+        mut work: impl FnMut() -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let began = Instant::now();
         loop {
             let result = work();
@@ -74,7 +78,7 @@ impl SharedState {
     }
 
     /// Runs the work of a thread. If it panics, both threads end, and the error stays until a restart.
-    pub fn run(&self, work: impl FnOnce()) {
+    pub(crate) fn run(&self, work: impl FnOnce()) {
         if catch_unwind(AssertUnwindSafe(work)).is_err() {
             let mut state = self.lock();
             (state.has_panicked, state.is_stopping, state.is_uploading) = (true, true, false);
@@ -83,7 +87,7 @@ impl SharedState {
         }
     }
 
-    pub fn end_upload(&self, result: Result<(), Error>, is_last: bool) {
+    pub(crate) fn end_upload(&self, result: Result<(), Error>, is_last: bool) {
         let mut state = self.lock();
         state.behind_since.take_if(|_| result.is_ok());
         if result.is_ok() && state.upload_error.is_some() {
@@ -96,7 +100,7 @@ impl SharedState {
     }
 
     /// Makes the threads end, and waits briefly for the last upload.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         let mut state = self.lock();
         state.is_stopping = true;
         self.changed.notify_all();
@@ -106,29 +110,29 @@ impl SharedState {
 
 impl ArchiverState {
     /// Returns the end of this member's history, or the reason why it is not known.
-    pub fn archived(&self) -> Result<Archived, Error> {
+    pub(crate) fn archived(&self) -> Result<Archived, Error> {
         self.archived.clone().ok_or(self.error().unwrap_or(Error::NotCompared))
     }
 
     /// Returns the reason why this member cannot write the archive, if there is one.
-    pub fn error(&self) -> Option<Error> {
+    pub(crate) fn error(&self) -> Option<Error> {
         let panic = self.has_panicked.then_some(Error::Panicked);
         panic.or(self.upload_error.clone()).or(self.upkeep_error.clone())
     }
 
     /// Returns the seconds for which uploads have been failing or hanging.
-    pub fn lag_secs(&self) -> i64 {
+    pub(crate) fn lag_secs(&self) -> i64 {
         self.behind_since.map_or(0, |since| since.elapsed().as_secs() as i64)
     }
 
     /// Returns the last status, with `problem` as the reason why no newer one could be computed.
-    pub fn status_with(&self, problem: Error) -> ArchiveStatus {
+    pub(crate) fn status_with(&self, problem: Error) -> ArchiveStatus {
         ArchiveStatus { problem: Some(problem), ..self.status.clone() }
     }
 
     /// Returns the error, and logs it if it is the first or `LOG_INTERVAL` has passed. Work that came too
     /// early or was interrupted does not count as a failure.
-    pub fn log_failure(&mut self, result: Result<(), Error>) -> Option<Error> {
+    pub(crate) fn log_failure(&mut self, result: Result<(), Error>) -> Option<Error> {
         let error = result.err().filter(|error| !error.is_early() && *error != Error::Interrupted)?;
         if self.error().is_none() || self.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             self.logged_at = Some(Instant::now());

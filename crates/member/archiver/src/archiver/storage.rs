@@ -57,7 +57,7 @@ pub(super) fn open(url: String, config: &Config) -> Opening {
 pub fn contained<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> impl Future<Output = Result<T, Error>> {
-    let (sender, receiver) = tokio::sync::oneshot::sync_channel(1);
+    let (sender, receiver) = tokio::sync::oneshot::channel();
     start(move || Ok(sender.send(work())));
     async { receiver.await.unwrap_or(Err(Error::Panicked)) }
 }

@@ -266,7 +266,7 @@ impl Jwt {
     ///
     /// # Errors
     /// `VerifyOnly` if there is only a public key.
-    pub fn sign(&self, identity: &Principal, now: Duration) -> Result<String, ErrorKind> {
+    pub(crate) fn sign(&self, identity: &Principal, now: Duration) -> Result<String, ErrorKind> {
         let header = Header { alg: self.method.clone(), typ: "JWT".into() };
         let claims = Claims {
             exp: Some((now + self.ttl).as_secs()),

@@ -139,7 +139,7 @@ impl LoginLimit {
     }
 
     /// Whether this password was wrong before. If so, it is remembered for longer.
-    pub fn is_repeated(&mut self, password: Fingerprint) -> bool {
+    pub(crate) fn is_repeated(&mut self, password: Fingerprint) -> bool {
         let is_repeated = self.wrong.iter().any(|wrong| wrong.contains(&password));
         if is_repeated {
             self.remember(password);
@@ -155,7 +155,7 @@ impl LoginLimit {
         }
     }
 
-    pub fn record_failure(&mut self, attempt: LoginAttempt, password: Fingerprint, now_ms: u64) {
+    pub(crate) fn record_failure(&mut self, attempt: LoginAttempt, password: Fingerprint, now_ms: u64) {
         if self.is_repeated(password) {
             return;
         }
@@ -172,7 +172,7 @@ impl LoginLimit {
         }
     }
 
-    pub fn record_success(&mut self, attempt: LoginAttempt) {
+    pub(crate) fn record_success(&mut self, attempt: LoginAttempt) {
         self.remove(attempt.user);
     }
 

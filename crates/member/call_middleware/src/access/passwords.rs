@@ -179,7 +179,7 @@ async fn run<T: Send + 'static>(
 }
 
 /// The random part of a simple token.
-pub fn token_prefix() -> Result<String, ErrorKind> {
+pub(crate) fn token_prefix() -> Result<String, ErrorKind> {
     let mut token = String::with_capacity(TOKEN_LETTERS);
     while token.len() < TOKEN_LETTERS {
         let mut bytes = [0; 2 * TOKEN_LETTERS];

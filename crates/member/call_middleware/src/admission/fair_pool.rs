@@ -65,7 +65,7 @@ pub enum TurnKind {
 }
 
 impl TurnKind {
-    pub fn is_write(self) -> bool {
+    pub(crate) fn is_write(self) -> bool {
         !matches!(self, TurnKind::Range | TurnKind::RangeStream | TurnKind::ReadTxn | TurnKind::Password)
     }
 }
@@ -111,7 +111,7 @@ impl FairPool {
     /// Lets a request wait beyond the timeout while earlier ones of its caller are in progress. This suits
     /// pools whose units are held for as long as the caller's own network link needs. No request may wait
     /// while it holds units, or it could wait for itself.
-    pub fn waiting_for_own_requests(self) -> Self {
+    pub(crate) fn waiting_for_own_requests(self) -> Self {
         FairPool { waits_for_own_requests: true, ..self }
     }
 
@@ -119,7 +119,12 @@ impl FairPool {
     ///
     /// # Errors
     /// `TooManyRequests` after the timeout, or if the caller has used up its share of the queue.
-    pub async fn acquire(&self, requester: &Requester, units: u64, cost: u64) -> Result<Permit, ErrorKind> {
+    pub(crate) async fn acquire(
+        &self,
+        requester: &Requester,
+        units: u64,
+        cost: u64,
+    ) -> Result<Permit, ErrorKind> {
         let (notification, mut notified) = oneshot::channel();
         let (id, units) = {
             let mut queue = self.queue.lock();
@@ -155,12 +160,12 @@ impl FairPool {
     }
 
     #[cfg(test)]
-    pub fn free(&self) -> u64 {
+    pub(crate) fn free(&self) -> u64 {
         self.queue.lock().free()
     }
 
     #[cfg(test)]
-    pub fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.queue.lock().waiting()
     }
 }
@@ -207,12 +212,12 @@ pub struct Permit {
 }
 
 impl Permit {
-    pub fn requester(&self) -> &Requester {
+    pub(crate) fn requester(&self) -> &Requester {
         &self.requester
     }
 
     /// Keeps this many units, and releases the rest.
-    pub fn shrink(&mut self, units: u64) {
+    pub(crate) fn shrink(&mut self, units: u64) {
         let surplus = self.units.saturating_sub(units);
         self.units -= surplus;
         self.release(surplus);

@@ -24,15 +24,15 @@ use std::hash::Hash;
 use std::ops::Bound::{Excluded, Unbounded};
 
 /// A caller can have this many times the units that are left for others.
-pub const SHARE: u64 = 3;
+pub(crate) const SHARE: u64 = 3;
 
 /// Identifies a waiting request.
-pub type WaitId = u64;
+pub(crate) type WaitId = u64;
 
 /// A resource, and the requests that wait for it. `C` is a caller, `K` a kind of requests, and `N` what
 /// notifies a waiting request.
 #[derive(Debug)]
-pub struct FairQueue<C, K, N> {
+pub(crate) struct FairQueue<C, K, N> {
     units: u64,
     free: u64,
     places: usize,
@@ -71,7 +71,7 @@ struct Waiting<N> {
 
 impl<C: Clone + Eq + Hash, K: Clone + Ord, N> FairQueue<C, K, N> {
     /// `places` is the number of requests that can wait.
-    pub fn new(units: u64, places: usize) -> Self {
+    pub(crate) fn new(units: u64, places: usize) -> Self {
         FairQueue {
             units,
             free: units,
@@ -85,22 +85,22 @@ impl<C: Clone + Eq + Hash, K: Clone + Ord, N> FairQueue<C, K, N> {
     }
 
     #[cfg(test)]
-    pub fn free(&self) -> u64 {
+    pub(crate) fn free(&self) -> u64 {
         self.free
     }
 
     #[cfg(test)]
-    pub fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.waiting
     }
 
     /// Whether a caller has requests in progress.
-    pub fn holds_units(&self, caller: &C) -> bool {
+    pub(crate) fn holds_units(&self, caller: &C) -> bool {
         self.callers.get(caller).is_some_and(|state| state.held > 0)
     }
 
     /// The units that a request gets, which are at most all that exist.
-    pub fn granted_units(&self, units: u64) -> u64 {
+    pub(crate) fn granted_units(&self, units: u64) -> u64 {
         units.min(self.units)
     }
 
@@ -109,7 +109,7 @@ impl<C: Clone + Eq + Hash, K: Clone + Ord, N> FairQueue<C, K, N> {
     ///
     /// Returns the request's ID, and the notifications of all requests that have now got their units. Usually
     /// that is just this one. If the queue has no room for it, its notification is dropped.
-    pub fn request(
+    pub(crate) fn request(
         &mut self,
         caller: &C,
         kind: K,
@@ -140,7 +140,7 @@ impl<C: Clone + Eq + Hash, K: Clone + Ord, N> FairQueue<C, K, N> {
     }
 
     /// Releases units, and returns the notifications of the requests that have now got theirs.
-    pub fn release(&mut self, caller: &C, units: u64) -> Vec<N> {
+    pub(crate) fn release(&mut self, caller: &C, units: u64) -> Vec<N> {
         self.free += units;
         if let Some(state) = self.callers.get_mut(caller) {
             state.held -= units;
@@ -151,7 +151,7 @@ impl<C: Clone + Eq + Hash, K: Clone + Ord, N> FairQueue<C, K, N> {
 
     /// Removes a waiting request. Returns `None` if it already has its units, which the caller must then
     /// release. Otherwise it returns the notifications of the requests that no longer need to wait.
-    pub fn cancel(&mut self, caller: &C, kind: &K, id: WaitId) -> Option<Vec<N>> {
+    pub(crate) fn cancel(&mut self, caller: &C, kind: &K, id: WaitId) -> Option<Vec<N>> {
         self.callers.get_mut(caller)?.remove(kind, id)?;
         self.waiting -= 1;
         self.schedule(caller, id);

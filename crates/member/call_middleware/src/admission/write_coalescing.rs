@@ -37,7 +37,7 @@ pub async fn enable(pending: Arc<PendingRequests>) {
 }
 
 #[inline]
-pub fn count_write() {
+pub(crate) fn count_write() {
     WRITES_IN_A_ROW.set(WRITES_IN_A_ROW.get().saturating_add(1));
 }
 

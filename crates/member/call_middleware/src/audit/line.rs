@@ -19,31 +19,31 @@ const CUT: &str = "…";
 
 /// A key or a range, and what the call does with it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Key {
+pub(crate) struct Key {
     pub op: &'static str,
     pub key: Bytes,
     pub range_end: Bytes,
 }
 
 #[derive(Default)]
-pub struct Line {
+pub(crate) struct Line {
     json: String,
     keys_bytes: usize,
 }
 
 impl Line {
     /// Adds a value whose size is bounded.
-    pub fn add(&mut self, field: &str, value: impl Serialize) {
+    pub(crate) fn add(&mut self, field: &str, value: impl Serialize) {
         self.add_json(field, &logging::harmless_json(&value));
     }
 
     /// Adds a text that comes from a client, and cuts it if it is too long.
-    pub fn add_name(&mut self, field: &str, name: &[u8]) {
+    pub(crate) fn add_name(&mut self, field: &str, name: &[u8]) {
         self.add(field, shortened(name, NAME_BYTES_MAX));
     }
 
     /// Adds as many keys as fit, and returns the number of the others.
-    pub fn add_keys(&mut self, field: &str, keys: &[Key]) -> usize {
+    pub(crate) fn add_keys(&mut self, field: &str, keys: &[Key]) -> usize {
         #[derive(Serialize)]
         struct Shown {
             op: &'static str,
@@ -68,7 +68,7 @@ impl Line {
         keys.len() - shown.len()
     }
 
-    pub fn finish(self) -> String {
+    pub(crate) fn finish(self) -> String {
         self.json + "}\n"
     }
 

@@ -5,7 +5,7 @@ pub const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 pub const MEMBER_PROMOTE: &str = "/etcdserverpb.Cluster/MemberPromote";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MethodKind {
+pub(crate) enum MethodKind {
     /// If the call has a proposal, that decides its result.
     Single,
     /// The handler makes further calls, and the result of one of them is not that of the whole.
@@ -51,7 +51,7 @@ const AUDITED: &[(&str, MethodKind, &[&str])] = &[
 ];
 
 /// The name in the log and the kind of the method at a gRPC path. `None` if its calls are not logged.
-pub fn audited(path: &str) -> Option<(&'static str, MethodKind)> {
+pub(crate) fn audited(path: &str) -> Option<(&'static str, MethodKind)> {
     let (service, method) = path.trim_start_matches('/').rsplit_once('/')?;
     let (_, kind, methods) = AUDITED.iter().find(|(name, ..)| *name == service)?;
     let name = match *methods.iter().find(|name| **name == method)? {

@@ -10,6 +10,7 @@ use connections::RequestBody;
 use grpc_encoding::MessageCounter;
 use http::Response;
 use http_body::{Body, Frame, SizeHint};
+use http_body_util::Either;
 use metrics::grpc::Method;
 use types::Code;
 
@@ -21,42 +22,8 @@ pub type GrpcFuture = Pin<Box<dyn Future<Output = Result<Response<tonic::body::B
 /// The body of a gRPC request, with its messages counted.
 pub type GrpcRequestBody = MeteredBody<CallBody>;
 
-/// The body of a gRPC request, by origin.
-pub enum CallBody {
-    /// From a gRPC client.
-    Network(RequestBody),
-    /// From the JSON gateway in this process.
-    Local(tonic::body::Body),
-}
-
-impl Body for CallBody {
-    type Data = Bytes;
-    type Error = Box<dyn std::error::Error + Send + Sync>;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        match &mut *self {
-            CallBody::Network(body) => Pin::new(body).poll_frame(cx).map_err(Into::into),
-            CallBody::Local(body) => Pin::new(body).poll_frame(cx).map_err(Into::into),
-        }
-    }
-
-    fn is_end_stream(&self) -> bool {
-        match self {
-            CallBody::Network(body) => body.is_end_stream(),
-            CallBody::Local(body) => body.is_end_stream(),
-        }
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        match self {
-            CallBody::Network(body) => body.size_hint(),
-            CallBody::Local(body) => body.size_hint(),
-        }
-    }
-}
+/// The body of a gRPC request: `Left` from a gRPC client, or `Right` from the JSON gateway in this process.
+pub type CallBody = Either<RequestBody, tonic::body::Body>;
 
 /// A call whose response has not begun.
 pub struct MeteredFuture {

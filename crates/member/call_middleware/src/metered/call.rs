@@ -16,7 +16,7 @@ use crate::audit::AuditRecord;
 use crate::traces::{ActiveSpan, Tracer};
 
 /// A call in progress. If it is dropped before it has ended, it counts as canceled.
-pub struct Call {
+pub(crate) struct Call {
     pub method: &'static Method,
     started: Option<Instant>,
     span: Option<Box<ActiveSpan>>,
@@ -50,7 +50,7 @@ const TRACED_CODES: [&str; CODE_NAMES.len()] = [
 ];
 
 impl Call {
-    pub fn start(method: &'static Method) -> Self {
+    pub(crate) fn start(method: &'static Method) -> Self {
         method.counts.local().started.fetch_add(1, Relaxed);
         let is_timed = method.is_unary() || method.seconds.is_some();
         let started = is_timed.then(Instant::now);
@@ -59,7 +59,7 @@ impl Call {
 
     /// Starts a span for the call if it is sampled, and passes the context to the handler. The attributes
     /// follow version 1.40 of OpenTelemetry's semantic conventions, as in etcd 3.7.
-    pub fn trace<B>(
+    pub(crate) fn trace<B>(
         &mut self,
         tracer: &Arc<Tracer>,
         request: &mut Request<B>,
@@ -84,7 +84,7 @@ impl Call {
     }
 
     /// Passes a record of the audit log to the handler, and keeps it for the status.
-    pub fn audit(&mut self, record: Option<AuditRecord>, request: &mut Extensions) {
+    pub(crate) fn audit(&mut self, record: Option<AuditRecord>, request: &mut Extensions) {
         if let Some(record) = &record {
             request.insert(record.clone());
         }
@@ -92,7 +92,7 @@ impl Call {
     }
 
     /// Ends the call with the status in these headers or trailers.
-    pub fn end_with_status(&mut self, headers: &HeaderMap) {
+    pub(crate) fn end_with_status(&mut self, headers: &HeaderMap) {
         let code = status(headers).unwrap_or(Code::Unknown as usize);
         if let Some(span) = &mut self.span
             && SERVER_ERROR_CODES.contains(&TRACED_CODES[code])
@@ -109,7 +109,7 @@ impl Call {
     }
 
     /// Ends the call with this status code.
-    pub fn end(&mut self, code: usize) {
+    pub(crate) fn end(&mut self, code: usize) {
         if std::mem::replace(&mut self.ended, true) {
             return;
         }

@@ -7,7 +7,7 @@ const STATE_BYTES_MAX: usize = 512;
 
 /// The client's span, which is the parent of the server's.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Parent {
+pub(crate) struct Parent {
     pub trace_id: u128,
     pub span_id: u64,
     /// Whether the trace is recorded.
@@ -18,7 +18,7 @@ pub struct Parent {
 
 impl Parent {
     /// Reads the parent from the headers. Returns `None` if there is none or it is invalid.
-    pub fn of(headers: &HeaderMap) -> Option<Self> {
+    pub(crate) fn of(headers: &HeaderMap) -> Option<Self> {
         let header = headers.get("traceparent")?.to_str().ok()?;
         let state = headers.get("tracestate").and_then(|state| state.to_str().ok());
         let state = state.filter(|state| state.len() <= STATE_BYTES_MAX);

@@ -13,7 +13,7 @@ const HEADERS: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_HEADERS", "OTEL_EXPORTER_
 const RESOURCE_ATTRIBUTES: &str = "OTEL_RESOURCE_ATTRIBUTES";
 
 #[derive(Default)]
-pub struct Variables {
+pub(crate) struct Variables {
     /// Headers of each request to the collector.
     pub headers: HeaderMap,
     /// Attributes that describe this process.
@@ -22,7 +22,7 @@ pub struct Variables {
 
 impl Variables {
     /// `get` returns the value of a variable.
-    pub fn read(get: impl Fn(&str) -> Option<String>) -> Self {
+    pub(crate) fn read(get: impl Fn(&str) -> Option<String>) -> Self {
         let get = |variable| Some((variable, get(variable).filter(|list| !list.trim().is_empty())?));
         let header = |name: &str, value: &str| {
             let mut value = HeaderValue::from_str(value).ok()?;

@@ -18,7 +18,7 @@ use types::print::size;
 
 use super::changes::ChangeLimits;
 
-pub struct Kv {
+pub(crate) struct Kv {
     pub replica: Arc<Replica>,
     pub access: Arc<Access>,
     pub admission: Arc<Admission>,
@@ -32,7 +32,7 @@ pub struct Kv {
 
 /// The context of one KV call. Direct calls and tonic's service both use its methods.
 #[derive(Clone, Copy)]
-pub struct KvCall<'a> {
+pub(crate) struct KvCall<'a> {
     pub(super) kv: &'a Kv,
     pub(super) head: &'a CallHead,
     /// The client's load counters, for a direct call. Other calls carry them as an extension in `head`.
@@ -40,7 +40,7 @@ pub struct KvCall<'a> {
 }
 
 impl Kv {
-    pub fn call<'a>(&'a self, head: &'a CallHead, client: Option<&'a ClientLoad>) -> KvCall<'a> {
+    pub(crate) fn call<'a>(&'a self, head: &'a CallHead, client: Option<&'a ClientLoad>) -> KvCall<'a> {
         KvCall { kv: self, head, client }
     }
 }

@@ -35,7 +35,7 @@ const TOMBSTONE_BYTES: u64 = 100;
 const UNMEASURED_BYTES_MAX: u64 = 256 << 10;
 
 /// The state of the memory checks for writes, shared by all requests.
-pub struct ChangeLimits {
+pub(crate) struct ChangeLimits {
     /// Serializes large changes: such a request holds the only permit from its memory check until its
     /// response.
     turn: Semaphore,

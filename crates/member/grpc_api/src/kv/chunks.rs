@@ -22,12 +22,12 @@ const STREAM_CHUNK_MAX: usize = 100_000;
 
 /// The memory that a stream reserves. It holds one message at a time, and reserves twice the target size of a
 /// message.
-pub fn reserved_bytes(message_bytes: usize) -> u64 {
+pub(crate) fn reserved_bytes(message_bytes: usize) -> u64 {
     (message_bytes as u64).saturating_mul(2)
 }
 
 /// A range that is read and sent in chunks, all at the same revision.
-pub struct RangeChunks {
+pub(crate) struct RangeChunks {
     access: Arc<Access>,
     identity: Principal,
     view: View,
@@ -45,7 +45,7 @@ pub struct RangeChunks {
 }
 
 impl RangeChunks {
-    pub async fn new(
+    pub(crate) async fn new(
         access: Arc<Access>,
         identity: Principal,
         mut options: RangeOptions,
@@ -90,7 +90,7 @@ impl RangeChunks {
     }
 
     /// The next message, and the remaining range if there is more.
-    pub async fn next(mut self) -> Result<(raw::RangeStreamResponse, Option<Self>), Status> {
+    pub(crate) async fn next(mut self) -> Result<(raw::RangeStreamResponse, Option<Self>), Status> {
         failpoint::hit_async("beforeRangeStreamChunk").await;
         let kvs = match self.remaining {
             0 => Vec::new(),

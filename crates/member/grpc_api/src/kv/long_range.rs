@@ -39,7 +39,7 @@ const RESERVED_BYTES: u64 = 3 * PIECE_BYTES as u64;
 const MORE: [u8; 2] = [3 << 3, 1];
 const MORE_PADDED: [u8; 3] = [3 << 3, 0x81, 0];
 
-pub struct LongRange {
+pub(crate) struct LongRange {
     /// The length of the message.
     length: usize,
     state: State,
@@ -54,7 +54,11 @@ enum State {
 impl LongRange {
     /// Makes the first pass over the range, to compute the length of the message. The range must be requested
     /// in key order.
-    pub async fn measure(kv: &Kv, requester: Requester, options: RangeOptions) -> Result<Self, Status> {
+    pub(crate) async fn measure(
+        kv: &Kv,
+        requester: Requester,
+        options: RangeOptions,
+    ) -> Result<Self, Status> {
         let reserving = kv.admission.response_memory.reserve(&requester, RESERVED_BYTES);
         let reservation = reserving.await.map_err(status)?;
         let mut source = Source {

@@ -33,7 +33,7 @@ use crate::responses::{blocking, complete_header, range_failed};
 
 /// Which encoder will serialize a range response. This determines how much memory the response needs.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Encoder {
+pub(crate) enum Encoder {
     /// A direct call, which encodes the response while sending it.
     Direct,
     /// Tonic, which needs the whole response in memory and copies it.
@@ -41,7 +41,7 @@ pub enum Encoder {
 }
 
 /// The response to a range.
-pub enum RangeReply {
+pub(crate) enum RangeReply {
     Whole(Reserved<raw::RangeResponse>),
     /// A response that is read piece by piece while it is sent. Used only with [`Encoder::Direct`] under a
     /// memory limit.
@@ -49,7 +49,7 @@ pub enum RangeReply {
 }
 
 impl KvCall<'_> {
-    pub async fn range(self, request: RangeRequest, encoder: Encoder) -> Result<RangeReply, Status> {
+    pub(crate) async fn range(self, request: RangeRequest, encoder: Encoder) -> Result<RangeReply, Status> {
         let Kv { replica, access, .. } = self.kv;
         admit_read(access, self.head, request.serializable)?;
         check::range(&request).map_err(status)?;

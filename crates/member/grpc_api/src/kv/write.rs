@@ -26,7 +26,7 @@ use crate::encode::UnaryResponse;
 use crate::responses::{blocking, complete_header, unexpected_outcome};
 
 impl KvCall<'_> {
-    pub async fn write<W: Write>(self, request: W) -> Result<Reserved<W::Response>, Status> {
+    pub(crate) async fn write<W: Write>(self, request: W) -> Result<Reserved<W::Response>, Status> {
         let Kv { replica, access, admission, .. } = self.kv;
         let mut span = self.admit(&request).await?;
         let identity = self.identify().await?;
@@ -85,7 +85,7 @@ impl KvCall<'_> {
 }
 
 /// A request that changes keys.
-pub trait Write: Subject + Send + Sync + Sized + 'static {
+pub(crate) trait Write: Subject + Send + Sync + Sized + 'static {
     type Entry: Proposable + Send;
     type Response: UnaryResponse + 'static;
 

@@ -20,7 +20,7 @@ const SEARCH_BATCH_KEYS: usize = 1000;
 /// Maximum bytes of MVCC history that one request to `/console/changes` reads.
 const HISTORY_BYTES_MAX: usize = 4 << 20;
 
-pub async fn respond(
+pub(crate) async fn respond(
     access: &Arc<Access>,
     route: KeysRoute,
     request: &Parts,

@@ -67,7 +67,7 @@ struct ConsoleMember {
     peer_urls: Vec<String>,
 }
 
-pub async fn respond(insight: &Insight, request: &Parts, hidden: Option<Denial>) -> HttpResponse {
+pub(crate) async fn respond(insight: &Insight, request: &Parts, hidden: Option<Denial>) -> HttpResponse {
     let since = Query::of(&request.uri).number("since");
     let shows_details = hidden.is_none();
     let (can_read, members) =

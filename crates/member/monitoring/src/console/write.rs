@@ -18,7 +18,7 @@ use crate::response::{json, refused, refused_with};
 
 const DISABLED: &str = "keys can be changed here only if the member runs with --console-writes\n";
 
-pub async fn respond(console: &Console, request: &Parts) -> HttpResponse {
+pub(crate) async fn respond(console: &Console, request: &Parts) -> HttpResponse {
     if !console.replica.config.console_writes {
         return text(StatusCode::FORBIDDEN, DISABLED);
     }
@@ -39,7 +39,7 @@ pub async fn respond(console: &Console, request: &Parts) -> HttpResponse {
 }
 
 /// Begins the audit record for a write from the console.
-pub fn audit(console: &Console, request: &Parts) -> Option<AuditRecord> {
+pub(crate) fn audit(console: &Console, request: &Parts) -> Option<AuditRecord> {
     let record = AuditRecord::begin_http(&console.audit, TXN, Via::Console, request)?;
     if let Some(write) = requested_write(request) {
         record.describe(&write);

@@ -39,7 +39,7 @@ const READYZ: [Check; 4] =
     [Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
 
 /// The checks that a path selects.
-pub struct Checks {
+pub(crate) struct Checks {
     /// `livez` or `readyz`.
     set: &'static str,
     checks: Vec<Check>,
@@ -66,14 +66,14 @@ impl Query {
 }
 
 /// The response of `/health` if clients can't be served.
-pub fn unhealthy(reason: &str) -> HttpResponse {
+pub(crate) fn unhealthy(reason: &str) -> HttpResponse {
     let reason = serde_json::Value::from(reason);
     let body = format!("{{\"health\":\"false\",\"reason\":{reason}}}\n");
     text(StatusCode::SERVICE_UNAVAILABLE, body)
 }
 
 /// Formats the health reason for a member that is still waiting for `waits_for` before it serves clients.
-pub fn starting(waits_for: &str) -> String {
+pub(crate) fn starting(waits_for: &str) -> String {
     format!("STARTING: {waits_for}")
 }
 

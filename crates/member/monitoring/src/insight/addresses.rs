@@ -27,7 +27,7 @@ type Response = Result<Vec<Certificate>, String>;
 
 /// The latest probe result for each advertised URL.
 #[derive(Default)]
-pub struct Addresses(Arc<Mutex<Known>>);
+pub(crate) struct Addresses(Arc<Mutex<Known>>);
 
 #[derive(Default)]
 struct Known {
@@ -39,7 +39,7 @@ impl Addresses {
     /// Returns the cached probe results without waiting, and refreshes them in the background if they are
     /// old. Pass only `members` that are up, so that a member that is down is not also reported for
     /// unreachable URLs.
-    pub fn responses(
+    pub(crate) fn responses(
         &self,
         replica: &Replica,
         members: &[&etcdserverpb::Member],
@@ -108,7 +108,7 @@ async fn connect(config: &Config, (port, url): &Address) -> Response {
 /// Adds the probe results for a member's URLs to its facts. `is_own` marks the member that did the probing.
 /// Its failures are ignored, because behind NAT a member may be unable to reach its own URL while all others
 /// can.
-pub fn add_to(
+pub(crate) fn add_to(
     facts: &mut MemberFacts,
     member: &etcdserverpb::Member,
     responses: &HashMap<Address, Response>,

@@ -27,7 +27,7 @@ type Caller = (Bytes, Option<Arc<str>>, Option<IpAddr>);
 
 /// The load of each caller in the last intervals.
 #[derive(Default)]
-pub struct Callers {
+pub(crate) struct Callers {
     by_caller: HashMap<Caller, [Load; RATE_INTERVALS]>,
     /// The start of each interval, followed by the end of the last one, in milliseconds.
     times_ms: [u64; RATE_INTERVALS + 1],
@@ -36,7 +36,7 @@ pub struct Callers {
 impl Callers {
     /// Adds an empty interval that ends at `now_ms`, for `add` to fill. Drops the oldest interval, and
     /// callers with no load left.
-    pub fn begin(&mut self, now_ms: u64) {
+    pub(crate) fn begin(&mut self, now_ms: u64) {
         self.times_ms.rotate_left(1);
         self.times_ms[RATE_INTERVALS] = now_ms;
         self.by_caller.retain(|_, loads| {
@@ -47,7 +47,7 @@ impl Callers {
     }
 
     /// Adds the load of a connection to the newest interval.
-    pub fn add(&mut self, caller: Caller, (requests, bytes): (u64, u64)) {
+    pub(crate) fn add(&mut self, caller: Caller, (requests, bytes): (u64, u64)) {
         if requests + bytes == 0
             || self.by_caller.len() >= CALLERS_MAX && !self.by_caller.contains_key(&caller)
         {
@@ -59,7 +59,7 @@ impl Callers {
     }
 
     /// The callers with the most requests.
-    pub fn report(&self) -> Vec<CallerRate> {
+    pub(crate) fn report(&self) -> Vec<CallerRate> {
         let secs = ((self.times_ms[RATE_INTERVALS] - self.times_ms[0]) as f64 / 1e3).max(1e-3);
         let rate = |(caller, loads): (&Caller, &[Load; RATE_INTERVALS])| {
             let sum = |part: fn(&Load) -> u64| loads.iter().map(part).sum::<u64>() as f64 / secs;

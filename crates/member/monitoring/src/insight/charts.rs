@@ -20,26 +20,26 @@ const WRITES: [&str; 3] = ["Put", "DeleteRange", "Txn"];
 pub struct Point {
     /// The end of the interval, in Unix seconds.
     pub time: u64,
-    pub requests_per_sec: f64,
-    pub errors_per_sec: f64,
+    requests_per_sec: f64,
+    errors_per_sec: f64,
     /// `None` if the interval had no reads.
-    pub read_p99_secs: Option<f64>,
-    pub write_p99_secs: Option<f64>,
-    pub sync_p99_secs: Option<f64>,
-    pub db_size: u64,
-    pub db_size_in_use: u64,
+    read_p99_secs: Option<f64>,
+    write_p99_secs: Option<f64>,
+    sync_p99_secs: Option<f64>,
+    db_size: u64,
+    db_size_in_use: u64,
 }
 
 /// The points of the last hour, the oldest first.
 #[derive(Default)]
-pub struct Charts {
+pub(crate) struct Charts {
     last: Option<Sample>,
     points: VecDeque<Point>,
 }
 
 impl Charts {
     /// Adds a point if enough time has passed since the last one.
-    pub fn push(&mut self, unix_secs: u64, sample: &Sample) {
+    pub(crate) fn push(&mut self, unix_secs: u64, sample: &Sample) {
         let Some(last) = &self.last else {
             self.last = Some(sample.clone());
             return;
@@ -66,7 +66,7 @@ impl Charts {
     }
 
     /// Returns the points after the Unix time `unix_secs`.
-    pub fn since(&self, unix_secs: u64) -> Vec<Point> {
+    pub(crate) fn since(&self, unix_secs: u64) -> Vec<Point> {
         self.points.iter().filter(|point| point.time > unix_secs).cloned().collect()
     }
 }

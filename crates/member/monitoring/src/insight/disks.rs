@@ -8,7 +8,7 @@ use rustix::fs::statfs;
 use settings::Config;
 
 /// Describes the file system of the data directory and, if `--wal-dir` is set, that of the raft log.
-pub fn directories(config: &Config) -> Vec<Directory> {
+pub(crate) fn directories(config: &Config) -> Vec<Directory> {
     let paths = [Some(config.data_dir.as_path()), config.wal_dir.as_deref()];
     paths.into_iter().flatten().filter_map(|path| directory(path, &config.name)).collect()
 }
@@ -23,13 +23,13 @@ fn directory(path: &Path, member: &str) -> Option<Directory> {
 
 /// Hides the paths from callers who may not see them, by replacing each with the name of the flag that sets
 /// it.
-pub fn without_paths(directories: &mut [Directory]) {
+pub(crate) fn without_paths(directories: &mut [Directory]) {
     for (directory, flag) in directories.iter_mut().zip(["--data-dir", "--wal-dir"]) {
         flag.clone_into(&mut directory.path);
     }
 }
 
-pub fn set_aside(config: &Config) -> Vec<SetAside> {
+pub(crate) fn set_aside(config: &Config) -> Vec<SetAside> {
     let found = list_set_aside(&disk::RealDisk, &replica::data_dir_of(config));
     found
         .into_iter()
@@ -38,7 +38,7 @@ pub fn set_aside(config: &Config) -> Vec<SetAside> {
 }
 
 /// Hides the paths by keeping only their last components, which reveal no flag's value.
-pub fn with_names_only(set_aside: &mut [SetAside]) {
+pub(crate) fn with_names_only(set_aside: &mut [SetAside]) {
     for data in set_aside {
         data.path = data.path.rsplit('/').next().unwrap_or_default().to_owned();
     }

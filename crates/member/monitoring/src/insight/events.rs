@@ -87,7 +87,7 @@ pub fn current_events(insight: &Insight) -> Events {
     insight.events.lock().clone()
 }
 
-pub fn observe(insight: &Insight) {
+pub(crate) fn observe(insight: &Insight) {
     // Take the lock before observing, so that observations are added in the order in which they were made.
     let mut events = insight.events.lock();
     // Don't observe until startup is complete. Log entries that are replayed at startup are not new events.
@@ -122,7 +122,7 @@ impl Events {
         self.events.iter().cloned().collect()
     }
 
-    pub fn down_since(&self, id: MemberId) -> Option<u64> {
+    pub(crate) fn down_since(&self, id: MemberId) -> Option<u64> {
         self.down_since.get(&id).copied()
     }
 

@@ -30,10 +30,10 @@ pub struct MemberStatus {
 
 /// The reports by member ID, and when they were requested.
 #[derive(Default)]
-pub struct MemberReports(tokio::sync::Mutex<Option<(Instant, Statuses)>>);
+pub(crate) struct MemberReports(tokio::sync::Mutex<Option<(Instant, Statuses)>>);
 
 /// The status of each member, by its ID.
-pub type Statuses = BTreeMap<u64, MemberStatus>;
+pub(crate) type Statuses = BTreeMap<u64, MemberStatus>;
 
 /// Returns the status of each member. Unless `shows_details` is set, the reports have no flags and paths.
 pub async fn member_reports(insight: &Insight, shows_details: bool) -> Statuses {

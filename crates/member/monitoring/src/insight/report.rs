@@ -17,12 +17,12 @@ pub struct InsightReport {
     pub member: MemberReport,
     pub requests: Vec<RequestRate>,
     #[serde(flatten)]
-    pub details: Option<Details>,
+    details: Option<Details>,
 }
 
 /// The part of the report with names and addresses, which not every caller may see.
 #[derive(Serialize)]
-pub struct Details {
+pub(crate) struct Details {
     /// Prefixes of keys, the largest first.
     pub prefixes: Vec<PrefixReport>,
     pub callers: Vec<CallerRate>,
@@ -31,19 +31,19 @@ pub struct Details {
 }
 
 #[derive(Serialize)]
-pub struct PrefixReport {
-    pub prefix: String,
+pub(crate) struct PrefixReport {
+    prefix: String,
     pub keys: u64,
     pub bytes: u64,
-    pub writes_per_sec: f64,
+    writes_per_sec: f64,
     /// Rate of range requests for this prefix that this member has served.
-    pub reads_per_sec: f64,
-    pub written_bytes_per_sec: f64,
+    reads_per_sec: f64,
+    written_bytes_per_sec: f64,
     pub watchers: u64,
     /// The change in size within the last hour, or since the member started if that is more recent. It is not
     /// extrapolated to a full hour. Missing in the first minute.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub growth_bytes_per_hour: Option<i64>,
+    growth_bytes_per_hour: Option<i64>,
 }
 
 impl InsightReport {

@@ -7,16 +7,16 @@ use metrics::grpc::MethodTotals;
 use serde::Serialize;
 
 /// Time between two samples.
-pub const SAMPLE_INTERVAL_MS: u64 = 2000;
+pub(crate) const SAMPLE_INTERVAL_MS: u64 = 2000;
 /// Rates are averaged over this many sample intervals.
-pub const RATE_INTERVALS: usize = 5;
+pub(crate) const RATE_INTERVALS: usize = 5;
 /// The sync latency percentile covers this many sample intervals. The window is longer than for rates,
 /// because syncs of the raft log may be rare.
 const SYNC_INTERVALS: usize = 30;
 
 /// A snapshot of this member's statistics. The request and sync counters are cumulative.
 #[derive(Clone, Debug, Default)]
-pub struct Sample {
+pub(crate) struct Sample {
     /// Milliseconds since the process started.
     pub at_ms: u64,
     /// Open connections of clients.
@@ -28,11 +28,11 @@ pub struct Sample {
 }
 
 impl Sample {
-    pub fn requests(&self) -> u64 {
+    pub(crate) fn requests(&self) -> u64 {
         self.methods.iter().map(|method| method.requests).sum()
     }
 
-    pub fn errors(&self) -> u64 {
+    pub(crate) fn errors(&self) -> u64 {
         self.methods.iter().map(|method| method.errors).sum()
     }
 }
@@ -43,18 +43,18 @@ pub struct RequestRate {
     pub method: &'static str,
     pub per_sec: f64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub p50_secs: Option<f64>,
+    p50_secs: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub p99_secs: Option<f64>,
-    pub errors_per_sec: f64,
+    p99_secs: Option<f64>,
+    errors_per_sec: f64,
 }
 
 /// The samples of the last minute, the oldest first.
 #[derive(Default)]
-pub struct Samples(VecDeque<Sample>);
+pub(crate) struct Samples(VecDeque<Sample>);
 
 impl Samples {
-    pub fn push(&mut self, sample: Sample) {
+    pub(crate) fn push(&mut self, sample: Sample) {
         if self.0.len() > SYNC_INTERVALS {
             self.0.pop_front();
         }
@@ -69,12 +69,12 @@ impl Samples {
     }
 
     /// Open connections of clients.
-    pub fn connections(&self) -> usize {
+    pub(crate) fn connections(&self) -> usize {
         self.0.back().map_or(0, |sample| sample.connections)
     }
 
     /// The methods that were called recently, the most frequent ones first.
-    pub fn requests(&self) -> Vec<RequestRate> {
+    pub(crate) fn requests(&self) -> Vec<RequestRate> {
         let Some((before, now)) = self.period(RATE_INTERVALS) else {
             return Vec::new();
         };
@@ -98,12 +98,12 @@ impl Samples {
     }
 
     /// Syncs of the raft log in the last minute.
-    pub fn recent_syncs(&self) -> u64 {
+    pub(crate) fn recent_syncs(&self) -> u64 {
         self.period(SYNC_INTERVALS).map_or(0, |(before, now)| now.log_syncs.since(&before.log_syncs).total())
     }
 
     /// The 99th percentile of the raft log's sync latency in the last minute. `None` if there were no syncs.
-    pub fn sync_p99_secs(&self) -> Option<f64> {
+    pub(crate) fn sync_p99_secs(&self) -> Option<f64> {
         let (before, now) = self.period(SYNC_INTERVALS)?;
         now.log_syncs.since(&before.log_syncs).quantile_secs(0.99)
     }

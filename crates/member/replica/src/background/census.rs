@@ -17,7 +17,7 @@ const CENSUS_PAUSE_FACTOR: u32 = 200;
 const CENSUS_PAUSE_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// Counts the keys and watchers of each prefix from time to time. Never returns.
-pub async fn count_prefixes(replica: Arc<Replica>) {
+pub(crate) async fn count_prefixes(replica: Arc<Replica>) {
     let (mut counted, mut counted_at) = (None, Instant::now());
     loop {
         let revision = replica.mvcc.current();

@@ -19,7 +19,7 @@ const PERIODIC_COMPACTION_MAX: Duration = Duration::from_secs(60 * 60);
 const SAMPLES_PER_COMPACTION: u32 = 10;
 
 /// As the leader, compacts as configured.
-pub async fn compact(replica: Arc<Replica>) {
+pub(crate) async fn compact(replica: Arc<Replica>) {
     match replica.config.auto_compaction {
         AutoCompaction::Off => {}
         AutoCompaction::Revision(keep) => compact_by_revision(replica, keep).await,

@@ -24,7 +24,7 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 const CHECKPOINTS_PER_ENTRY: usize = 1000;
 
 /// As the leader, revokes expired leases. `report` gets each revocation that has taken effect, or may have.
-pub async fn expire_leases(replica: Arc<Replica>, report: impl Fn(LeaseId, &ProposalResult) + Sync) {
+pub(crate) async fn expire_leases(replica: Arc<Replica>, report: impl Fn(LeaseId, &ProposalResult) + Sync) {
     loop {
         tasks::next_period(EXPIRY_INTERVAL).await;
         let term = replica.status.raft().term;
@@ -67,7 +67,7 @@ async fn revoke(replica: &Replica, term: Term, lease: LeaseId, report: &impl Fn(
 }
 
 /// As the leader, records how much time long leases have left. The next leader continues from there.
-pub async fn checkpoint_leases(replica: Arc<Replica>) {
+pub(crate) async fn checkpoint_leases(replica: Arc<Replica>) {
     if !replica.config.feature_gates.enabled(Gate::LeaseCheckpoint) {
         return;
     }

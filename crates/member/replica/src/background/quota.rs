@@ -12,7 +12,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Warns when this member's store approaches its quota, and names the key prefix that has grown
 /// most in the last hour. Warns once when an uncompressed copy would exceed the quota.
-pub async fn warn_before_full(replica: Arc<Replica>) {
+pub(crate) async fn warn_before_full(replica: Arc<Replica>) {
     let (mut warnings, mut fits_etcd) = (QuotaWarnings::default(), true);
     loop {
         let store = replica.store_size();
@@ -45,7 +45,7 @@ pub async fn warn_before_full(replica: Arc<Replica>) {
 /// Treats all entries as a backlog from the moment a leader is lost until this member has caught up with the
 /// next one. This is needed because messages that a stalled network has delayed show no lag: their commit
 /// index is as old as their entries.
-pub async fn mark_backlogs(replica: Arc<Replica>) {
+pub(crate) async fn mark_backlogs(replica: Arc<Replica>) {
     let status = &replica.status;
     loop {
         status.leader_change(status.raft().leader).await;

@@ -23,12 +23,12 @@ use self::applier::ApplyError;
 use crate::loops::work::Committed;
 use crate::queue::Queue;
 
-pub use self::applier::Applier;
+pub(crate) use self::applier::Applier;
 
 /// The maximum number of queued entries. It is larger than the backlog at which requests are refused, so
 /// clients get an error before the raft loop has to wait. After a snapshot there may be more: see
 /// `raft::apply_queue`.
-pub const COMMITTED_MAX: usize = 2 * raft_node::BACKLOG_MAX as usize;
+pub(crate) const COMMITTED_MAX: usize = 2 * raft_node::BACKLOG_MAX as usize;
 
 /// The log thread applies a batch itself only up to this many entries and bytes. That takes a fraction of a
 /// millisecond, during which the next group commit is still gathering its proposals.
@@ -41,7 +41,7 @@ const REPAIR_PAUSE: Duration = Duration::from_millis(20);
 const REPAIR_PAUSES_MAX: u32 = 500;
 
 /// The queue of committed entries, and the applier behind a lock, so that two threads can apply them.
-pub struct ApplyLoop {
+pub(crate) struct ApplyLoop {
     queue: Arc<Queue<Committed>>,
     /// It is `None` after a failure, so that later entries are not applied to a state that lacks the failed
     /// one.
@@ -50,7 +50,7 @@ pub struct ApplyLoop {
 
 impl ApplyLoop {
     /// Creates a loop that applies the entries in `queue`, and publishes the initial state.
-    pub fn new(queue: Arc<Queue<Committed>>, applier: Applier) -> Self {
+    pub(crate) fn new(queue: Arc<Queue<Committed>>, applier: Applier) -> Self {
         applier.head.mvcc().set_wait_for_repair(|pauses| {
             std::thread::sleep(REPAIR_PAUSE);
             pauses < REPAIR_PAUSES_MAX
@@ -61,7 +61,7 @@ impl ApplyLoop {
     }
 
     /// Runs the apply thread until the queue is closed.
-    pub fn run(&self) {
+    pub(crate) fn run(&self) {
         let mut committed = Vec::new();
         while self.queue.wait_for_items() {
             let mut applier = self.applier.lock();
@@ -72,7 +72,7 @@ impl ApplyLoop {
 
     /// Applies the queued entries on the calling thread, which is the log thread. Wakes the apply thread
     /// instead if they are many or large, or if applying them could have to wait.
-    pub fn apply_here(&self) {
+    pub(crate) fn apply_here(&self) {
         let mut committed = Vec::new();
         if let Some(mut locked) = self.applier.try_lock()
             && let Some(applier) = &*locked

@@ -23,7 +23,7 @@ use crate::replica::Replica;
 
 /// The maintenance loop has to wait once this many writes are queued. Appends are always added, because their
 /// entries are in memory anyway.
-pub const WRITES_MAX: usize = 4096;
+pub(crate) const WRITES_MAX: usize = 4096;
 
 /// A sync that takes longer is logged. The limit is the same as in etcd.
 const SLOW_FSYNC: Duration = Duration::from_secs(1);
@@ -32,7 +32,7 @@ const SLOW_FSYNC: Duration = Duration::from_secs(1);
 /// be reading them.
 const PURGE_DELAY: Duration = Duration::from_secs(30);
 
-pub struct LogLoop {
+pub(crate) struct LogLoop {
     pub replica: Arc<Replica>,
     pub queue: Arc<Queue<LogWrite>>,
     pub wal: Wal,
@@ -58,7 +58,7 @@ fn warn_of_slow_disk(took: Duration) {
 
 impl LogLoop {
     /// Runs until the queue is closed.
-    pub fn run(mut self) {
+    pub(crate) fn run(mut self) {
         let mut writes = Vec::new();
         let mut is_segment_requested = true;
         // `purge` has the time at which old snapshot files are due for removal, and the last snapshot.

@@ -28,7 +28,7 @@ use crate::shared_status::Replicated;
 
 /// The nominal capacity of the queue. It need not be enforced, because there is at most one task for each
 /// compaction, raft snapshot and log segment.
-pub const MAINTENANCE_TASKS_MAX: usize = 1024;
+pub(crate) const MAINTENANCE_TASKS_MAX: usize = 1024;
 /// One step of a compaction visits this many keys. It locks the index for about 50 µs.
 const COMPACT_KEYS: usize = 100;
 /// A removed file is freed in slices of this size. The raft log has to wait for each slice, for up to a
@@ -42,7 +42,7 @@ const ALWAYS_HASHED_BYTES_MAX: u64 = 64 << 20;
 /// file.
 const DISK_PAUSE: Duration = Duration::from_millis(2);
 
-pub struct MaintenanceLoop {
+pub(crate) struct MaintenanceLoop {
     pub replica: Arc<Replica>,
     pub queue: Arc<Queue<MaintenanceTask>>,
     pub snaps: SnapDir,
@@ -94,7 +94,7 @@ fn warn_of_full_disk() {
     warn!("the disk is nearly full; free some space or compact the history, or the member may have to stop");
 }
 
-pub fn disk_usage(replica: &Replica) -> DiskUsage {
+pub(crate) fn disk_usage(replica: &Replica) -> DiskUsage {
     DiskUsage {
         logged_bytes: replica.status.logged_bytes(),
         store_bytes: replica.store.size(),
@@ -104,7 +104,7 @@ pub fn disk_usage(replica: &Replica) -> DiskUsage {
 
 impl MaintenanceLoop {
     /// Runs until the queue is closed.
-    pub fn run(mut self) {
+    pub(crate) fn run(mut self) {
         let (mut maintenance, started) = (Maintenance::new(Intervals::default()), Instant::now());
         if self.disk.is_disk_nearly_full() {
             warn_of_full_disk();

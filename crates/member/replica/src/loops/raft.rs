@@ -32,16 +32,16 @@ use self::group_commit::GroupCommit;
 use crate::loops::work::Committed;
 use crate::queue::{Queue, Refused};
 
-pub use raft_node::Input;
+pub(crate) use raft_node::Input;
 
-pub use self::command::Command;
-pub use self::driver::{Driver, Outputs};
+pub(crate) use self::command::Command;
+pub(crate) use self::driver::{Driver, Outputs};
 
 /// At most this many commands from handlers and other members are queued. Further ones are refused.
 const COMMANDS_MAX: usize = 16_384;
 
 /// The queue of commands, and the raft node behind a lock, so that any thread can run a round.
-pub struct RaftLoop {
+pub(crate) struct RaftLoop {
     queue: Queue<Command>,
     driver: Mutex<Driver>,
     /// Whether proposals stay in the queue, because an append is being synced. A round
@@ -57,7 +57,7 @@ pub struct RaftLoop {
 
 impl RaftLoop {
     /// `committed` is the queue into which the driver puts the entries to apply.
-    pub fn new(driver: Driver, committed: Arc<Queue<Committed>>, tick: Duration) -> Self {
+    pub(crate) fn new(driver: Driver, committed: Arc<Queue<Committed>>, tick: Duration) -> Self {
         RaftLoop {
             queue: Queue::new(COMMANDS_MAX),
             driver: Mutex::new(driver),
@@ -70,7 +70,7 @@ impl RaftLoop {
     }
 
     /// Adds a command from a handler or another member, and runs a round. Refuses it if the queue is full.
-    pub fn submit(&self, command: Command) -> Result<(), Refused> {
+    pub(crate) fn submit(&self, command: Command) -> Result<(), Refused> {
         let waits_for_sync = matches!(command, Command::Propose(_));
         let waits_for_others = match command.proposals() {
             0 => self.queue.try_push(command).map(|()| false)?,
@@ -89,20 +89,20 @@ impl RaftLoop {
     }
 
     /// Adds a command from another loop, and runs a round.
-    pub fn send(&self, command: Command) {
+    pub(crate) fn send(&self, command: Command) {
         self.queue.push_unbounded(command);
         self.run_rounds_and_wake_apply();
     }
 
     /// Adds a command that can wait for the next round.
-    pub fn send_later(&self, command: Command) {
+    pub(crate) fn send_later(&self, command: Command) {
         self.queue.push_unbounded_no_wake(command);
     }
 
     /// Adds a command, and has the clock thread run a round soon. The apply loop uses this because it must
     /// not run a round itself: if the queue of committed entries was full, the round would wait for the apply
     /// loop forever.
-    pub fn send_via_clock(&self, command: Command) {
+    pub(crate) fn send_via_clock(&self, command: Command) {
         self.queue.push_unbounded_no_wake(command);
         // If that queue is full, a round has been requested already.
         let _ = self.clock.try_push(());
@@ -111,7 +111,7 @@ impl RaftLoop {
     /// Reports that all appends up to `number` are durable, and runs a round. The caller, which is the log
     /// loop, then has to call [`ApplyLoop::apply_here`](super::apply::ApplyLoop::apply_here) for the entries
     /// that were committed by that.
-    pub fn persisted(&self, number: u64, has_entries: bool) {
+    pub(crate) fn persisted(&self, number: u64, has_entries: bool) {
         if has_entries {
             self.group_commit.lock().synced(Instant::now());
         }
@@ -121,7 +121,7 @@ impl RaftLoop {
 
     /// Runs a round if proposals have waited long enough for others. Returns when to call this again. The log
     /// loop calls it whenever it is about to wait.
-    pub fn release_gathered(&self) -> Option<Instant> {
+    pub(crate) fn release_gathered(&self) -> Option<Instant> {
         let deadline = self.group_commit.lock().deadline()?;
         if Instant::now() < deadline {
             return Some(deadline);
@@ -131,7 +131,7 @@ impl RaftLoop {
     }
 
     /// Runs the clock thread, which does a round at each tick until the loop is closed.
-    pub fn run_clock(&self) {
+    pub(crate) fn run_clock(&self) {
         let mut next = Instant::now() + self.tick;
         while self.clock.drain(&mut Vec::new(), Some(next)) {
             self.run_rounds_and_wake_apply();
@@ -140,7 +140,7 @@ impl RaftLoop {
     }
 
     /// Refuses new commands, and stops the raft node. Requests that are pending or queued fail.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.queue.close();
         self.clock.close();
         self.send(Input::Stop.into());

@@ -22,7 +22,7 @@ const SYNC_BYTES: u64 = 4 << 20;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub struct SyncSignals {
+pub(crate) struct SyncSignals {
     state: Mutex<State>,
     work: Condvar,
     done: Condvar,
@@ -38,7 +38,7 @@ struct State {
 
 impl SyncSignals {
     /// Reports that a batch was appended to the store.
-    pub fn appended(&self, backlog: store::Backlog) {
+    pub(crate) fn appended(&self, backlog: store::Backlog) {
         let mut state = self.state.lock();
         if !state.dirty || backlog.bytes >= SYNC_BYTES {
             state.dirty = true;
@@ -48,7 +48,7 @@ impl SyncSignals {
     }
 
     /// Blocks while the store has too much unsynced data to take another batch.
-    pub fn wait_for_room(&self, store: &Store) {
+    pub(crate) fn wait_for_room(&self, store: &Store) {
         if store.backlog().is_full() {
             let mut state = self.state.lock();
             while store.backlog().is_full() && !state.closed {
@@ -59,7 +59,7 @@ impl SyncSignals {
 
     /// From now on, a full disk is a failure. Otherwise the apply loop could wait for room forever, and never
     /// stop.
-    pub fn begin_stop(&self) {
+    pub(crate) fn begin_stop(&self) {
         self.state.lock().stopping = true;
     }
 
@@ -68,7 +68,7 @@ impl SyncSignals {
     }
 
     /// Ends the sync loop.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.state.lock().closed = true;
         self.work.notify_all();
         self.done.notify_all();
@@ -108,7 +108,7 @@ impl SyncSignals {
 }
 
 /// Runs the sync loop until it is closed. At the end, the store is synced and has a checkpoint.
-pub fn run(store: Arc<Store>, signals: Arc<SyncSignals>, metrics: Arc<Metrics>, failure: Failure) {
+pub(crate) fn run(store: Arc<Store>, signals: Arc<SyncSignals>, metrics: Arc<Metrics>, failure: Failure) {
     loop {
         let open = signals.wait();
         let started = Instant::now();

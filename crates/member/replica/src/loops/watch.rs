@@ -164,7 +164,7 @@ impl WatchHandle {
     }
 
     /// The store was replaced by a snapshot at `revision`. Watchers get the changes up to it from the store.
-    pub fn store_replaced(&self, revision: i64, compacted: i64) {
+    pub(crate) fn store_replaced(&self, revision: i64, compacted: i64) {
         self.shared.skipped.fetch_max(revision, SeqCst);
         self.shared.queue.push_unbounded(Request::Compacted(compacted));
     }
@@ -175,7 +175,7 @@ impl WatchHandle {
     }
 
     /// Returns the number of watchers of each prefix, or `None` if the loop has ended.
-    pub async fn count_by_prefix(&self, prefixes: Arc<Prefixes>) -> Option<Vec<u64>> {
+    pub(crate) async fn count_by_prefix(&self, prefixes: Arc<Prefixes>) -> Option<Vec<u64>> {
         let (reply, count) = oneshot::channel();
         self.send(Request::Count(WatcherCount {
             by_prefix: vec![0; prefixes.len()],

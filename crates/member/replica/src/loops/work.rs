@@ -8,7 +8,7 @@ use proto::raftpb::{self, Entry, Snapshot};
 use crate::shared_status::Replicated;
 
 /// An item in the log loop's queue.
-pub enum LogWrite {
+pub(crate) enum LogWrite {
     /// Write this, and report it to the raft loop.
     Append(Append),
     /// This member has saved a raft snapshot: record it, and then remove files that are no longer needed.
@@ -16,13 +16,13 @@ pub enum LogWrite {
 }
 
 /// An item in the apply loop's queue.
-pub enum Committed {
+pub(crate) enum Committed {
     Entry(Entry),
     /// Replaces everything applied so far. The entries up to its index will not follow.
     Snapshot(Snapshot),
 }
 
-pub enum MaintenanceTask {
+pub(crate) enum MaintenanceTask {
     /// Remove the history below this revision from the key index.
     Compact(i64),
     /// Save a raft snapshot of an applied entry.

@@ -41,7 +41,7 @@ thread_local! {
 }
 
 /// A callback that gets the first key of a slow request, and the time that the request took.
-pub type OnSlow<'a> = &'a (dyn Fn(&[u8], Duration) + Sync);
+pub(crate) type OnSlow<'a> = &'a (dyn Fn(&[u8], Duration) + Sync);
 
 const IGNORE_SLOW: OnSlow<'static> = &|_, _| {};
 

@@ -25,7 +25,7 @@ use super::error::StartError;
 use crate::shared_status::SharedStatus;
 
 /// The state that the [`Replica`](crate::Replica) and its raft node get.
-pub struct SharedData {
+pub(crate) struct SharedData {
     pub id: MemberId,
     pub cluster_id: ClusterId,
     pub disk: Arc<dyn Disk>,
@@ -46,7 +46,7 @@ pub struct SharedData {
 }
 
 /// The state that the loops own.
-pub struct LoopData {
+pub(crate) struct LoopData {
     pub wal: Wal,
     pub snaps: SnapDir,
     pub machine: Machine,
@@ -56,7 +56,10 @@ pub struct LoopData {
     pub snapshot_index: Index,
 }
 
-pub fn open(config: &Config, bootstrap: Option<&Bootstrap>) -> Result<(SharedData, LoopData), StartError> {
+pub(crate) fn open(
+    config: &Config,
+    bootstrap: Option<&Bootstrap>,
+) -> Result<(SharedData, LoopData), StartError> {
     let disk: Arc<dyn Disk> = if config.fsync { Arc::new(RealDisk) } else { Arc::new(Unsynced(RealDisk)) };
     let dir = data_dir_of(config);
     let storage_options = data_dir::Options {

@@ -30,7 +30,7 @@ use crate::snapshot_sender::SnapshotSender;
 /// The timeout for connecting to another member is the election timeout plus this.
 const CONNECT_TIMEOUT_EXTRA: Duration = Duration::from_secs(1);
 
-pub fn create(
+pub(crate) fn create(
     config: Arc<Config>,
     options: &StartOptions,
     data: SharedData,

@@ -18,7 +18,7 @@ use super::options::StartOptions;
 use crate::lineages::{self, Lineages};
 
 /// Returns the lineages, and this member if another one has to confirm its ID.
-pub fn determine(
+pub(crate) fn determine(
     config: &Config,
     options: &StartOptions,
     data: &SharedData,
@@ -78,10 +78,10 @@ pub fn unconfirmed_member(
     }
 }
 
-pub struct LineageFacts<'a> {
+pub(crate) struct LineageFacts<'a> {
     pub id: MemberId,
     pub restored: &'a Restored,
-    pub membership: &'a Membership,
+    membership: &'a Membership,
     pub revision: i64,
     pub keys: i64,
     /// The identity in the store's file.
@@ -89,11 +89,11 @@ pub struct LineageFacts<'a> {
     /// The record that an earlier process has left while it was bootstrapping.
     pub recorded: Option<BootstrapRecord>,
     /// The identity of the members that this one has joined, if it had no data.
-    pub joined: Option<LineageIdentity>,
+    joined: Option<LineageIdentity>,
 }
 
 impl LineageFacts<'_> {
-    pub fn identity(&self) -> LineageIdentity {
+    fn identity(&self) -> LineageIdentity {
         match (self.stored, self.bootstrap_record()) {
             (Some(lineage), _) => LineageIdentity::Known(lineage),
             (None, Some(record)) => LineageIdentity::Bootstrapping(record.origin),
@@ -103,7 +103,7 @@ impl LineageFacts<'_> {
 
     /// Returns the bootstrap that this member is taking part in. It is `None` if the lineage has an identity,
     /// or may have one that this member has missed.
-    pub fn bootstrap_record(&self) -> Option<BootstrapRecord> {
+    fn bootstrap_record(&self) -> Option<BootstrapRecord> {
         let (origin, member_count) = match (self.stored, bootstrap_member_count(self.restored), self.joined) {
             (Some(_), ..) => return None,
             (None, Some(member_count), _) => (self.origin(), member_count),
@@ -139,7 +139,7 @@ impl LineageFacts<'_> {
     }
 
     /// Returns the kind of data in the data directory, if another member has to confirm the ID of this one.
-    pub fn unconfirmed_data(&self, config: &Config) -> Option<LocalData> {
+    fn unconfirmed_data(&self, config: &Config) -> Option<LocalData> {
         if config.force_new_cluster {
             return None;
         }
@@ -163,7 +163,7 @@ impl LineageFacts<'_> {
         (has_moved && members.len() > 1).then_some(LocalData::UrlsChanged)
     }
 
-    pub fn progress(&self) -> Participation {
+    pub(crate) fn progress(&self) -> Participation {
         if self.joined.is_some()
             || bootstrap_member_count(self.restored).is_some()
             || self.bootstrap_record().is_none()

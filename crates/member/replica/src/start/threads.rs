@@ -25,7 +25,7 @@ use crate::queue::Queue;
 use crate::replica::Replica;
 
 /// The queues and signals between the loops.
-pub struct Channels {
+pub(crate) struct Channels {
     pub log: Arc<Queue<LogWrite>>,
     pub committed: Arc<Queue<Committed>>,
     maintenance: Arc<Queue<MaintenanceTask>>,
@@ -46,7 +46,7 @@ impl Default for Channels {
 }
 
 /// Creates the loops, and starts their threads.
-pub fn run(
+pub(crate) fn run(
     replica: Arc<Replica>,
     channels: Channels,
     data: LoopData,

@@ -8,7 +8,7 @@ use http::{Response, StatusCode, Uri};
 
 /// Returns a redirect to the normalized path, or `None` if the path is already normalized. Status 307 makes
 /// the client repeat its method and body.
-pub fn redirect(uri: &Uri) -> Option<HttpResponse> {
+pub(crate) fn redirect(uri: &Uri) -> Option<HttpResponse> {
     let path = uri.path();
     let mut segments = Vec::new();
     for segment in path.strip_prefix('/')?.split('/') {

@@ -6,7 +6,7 @@ use thiserror::Error;
 
 /// Number of file descriptors that client connections may not use. They are reserved for data files, other
 /// ports and everything else.
-pub const RESERVED_FILES: u64 = 150;
+pub(crate) const RESERVED_FILES: u64 = 150;
 
 /// Why the server can't listen on its ports.
 #[derive(Debug, Error)]

@@ -13,7 +13,7 @@ use super::secure::{security, tls_acceptor, warn_about_unused_tls_flags};
 
 /// The bound sockets of all ports. Clones share them, and a socket is closed with its last clone.
 #[derive(Clone)]
-pub struct Listeners {
+pub(crate) struct Listeners {
     pub peer: Vec<Listener>,
     /// For gRPC and HTTP. If there are `client_http` listeners, for gRPC only.
     pub client: Vec<Listener>,
@@ -25,7 +25,7 @@ pub struct Listeners {
 
 impl Listeners {
     /// Binds the sockets for all URLs of the configuration.
-    pub fn bind(config: &Config) -> Result<Self, ListenError> {
+    pub(crate) fn bind(config: &Config) -> Result<Self, ListenError> {
         let files = connections::raise_file_limit();
         let client_connections_max = files.saturating_sub(RESERVED_FILES) as usize;
         if client_connections_max == 0 {
@@ -52,7 +52,7 @@ impl Listeners {
     }
 
     /// Makes the client ports refuse TCP connections until they are served. The ports stay bound.
-    pub fn refuse_clients(&self) {
+    pub(crate) fn refuse_clients(&self) {
         for listener in self.client.iter().chain(&self.client_http) {
             // Skip URLs with port 0: refusing would lose the port that the system has chosen.
             if let Some(1..) = listener.url.port() {
@@ -62,7 +62,7 @@ impl Listeners {
     }
 
     /// Drops this handle's references to the sockets. Each socket closes when its last clone is dropped.
-    pub fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         for listeners in [&mut self.peer, &mut self.client, &mut self.client_http, &mut self.metrics] {
             listeners.clear();
         }
@@ -80,7 +80,7 @@ fn check_http_urls_are_separate(config: &Config) -> Result<(), ListenError> {
 
 /// Checks everything that [`Listeners::bind`] needs except the ports. A certificate that the member will
 /// create itself is not checked, because it does not exist yet.
-pub fn check(config: &Config) -> Result<(), ListenError> {
+pub(crate) fn check(config: &Config) -> Result<(), ListenError> {
     check_http_urls_are_separate(config)?;
     let makes_certificate = |tls: &Tls| tls.auto && tls.settings.identity.is_none();
     let (clients, members) = (&config.client_tls, &config.peer_tls);
@@ -169,7 +169,7 @@ fn log_tls(message: &str, tls: &Tls) {
 }
 
 #[derive(Clone)]
-pub struct Listener {
+pub(crate) struct Listener {
     url: Url,
     pub(crate) bound: connections::Listener,
 }
@@ -201,12 +201,12 @@ impl Listener {
         Ok(Listener { url: url.clone(), bound: connections::Listener { socket: Arc::new(socket), security } })
     }
 
-    pub fn url(&self) -> &Url {
+    pub(crate) fn url(&self) -> &Url {
         &self.url
     }
 
     /// The address of the socket. It differs from the URL if that has port 0 or a host name.
-    pub fn address(&self) -> String {
+    pub(crate) fn address(&self) -> String {
         self.bound.socket.address().unwrap_or_else(|_| self.url.address().into())
     }
 }

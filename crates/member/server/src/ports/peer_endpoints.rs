@@ -49,7 +49,7 @@ const REQUEST_BYTES_MAX: usize = 64 << 10;
 
 /// Handles requests of other members.
 #[derive(Clone)]
-pub struct PeerEndpoints {
+pub(crate) struct PeerEndpoints {
     pub replica: Arc<Replica>,
     pub access: Arc<Access>,
     pub audit: Audit,

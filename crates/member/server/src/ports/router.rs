@@ -32,7 +32,7 @@ const OPERATOR_CALLS: [&str; 2] = ["/etcdserverpb.Auth/Authenticate", "/keelson.
 
 /// Routes requests to everything that a listener serves.
 #[derive(Clone, Default)]
-pub struct Router {
+pub(crate) struct Router {
     grpc: Option<Metered>,
     gateway: Option<Gateway>,
     endpoints: Option<HttpEndpoints>,
@@ -44,7 +44,7 @@ pub struct Router {
 
 /// The handlers for requests from other members.
 #[derive(Clone)]
-pub struct PeerRoutes {
+pub(crate) struct PeerRoutes {
     pub transport: Arc<peer::Transport>,
     pub endpoints: PeerEndpoints,
 }
@@ -69,17 +69,17 @@ impl PeerRoutes {
 
 impl Router {
     /// Serves only HTTP endpoints.
-    pub fn http(endpoints: HttpEndpoints) -> Self {
+    pub(crate) fn http(endpoints: HttpEndpoints) -> Self {
         Router { endpoints: Some(endpoints), ..Router::default() }
     }
 
     /// Serves only HTTP endpoints, also before the member has started.
-    pub fn early(early: EarlyEndpoints) -> Self {
+    pub(crate) fn early(early: EarlyEndpoints) -> Self {
         Router { early: Some(early), ..Router::default() }
     }
 
     /// Serves other members.
-    pub fn peers(endpoints: HttpEndpoints, peers: PeerRoutes) -> Self {
+    pub(crate) fn peers(endpoints: HttpEndpoints, peers: PeerRoutes) -> Self {
         Router { peers: Some(peers), ..Router::http(endpoints) }
     }
 
@@ -155,7 +155,7 @@ impl Service for Router {
             return ready(text(StatusCode::SERVICE_UNAVAILABLE, refusal));
         }
         if let Some(grpc) = self.grpc.as_ref().filter(|_| is_grpc(&request)) {
-            let response = grpc.call(request.map(CallBody::Network));
+            let response = grpc.call(request.map(CallBody::Left));
             return Box::pin(async move {
                 let Ok(response) = response.await;
                 response.map(ResponseBody::grpc)

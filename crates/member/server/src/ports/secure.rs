@@ -32,7 +32,7 @@ pub(super) fn tls_acceptor<'a>(
 }
 
 /// Creates the certificates of `--auto-tls` and `--peer-auto-tls`, or loads existing ones.
-pub fn make_auto_tls_certificates(config: &mut Config) -> Result<(), ListenError> {
+pub(crate) fn make_auto_tls_certificates(config: &mut Config) -> Result<(), ListenError> {
     let fixtures = config.data_dir.join("fixtures");
     let years = config.self_signed_cert_validity;
     let clients = config.listen_client_urls.iter().chain(&config.listen_client_http_urls);

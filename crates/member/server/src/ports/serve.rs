@@ -31,29 +31,29 @@ const PEER_CONNECTIONS_MAX: usize = 512;
 const STREAMS_MAX: u32 = 16_384;
 
 /// A group of this member's ports that are stopped together.
-pub struct Ports(Acceptors);
+pub(crate) struct Ports(Acceptors);
 
 impl Ports {
     /// Creates a group that serves no port yet. Connections will run on `runtimes`, and client connections
     /// record their load in `client_loads`.
-    pub fn new(runtimes: Arc<ConnectionRuntimes>, limits: Limits, client_loads: ClientLoads) -> Self {
+    pub(crate) fn new(runtimes: Arc<ConnectionRuntimes>, limits: Limits, client_loads: ClientLoads) -> Self {
         Ports(Acceptors::new(runtimes, limits, Some(client_loads)))
     }
 
     /// Serves metrics and health. This needs no leader.
-    pub fn serve_metrics(&self, listeners: &mut Listeners, router: &Router) {
+    pub(crate) fn serve_metrics(&self, listeners: &mut Listeners, router: &Router) {
         let connections_max = (listeners.client_connections_max / FILES_PER_METRICS_CONNECTION)
             .clamp(*METRICS_CONNECTIONS.start(), *METRICS_CONNECTIONS.end());
         self.serve(Port::Metrics, &mut listeners.metrics, router, &ConnectionLimit::new(connections_max));
     }
 
-    pub fn serve_peers(&self, listeners: &mut Listeners, router: &Router) {
+    pub(crate) fn serve_peers(&self, listeners: &mut Listeners, router: &Router) {
         self.serve(Port::Peer, &mut listeners.peer, router, &ConnectionLimit::new(PEER_CONNECTIONS_MAX));
     }
 
     /// Serves clients: gRPC and HTTP on the same ports, or each on separate ports. A member that is out of
     /// service serves only health, metrics and the operator's calls that resume it.
-    pub fn serve_clients(
+    pub(crate) fn serve_clients(
         &self,
         listeners: &mut Listeners,
         services: Metered,
@@ -85,13 +85,13 @@ impl Ports {
     }
 
     /// See [`Acceptors::stop`].
-    pub async fn stop(self) {
+    pub(crate) async fn stop(self) {
         self.0.stop().await;
     }
 }
 
 /// The limits that the flags set for a connection.
-pub fn limits(config: &Config) -> Limits {
+pub(crate) fn limits(config: &Config) -> Limits {
     let streams_max = match config.max_concurrent_streams {
         u32::MAX => STREAMS_MAX,
         0 => u32::MAX,

@@ -15,7 +15,7 @@ use metrics::Metrics;
 use monitoring::HttpEndpoints;
 use settings::{Config, Url};
 
-use super::listeners::bind_all;
+use super::listeners::{Listener, bind_all};
 use super::*;
 use healthy_member::HealthyMember;
 

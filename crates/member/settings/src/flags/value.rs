@@ -23,7 +23,7 @@ pub enum ValueKind {
 }
 
 /// A type that a flag's value can have.
-pub trait Value: Sized + PartialEq {
+pub(crate) trait Value: Sized + PartialEq {
     const KIND: ValueKind;
 
     /// Parses the value as the user wrote it. The error becomes the end of

@@ -7,20 +7,20 @@ use proto::etcdserverpb::*;
 use testkit::server::Server;
 
 /// Starts a server, and connects a client to it.
-pub async fn start(program: &Path) -> (Server, Client) {
+pub(crate) async fn start(program: &Path) -> (Server, Client) {
     let server = Server::start(program, &[]).await.unwrap();
     let client = Client::connect(Config::new([server.endpoint()])).await.unwrap();
     (server, client)
 }
 
-pub fn put(key: &str, value: &str) -> PutRequest {
+pub(crate) fn put(key: &str, value: &str) -> PutRequest {
     PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..PutRequest::default() }
 }
 
-pub fn get(key: &str) -> RangeRequest {
+pub(crate) fn get(key: &str) -> RangeRequest {
     RangeRequest { key: key.to_owned().into(), ..RangeRequest::default() }
 }
 
-pub fn watch(key: &str) -> WatchCreateRequest {
+pub(crate) fn watch(key: &str) -> WatchCreateRequest {
     WatchCreateRequest { key: key.to_owned().into(), ..WatchCreateRequest::default() }
 }

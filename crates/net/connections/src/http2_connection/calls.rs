@@ -60,7 +60,7 @@ thread_local! {
 }
 
 /// The calls of a connection, and the state of its protocol.
-pub struct Calls {
+pub(crate) struct Calls {
     pub http2: Connection,
     service: Box<dyn Service>,
     client: Client,
@@ -150,7 +150,7 @@ impl Slot {
 
 /// Receiving requests.
 impl Calls {
-    pub fn new(
+    pub(crate) fn new(
         settings: http2::Settings,
         service: Box<dyn Service>,
         client: Client,
@@ -171,13 +171,13 @@ impl Calls {
         }
     }
 
-    pub fn address(&self) -> Option<IpAddr> {
+    pub(crate) fn address(&self) -> Option<IpAddr> {
         self.client.address.map(|address| address.0)
     }
 
     /// Handles the whole frames at the beginning of `input`, and removes them from it. `now` is the time
     /// since the connection began.
-    pub fn receive(&mut self, input: &mut &[u8], now: Duration) -> Result<(), ConnectionError> {
+    pub(crate) fn receive(&mut self, input: &mut &[u8], now: Duration) -> Result<(), ConnectionError> {
         while let Some(event) = self.http2.receive(input, now)? {
             match event {
                 Event::Request { stream, head, is_end } => self.begin(stream, head, is_end),
@@ -413,7 +413,7 @@ impl Calls {
 /// Sending responses.
 impl Calls {
     /// Polls the calls that were woken. Returns whether there was one.
-    pub fn poll_woken(&mut self) -> bool {
+    pub(crate) fn poll_woken(&mut self) -> bool {
         let woken = self.woken.take();
         for call in &woken {
             // The slot may be gone: a waker can outlive the slots that an idle connection frees.
@@ -427,17 +427,17 @@ impl Calls {
 
     /// Registers the connection's task to be woken when a call can continue. Wakes it immediately if one
     /// already can.
-    pub fn wake_later(&self, task: &Waker) {
+    pub(crate) fn wake_later(&self, task: &Waker) {
         self.woken.wake_later(task);
     }
 
     /// Whether the output that waits for the socket has reached its limit.
-    pub fn is_full(&mut self) -> bool {
+    pub(crate) fn is_full(&mut self) -> bool {
         self.http2.output().len() >= OUTPUT_BYTES_MAX
     }
 
     /// Polls paused calls in turn, until the output is full. Returns whether any call was paused.
-    pub fn resume(&mut self) -> bool {
+    pub(crate) fn resume(&mut self) -> bool {
         self.paused.extend(self.http2.take_drained());
         let mut has_polled = false;
         while !self.is_full()
@@ -687,7 +687,7 @@ impl Calls {
     }
 
     /// The earliest deadline of a call.
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.next_to_expire().map(|(deadline, _)| deadline)
     }
 
@@ -698,7 +698,7 @@ impl Calls {
     }
 
     /// Ends the calls whose deadline has passed, or whose request has stalled.
-    pub fn end_expired(&mut self, now: Instant) {
+    pub(crate) fn end_expired(&mut self, now: Instant) {
         while let Some((deadline, call)) = self.next_to_expire().filter(|(deadline, _)| *deadline <= now) {
             let slot = &self.slots[call];
             match (&slot.state, slot.deadline == Some(deadline)) {
@@ -710,7 +710,7 @@ impl Calls {
     }
 
     /// Ends the calls whose client has stopped reading. See [`Connection::reset_stalled`].
-    pub fn reset_stalled(&mut self) {
+    pub(crate) fn reset_stalled(&mut self) {
         let calls = self.http2.reset_stalled();
         if !calls.is_empty() {
             limits::STALLED_RESPONSE.reached(self.address());
@@ -760,11 +760,11 @@ impl Calls {
     }
 
     /// Whether no call is active, but more than `IDLE_SLOTS_MAX` slots are allocated.
-    pub fn can_shrink(&self) -> bool {
+    pub(crate) fn can_shrink(&self) -> bool {
         self.free.len() == self.slots.len() && self.slots.len() > IDLE_SLOTS_MAX
     }
 
-    pub fn shrink_if_idle(&mut self) {
+    pub(crate) fn shrink_if_idle(&mut self) {
         if self.can_shrink() {
             (self.slots, self.free, self.paused) = (Vec::new(), Vec::new(), VecDeque::new());
         }

@@ -10,14 +10,14 @@ use tonic::metadata::MetadataMap;
 
 use crate::direct::{DirectMethod, PREFIX_BYTES};
 
-pub const GRPC: &str = "application/grpc";
+pub(crate) const GRPC: &str = "application/grpc";
 const GRPC_PROTO: &str = "application/grpc+proto";
 
 /// The metadata that handlers of direct calls read.
 const METADATA: [&str; 4] = ["token", "authorization", "hasleader", "grpcgateway-accept"];
 
 /// Converts a request for the service. Returns `None` if a part of it is invalid in HTTP.
-pub fn to_request(head: RequestHead) -> Option<Request<()>> {
+pub(crate) fn to_request(head: RequestHead) -> Option<Request<()>> {
     let mut uri = Parts::default();
     uri.path_and_query = Some(PathAndQuery::from_maybe_shared(head.path).ok()?);
     // Some releases of etcd's client send `#initially=[ENDPOINT]`, which is not a valid authority. Omit it
@@ -39,12 +39,12 @@ pub fn to_request(head: RequestHead) -> Option<Request<()>> {
 }
 
 /// Returns the content type if it is gRPC with protobuf. As in grpc-go, the response repeats it.
-pub fn grpc_type(content_type: &[u8]) -> Option<&'static str> {
+pub(crate) fn grpc_type(content_type: &[u8]) -> Option<&'static str> {
     [GRPC, GRPC_PROTO].into_iter().find(|known| known.as_bytes() == content_type)
 }
 
 /// The head of a direct call.
-pub struct DirectHead {
+pub(crate) struct DirectHead {
     pub method: DirectMethod,
     pub metadata: MetadataMap,
     pub timeout: Option<Duration>,
@@ -54,7 +54,7 @@ pub struct DirectHead {
 /// Converts a request for a direct call. Returns `None` if the call needs tonic: the method is not a
 /// `DirectMethod`, the messages are compressed, or the HTTP method or a header is invalid and the response is
 /// an error.
-pub fn to_direct_head(head: &RequestHead) -> Option<DirectHead> {
+pub(crate) fn to_direct_head(head: &RequestHead) -> Option<DirectHead> {
     let method = DirectMethod::find(&head.path).filter(|_| head.method == "POST")?;
     let (mut metadata, mut timeout, mut content_type) = (HeaderMap::new(), None, None);
     for Field { name, value } in &head.fields {
@@ -85,7 +85,7 @@ pub fn to_direct_head(head: &RequestHead) -> Option<DirectHead> {
 
 /// The size of a body's first message including its prefix. While the prefix is incomplete, returns the size
 /// of the prefix.
-pub fn framed_size(body: &[u8]) -> usize {
+pub(crate) fn framed_size(body: &[u8]) -> usize {
     match body.first_chunk::<PREFIX_BYTES>() {
         Some([_, length @ ..]) => PREFIX_BYTES.saturating_add(u32::from_be_bytes(*length) as usize),
         None => PREFIX_BYTES,
@@ -94,7 +94,7 @@ pub fn framed_size(body: &[u8]) -> usize {
 
 /// Extracts the message from the body of a unary call. Returns `None` if the body is not complete. As in
 /// grpc-go, further messages are ignored.
-pub fn find_message(body: &[u8], is_end: bool, bytes_max: usize) -> Option<Result<&[u8], Status>> {
+pub(crate) fn find_message(body: &[u8], is_end: bool, bytes_max: usize) -> Option<Result<&[u8], Status>> {
     let incomplete = |text: &str| is_end.then(|| Err(Status::internal(text)));
     let Some(([flag, length @ ..], rest)) = body.split_first_chunk::<PREFIX_BYTES>() else {
         return incomplete("Missing request message.");

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 /// The calls that were woken since they were last polled.
 #[derive(Default)]
-pub struct WokenCalls(Mutex<List>);
+pub(crate) struct WokenCalls(Mutex<List>);
 
 #[derive(Default)]
 struct List {
@@ -24,14 +24,14 @@ struct List {
 impl WokenCalls {
     /// Takes the list of woken calls. The task must poll them, and then call either `take` again or
     /// `wake_later`.
-    pub fn take(&self) -> Vec<usize> {
+    pub(crate) fn take(&self) -> Vec<usize> {
         let mut list = self.0.lock();
         list.task = None;
         std::mem::take(&mut list.calls)
     }
 
     /// Registers `task` to be woken when a call is woken. Wakes it immediately if the list is not empty.
-    pub fn wake_later(&self, task: &Waker) {
+    pub(crate) fn wake_later(&self, task: &Waker) {
         let mut list = self.0.lock();
         if list.calls.is_empty() { list.task = Some(task.clone()) } else { task.wake_by_ref() }
     }
@@ -49,14 +49,14 @@ impl WokenCalls {
 }
 
 /// Wakes a call.
-pub struct CallWaker {
+pub(crate) struct CallWaker {
     call: usize,
     is_woken: AtomicBool,
     woken: Arc<WokenCalls>,
 }
 
 impl CallWaker {
-    pub fn new(call: usize, woken: &Arc<WokenCalls>) -> Arc<Self> {
+    pub(crate) fn new(call: usize, woken: &Arc<WokenCalls>) -> Arc<Self> {
         Arc::new(CallWaker { call, is_woken: AtomicBool::new(false), woken: Arc::clone(woken) })
     }
 
@@ -64,7 +64,7 @@ impl CallWaker {
     ///
     /// The flag is cleared with `swap` rather than `store`. With a plain store, the poll could miss what
     /// another thread wrote before it tried to wake the call.
-    pub fn begin_poll(&self) {
+    pub(crate) fn begin_poll(&self) {
         self.is_woken.swap(false, AcqRel);
     }
 }

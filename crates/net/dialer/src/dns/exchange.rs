@@ -22,7 +22,7 @@ use crate::any_address;
 
 /// Queries a server over UDP, and over TCP if the response is truncated. With `uses_tcp`, only TCP is used.
 /// The timeout `limit` applies to each transport separately.
-pub async fn exchange(
+pub(crate) async fn exchange(
     server: SocketAddr,
     query: &Query,
     limit: Duration,

@@ -32,7 +32,7 @@ use super::Service;
 
 /// The maximum size of a UDP response, as in Go. Messages of this size are not fragmented. A name server
 /// truncates a longer response, and the query is then repeated over TCP.
-pub const UDP_BYTES_MAX: usize = 1232;
+pub(crate) const UDP_BYTES_MAX: usize = 1232;
 
 /// The limits of names in RFC 1035, section 2.3.4. A longer name is invalid.
 const LABEL_BYTES_MAX: usize = 63;
@@ -62,7 +62,7 @@ const OPT: u16 = 41;
 
 /// The types of records that are looked up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RecordType {
+pub(crate) enum RecordType {
     A = 1,
     Ptr = 12,
     Aaaa = 28,
@@ -71,7 +71,7 @@ pub enum RecordType {
 
 /// The data of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Record {
+pub(crate) enum Record {
     Address(IpAddr),
     /// A name without the dot at its end.
     Name(String),
@@ -80,17 +80,17 @@ pub enum Record {
 
 /// A name in wire format: each label prefixed with its length, and a final zero byte.
 #[derive(Clone, Debug)]
-pub struct Name(Vec<u8>);
+pub(crate) struct Name(Vec<u8>);
 
 #[derive(Clone, Debug)]
-pub struct Query {
+pub(crate) struct Query {
     id: u16,
     record_type: RecordType,
     question: Vec<u8>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Response {
+pub(crate) struct Response {
     /// Whether the name server truncated the response, so that records are missing.
     pub is_truncated: bool,
     /// The records of the queried type. There are none if the name does not exist.
@@ -99,7 +99,7 @@ pub struct Response {
 
 /// Why a response has no records that can be used.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum ResponseError {
+pub(crate) enum ResponseError {
     #[error("the response is malformed")]
     Malformed,
     /// The server is not authoritative for the zone, and does not offer recursion.
@@ -111,7 +111,7 @@ pub enum ResponseError {
 
 impl Name {
     /// Parses a full name, which has a dot at its end. Returns `None` if it is invalid.
-    pub fn parse(full: &str) -> Option<Self> {
+    pub(crate) fn parse(full: &str) -> Option<Self> {
         let mut bytes = Vec::new();
         for label in full.strip_suffix('.')?.split('.').map(str::as_bytes) {
             if !is_label(label) {
@@ -127,12 +127,12 @@ impl Name {
 
 impl Query {
     /// The ID must be random, or responses could be forged.
-    pub fn new(id: u16, name: &Name, record_type: RecordType) -> Self {
+    pub(crate) fn new(id: u16, name: &Name, record_type: RecordType) -> Self {
         let [type_bytes, class] = [record_type as u16, CLASS].map(u16::to_be_bytes);
         Query { id, record_type, question: [&name.0[..], &type_bytes, &class].concat() }
     }
 
-    pub fn to_bytes(&self) -> Vec<u8> {
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
         // The counts: one question and one additional record.
         let header = [self.id, RECURSION_DESIRED, 1, 0, 0, 1].map(u16::to_be_bytes);
         // The OPT record has the empty name and no data. Its class field holds the maximum size of a UDP
@@ -142,7 +142,7 @@ impl Query {
     }
 
     /// Reads the response to this query. Returns `None` for any other message, which may be forged.
-    pub fn read(&self, message: &[u8]) -> Option<Response> {
+    pub(crate) fn read(&self, message: &[u8]) -> Option<Response> {
         let mut reader = Reader { message, at: 0 };
         let [id, flags, questions, answers, _, additional] = reader.numbers()?;
         let question = reader.bytes(self.question.len())?;

@@ -24,7 +24,7 @@ use crate::Problem;
 use crate::dial::race;
 
 /// The delay before the next server is queried too.
-pub const HEAD_START: Duration = Duration::from_secs(3);
+pub(crate) const HEAD_START: Duration = Duration::from_secs(3);
 
 /// A query is sent again after this time, in case it was lost. A response to the first one still counts.
 const RESEND_DELAY: Duration = Duration::from_secs(1);

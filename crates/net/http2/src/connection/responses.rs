@@ -45,7 +45,7 @@ pub(super) enum Pending {
 }
 
 impl Pending {
-    pub fn data_len(&self) -> usize {
+    pub(crate) fn data_len(&self) -> usize {
         match self {
             Pending::Data(data) => data.len(),
             Pending::Parts { length, .. } => *length,

@@ -10,7 +10,7 @@ use http2::{Connection, Event, FrameLimits, Settings, StreamId, Trailers};
 use proptest::prelude::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
-pub const SETTINGS: Settings = Settings {
+pub(crate) const SETTINGS: Settings = Settings {
     streams_max: 100,
     stream_window: 100_000,
     connection_window: 200_000,

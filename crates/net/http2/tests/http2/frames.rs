@@ -13,7 +13,7 @@ use proptest::prelude::*;
 
 use crate::exchange::SETTINGS;
 
-pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+pub(crate) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let mut frame = (payload.len() as u32).to_be_bytes()[1..].to_vec();
     frame.extend([kind, flags]);
     frame.extend(stream.to_be_bytes());
@@ -26,7 +26,7 @@ const REQUEST: &[u8] = b"\x83\x86\x44\x02/a";
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
-pub fn begin() -> Vec<u8> {
+pub(crate) fn begin() -> Vec<u8> {
     [&PREFACE[..], &frame(4, 0, 0, &[])].concat()
 }
 
@@ -49,10 +49,10 @@ fn receive(connection: &mut Connection, frames: &[Vec<u8>]) -> Result<Vec<String
 }
 
 /// Kind, stream and payload of a frame.
-pub type Sent = (u8, u32, Vec<u8>);
+pub(crate) type Sent = (u8, u32, Vec<u8>);
 
 /// The frames that the server has sent since the last call.
-pub fn sent(connection: &mut Connection) -> Vec<Sent> {
+pub(crate) fn sent(connection: &mut Connection) -> Vec<Sent> {
     let mut bytes = Vec::new();
     while connection.refill_output() || !connection.output().is_empty() {
         let mut slices = [IoSlice::new(&[]); 8];

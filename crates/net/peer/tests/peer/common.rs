@@ -28,15 +28,15 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::{JoinHandle, JoinSet};
 use types::{ClusterId, MemberId};
 
-pub const CLUSTER: ClusterId = ClusterId(0xc1);
-pub const ONE: MemberId = MemberId(0x11);
-pub const TWO: MemberId = MemberId(0x22);
+pub(crate) const CLUSTER: ClusterId = ClusterId(0xc1);
+pub(crate) const ONE: MemberId = MemberId(0x11);
+pub(crate) const TWO: MemberId = MemberId(0x22);
 /// The timeout for what has to happen. Only a failing test waits that long.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A notification that a member has received.
 #[derive(Debug, PartialEq)]
-pub enum Event {
+pub(crate) enum Event {
     Message(Message),
     Snapshot(Message, PathBuf),
     Unreachable(MemberId),
@@ -197,12 +197,12 @@ impl Disk for WatchedDisk {
 
 /// Both sides of TLS, for a member that has it.
 #[derive(Clone)]
-pub struct Tls {
+pub(crate) struct Tls {
     pub client: tls::Client,
     pub server: tls::Server,
 }
 
-pub struct Node {
+pub(crate) struct Node {
     pub id: MemberId,
     pub url: String,
     pub address: SocketAddr,
@@ -216,16 +216,16 @@ pub struct Node {
 }
 
 impl Node {
-    pub async fn start(id: MemberId) -> Self {
+    pub(crate) async fn start(id: MemberId) -> Self {
         Node::start_with(id, None).await
     }
 
-    pub async fn start_with(id: MemberId, tls: Option<Tls>) -> Self {
+    pub(crate) async fn start_with(id: MemberId, tls: Option<Tls>) -> Self {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         Node::start_at(listener, id, CLUSTER, tls)
     }
 
-    pub fn start_at(
+    pub(crate) fn start_at(
         listener: std::net::TcpListener,
         id: MemberId,
         cluster_id: ClusterId,
@@ -234,7 +234,7 @@ impl Node {
         Node::new(listener, id, cluster_id, tls, peer::STREAM_TIMEOUT)
     }
 
-    pub fn with_read_timeout(id: MemberId, read_timeout: Duration) -> Self {
+    pub(crate) fn with_read_timeout(id: MemberId, read_timeout: Duration) -> Self {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         Node::new(listener, id, CLUSTER, None, read_timeout)
     }
@@ -286,26 +286,26 @@ impl Node {
         }
     }
 
-    pub fn add(&self, other: &Node) {
+    pub(crate) fn add(&self, other: &Node) {
         self.transport.add_peer(other.id, std::slice::from_ref(&other.url));
     }
 
-    pub fn mark_removed(&self, id: MemberId) {
+    pub(crate) fn mark_removed(&self, id: MemberId) {
         self.recorder.removed.lock().insert(id);
     }
 
-    pub fn set_inspect(&self, inspect: Inspect) {
+    pub(crate) fn set_inspect(&self, inspect: Inspect) {
         *self.recorder.inspect.lock() = inspect;
     }
 
     /// Stops the server and closes all its connections, as if the process had ended.
-    pub async fn end_process(&mut self) {
+    pub(crate) async fn end_process(&mut self) {
         drop(self.stop_responding().await);
     }
 
     /// Like [`end_process`](Self::end_process), but the port stays open. Connections are accepted and nothing
     /// responds.
-    pub async fn stop_responding(&mut self) -> TcpListener {
+    pub(crate) async fn stop_responding(&mut self) -> TcpListener {
         self.transport.stop();
         self.server.abort();
         let _ = (&mut self.server).await;
@@ -313,12 +313,12 @@ impl Node {
     }
 
     /// The next event.
-    pub async fn event(&mut self) -> Event {
+    pub(crate) async fn event(&mut self) -> Event {
         with_timeout(self.events.recv()).await.unwrap()
     }
 
     /// The first result of `of_interest` for the next events.
-    pub async fn next_where<T>(&mut self, mut of_interest: impl FnMut(Event) -> Option<T>) -> T {
+    pub(crate) async fn next_where<T>(&mut self, mut of_interest: impl FnMut(Event) -> Option<T>) -> T {
         loop {
             if let Some(found) = of_interest(self.event().await) {
                 return found;
@@ -326,11 +326,11 @@ impl Node {
         }
     }
 
-    pub async fn wait_for(&mut self, expected: Event) {
+    pub(crate) async fn wait_for(&mut self, expected: Event) {
         self.next_where(|event| (event == expected).then_some(())).await;
     }
 
-    pub async fn message(&mut self) -> Message {
+    pub(crate) async fn message(&mut self) -> Message {
         self.next_where(|event| match event {
             Event::Message(message) => Some(message),
             _ => None,
@@ -339,12 +339,12 @@ impl Node {
     }
 
     /// The events that have arrived and were not read yet.
-    pub fn pending_events(&mut self) -> Vec<Event> {
+    pub(crate) fn pending_events(&mut self) -> Vec<Event> {
         std::iter::from_fn(|| self.events.try_recv().ok()).collect()
     }
 
     /// Waits until `count` streams were opened to this member.
-    pub async fn streams(&mut self, mut count: usize) {
+    pub(crate) async fn streams(&mut self, mut count: usize) {
         while count > 0 {
             self.next_where(|event| is_stream(&event).then_some(())).await;
             count -= 1;
@@ -401,16 +401,16 @@ async fn serve_connection(
 }
 
 /// Waits for something that has to happen soon.
-pub async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
+pub(crate) async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
     tokio::time::timeout(TIMEOUT, work).await.expect("it happens within a minute")
 }
 
-pub fn message(kind: MessageType, from: MemberId, to: MemberId, term: u64) -> Message {
+pub(crate) fn message(kind: MessageType, from: MemberId, to: MemberId, term: u64) -> Message {
     Message { r#type: kind as i32, from: from.0, to: to.0, term, ..Default::default() }
 }
 
 /// A request as the member `from` sends it to the member `to`.
-pub fn request<B>(method: &str, path: &str, from: MemberId, to: MemberId, body: B) -> Request<B> {
+pub(crate) fn request<B>(method: &str, path: &str, from: MemberId, to: MemberId, body: B) -> Request<B> {
     let mut request = Request::new(body);
     *request.method_mut() = method.parse().unwrap();
     *request.uri_mut() = path.parse().unwrap();
@@ -427,7 +427,7 @@ pub fn request<B>(method: &str, path: &str, from: MemberId, to: MemberId, body: 
 }
 
 /// Sends a small request.
-pub async fn call(url: &str, request: Request<Bytes>) -> Response<Bytes> {
+pub(crate) async fn call(url: &str, request: Request<Bytes>) -> Response<Bytes> {
     let client = Client::new(None, TIMEOUT);
     client.call(url, request, TIMEOUT, 1 << 20).await.unwrap()
 }

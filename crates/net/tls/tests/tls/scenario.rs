@@ -8,12 +8,12 @@ use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair
 use crate::der::{self, bits, bytes, choice, explicit, integer, object, sequence, tagged, text, time};
 
 /// The time at which all certificates are checked: the middle of 2030.
-pub const NOW: i64 = 1_908_230_400;
+pub(crate) const NOW: i64 = 1_908_230_400;
 /// The host that clients connect to.
-pub const HOST: &str = "db.example.com";
+pub(crate) const HOST: &str = "db.example.com";
 
 /// What one end trusts, and what the other end presents: first the certificate that is checked, then others.
-pub struct Scenario {
+pub(crate) struct Scenario {
     pub is_server: bool,
     pub trusted: Vec<Vec<u8>>,
     pub presented: Vec<Vec<u8>>,
@@ -279,7 +279,7 @@ const POINT: [u8; 65] = [
 ];
 
 /// A certificate in which one to three bytes were changed, added or removed, but not in its public key.
-pub fn damaged_certificate(seed: u64) -> Vec<u8> {
+pub(crate) fn damaged_certificate(seed: u64) -> Vec<u8> {
     let mut random = Random(seed);
     let mut draft = Draft::leaf(1);
     for _ in 0..random.below(6) {
@@ -305,7 +305,7 @@ pub fn damaged_certificate(seed: u64) -> Vec<u8> {
 }
 
 impl Scenario {
-    pub fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         let mut random = Random(seed);
         // Owner 0 has the certificate that is checked, and the last owner is the root.
         let between = random.below(3);

@@ -22,19 +22,19 @@ use sim_disk::SimDisk;
 use store::{Options, Rewriting, Snapshot, Store};
 use types::{KeyRange, LeaseId};
 
-pub const START_SECS: i64 = 1000;
+pub(crate) const START_SECS: i64 = 1000;
 
-pub const BUMP: i64 = 100_000;
+pub(crate) const BUMP: i64 = 100_000;
 
-pub const RETENTION: Duration = Duration::from_secs(1000);
+pub(crate) const RETENTION: Duration = Duration::from_secs(1000);
 
-pub const SETTINGS: Settings =
+pub(crate) const SETTINGS: Settings =
     Settings { interval: Duration::from_secs(1), section_bytes: 8000, merged_objects: 5 };
 
 /// The history that a member has last continued, and its URL then.
-pub type Record = (HistoryName, u32);
+pub(crate) type Record = (HistoryName, u32);
 
-pub struct Node {
+pub(crate) struct Node {
     pub id: u64,
     pub history_id: Option<u64>,
     pub secs: i64,
@@ -70,7 +70,7 @@ pub struct Node {
 
 /// The current keys, and the keys of the rows of leases and users.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct State {
+pub(crate) struct State {
     pub revision: i64,
     pub keys: BTreeMap<Vec<u8>, Bytes>,
     pub rows: Vec<Bytes>,
@@ -78,37 +78,37 @@ pub struct State {
 
 /// An archive with its bucket, whose clock the members move.
 #[derive(Clone)]
-pub struct TestArchive {
+pub(crate) struct TestArchive {
     bucket: Arc<MemoryBucket>,
     pub inner: Archive,
 }
 
 impl TestArchive {
-    pub fn new(bucket: Arc<MemoryBucket>, key_file: Option<PathBuf>) -> Self {
+    pub(crate) fn new(bucket: Arc<MemoryBucket>, key_file: Option<PathBuf>) -> Self {
         let inner = Archive::new(bucket.clone(), key_file);
         TestArchive { bucket, inner }
     }
 }
 
-pub fn new_archive() -> (Arc<MemoryBucket>, TestArchive) {
+pub(crate) fn new_archive() -> (Arc<MemoryBucket>, TestArchive) {
     let bucket = Arc::new(MemoryBucket::default());
     (bucket.clone(), TestArchive::new(bucket, None))
 }
 
 impl Node {
     /// A member that has written its first base.
-    pub fn start(archive: &TestArchive) -> Node {
+    pub(crate) fn start(archive: &TestArchive) -> Node {
         let mut node = Node::new(archive, 1);
         node.tick().unwrap();
         node
     }
 
-    pub fn new(archive: &TestArchive, id: u64) -> Node {
+    pub(crate) fn new(archive: &TestArchive, id: u64) -> Node {
         Node::open(archive, id, SimDisk::new(), START_SECS)
     }
 
     /// A member of a new cluster that begins with a restored state, some revisions later.
-    pub fn restored(archive: &TestArchive, id: u64, snapshot: &Snapshot, history_id: u64) -> Node {
+    pub(crate) fn restored(archive: &TestArchive, id: u64, snapshot: &Snapshot, history_id: u64) -> Node {
         let disk = SimDisk::new();
         let (store, empty) = Store::open(Arc::new(disk.clone()), "/kv", Options::default()).unwrap();
         let (mut load, mut batch) = (store.load().unwrap(), Batch::default());
@@ -159,7 +159,7 @@ impl Node {
         }
     }
 
-    pub fn restart(self) -> Node {
+    pub(crate) fn restart(self) -> Node {
         let (archive, id, disk, secs) = (self.archive.clone(), self.id, self.disk.clone(), self.secs);
         self.store.sync_step().unwrap();
         let (record, url, history_id, clock_error) =
@@ -172,40 +172,40 @@ impl Node {
 
     /// Makes this a member that was started from a copy of the other's data directory. It must have the same
     /// writes.
-    pub fn copy_record_of(&mut self, other: &Node) {
+    pub(crate) fn copy_record_of(&mut self, other: &Node) {
         (self.record, self.url) = (other.record, other.url);
         (self.history_id, self.secs) = (other.history_id, other.secs);
     }
 
     /// The last upload before a stop.
-    pub fn flush(&mut self) -> Result<(), Error> {
+    pub(crate) fn flush(&mut self) -> Result<(), Error> {
         self.mark();
         self.as_member(|member| self.uploader.lock().step(member, true))
     }
 
     /// Like a member, this sets off the repair, which the next tick does.
-    pub fn status(&self) -> Result<ArchiveStatus, Error> {
+    pub(crate) fn status(&self) -> Result<ArchiveStatus, Error> {
         let archived = self.uploader.lock().archived().ok_or(Error::NoResponse)?;
         let status = self.as_member(|member| archived.status(member, &SETTINGS))?;
         self.upkeep.lock().request(status.repair());
         Ok(status)
     }
 
-    pub fn problem(&self) -> Option<Error> {
+    pub(crate) fn problem(&self) -> Option<Error> {
         self.status().unwrap().problem
     }
 
-    pub fn put(&mut self, key: &str, value: &str) {
+    pub(crate) fn put(&mut self, key: &str, value: &str) {
         self.head.begin().put(key.as_bytes(), value.as_bytes(), LeaseId(0));
         self.commit();
     }
 
-    pub fn delete_all(&mut self) {
+    pub(crate) fn delete_all(&mut self) {
         self.head.begin().delete_range(&KeyRange::All);
         self.commit();
     }
 
-    pub fn set_row(&mut self, table: Table, key: &[u8], is_present: bool) {
+    pub(crate) fn set_row(&mut self, table: Table, key: &[u8], is_present: bool) {
         if is_present {
             self.head.table_put(table, key, b"")
         } else {
@@ -214,7 +214,7 @@ impl Node {
         self.commit();
     }
 
-    pub fn commit(&mut self) {
+    pub(crate) fn commit(&mut self) {
         self.index += 1;
         let batch = self.head.seal(self.index, 1, None);
         let (revision, compacted) = (batch.commit.revision, batch.commit.compact_revision);
@@ -223,7 +223,7 @@ impl Node {
     }
 
     /// Compacts all history, and frees as much space as the hold permits.
-    pub fn compact(&mut self) {
+    pub(crate) fn compact(&mut self) {
         self.head.compact(self.head.revision()).unwrap();
         self.commit();
         self.store.mark_dead(&self.head.mvcc().compact_step(&mut Cursor::default(), usize::MAX).dropped);
@@ -232,7 +232,7 @@ impl Node {
     }
 
     /// Begins the next second.
-    pub fn mark(&mut self) {
+    pub(crate) fn mark(&mut self) {
         self.secs += 1;
         *self.archive.bucket.secs.lock() = self.secs;
         if !self.has_quorum {
@@ -246,7 +246,7 @@ impl Node {
     }
 
     /// Begins the next second, uploads, and does the upkeep that is due.
-    pub fn tick(&mut self) -> Result<(), Error> {
+    pub(crate) fn tick(&mut self) -> Result<(), Error> {
         self.mark();
         let (uploaded, kept_up) = self.as_member(|member| {
             let uploaded = self.uploader.lock().step(member, false);
@@ -257,21 +257,21 @@ impl Node {
     }
 
     /// Updates the record, as a member does after each step.
-    pub fn note_end(&mut self) {
+    pub(crate) fn note_end(&mut self) {
         let archived = self.uploader.lock().archived().filter(|it| it.has_begun());
         let own = archived.map(|it| (it.history.name, self.url));
         self.record = own.or(self.record).or(self.peer_records.first().copied());
     }
 
-    pub fn wait(&mut self, secs: usize) {
+    pub(crate) fn wait(&mut self, secs: usize) {
         (0..secs).for_each(|_| self.tick().unwrap());
     }
 
-    pub fn check(&self) -> ArchiveCheck {
+    pub(crate) fn check(&self) -> ArchiveCheck {
         self.try_check().unwrap()
     }
 
-    pub fn try_check(&self) -> Result<ArchiveCheck, Error> {
+    pub(crate) fn try_check(&self) -> Result<ArchiveCheck, Error> {
         // Like a member, this repeats a check that had to write a base first.
         let check = || self.as_member(|member| self.upkeep.lock().check(member, &self.uploader));
         check().or_else(|error| if error == Error::NoBase { check() } else { Err(error) })
@@ -305,17 +305,17 @@ impl Node {
         work(&member)
     }
 
-    pub fn history(&self) -> HistoryDirectory {
+    pub(crate) fn history(&self) -> HistoryDirectory {
         self.uploader.lock().archived().unwrap().history
     }
 
-    pub fn state(&self) -> State {
+    pub(crate) fn state(&self) -> State {
         State::of(&self.store.snapshot().unwrap())
     }
 }
 
 impl State {
-    pub fn of(snapshot: &Snapshot) -> State {
+    pub(crate) fn of(snapshot: &Snapshot) -> State {
         let mut keys = BTreeMap::new();
         for change in snapshot.changes().map(Result::unwrap) {
             let key = KvFields::parse(&change.kv).unwrap().key.to_vec();
@@ -331,11 +331,11 @@ impl State {
     }
 }
 
-pub fn load(history: &HistoryDirectory, target: Target) -> Result<RestoredArchive, Error> {
+pub(crate) fn load(history: &HistoryDirectory, target: Target) -> Result<RestoredArchive, Error> {
     load_until(history, target, None)
 }
 
-pub fn load_until(
+pub(crate) fn load_until(
     history: &HistoryDirectory,
     target: Target,
     last_section: Option<u64>,
@@ -350,27 +350,27 @@ pub fn load_until(
     history.restore(&restore, &mut |_, _| Ok(()))
 }
 
-pub fn restore(history: &HistoryDirectory, target: Target) -> Result<State, Error> {
+pub(crate) fn restore(history: &HistoryDirectory, target: Target) -> Result<State, Error> {
     load(history, target).map(|restored| State::of(&restored.snapshot))
 }
 
 /// A restore without `--history`.
-pub fn restore_default(archive: &TestArchive, target: Target) -> Result<State, Error> {
+pub(crate) fn restore_default(archive: &TestArchive, target: Target) -> Result<State, Error> {
     restore(&archive.inner.select(None, target)?.history, target)
 }
 
 /// Text that can't be compressed much.
-pub fn noise(mut seed: u64, bytes: usize) -> String {
+pub(crate) fn noise(mut seed: u64, bytes: usize) -> String {
     let letter = |_| char::from(b'!' + (types::random::next(&mut seed) % 90) as u8);
     (0..bytes).map(letter).collect()
 }
 
-pub fn remove_all(bucket: &MemoryBucket, part: &str) {
+pub(crate) fn remove_all(bucket: &MemoryBucket, part: &str) {
     bucket.objects.lock().retain(|name, _| !name.contains(part));
 }
 
 /// The revisions that the error offers instead.
-pub fn nearest(result: Result<State, Error>) -> [Option<i64>; 2] {
+pub(crate) fn nearest(result: Result<State, Error>) -> [Option<i64>; 2] {
     match result {
         Err(Error::Outside { nearest, .. }) => {
             [nearest.before, nearest.after].map(|mark| Some(mark?.revision))
@@ -379,11 +379,11 @@ pub fn nearest(result: Result<State, Error>) -> [Option<i64>; 2] {
     }
 }
 
-pub fn names(bucket: &MemoryBucket, part: &str) -> Vec<String> {
+pub(crate) fn names(bucket: &MemoryBucket, part: &str) -> Vec<String> {
     bucket.objects.lock().keys().filter(|name| name.contains(part)).cloned().collect()
 }
 
-pub fn flip_bit(bucket: &MemoryBucket, name: &str) {
+pub(crate) fn flip_bit(bucket: &MemoryBucket, name: &str) {
     let mut objects = bucket.objects.lock();
     let mut content = objects[name].to_vec();
     *content.last_mut().unwrap() ^= 1;

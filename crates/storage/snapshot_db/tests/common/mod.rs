@@ -16,11 +16,11 @@ use snapshot_db::Export;
 use store::{OpenError, Options, Recovered, Store, Tables};
 use types::{KeyRange, LeaseId};
 
-pub const KV: &str = "/member/kv";
-pub const DB: &str = "/member/snap/db";
+pub(crate) const KV: &str = "/member/kv";
+pub(crate) const DB: &str = "/member/snap/db";
 
 /// A store, and what is needed to write to it.
-pub struct Member {
+pub(crate) struct Member {
     pub store: Arc<Store>,
     pub mvcc: Arc<Mvcc>,
     pub head: Head,
@@ -28,11 +28,11 @@ pub struct Member {
 }
 
 impl Member {
-    pub fn open(disk: &Arc<dyn Disk>) -> (Member, Tables) {
+    pub(crate) fn open(disk: &Arc<dyn Disk>) -> (Member, Tables) {
         Self::try_open(disk).unwrap()
     }
 
-    pub fn try_open(disk: &Arc<dyn Disk>) -> Result<(Member, Tables), OpenError> {
+    pub(crate) fn try_open(disk: &Arc<dyn Disk>) -> Result<(Member, Tables), OpenError> {
         let options = Options { segment_bytes_min: 2000, segment_bytes_max: 20_000, ..Options::default() };
         let (store, recovered) = Store::open(disk.clone(), KV, options)?;
         let Recovered { mvcc, commit, tables, .. } = recovered;
@@ -42,7 +42,7 @@ impl Member {
     }
 
     /// Ends an entry and applies it.
-    pub fn commit(&mut self) {
+    pub(crate) fn commit(&mut self) {
         self.index += 1;
         let conf_state = ConfState { voters: vec![1, 2], learners: vec![7], ..ConfState::default() };
         let batch = self.head.seal(self.index, 3, Some(conf_state));
@@ -51,18 +51,18 @@ impl Member {
         self.mvcc.publish(commit.revision, commit.compact_revision);
     }
 
-    pub fn put(&mut self, key: &str, value: &[u8], lease: i64) {
+    pub(crate) fn put(&mut self, key: &str, value: &[u8], lease: i64) {
         self.head.begin().put(key.as_bytes(), value, LeaseId(lease));
         self.commit();
     }
 
-    pub fn delete(&mut self, from: &str, end: &str) {
+    pub(crate) fn delete(&mut self, from: &str, end: &str) {
         let range = KeyRange::from_wire(from.to_owned().into(), end.to_owned().into());
         self.head.begin().delete_range(&range);
         self.commit();
     }
 
-    pub fn compact(&mut self, revision: i64) {
+    pub(crate) fn compact(&mut self, revision: i64) {
         self.head.compact(revision).unwrap();
         self.commit();
         let mut cursor = Cursor::default();
@@ -73,7 +73,7 @@ impl Member {
     }
 
     /// Exports the store to a bbolt file.
-    pub fn export(&self, disk: &dyn Disk, to: &str) {
+    pub(crate) fn export(&self, disk: &dyn Disk, to: &str) {
         disk.create_dir_all(disk::parent(Path::new(to))).unwrap();
         let file = disk.create(Path::new(to)).unwrap();
         let export = Export::new(self.store.snapshot().unwrap(), self.mvcc.compacted());
@@ -92,7 +92,7 @@ impl Member {
 
 /// Writes a history with everything that occurs: several versions of keys, deleted keys, transactions with
 /// many changes, a compaction, leases, and rows in every table.
-pub fn history(member: &mut Member, rounds: i64) {
+pub(crate) fn history(member: &mut Member, rounds: i64) {
     for table in Table::ALL {
         member.head.table_put(table, table.name().as_bytes(), b"row \x00\xff");
     }
@@ -115,14 +115,14 @@ pub fn history(member: &mut Member, rounds: i64) {
 
 /// Everything that clients can see.
 #[derive(Debug, PartialEq)]
-pub struct Seen {
+pub(crate) struct Seen {
     pub commit: Commit,
     pub tables: BTreeMap<Table, BTreeMap<bytes::Bytes, bytes::Bytes>>,
     pub hashes: BTreeMap<i64, HashKv>,
     pub ranges: BTreeMap<i64, Vec<bytes::Bytes>>,
 }
 
-pub fn seen(member: &Member) -> Seen {
+pub(crate) fn seen(member: &Member) -> Seen {
     let snapshot = member.store.snapshot().unwrap();
     let mut tables = snapshot.tables().clone();
     tables.retain(|_, rows| !rows.is_empty());
@@ -144,7 +144,7 @@ pub fn seen(member: &Member) -> Seen {
 }
 
 /// Returns a disk with a bbolt file of some history, and its content.
-pub fn exported(rounds: i64) -> (SimDisk, Seen) {
+pub(crate) fn exported(rounds: i64) -> (SimDisk, Seen) {
     let origin: Arc<dyn Disk> = Arc::new(SimDisk::new());
     let (mut member, _) = Member::open(&origin);
     history(&mut member, rounds);
@@ -152,7 +152,7 @@ pub fn exported(rounds: i64) -> (SimDisk, Seen) {
 }
 
 /// Returns a disk with a bbolt file of this member, and its content.
-pub fn given_out(member: &Member) -> (SimDisk, Seen) {
+pub(crate) fn given_out(member: &Member) -> (SimDisk, Seen) {
     let disk = SimDisk::new();
     member.export(&disk, DB);
     disk.create_dir_all(Path::new("/member")).unwrap();

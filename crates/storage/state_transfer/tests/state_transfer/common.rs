@@ -12,10 +12,10 @@ use state_transfer::{Handled, LoadError, Received, TransferRefusal, TransferSour
 use store::{OpenError, Options, Rewriting, Store, Tables};
 use types::{Index, KeyRange, LeaseId, Revision};
 
-pub const KV: &str = "/member/kv";
+pub(crate) const KV: &str = "/member/kv";
 const TERM: u64 = 3;
 
-pub struct Member {
+pub(crate) struct Member {
     pub disk: SimDisk,
     pub store: Arc<Store>,
     pub mvcc: Arc<Mvcc>,
@@ -26,7 +26,7 @@ pub struct Member {
 
 /// Everything that members must agree on.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Content {
+pub(crate) struct Content {
     changes: Vec<(Revision, bool, Bytes)>,
     tables: Tables,
     /// Applied index, revision and compact revision.
@@ -34,11 +34,15 @@ pub struct Content {
 }
 
 impl Member {
-    pub fn open(disk: SimDisk) -> Result<Member, OpenError> {
+    pub(crate) fn open(disk: SimDisk) -> Result<Member, OpenError> {
         Member::open_with_segments(disk, 1000, 5000)
     }
 
-    pub fn open_with_segments(disk: SimDisk, bytes_min: u64, bytes_max: u64) -> Result<Member, OpenError> {
+    pub(crate) fn open_with_segments(
+        disk: SimDisk,
+        bytes_min: u64,
+        bytes_max: u64,
+    ) -> Result<Member, OpenError> {
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let options = Options {
             segment_bytes_min: bytes_min,
@@ -57,14 +61,14 @@ impl Member {
         })
     }
 
-    pub fn with_entries(entries: Index) -> Member {
+    pub(crate) fn with_entries(entries: Index) -> Member {
         let mut member = Member::open(SimDisk::new()).unwrap();
         member.apply_until(entries);
         member
     }
 
     /// Applies entries up to this index. Compacts, syncs and rewrites after some of them.
-    pub fn apply_until(&mut self, index: Index) {
+    pub(crate) fn apply_until(&mut self, index: Index) {
         for next in self.index + 1..=index {
             let key = |n: u64| format!("key/{:02}", n % 40).into_bytes();
             match next % 10 {
@@ -88,7 +92,7 @@ impl Member {
         }
     }
 
-    pub fn put(&mut self, key: &[u8], value: &[u8]) {
+    pub(crate) fn put(&mut self, key: &[u8], value: &[u8]) {
         self.head.begin().put(key, value, LeaseId(0));
         self.commit();
     }
@@ -114,16 +118,16 @@ impl Member {
     }
 
     /// This member after a power loss.
-    pub fn after_crash(self, keep: Keep) -> Member {
+    pub(crate) fn after_crash(self, keep: Keep) -> Member {
         Member::open(self.disk.after_crash(keep)).unwrap()
     }
 
     /// Reads the state in small parts.
-    pub fn source(&self) -> TransferSource {
+    pub(crate) fn source(&self) -> TransferSource {
         TransferSource::new(self.store.snapshot().unwrap(), true).with_part_bytes(500)
     }
 
-    pub fn snapshot_message(&self) -> Message {
+    pub(crate) fn snapshot_message(&self) -> Message {
         let metadata =
             SnapshotMetadata { conf_state: Some(ConfState::default()), index: self.index, term: TERM };
         Message {
@@ -133,11 +137,11 @@ impl Member {
         }
     }
 
-    pub fn handle(&self, request: Bytes) -> Result<Handled, TransferRefusal> {
+    pub(crate) fn handle(&self, request: Bytes) -> Result<Handled, TransferRefusal> {
         self.received.handle(&self.store, request)
     }
 
-    pub fn try_install(&mut self, index: Index) -> Result<(), LoadError> {
+    pub(crate) fn try_install(&mut self, index: Index) -> Result<(), LoadError> {
         let loaded = self.received.load(index, &self.store, &self.mvcc)?;
         self.index = loaded.commit().applied_index;
         loaded.adopt(&self.mvcc)?;
@@ -147,12 +151,12 @@ impl Member {
         Ok(())
     }
 
-    pub fn install(&mut self, index: Index) {
+    pub(crate) fn install(&mut self, index: Index) {
         self.try_install(index).unwrap();
         self.store.check();
     }
 
-    pub fn content(&self) -> Content {
+    pub(crate) fn content(&self) -> Content {
         let snapshot = self.store.snapshot().unwrap();
         let changes = snapshot.changes().map(Result::unwrap);
         let commit = snapshot.commit();

@@ -15,10 +15,10 @@ use proto::storepb::Commit;
 use store::{Backlog, OpenError, Options, Recovered, Rewriting, Store, Tables};
 use types::{KeyRange, LeaseId, Revision};
 
-pub const DIR: &str = "/member/kv";
+pub(crate) const DIR: &str = "/member/kv";
 
 /// Segments of a few records, so that a short history fills many.
-pub fn small_options() -> Options {
+pub(crate) fn small_options() -> Options {
     Options {
         segment_bytes_min: 300,
         segment_bytes_max: 2000,
@@ -30,13 +30,13 @@ pub fn small_options() -> Options {
 }
 
 /// The commit of an empty store.
-pub fn empty_commit() -> Commit {
+pub(crate) fn empty_commit() -> Commit {
     Commit { revision: 1, compact_revision: -1, ..Commit::default() }
 }
 
 /// Everything that was appended.
 #[derive(Clone, Default)]
-pub struct Model {
+pub(crate) struct Model {
     pub changes: Vec<Change>,
     pub commits: Vec<Commit>,
     /// Tables as of each commit.
@@ -59,7 +59,7 @@ impl Model {
     }
 
     /// Removes what was lost in a crash.
-    pub fn rewind(&mut self, commit: &Commit) {
+    pub(crate) fn rewind(&mut self, commit: &Commit) {
         let at = self.commits.partition_point(|c| c.applied_index <= commit.applied_index);
         self.commits.truncate(at);
         self.tables.truncate(at);
@@ -67,7 +67,7 @@ impl Model {
     }
 
     /// The tables as of a commit, without the empty ones.
-    pub fn tables_at(&self, commit: &Commit) -> Tables {
+    pub(crate) fn tables_at(&self, commit: &Commit) -> Tables {
         match self.commits.iter().rposition(|c| c == commit) {
             Some(at) => without_empty(&self.tables[at]),
             None => Tables::new(),
@@ -75,7 +75,7 @@ impl Model {
     }
 
     /// The changes that belong to the history at a commit.
-    pub fn retained(&self, commit: &Commit) -> Vec<&Change> {
+    pub(crate) fn retained(&self, commit: &Commit) -> Vec<&Change> {
         let compacted = commit.compact_revision;
         let mut kept: BTreeMap<Bytes, Revision> = BTreeMap::new();
         for change in self.changes.iter().filter(|change| change.rev.main <= compacted) {
@@ -94,7 +94,7 @@ impl Model {
     }
 
     /// The `KeyValue`s at a revision, in key order.
-    pub fn range_at(&self, main: i64) -> Vec<Bytes> {
+    pub(crate) fn range_at(&self, main: i64) -> Vec<Bytes> {
         let mut keys = BTreeMap::new();
         for change in self.changes.iter().filter(|change| change.rev.main <= main) {
             if change.tombstone {
@@ -108,7 +108,7 @@ impl Model {
 
     /// Compares everything that a store returns at `commit` with what was appended. `index_compacted`:
     /// whether the index has dropped everything that the compaction allows.
-    pub fn check(&self, store: &Store, mvcc: &Arc<Mvcc>, commit: &Commit, index_compacted: bool) {
+    pub(crate) fn check(&self, store: &Store, mvcc: &Arc<Mvcc>, commit: &Commit, index_compacted: bool) {
         assert_eq!((mvcc.current(), mvcc.compacted()), (commit.revision, commit.compact_revision));
         for at in
             [commit.revision, commit.compact_revision.max(1), (commit.revision + commit.compact_revision) / 2]
@@ -162,12 +162,12 @@ fn key_of(change: &Change) -> Bytes {
     KvRef::parse(&change.kv).expect("a KeyValue").key_bytes()
 }
 
-pub fn without_empty(tables: &Tables) -> Tables {
+pub(crate) fn without_empty(tables: &Tables) -> Tables {
     tables.iter().filter(|(_, rows)| !rows.is_empty()).map(|(table, rows)| (*table, rows.clone())).collect()
 }
 
 /// Scans to the end, with several calls.
-pub fn scan(store: &Store, mut from: Revision, upto_main: i64, piece: usize) -> Vec<Change> {
+pub(crate) fn scan(store: &Store, mut from: Revision, upto_main: i64, piece: usize) -> Vec<Change> {
     let mut out = vec![];
     loop {
         let before = out.len();
@@ -180,7 +180,7 @@ pub fn scan(store: &Store, mut from: Revision, upto_main: i64, piece: usize) -> 
 }
 
 /// A store, its apply loop, and the model of its content.
-pub struct Fixture {
+pub(crate) struct Fixture {
     pub store: Arc<Store>,
     pub mvcc: Arc<Mvcc>,
     pub head: Head,
@@ -192,7 +192,7 @@ pub struct Fixture {
 }
 
 impl Fixture {
-    pub fn open(
+    pub(crate) fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
         options: Options,
@@ -213,12 +213,12 @@ impl Fixture {
     }
 
     /// The last commit that was appended.
-    pub fn commit(&self) -> Commit {
+    pub(crate) fn commit(&self) -> Commit {
         self.model.commits.last().cloned().unwrap_or_else(empty_commit)
     }
 
     /// Applies the next `entries` as one batch.
-    pub fn apply(&mut self, entries: u64) -> Backlog {
+    pub(crate) fn apply(&mut self, entries: u64) -> Backlog {
         let first = self.commit().applied_index + 1;
         for index in first..first + entries {
             self.entry(index);
@@ -268,7 +268,7 @@ impl Fixture {
     }
 
     /// Drops a part of the compacted changes from the index.
-    pub fn compact_index(&mut self, budget: usize) {
+    pub(crate) fn compact_index(&mut self, budget: usize) {
         if !self.index_compacted {
             let step = self.mvcc.compact_step(&mut self.index_cursor, budget);
             self.store.mark_dead(&step.dropped);
@@ -276,40 +276,40 @@ impl Fixture {
         }
     }
 
-    pub fn compact_whole_index(&mut self) {
+    pub(crate) fn compact_whole_index(&mut self) {
         while !self.index_compacted {
             self.compact_index(100);
         }
     }
 
-    pub fn sync(&self) {
+    pub(crate) fn sync(&self) {
         self.store.sync_step().expect("a disk that works");
     }
 
-    pub fn rewrite_until_idle(&self) {
+    pub(crate) fn rewrite_until_idle(&self) {
         while self.store.rewrite_step(500, &|| {}).expect("a disk that works") != Rewriting::Idle {}
     }
 
     /// Continues to write an index checkpoint, if one is due. Returns whether there is more to write.
-    pub fn checkpoint(&self, budget: u64) -> bool {
+    pub(crate) fn checkpoint(&self, budget: u64) -> bool {
         let step = self.store.checkpoint_step(&self.mvcc, budget, &|| {});
         step.expect("a disk that works")
     }
 
-    pub fn check(&self) {
+    pub(crate) fn check(&self) {
         self.model.check(&self.store, &self.mvcc, &self.commit(), self.index_compacted);
     }
 }
 
 /// A splitmix64 generator.
-pub struct Random(pub u64);
+pub(crate) struct Random(pub u64);
 
 impl Random {
-    pub fn next_u64(&mut self) -> u64 {
+    pub(crate) fn next_u64(&mut self) -> u64 {
         types::random::next(&mut self.0)
     }
 
-    pub fn below(&mut self, n: u64) -> u64 {
+    pub(crate) fn below(&mut self, n: u64) -> u64 {
         self.next_u64() % n
     }
 }

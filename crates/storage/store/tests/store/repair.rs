@@ -38,14 +38,14 @@ fn open(disk: &SimDisk, model: Model) -> Fixture {
     Fixture { model, ..fixture }
 }
 
-pub fn segments(disk: &SimDisk) -> Vec<(PathBuf, Vec<u8>)> {
+pub(crate) fn segments(disk: &SimDisk) -> Vec<(PathBuf, Vec<u8>)> {
     let files = disk.files().into_iter();
     files.filter(|(path, _)| path.extension().is_some_and(|it| it == "seg")).collect()
 }
 
 /// A running member with the key `victim`, whose record is only on the disk. Also returns its change, its file, and the
 /// range of the record there.
-pub fn member_with_victim() -> (SimDisk, Fixture, Change, PathBuf, std::ops::Range<usize>) {
+pub(crate) fn member_with_victim() -> (SimDisk, Fixture, Change, PathBuf, std::ops::Range<usize>) {
     let (disk, model) = stopped_member();
     let mut fixture = open(&disk, model);
     fixture.head.begin().put(b"victim", VALUE, LeaseId(0));

@@ -12,42 +12,42 @@ use proto::{raftpb, walpb};
 use sim_disk::SimDisk;
 use wal::{OpenError, Options, Replay, Wal};
 
-pub const METADATA: &[u8] = b"member 1 of cluster 1";
+pub(crate) const METADATA: &[u8] = b"member 1 of cluster 1";
 
 /// Small, so that a few entries fill several segments.
-pub const OPTIONS: Options = Options { segment_bytes: 4096, files_max: 2 };
+pub(crate) const OPTIONS: Options = Options { segment_bytes: 4096, files_max: 2 };
 
-pub fn dir() -> &'static Path {
+pub(crate) fn dir() -> &'static Path {
     Path::new("/data/wal")
 }
 
 /// A disk with an empty data directory that is durable.
-pub fn disk() -> SimDisk {
+pub(crate) fn disk() -> SimDisk {
     let disk = SimDisk::new();
     disk.create_dir_all(Path::new("/data")).unwrap();
     disk.sync_all();
     disk
 }
 
-pub fn create(disk: &SimDisk, options: Options) -> Wal {
+pub(crate) fn create(disk: &SimDisk, options: Options) -> Wal {
     Wal::create(Arc::new(disk.clone()), dir(), METADATA, options).unwrap()
 }
 
-pub fn open(disk: &SimDisk, options: Options) -> Result<(Wal, Replay), OpenError> {
+pub(crate) fn open(disk: &SimDisk, options: Options) -> Result<(Wal, Replay), OpenError> {
     Wal::open(Arc::new(disk.clone()), dir(), &walpb::Snapshot::default(), options)
 }
 
 /// An entry whose data depends on its term and index.
-pub fn entry(term: u64, index: u64, len: usize) -> raftpb::Entry {
+pub(crate) fn entry(term: u64, index: u64, len: usize) -> raftpb::Entry {
     let byte = (term * 31 + index) as u8;
     raftpb::Entry { term, index, data: Some(vec![byte; len].into()), ..Default::default() }
 }
 
-pub fn state(term: u64, vote: u64, commit: u64) -> raftpb::HardState {
+pub(crate) fn state(term: u64, vote: u64, commit: u64) -> raftpb::HardState {
     raftpb::HardState { term, vote, commit }
 }
 
-pub fn snapshot(index: u64, term: u64) -> walpb::Snapshot {
+pub(crate) fn snapshot(index: u64, term: u64) -> walpb::Snapshot {
     walpb::Snapshot {
         index,
         term,
@@ -57,7 +57,7 @@ pub fn snapshot(index: u64, term: u64) -> walpb::Snapshot {
 
 /// Writes a log of one segment with these records, each given as type and data. [`Wal`] would not write all
 /// of them: etcd orders records differently, and power may be lost anywhere.
-pub fn write_log(disk: &SimDisk, records: &[(i64, Vec<u8>)]) {
+pub(crate) fn write_log(disk: &SimDisk, records: &[(i64, Vec<u8>)]) {
     const CHECKSUM: i64 = 4;
     let header = [(CHECKSUM, Vec::new()), (1, METADATA.to_vec())];
     let (mut crc, mut bytes) = (0, Vec::new());
@@ -79,13 +79,13 @@ pub fn write_log(disk: &SimDisk, records: &[(i64, Vec<u8>)]) {
 }
 
 /// Returns the segments in the directory, oldest first.
-pub fn segments(disk: &SimDisk) -> Vec<PathBuf> {
+pub(crate) fn segments(disk: &SimDisk) -> Vec<PathBuf> {
     let names = disk.list(dir()).unwrap();
     names.iter().filter(|name| name.ends_with(".wal")).map(|name| dir().join(name)).collect()
 }
 
 /// Returns the offsets of the frames of a segment, and the end of the last one.
-pub fn frames(segment: &[u8]) -> Vec<usize> {
+pub(crate) fn frames(segment: &[u8]) -> Vec<usize> {
     let mut at = vec![0];
     while let Some(length) = segment.get(at[at.len() - 1]..).and_then(|rest| rest.first_chunk()) {
         let size = u64::from_le_bytes(*length) << 8 >> 8;

@@ -3,7 +3,8 @@
 use std::io::{IsTerminal, stdin};
 use std::time::Duration;
 
-use crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers};
+pub use crossterm::event::KeyCode as Key;
+use crossterm::event::{self, Event, KeyEvent, KeyModifiers};
 
 /// How often a waiting reader checks that the terminal still exists, because crossterm does not report a
 /// hangup.
@@ -14,25 +15,12 @@ pub const CTRL_C: char = '\x03';
 pub const CTRL_D: char = '\x04';
 pub const CTRL_Z: char = '\x1a';
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Key {
-    Char(char),
-    Enter,
-    Backspace,
-    Up,
-    Down,
-    PageUp,
-    PageDown,
-    Home,
-    End,
-}
-
-/// Waits for a key that [`Key`] lists. `None` if the terminal was closed.
+/// Waits for a character, Enter, Backspace or a key that scrolls. `None` if the terminal was closed.
 pub fn read_key() -> Option<Key> {
     while stdin().is_terminal() {
         if event::poll(HANGUP_CHECK_INTERVAL).ok()?
             && let Event::Key(pressed) = event::read().ok()?
-            && let Some(key) = Key::of(pressed)
+            && let Some(key) = key_of(pressed)
         {
             return Some(key);
         }
@@ -40,27 +28,25 @@ pub fn read_key() -> Option<Key> {
     None
 }
 
-impl Key {
-    /// Esc, Tab and letters with Ctrl become their control characters. Alt is ignored.
-    fn of(pressed: KeyEvent) -> Option<Self> {
-        let has_control = pressed.modifiers.contains(KeyModifiers::CONTROL);
-        Some(match pressed.code {
-            KeyCode::Char(letter @ 'a'..='z') if has_control => Key::Char(char::from(letter as u8 & 0x1f)),
-            _ if has_control => return None,
-            KeyCode::Char(character) => Key::Char(character),
-            KeyCode::Esc => Key::Char(ESC),
-            KeyCode::Tab => Key::Char('\t'),
-            KeyCode::Enter => Key::Enter,
-            KeyCode::Backspace => Key::Backspace,
-            KeyCode::Up => Key::Up,
-            KeyCode::Down => Key::Down,
-            KeyCode::PageUp => Key::PageUp,
-            KeyCode::PageDown => Key::PageDown,
-            KeyCode::Home => Key::Home,
-            KeyCode::End => Key::End,
-            _ => return None,
-        })
-    }
+/// Esc, Tab and letters with Ctrl become their control characters. Alt is ignored.
+fn key_of(pressed: KeyEvent) -> Option<Key> {
+    let has_control = pressed.modifiers.contains(KeyModifiers::CONTROL);
+    Some(match pressed.code {
+        Key::Char(letter @ 'a'..='z') if has_control => Key::Char(char::from(letter as u8 & 0x1f)),
+        _ if has_control => return None,
+        Key::Char(character) => Key::Char(character),
+        Key::Esc => Key::Char(ESC),
+        Key::Tab => Key::Char('\t'),
+        key @ (Key::Enter
+        | Key::Backspace
+        | Key::Up
+        | Key::Down
+        | Key::PageUp
+        | Key::PageDown
+        | Key::Home
+        | Key::End) => key,
+        _ => return None,
+    })
 }
 
 #[cfg(test)]
@@ -70,16 +56,16 @@ mod tests {
     #[test]
     fn function_keys_are_ignored_and_control_keys_are_characters() {
         for (code, modifiers, expected) in [
-            (KeyCode::Char('k'), KeyModifiers::NONE, Some(Key::Char('k'))),
-            (KeyCode::Char('k'), KeyModifiers::ALT, Some(Key::Char('k'))),
-            (KeyCode::Char('c'), KeyModifiers::CONTROL, Some(Key::Char(CTRL_C))),
-            (KeyCode::Char('z'), KeyModifiers::CONTROL, Some(Key::Char(CTRL_Z))),
-            (KeyCode::Char('4'), KeyModifiers::CONTROL, None),
-            (KeyCode::Esc, KeyModifiers::NONE, Some(Key::Char(ESC))),
-            (KeyCode::PageDown, KeyModifiers::NONE, Some(Key::PageDown)),
-            (KeyCode::F(1), KeyModifiers::NONE, None),
+            (Key::Char('k'), KeyModifiers::NONE, Some(Key::Char('k'))),
+            (Key::Char('k'), KeyModifiers::ALT, Some(Key::Char('k'))),
+            (Key::Char('c'), KeyModifiers::CONTROL, Some(Key::Char(CTRL_C))),
+            (Key::Char('z'), KeyModifiers::CONTROL, Some(Key::Char(CTRL_Z))),
+            (Key::Char('4'), KeyModifiers::CONTROL, None),
+            (Key::Esc, KeyModifiers::NONE, Some(Key::Char(ESC))),
+            (Key::PageDown, KeyModifiers::NONE, Some(Key::PageDown)),
+            (Key::F(1), KeyModifiers::NONE, None),
         ] {
-            assert_eq!(Key::of(KeyEvent::new(code, modifiers)), expected, "{code:?}");
+            assert_eq!(key_of(KeyEvent::new(code, modifiers)), expected, "{code:?}");
         }
     }
 }

@@ -12,7 +12,7 @@ async fn connect(port: u16) -> Result<Client, String> {
     Client::connect(config).await.map_err(|error| error.to_string())
 }
 
-pub async fn put(port: u16, key: &str, value: &str) -> Result<(), String> {
+pub(crate) async fn put(port: u16, key: &str, value: &str) -> Result<(), String> {
     let request =
         PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..PutRequest::default() };
     let response = connect(port).await?.put(request).await;
@@ -20,7 +20,7 @@ pub async fn put(port: u16, key: &str, value: &str) -> Result<(), String> {
 }
 
 /// The values of all keys from `first` on.
-pub async fn values(port: u16, first: &str) -> Result<Vec<String>, String> {
+pub(crate) async fn values(port: u16, first: &str) -> Result<Vec<String>, String> {
     let request =
         RangeRequest { key: first.to_owned().into(), range_end: "\0".into(), ..RangeRequest::default() };
     let response = connect(port).await?.range(request).await;
@@ -30,7 +30,7 @@ pub async fn values(port: u16, first: &str) -> Result<Vec<String>, String> {
 }
 
 /// The names of all members, sorted.
-pub async fn member_names(port: u16) -> Result<Vec<String>, String> {
+pub(crate) async fn member_names(port: u16) -> Result<Vec<String>, String> {
     let request = MemberListRequest { linearizable: true };
     let response = connect(port).await?.member_list(request).await;
     let members = response.map_err(|error| error.to_string())?.members;

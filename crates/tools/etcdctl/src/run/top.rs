@@ -148,7 +148,7 @@ fn press(view: &mut View, key: Key, height: usize) {
         Key::Down => view.offset = view.offset.saturating_add(1),
         Key::PageDown => view.offset = view.offset.saturating_add(page),
         Key::End => view.offset = usize::MAX,
-        Key::Char(_) | Key::Backspace => {}
+        _ => {}
     }
 }
 

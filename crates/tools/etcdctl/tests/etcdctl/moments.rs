@@ -16,7 +16,7 @@ use crate::servers::{etcdctl, output};
 const NO_SERVER: &str = "--endpoints=unix:///dev/null";
 
 /// A server, with a client and etcdctl.
-pub struct Cluster {
+pub(crate) struct Cluster {
     pub client: Client,
     pub endpoint: String,
     pub server: Server,
@@ -25,11 +25,11 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    pub fn start(flags: &[&str]) -> Cluster {
+    pub(crate) fn start(flags: &[&str]) -> Cluster {
         Cluster::with(TempDir::new().unwrap(), flags.iter().map(ToString::to_string).collect())
     }
 
-    pub fn with_archive() -> Cluster {
+    pub(crate) fn with_archive() -> Cluster {
         let archive = TempDir::new().unwrap();
         let url = format!("--archive-url=file://{}", archive.path().display());
         let cluster = Cluster::with(archive, vec![url, "--archive-interval=100ms".into()]);
@@ -53,12 +53,12 @@ impl Cluster {
         }
     }
 
-    pub fn archive_flag(&self) -> String {
+    pub(crate) fn archive_flag(&self) -> String {
         format!("--from=file://{}", self.archive.path().display())
     }
 
     /// Returns the revision of the write.
-    pub fn put(&self, key: &str, value: impl AsRef<[u8]>) -> i64 {
+    pub(crate) fn put(&self, key: &str, value: impl AsRef<[u8]>) -> i64 {
         let request = PutRequest {
             key: key.to_owned().into(),
             value: value.as_ref().to_vec().into(),
@@ -68,13 +68,13 @@ impl Cluster {
     }
 
     /// Returns the revision after the deletion.
-    pub fn delete(&self, key: &str) -> i64 {
+    pub(crate) fn delete(&self, key: &str) -> i64 {
         let request = DeleteRangeRequest { key: key.to_owned().into(), ..Default::default() };
         self.runtime.block_on(self.client.delete_range(request)).unwrap().header.unwrap().revision
     }
 
     /// Compacts all earlier writes, and returns the compact revision.
-    pub fn compact(&self) -> i64 {
+    pub(crate) fn compact(&self) -> i64 {
         let revision = self.put("compacted", "");
         let request = CompactionRequest { revision, physical: true };
         self.runtime.block_on(self.client.compact(request)).unwrap();
@@ -82,12 +82,12 @@ impl Cluster {
     }
 
     /// Compacts all earlier writes, and waits until they are archived.
-    pub fn compact_into_archive(&self) {
+    pub(crate) fn compact_into_archive(&self) {
         self.wait_for(&["get", "k", &format!("--rev={}", self.compact()), &self.archive_flag()]);
     }
 
     /// Repeats a command until it succeeds.
-    pub fn wait_for(&self, words: &[&str]) {
+    pub(crate) fn wait_for(&self, words: &[&str]) {
         const ATTEMPTS_MAX: usize = 1000;
         let succeeds = |_| {
             std::thread::sleep(std::time::Duration::from_millis(50));
@@ -96,23 +96,23 @@ impl Cluster {
         assert!((0..ATTEMPTS_MAX).any(succeeds), "{:?}", output(&self.endpoint, words));
     }
 
-    pub fn stdout(&self, words: &[&str]) -> String {
+    pub(crate) fn stdout(&self, words: &[&str]) -> String {
         stdout(output(&self.endpoint, words))
     }
 
-    pub fn json(&self, words: &[&str]) -> Value {
+    pub(crate) fn json(&self, words: &[&str]) -> Value {
         serde_json::from_str(&self.stdout(&[words, &["-w", "json"]].concat())).unwrap()
     }
 
     /// The standard error of a command that must end with this status.
-    pub fn failure(&self, status: i32, words: &[&str]) -> String {
+    pub(crate) fn failure(&self, status: i32, words: &[&str]) -> String {
         let output = output(&self.endpoint, words);
         assert_eq!(output.status.code(), Some(status), "{words:?}: {output:?}");
         String::from_utf8(output.stderr).unwrap()
     }
 
     /// Revisions 2 to 5 are the earlier state of the prefix `a/`, and 6 to 8 change it.
-    pub fn write_example(&self) {
+    pub(crate) fn write_example(&self) {
         for (key, value) in [("a/1", "one\ntwo"), ("a/2", "gone"), ("a/3", "same"), ("b", "other")] {
             self.put(key, value);
         }
@@ -122,7 +122,7 @@ impl Cluster {
     }
 }
 
-pub fn stdout(output: Output) -> String {
+pub(crate) fn stdout(output: Output) -> String {
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }

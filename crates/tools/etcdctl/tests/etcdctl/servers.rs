@@ -15,7 +15,7 @@ use crate::terminal::{self, terminal};
 const CHECKS_MAX: usize = 3000;
 
 /// Starts a Keelson server. Also returns the runtime that it needs, and the flag for its endpoint.
-pub fn server() -> (Runtime, Server, String) {
+pub(crate) fn server() -> (Runtime, Server, String) {
     started(tools::ours())
 }
 
@@ -26,14 +26,14 @@ fn started(program: &Path) -> (Runtime, Server, String) {
     (runtime, server, endpoint)
 }
 
-pub fn etcdctl(endpoint: &str, words: &[&str]) -> Command {
+pub(crate) fn etcdctl(endpoint: &str, words: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_etcdctl"));
     command.arg(endpoint).args(words);
     command.env("XDG_STATE_HOME", env!("CARGO_TARGET_TMPDIR"));
     command
 }
 
-pub fn output(endpoint: &str, words: &[&str]) -> Output {
+pub(crate) fn output(endpoint: &str, words: &[&str]) -> Output {
     etcdctl(endpoint, words).output().unwrap()
 }
 
@@ -178,7 +178,7 @@ fn carriage_return_in_a_command_line_is_named() {
 }
 
 /// Runs a command with a pipe as its standard input.
-pub fn with_input(mut command: Command, input: &[u8]) -> Output {
+pub(crate) fn with_input(mut command: Command, input: &[u8]) -> Output {
     let (reader, mut writer) = std::io::pipe().unwrap();
     writer.write_all(input).unwrap();
     drop(writer);

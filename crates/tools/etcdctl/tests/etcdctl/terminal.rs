@@ -6,7 +6,7 @@ use std::process::{Child, Command};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
 /// Opens a pseudoterminal. Returns the side of the test, and then the side of the processes.
-pub fn terminal() -> (File, File) {
+pub(crate) fn terminal() -> (File, File) {
     let controller = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
     grantpt(&controller).unwrap();
     unlockpt(&controller).unwrap();
@@ -16,7 +16,7 @@ pub fn terminal() -> (File, File) {
 }
 
 /// Starts etcdctl with the terminal as its controlling terminal and its standard streams.
-pub fn etcdctl(tty: &File, words: &[&str]) -> Child {
+pub(crate) fn etcdctl(tty: &File, words: &[&str]) -> Child {
     let stdio = || tty.try_clone().unwrap();
     // If a script runs the tests in the background, they ignore SIGINT, and etcdctl would inherit that.
     let mut command = Command::new("env");

@@ -67,7 +67,7 @@ impl Cluster {
 }
 
 /// Runs the command in the last line of a text.
-pub fn run_last_line(text: &str) -> String {
+pub(crate) fn run_last_line(text: &str) -> String {
     let directory = Path::new(env!("CARGO_BIN_EXE_etcdctl")).parent().unwrap();
     let script = format!("PATH='{}'; {}", directory.display(), text.lines().last().unwrap());
     let mut shell = Command::new("sh");
@@ -76,7 +76,7 @@ pub fn run_last_line(text: &str) -> String {
 }
 
 /// The output without what follows the revision of the target.
-pub fn without_time(text: &str) -> String {
+pub(crate) fn without_time(text: &str) -> String {
     let line = |line: &str| {
         let end = line.find(',').filter(|_| line.starts_with("Target:"));
         format!("{}\n", &line[..end.unwrap_or(line.len())])

@@ -23,7 +23,7 @@ const ENTRY_BYTES_MAX: usize = 256 << 10;
 type CacheKey = (Option<Vec<u8>>, Vec<u8>);
 
 #[derive(Default)]
-pub struct Cache(Mutex<Entries>);
+pub(crate) struct Cache(Mutex<Entries>);
 
 struct Entries {
     entries: LruCache<CacheKey, Entry>,
@@ -46,7 +46,7 @@ struct Entry {
 }
 
 /// The cache's statistics, for the proxy's metrics.
-pub struct Counts {
+pub(crate) struct Counts {
     pub keys: usize,
     pub hits: u64,
     pub misses: u64,
@@ -55,7 +55,7 @@ pub struct Counts {
 impl Cache {
     /// Returns the cached response. On a miss, `Err` holds the current count of changes, to be passed to
     /// [`add`](Self::add).
-    pub fn get(&self, token: Option<&[u8]>, request: &RangeRequest) -> Result<RangeResponse, u64> {
+    pub(crate) fn get(&self, token: Option<&[u8]>, request: &RangeRequest) -> Result<RangeResponse, u64> {
         let mut entries = self.0.lock();
         let found = entries.entries.get(&cache_key(token, request));
         let Some(response) = found.map(|entry| entry.response.clone()) else {
@@ -68,13 +68,19 @@ impl Cache {
 
     /// Returns the count of changes. Read it before a request is sent, and pass it to `add` with the
     /// response.
-    pub fn changes(&self) -> u64 {
+    pub(crate) fn changes(&self) -> u64 {
         self.0.lock().changes
     }
 
     /// Caches a response, unless there was a change after `changes` was read, a key has a lease, or the
     /// response is too large.
-    pub fn add(&self, token: Option<&[u8]>, request: &RangeRequest, response: &RangeResponse, changes: u64) {
+    pub(crate) fn add(
+        &self,
+        token: Option<&[u8]>,
+        request: &RangeRequest,
+        response: &RangeResponse,
+        changes: u64,
+    ) {
         let mut entries = self.0.lock();
         let has_lease = response.kvs.iter().any(|kv| kv.lease != 0);
         if entries.changes != changes || has_lease || response.encoded_len() > ENTRY_BYTES_MAX {
@@ -86,19 +92,19 @@ impl Cache {
     }
 
     /// Removes the responses that depend on a key or range.
-    pub fn invalidate(&self, key: &[u8], end: &[u8]) {
+    pub(crate) fn invalidate(&self, key: &[u8], end: &[u8]) {
         self.retain(|entry| !overlap((&entry.key, &entry.end), (key, end)));
     }
 
     /// Removes everything. This is needed after calls that change unknown keys or make old revisions
     /// unreadable.
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         self.retain(|_| false);
     }
 
     /// Makes a call that changes keys, and runs `invalidate` afterwards. If the call is aborted, `invalidate`
     /// runs too, because the cluster may have executed the call.
-    pub async fn change<T>(&self, work: impl Future<Output = T>, invalidate: impl Fn(&Self)) -> T {
+    pub(crate) async fn change<T>(&self, work: impl Future<Output = T>, invalidate: impl Fn(&Self)) -> T {
         let _on_drop = OnDrop(|| invalidate(self));
         work.await
     }
@@ -109,7 +115,7 @@ impl Cache {
         entries.entries.retain(|_, entry| stays(entry));
     }
 
-    pub fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> Counts {
         let entries = self.0.lock();
         Counts { keys: entries.entries.len(), hits: entries.hits, misses: entries.misses }
     }

@@ -13,13 +13,13 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 /// Counts a call, and the messages of its request.
-pub fn request(call: &'static Method, body: Body) -> Body {
+pub(crate) fn request(call: &'static Method, body: Body) -> Body {
     call.counts.local().started.fetch_add(1, Relaxed);
     Body::new(Counted { body, call, messages: MessageCounter::default(), side: Side::Request })
 }
 
 /// Counts the messages of a call's response, and the status code at its end.
-pub fn response(call: &'static Method, response: http::Response<Body>) -> http::Response<Body> {
+pub(crate) fn response(call: &'static Method, response: http::Response<Body>) -> http::Response<Body> {
     let code = code(response.headers());
     response.map(|body| {
         Body::new(Counted { body, call, messages: MessageCounter::default(), side: Side::Response(code) })

@@ -4,7 +4,7 @@ use client::{Client, Error};
 use tonic::{Request, Response, Status};
 
 /// The client for a call. It sends the caller's token, and requires a leader if the caller does.
-pub fn for_call<T>(client: &Client, request: &Request<T>) -> Client {
+pub(crate) fn for_call<T>(client: &Client, request: &Request<T>) -> Client {
     let metadata = request.metadata();
     let token = metadata.get("token").or_else(|| metadata.get("authorization"));
     let client = client.on_behalf_of(token.cloned());
@@ -12,19 +12,19 @@ pub fn for_call<T>(client: &Client, request: &Request<T>) -> Client {
 }
 
 /// Whether the caller has set `hasleader`, to get an error instead of waiting when the member has no leader.
-pub fn requires_leader<T>(request: &Request<T>) -> bool {
+pub(crate) fn requires_leader<T>(request: &Request<T>) -> bool {
     let value = request.metadata().get("hasleader");
     value.is_some_and(|value| value == "true")
 }
 
 /// Converts the cluster's response into the proxy's.
-pub fn response<T>(response: Result<T, Error>) -> Result<Response<T>, Status> {
+pub(crate) fn response<T>(response: Result<T, Error>) -> Result<Response<T>, Status> {
     response.map(Response::new).map_err(status)
 }
 
 /// Converts an error for the caller. Errors of the cluster keep their code and text. Most others mean that
 /// the cluster can't be reached.
-pub fn status(error: Error) -> Status {
+pub(crate) fn status(error: Error) -> Status {
     match error {
         Error::Server { code, message } => Status::new(code, message),
         error @ Error::Compacted { .. } => Status::out_of_range(error.to_string()),

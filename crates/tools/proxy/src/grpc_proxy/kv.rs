@@ -15,7 +15,7 @@ use super::cache::Cache;
 use super::calls::{for_call, response, status};
 use super::order::Order;
 
-pub struct KvService {
+pub(crate) struct KvService {
     pub client: Client,
     /// The leasing cache, if enabled. It serves reads of the keys that this proxy owns from memory.
     pub leasing: Option<Leasing>,

@@ -17,7 +17,7 @@ use super::calls::{for_call, response, status};
 /// The limit for concurrent renewals from one client stream. Further ones wait.
 const RENEWALS_MAX: usize = 64;
 
-pub struct LeaseService {
+pub(crate) struct LeaseService {
     pub client: Client,
     pub cache: Arc<Cache>,
 }

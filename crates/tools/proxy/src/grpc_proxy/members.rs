@@ -27,7 +27,7 @@ pub struct Register {
     pub ttl_secs: i64,
 }
 
-pub struct ClusterService {
+pub(crate) struct ClusterService {
     pub client: Client,
     pub advertised: Option<String>,
     pub register: Option<Register>,
@@ -109,7 +109,7 @@ fn host_name() -> String {
 }
 
 /// Keeps this proxy registered. Never returns.
-pub async fn stay_registered(client: Client, register: Register, address: String) {
+pub(crate) async fn stay_registered(client: Client, register: Register, address: String) {
     loop {
         match register_once(&client, &register, &address).await {
             Ok(session) => {

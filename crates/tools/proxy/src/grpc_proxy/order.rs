@@ -17,11 +17,11 @@ const READS_PER_MEMBER: usize = 5;
 
 /// The newest revision that was seen.
 #[derive(Default)]
-pub struct Order(AtomicI64);
+pub(crate) struct Order(AtomicI64);
 
 impl Order {
     /// Remembers the revision of a response. Later responses must not be older.
-    pub fn record(&self, found: RangeResponse) -> RangeResponse {
+    pub(crate) fn record(&self, found: RangeResponse) -> RangeResponse {
         let revision = found.header.unwrap_or_default().revision;
         self.0.fetch_max(revision, Relaxed);
         found
@@ -29,7 +29,11 @@ impl Order {
 
     /// Repeats `read` until its response is at least as new as all previous ones. Attempts go to the members
     /// round-robin, and `members` is their number.
-    pub async fn read_current<F>(&self, members: usize, read: impl Fn() -> F) -> Result<RangeResponse, Status>
+    pub(crate) async fn read_current<F>(
+        &self,
+        members: usize,
+        read: impl Fn() -> F,
+    ) -> Result<RangeResponse, Status>
     where
         F: Future<Output = Result<RangeResponse, Error>>,
     {

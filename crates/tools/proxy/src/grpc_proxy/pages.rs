@@ -30,11 +30,11 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Metrics are requested over HTTP/1, because a member without TLS accepts only gRPC calls over HTTP/2.
-pub const HTTP1: tls::Alpn = &[b"http/1.1"];
+pub(crate) const HTTP1: tls::Alpn = &[b"http/1.1"];
 
 const METRICS_TYPE: &str = "text/plain; version=0.0.4";
 
-pub struct Pages {
+pub(crate) struct Pages {
     pub client: Client,
     /// A client that connects to this proxy itself, for `/proxy/health`. Set if the proxy has an advertised
     /// address.
@@ -49,7 +49,7 @@ pub struct Pages {
 
 /// The number of successful and failed health checks.
 #[derive(Default)]
-pub struct HealthCounts {
+pub(crate) struct HealthCounts {
     success: AtomicU64,
     failures: AtomicU64,
 }
@@ -61,7 +61,7 @@ struct Health {
 }
 
 impl Pages {
-    pub async fn handle(&self, request: Parts, port: Port) -> HttpResponse {
+    pub(crate) async fn handle(&self, request: Parts, port: Port) -> HttpResponse {
         let path = request.uri.path();
         let profile = path.strip_prefix("/debug/pprof/").filter(|_| self.profiles && port == Port::Client);
         if let Some(name) = profile {

@@ -49,14 +49,14 @@ static WATCHERS: Limit = Limit::new("watchers of a stream", "cancel unused watch
 /// them.
 const PROGRESS_MAX: usize = 16;
 
-pub struct WatchService {
+pub(crate) struct WatchService {
     pub client: Client,
     pub sources: Arc<Sources>,
 }
 
 /// The shared watchers in the cluster, by key range, and a count of the responses that sharing has saved.
 #[derive(Default)]
-pub struct Sources {
+pub(crate) struct Sources {
     ranges: Mutex<HashMap<SourceKey, Weak<Source>>>,
     /// Responses that the cluster didn't have to send, because one was enough for several watchers.
     pub events: Arc<AtomicU64>,
@@ -369,7 +369,7 @@ struct Subscription {
 
 impl Sources {
     /// The number of cluster watchers that sharing saves: for each source, all its followers but one.
-    pub fn coalescing(&self) -> usize {
+    pub(crate) fn coalescing(&self) -> usize {
         let ranges = self.ranges.lock();
         ranges
             .values()

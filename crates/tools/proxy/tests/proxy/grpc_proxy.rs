@@ -28,7 +28,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Endpoint;
 
-pub fn config(server: &Server) -> grpc_proxy::Config {
+pub(crate) fn config(server: &Server) -> grpc_proxy::Config {
     grpc_proxy::Config {
         listen: format!("127.0.0.1:{}", Ports::next()),
         listen_metrics: None,
@@ -48,7 +48,7 @@ pub fn config(server: &Server) -> grpc_proxy::Config {
     }
 }
 
-pub async fn start(config: grpc_proxy::Config) -> Client {
+pub(crate) async fn start(config: grpc_proxy::Config) -> Client {
     let listen = config.listen.clone();
     let (ready, listens) = oneshot::channel();
     let ready = || ready.send(()).unwrap();
@@ -57,7 +57,7 @@ pub async fn start(config: grpc_proxy::Config) -> Client {
     Client::connect(Config::new([listen])).await.unwrap()
 }
 
-pub fn put(key: &str, value: &str) -> PutRequest {
+pub(crate) fn put(key: &str, value: &str) -> PutRequest {
     PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..PutRequest::default() }
 }
 
@@ -65,7 +65,7 @@ fn get(key: &str) -> RangeRequest {
     RangeRequest { key: key.to_owned().into(), ..RangeRequest::default() }
 }
 
-pub fn watch(key: &str) -> WatchCreateRequest {
+pub(crate) fn watch(key: &str) -> WatchCreateRequest {
     WatchCreateRequest { key: key.to_owned().into(), ..WatchCreateRequest::default() }
 }
 
@@ -157,7 +157,7 @@ async fn script(client: &Client) -> Vec<String> {
 }
 
 /// The next events.
-pub async fn events(watcher: &mut Watcher, count: usize) -> Vec<String> {
+pub(crate) async fn events(watcher: &mut Watcher, count: usize) -> Vec<String> {
     let mut events = vec![];
     while events.len() < count {
         let response = watcher.next().await.unwrap().unwrap();
@@ -328,7 +328,9 @@ async fn grpc_proxy_does_not_cache_keys_of_revoked_leases(program: &Path) {
 }
 
 /// Opens a watch stream, and returns its requests and responses.
-pub async fn watch_stream(at: &Client) -> (mpsc::Sender<WatchRequest>, tonic::Streaming<WatchResponse>) {
+pub(crate) async fn watch_stream(
+    at: &Client,
+) -> (mpsc::Sender<WatchRequest>, tonic::Streaming<WatchResponse>) {
     let endpoint = Endpoint::from_shared(format!("http://{}", at.endpoints()[0])).unwrap();
     let (requests, outgoing) = mpsc::channel(16);
     let mut stub = WatchClient::new(endpoint.connect_lazy());
@@ -336,7 +338,7 @@ pub async fn watch_stream(at: &Client) -> (mpsc::Sender<WatchRequest>, tonic::St
     (requests, responses.into_inner())
 }
 
-pub fn watch_request(union: RequestUnion) -> WatchRequest {
+pub(crate) fn watch_request(union: RequestUnion) -> WatchRequest {
     WatchRequest { request_union: Some(union) }
 }
 
@@ -488,7 +490,7 @@ async fn grpc_proxy_has_namespace_registration_and_health(program: &Path) {
 /// Starts a server with TLS and users. `keyed` and `named` may access the key `k`, `root` everything. The
 /// directory gets certificates: `member` for servers, and for clients `named`, which contains the name of
 /// that user, and `nameless`.
-pub async fn server_with_users(program: &Path, directory: &Path) -> Server {
+pub(crate) async fn server_with_users(program: &Path, directory: &Path) -> Server {
     let authority = Authority::new("ours").unwrap();
     certificates::write(&directory.join("ca.pem"), authority.pem()).unwrap();
     for (file, name) in [("member", "member"), ("named", "named"), ("nameless", "")] {

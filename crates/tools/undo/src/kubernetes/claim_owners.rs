@@ -13,10 +13,15 @@ use crate::{Error, Selection, cluster};
 
 /// The UIDs of these objects, for each namespace that was read. The empty name stands for the whole cluster.
 #[derive(Default)]
-pub struct ClaimOwners(HashMap<String, HashSet<String>>);
+pub(crate) struct ClaimOwners(HashMap<String, HashSet<String>>);
 
 impl ClaimOwners {
-    pub async fn contains(&mut self, client: &Client, prefix: &str, object: &Object) -> Result<bool, Error> {
+    pub(crate) async fn contains(
+        &mut self,
+        client: &Client,
+        prefix: &str,
+        object: &Object,
+    ) -> Result<bool, Error> {
         if !self.0.contains_key(&object.namespace) {
             let owners = read(client, prefix, &object.namespace).await?;
             self.0.insert(object.namespace.clone(), owners);

@@ -174,7 +174,7 @@ impl Deletions {
 }
 
 /// The last revision before the latest deletion of an object began, if that can be read.
-pub async fn revision_before_deletion(source: &Source, key: Bytes, until: Moment) -> Option<i64> {
+pub(crate) async fn revision_before_deletion(source: &Source, key: Bytes, until: Moment) -> Option<i64> {
     let life = Life::read(source, key, until, |_| true).await.ok()?;
     life.deletions.last().map(|last| last.revision - 1)
 }

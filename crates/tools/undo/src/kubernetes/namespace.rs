@@ -27,7 +27,7 @@ impl Namespace {
         &self.name
     }
 
-    pub fn prefix(&self) -> &str {
+    pub(crate) fn prefix(&self) -> &str {
         &self.prefix
     }
 

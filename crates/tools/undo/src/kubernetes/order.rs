@@ -31,7 +31,7 @@ enum Rank {
 
 /// The position of a step in the plan. Steps are sorted by these fields, in this order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SortKey {
+pub(crate) struct SortKey {
     pub round: u32,
     /// The rank and the offset of the topmost owner that the plan creates, or else of the object itself.
     family: (Rank, u64),
@@ -47,13 +47,13 @@ pub struct SortKey {
 
 impl SortKey {
     /// Whether the object comes back with owners, and the plan creates none of them.
-    pub fn lacks_owner(&self) -> bool {
+    pub(crate) fn lacks_owner(&self) -> bool {
         self.comes_back && self.depth > 0 && self.family.1 == self.offset
     }
 }
 
 #[derive(Default)]
-pub struct Order {
+pub(crate) struct Order {
     places: Vec<SortKey>,
     /// The indexes of the places of objects that come back, by UID.
     created: HashMap<String, usize>,
@@ -62,7 +62,7 @@ pub struct Order {
 }
 
 impl Order {
-    pub fn add(&mut self, offset: u64, step: &Step, versions: &Versions) {
+    pub(crate) fn add(&mut self, offset: u64, step: &Step, versions: &Versions) {
         let (index, mut depth, comes_back) = (self.places.len(), 0, versions.comes_back(step));
         let is_put = step.reason.is_none() && step.wanted.is_some();
         let rank = match versions.kind.as_str() {
@@ -94,7 +94,7 @@ impl Order {
         });
     }
 
-    pub fn into_sorted(mut self) -> Vec<SortKey> {
+    pub(crate) fn into_sorted(mut self) -> Vec<SortKey> {
         for _ in 0..OWNER_DEPTH_MAX {
             for (index, owners) in &self.dependents {
                 let owners = owners.iter().filter_map(|uid| Some(self.places[*self.created.get(uid)?]));

@@ -19,7 +19,7 @@ use crate::{Alternative, Error, KeyState, Moment, Note, Reason, Selection, Sourc
 const DELETIONS_MAX: usize = 3;
 
 #[derive(Default)]
-pub struct Review {
+pub(crate) struct Review {
     prefix: String,
     has_created: bool,
     has_other_status: bool,
@@ -42,11 +42,11 @@ pub struct Review {
 }
 
 impl Review {
-    pub fn new(prefix: &str) -> Self {
+    pub(crate) fn new(prefix: &str) -> Self {
         Review { prefix: prefix.to_owned(), ..Review::default() }
     }
 
-    pub fn add(&mut self, step: &Step, versions: &Versions) {
+    pub(crate) fn add(&mut self, step: &Step, versions: &Versions) {
         let (kind, name) = (versions.kind.as_str(), step.object().unwrap_or_default());
         if step.reason == Some(Reason::BeingDeleted) {
             let is_container = [NAMESPACE, DEFINITION].contains(&kind);
@@ -92,7 +92,7 @@ impl Review {
         }
     }
 
-    pub fn add_orphan(&mut self, claim: &Step) {
+    pub(crate) fn add_orphan(&mut self, claim: &Step) {
         let text = "{} comes back without its owner, so that no empty claim takes its place. A StatefulSet \
                     adopts it again; for another owner, restore its ownerReferences.";
         self.notes.push(Note::new("owner_dropped", text, &[&claim.object().unwrap_or_default()]));
@@ -109,7 +109,7 @@ impl Review {
     }
 
     /// The notes on objects that are not selected, or need another moment.
-    pub async fn about_selection(&self, source: &Source, target: &KeyState) -> Vec<Note> {
+    pub(crate) async fn about_selection(&self, source: &Source, target: &KeyState) -> Vec<Note> {
         let (selection, mut notes) = (target.selection(), Vec::new());
         for ((_, key), name) in self.being_deleted.iter().take(DELETIONS_MAX) {
             let revision =
@@ -138,7 +138,7 @@ impl Review {
     }
 
     /// The notes on what follows from the writes.
-    pub async fn about_writes(&self, client: &Client) -> Vec<Note> {
+    pub(crate) async fn about_writes(&self, client: &Client) -> Vec<Note> {
         let mut notes = self.notes.clone();
         let text = "The plan does not create the owners of some objects, such as {}. If an owner is gone or has a \
                     new UID, the garbage collector deletes them at once; undo that owner with them.";

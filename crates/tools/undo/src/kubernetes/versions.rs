@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{CLAIM, DEFINITION, NAMESPACE, Path, VOLUME, fields_of, has_only_new_status};
 use crate::{Content, Reason, Step};
 
-pub struct Versions {
+pub(crate) struct Versions {
     /// Empty if the object can't be read and its key does not show it.
     pub kind: String,
     /// `None` if it is to be deleted, or can't be read.
@@ -32,7 +32,7 @@ pub struct Versions {
 
 impl Versions {
     /// Returns `None` if the step is not about a Kubernetes object.
-    pub fn of(prefix: &str, step: &Step) -> Option<Versions> {
+    pub(crate) fn of(prefix: &str, step: &Step) -> Option<Versions> {
         let read = |content: &Option<Content>| Object::stored(&step.key, &content.as_ref()?.value);
         let (wanted, found) = (read(&step.wanted), read(&step.found));
         let path = Path::parse(prefix, &step.key);
@@ -61,7 +61,7 @@ impl Versions {
 
     /// Leaves the status of an object to its controller, which owns it. An object that still exists keeps its
     /// present status. A restored CronJob skips the runs up to now, because they may have finished already.
-    pub fn leave_status(&mut self, step: &mut Step) {
+    pub(crate) fn leave_status(&mut self, step: &mut Step) {
         let Some(wanted) = &step.wanted else { return };
         self.keeps_status = self.is_same() == Some(true) && !self.stops_deletion();
         let value = match &step.found {
@@ -83,7 +83,7 @@ impl Versions {
     }
 
     /// Whether the step creates the object, or replaces another object that has the same name.
-    pub fn comes_back(&self, step: &Step) -> bool {
+    pub(crate) fn comes_back(&self, step: &Step) -> bool {
         step.wanted.is_some() && (step.found.is_none() || self.removed().is_some())
     }
 
@@ -97,20 +97,20 @@ impl Versions {
     }
 
     /// The object that the step deletes, or replaces by another of the same name.
-    pub fn removed(&self) -> Option<&Object> {
+    pub(crate) fn removed(&self) -> Option<&Object> {
         self.found.as_ref().filter(|_| self.is_deleted || self.is_same() == Some(false))
     }
 
     /// Returns the object if the step gives it back an earlier owner. If that owner is gone, the garbage
     /// collector deletes the object.
-    pub fn adopted(&self) -> Option<&Object> {
+    pub(crate) fn adopted(&self) -> Option<&Object> {
         let (wanted, found) = self.wanted.as_ref().zip(self.found.as_ref())?;
         wanted.owners.iter().any(|owner| found.owners.iter().all(|it| it.uid != owner.uid)).then_some(found)
     }
 
     /// Returns the key of the first pod that a restored StatefulSet would delete together with its claims.
     /// Such pods remain after a deletion with `--cascade=orphan`.
-    pub fn surplus_pod(&self, prefix: &str, step: &Step) -> Option<String> {
+    pub(crate) fn surplus_pod(&self, prefix: &str, step: &Step) -> Option<String> {
         let is_new_set = self.kind == "StatefulSet" && step.found.is_none();
         let set = self.wanted.as_ref().filter(|_| is_new_set)?;
         let end = kept_ordinals(step)?.end;
@@ -119,7 +119,7 @@ impl Versions {
 
     /// Returns the reasons why the step could do harm. `is_in_namespace` is whether the object was selected
     /// only as a part of its namespace.
-    pub fn harm(&self, step: &Step, is_in_namespace: bool) -> impl Iterator<Item = Reason> + use<> {
+    pub(crate) fn harm(&self, step: &Step, is_in_namespace: bool) -> impl Iterator<Item = Reason> + use<> {
         let kind = self.kind.as_str();
         let skips_cleanup = self.removed().is_some_and(|it| it.has_finalizers)
             || self.is_deleted && (self.is_unreadable || [NAMESPACE, DEFINITION].contains(&kind));

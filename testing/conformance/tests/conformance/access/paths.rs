@@ -5,7 +5,7 @@ use super::table::{
 };
 
 /// HTTP paths with the status that all callers get. Paths for members don't exist on the port for clients.
-pub const HTTP: [(&str, &str, &str); 22] = [
+pub(crate) const HTTP: [(&str, &str, &str); 22] = [
     ("GET", "/version", "200 OK"),
     ("GET", "/health", "200 OK"),
     ("GET", "/livez", "200 OK"),
@@ -31,7 +31,7 @@ pub const HTTP: [(&str, &str, &str); 22] = [
 ];
 
 /// The paths of the JSON gateway, below `/v3/`.
-pub const ROUTES: [(&str, &str); 48] = [
+pub(crate) const ROUTES: [(&str, &str); 48] = [
     ("etcdserverpb.KV/Range", "kv/range"),
     ("etcdserverpb.KV/Put", "kv/put"),
     ("etcdserverpb.KV/DeleteRange", "kv/deleterange"),
@@ -83,7 +83,7 @@ pub const ROUTES: [(&str, &str); 48] = [
 ];
 
 /// RPCs that the gateway does not have.
-pub const WITHOUT_ROUTE: [&str; 11] = [
+pub(crate) const WITHOUT_ROUTE: [&str; 11] = [
     REFETCH,
     KEEP,
     TIMES,

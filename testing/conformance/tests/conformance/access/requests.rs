@@ -4,35 +4,35 @@ use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::*;
 
-pub fn range(key: &'static str, range_end: &'static str) -> RangeRequest {
+pub(crate) fn range(key: &'static str, range_end: &'static str) -> RangeRequest {
     RangeRequest { key: key.into(), range_end: range_end.into(), ..Default::default() }
 }
 
-pub fn serializable(request: RangeRequest) -> RangeRequest {
+pub(crate) fn serializable(request: RangeRequest) -> RangeRequest {
     RangeRequest { serializable: true, ..request }
 }
 
-pub fn put(key: &'static str) -> PutRequest {
+pub(crate) fn put(key: &'static str) -> PutRequest {
     PutRequest { key: key.into(), ..Default::default() }
 }
 
-pub fn with_prev_kv(request: PutRequest) -> PutRequest {
+pub(crate) fn with_prev_kv(request: PutRequest) -> PutRequest {
     PutRequest { prev_kv: true, ..request }
 }
 
-pub fn with_lease(request: PutRequest, lease: i64) -> PutRequest {
+pub(crate) fn with_lease(request: PutRequest, lease: i64) -> PutRequest {
     PutRequest { lease, ..request }
 }
 
-pub fn delete(key: &'static str, range_end: &'static str) -> DeleteRangeRequest {
+pub(crate) fn delete(key: &'static str, range_end: &'static str) -> DeleteRangeRequest {
     DeleteRangeRequest { key: key.into(), range_end: range_end.into(), ..Default::default() }
 }
 
-pub fn with_prev_kvs(request: DeleteRangeRequest) -> DeleteRangeRequest {
+pub(crate) fn with_prev_kvs(request: DeleteRangeRequest) -> DeleteRangeRequest {
     DeleteRangeRequest { prev_kv: true, ..request }
 }
 
-pub fn watch(key: &'static str, range_end: &'static str) -> WatchRequest {
+pub(crate) fn watch(key: &'static str, range_end: &'static str) -> WatchRequest {
     WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
             key: key.into(),
@@ -42,7 +42,10 @@ pub fn watch(key: &'static str, range_end: &'static str) -> WatchRequest {
     }
 }
 
-pub fn txn<const C: usize, const S: usize>(compare: [&'static str; C], success: [Op; S]) -> TxnRequest {
+pub(crate) fn txn<const C: usize, const S: usize>(
+    compare: [&'static str; C],
+    success: [Op; S],
+) -> TxnRequest {
     let compare = compare.map(|key| Compare { key: key.into(), ..Default::default() });
     TxnRequest {
         compare: compare.into(),
@@ -52,7 +55,7 @@ pub fn txn<const C: usize, const S: usize>(compare: [&'static str; C], success: 
 }
 
 /// Nests an operation in `depth` transactions, each time in the success branch (0) or the failure branch (1).
-pub fn nested(op: Op, branch: usize, depth: usize) -> [Op; 1] {
+pub(crate) fn nested(op: Op, branch: usize, depth: usize) -> [Op; 1] {
     let inner = match depth {
         1 => op,
         _ => {

@@ -27,7 +27,7 @@ const MAINTENANCE: &str = "E T T D D . D";
 const UNIMPLEMENTED: &str = "u u u u u u u";
 
 /// A request, and its result for each caller.
-pub struct Row {
+pub(crate) struct Row {
     pub call: &'static str,
     pub case: &'static str,
     pub request: Vec<u8>,
@@ -42,7 +42,7 @@ impl Row {
         self
     }
 
-    pub fn expected_result(&self, tested: TestedServer) -> &'static str {
+    pub(crate) fn expected_result(&self, tested: TestedServer) -> &'static str {
         match (tested, self.older) {
             (TestedServer::Ours, _) => self.expected,
             _ if self.call.starts_with("keelson.") => UNIMPLEMENTED,
@@ -56,26 +56,26 @@ fn row(call: &'static str, case: &'static str, request: impl Message, expected: 
     Row { call, case, request: request.encode_to_vec(), expected, older: None }
 }
 
-pub const RANGE: &str = "etcdserverpb.KV/Range";
-pub const RANGE_STREAM: &str = "etcdserverpb.KV/RangeStream";
+pub(crate) const RANGE: &str = "etcdserverpb.KV/Range";
+pub(crate) const RANGE_STREAM: &str = "etcdserverpb.KV/RangeStream";
 const PUT: &str = "etcdserverpb.KV/Put";
 const DELETE_RANGE: &str = "etcdserverpb.KV/DeleteRange";
 const TXN: &str = "etcdserverpb.KV/Txn";
 const WATCH: &str = "etcdserverpb.Watch/Watch";
-pub const LEASE_REVOKE: &str = "etcdserverpb.Lease/LeaseRevoke";
+pub(crate) const LEASE_REVOKE: &str = "etcdserverpb.Lease/LeaseRevoke";
 const LEASE_TIME_TO_LIVE: &str = "etcdserverpb.Lease/LeaseTimeToLive";
-pub const ALARM: &str = "etcdserverpb.Maintenance/Alarm";
-pub const PROGRESS: &str = "keelson.v1.Progress/Watch";
-pub const TIMES: &str = "keelson.v1.Times/Get";
-pub const ARCHIVE_STATUS: &str = "keelson.v1.Archive/Status";
-pub const ARCHIVE_CHECK: &str = "keelson.v1.Archive/Check";
-pub const ARCHIVE_READ: &str = "keelson.v1.Archive/Read";
-pub const REFETCH: &str = "keelson.v1.Repair/Refetch";
-pub const KEEP: &str = "keelson.v1.Repair/Keep";
-pub const AUTH_DISABLE: &str = "etcdserverpb.Auth/AuthDisable";
+pub(crate) const ALARM: &str = "etcdserverpb.Maintenance/Alarm";
+pub(crate) const PROGRESS: &str = "keelson.v1.Progress/Watch";
+pub(crate) const TIMES: &str = "keelson.v1.Times/Get";
+pub(crate) const ARCHIVE_STATUS: &str = "keelson.v1.Archive/Status";
+pub(crate) const ARCHIVE_CHECK: &str = "keelson.v1.Archive/Check";
+pub(crate) const ARCHIVE_READ: &str = "keelson.v1.Archive/Read";
+pub(crate) const REFETCH: &str = "keelson.v1.Repair/Refetch";
+pub(crate) const KEEP: &str = "keelson.v1.Repair/Keep";
+pub(crate) const AUTH_DISABLE: &str = "etcdserverpb.Auth/AuthDisable";
 
 /// All rows.
-pub fn table() -> Vec<Row> {
+pub(crate) fn table() -> Vec<Row> {
     [
         keys(),
         transactions(),

@@ -23,7 +23,7 @@ use super::{Place, expect, member_flags, new_server, text};
 const MODES: [Mode; 4] = [Mode::LosesResponses, Mode::Open, Mode::Refuses, Mode::Hangs];
 
 /// `KEELSON_ARCHIVE_ROUNDS` rounds, each with one sample, which Keelson restores, and etcd too if it is there.
-pub async fn check(tools: &Tools, place: &Place, relay: Option<&Relay>) -> Result<(), String> {
+pub(crate) async fn check(tools: &Tools, place: &Place, relay: Option<&Relay>) -> Result<(), String> {
     let mut cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path(); 3], &[]).await?;
     for number in 0..3 {
         cluster.stop(number).await?;
@@ -51,7 +51,7 @@ pub async fn check(tools: &Tools, place: &Place, relay: Option<&Relay>) -> Resul
     place.etcdutl("verify", &[]).await.map(drop)
 }
 
-pub struct Writer {
+pub(crate) struct Writer {
     members: Vec<Channel>,
     calls: Cell<usize>,
     rng: StdRng,
@@ -62,7 +62,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub fn new(cluster: &Cluster, voters: usize) -> Writer {
+    pub(crate) fn new(cluster: &Cluster, voters: usize) -> Writer {
         let members = (0..voters).map(|number| channel(cluster.address(number))).collect();
         Writer {
             members,
@@ -78,7 +78,7 @@ impl Writer {
         KvClient::new(self.members[self.calls.replace(self.calls.get() + 1) % self.members.len()].clone())
     }
 
-    pub async fn write(&mut self, count: usize) -> Result<(), String> {
+    pub(crate) async fn write(&mut self, count: usize) -> Result<(), String> {
         for _ in 0..count {
             let key = format!("key/{}", self.rng.random_range(0..12));
             // Large enough for segments to be sealed and rewritten.
@@ -104,7 +104,7 @@ impl Writer {
         Ok(())
     }
 
-    pub async fn sample_and_compact(&mut self, samples: usize) -> Result<(), String> {
+    pub(crate) async fn sample_and_compact(&mut self, samples: usize) -> Result<(), String> {
         for _ in 0..samples {
             let revision = self.rng.random_range(self.compacted + 1..=self.revision);
             let keys =
@@ -121,7 +121,12 @@ impl Writer {
     }
 
     /// Restores each sample to a backup, and that with the `etcdutl` of `tools` for a server with this binary.
-    pub async fn check_restores(&self, tools: &Tools, place: &Place, binary: &Path) -> Result<(), String> {
+    pub(crate) async fn check_restores(
+        &self,
+        tools: &Tools,
+        place: &Place,
+        binary: &Path,
+    ) -> Result<(), String> {
         let spans = place.wait_for(self.revision).await?;
         expect(spans.len() == 1, &format!("the archive has gaps: {spans:?}"))?;
         for (revision, expected) in &self.samples {

@@ -12,7 +12,7 @@ use testkit::tools::Tools;
 use super::{Place, expect, text};
 
 /// The directory is missing at a start, as if its volume were not mounted, and a member is added meanwhile.
-pub async fn lose_the_volume(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn lose_the_volume(tools: &Tools) -> Result<(), String> {
     let place = Place::directory(tools)?;
     let mut cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path()], &place.flags()).await?;
     let address = cluster.address(0);

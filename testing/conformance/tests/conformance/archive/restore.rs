@@ -22,7 +22,7 @@ async fn start_archived(tools: &Tools, place: &Place) -> Result<Server, String> 
 }
 
 /// The first member is restored before a role is deleted, at the same revision as the others.
-pub async fn three_members(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn three_members(tools: &Tools) -> Result<(), String> {
     let place = Place::directory(tools)?;
     let mut old = start_archived(tools, &place).await?;
     let ports = [(); 3].map(|()| Ports::free());
@@ -86,7 +86,7 @@ pub async fn three_members(tools: &Tools) -> Result<(), String> {
     Ok(())
 }
 
-pub async fn after_a_kill(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn after_a_kill(tools: &Tools) -> Result<(), String> {
     let place = Place::directory(tools)?;
     start_archived(tools, &place).await?.stop().await?;
     let mut server = new_server(&tools.ours)?;
@@ -107,7 +107,7 @@ pub async fn after_a_kill(tools: &Tools) -> Result<(), String> {
 }
 
 /// The defaults of the tool and of the server agree, unless the server has a variable.
-pub async fn with_variables(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn with_variables(tools: &Tools) -> Result<(), String> {
     let mut place = Place::directory(tools)?;
     expect_error(place.etcdutl("restore", &["--if-empty"]).await, "mount its volume")?;
     start_archived(tools, &place).await?.stop().await?;

@@ -33,7 +33,7 @@ const USERS: &str = r#"{"identities":[
   {"name":"a","credentials":[{"accessKey":"writer","secretKey":"secret-of-the-test"}],"actions":["Read","Write","List"]},
   {"name":"b","credentials":[{"accessKey":"reader","secretKey":"secret-of-the-test"}],"actions":["Read","List"]}]}"#;
 
-pub fn with_bucket(
+pub(crate) fn with_bucket(
     tools: &Tools,
     work: impl AsyncFnOnce(&Place, &Relay) -> Result<(), String> + Send,
 ) -> Result<(), TrialError> {
@@ -82,7 +82,7 @@ async fn serve(
     work(&place, &relay).await
 }
 
-pub fn check_errors(tools: &Tools, place: &Place) -> Result<(), String> {
+pub(crate) fn check_errors(tools: &Tools, place: &Place) -> Result<(), String> {
     let [url, key, _] = &place.flags();
     for (flags, variable, expected) in [
         (vec![url.as_str(), key], None, None),

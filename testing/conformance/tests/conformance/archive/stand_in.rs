@@ -12,7 +12,7 @@ use testkit::tools::Tools;
 use super::{Place, expect, expect_error, text};
 
 /// A page of a web server reads as a list without objects.
-pub fn web_page(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn web_page(tools: &Tools) -> Result<(), TrialError> {
     let page = |_: &str, _| (200, "<html><body>It works</body></html>".into());
     with_endpoint(tools, page, |place| {
         let restored = trial::runtime()?.block_on(place.etcdutl("restore", &["--if-empty"]));
@@ -21,7 +21,7 @@ pub fn web_page(tools: &Tools) -> Result<(), TrialError> {
 }
 
 /// Google's storage and R2 may refuse a second write to a name within a second. The probe uses a single name.
-pub fn one_write_a_second(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn one_write_a_second(tools: &Tools) -> Result<(), TrialError> {
     let (mut object, mut written_at) = (None, None::<Instant>);
     let respond = move |request: &str, body| {
         if request.contains("list-type") {

@@ -27,7 +27,7 @@ async fn write_long_lines(server: &Server, count: usize) -> Result<(), String> {
     Ok(())
 }
 
-pub async fn rotated(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn rotated(tools: &Tools) -> Result<(), String> {
     let rotation = r#"--log-rotation-config-json={"maxsize": 1}"#;
     let mut server = server(tools, &["--confine-files", "--enable-log-rotation", rotation])?;
     let directory = tempfile::tempdir().map_err(text)?;
@@ -47,7 +47,7 @@ pub async fn rotated(tools: &Tools) -> Result<(), String> {
 }
 
 /// The member creates a removed file again. If its directory is gone too, `doctor` reports the lost lines.
-pub async fn removed(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn removed(tools: &Tools) -> Result<(), String> {
     let mut server = server(tools, &["--confine-files"])?;
     let directory = tempfile::tempdir().map_err(text)?;
     let path = directory.path().join("audit.log");
@@ -71,7 +71,7 @@ pub async fn removed(tools: &Tools) -> Result<(), String> {
     .await
 }
 
-pub async fn stalled(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn stalled(tools: &Tools) -> Result<(), String> {
     /// More than the queue and the pipe can hold.
     const CALLS: usize = 600;
     let mut server = server(tools, &[])?;
@@ -99,7 +99,7 @@ pub async fn stalled(tools: &Tools) -> Result<(), String> {
     check(reported as f64 == dropped, "the gap in the file", (reported, dropped))
 }
 
-pub async fn checked(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn checked(tools: &Tools) -> Result<(), String> {
     let directory = tempfile::tempdir().map_err(text)?;
     for (flags, problem) in [
         (&["--audit-log=audit.log"][..], None),

@@ -41,7 +41,7 @@ async fn is_listed_as_caller(
     .await
 }
 
-pub async fn gateway(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn gateway(tools: &Tools) -> Result<(), String> {
     let (server, log) = start(tools, &["--cors=http://good.example"]).await?;
     let token = enable_auth(tools, &server).await?;
     let ann = format!("Authorization: {token}\r\n");
@@ -78,7 +78,7 @@ pub async fn gateway(tools: &Tools) -> Result<(), String> {
     is_listed_as_caller(&server, async || call(&server, "kv/put", &ann, put.clone()).await).await
 }
 
-pub async fn locks(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn locks(tools: &Tools) -> Result<(), String> {
     let (mut server, log) = start(tools, &[]).await?;
     for id in [1, 2] {
         call(&server, "lease/grant", "", json!({"ID": id, "TTL": 600})).await?;
@@ -112,7 +112,7 @@ pub async fn locks(tools: &Tools) -> Result<(), String> {
     check(log.lines()?.len() == 8, "no lines for single steps", log.lines())
 }
 
-pub async fn console(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn console(tools: &Tools) -> Result<(), String> {
     let (server, log) = start(tools, &["--console-writes"]).await?;
     enable_auth(tools, &server).await?;
     let console = async |request: &str, login: &str, body: &str| {

@@ -22,7 +22,7 @@ use testkit::tools::Tools;
 use crate::cluster::kept_data::KeptData;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// Kills a follower with SIGKILL, and starts it again.
     KillFollower,
     /// Kills the leader with SIGKILL, and starts it again.
@@ -67,7 +67,7 @@ pub enum Fault {
     LostDisks,
 }
 
-pub const ALL_FAULTS: [Fault; 20] = [
+pub(crate) const ALL_FAULTS: [Fault; 20] = [
     Fault::KillFollower,
     Fault::KillLeader,
     Fault::LoseQuorum,
@@ -91,7 +91,7 @@ pub const ALL_FAULTS: [Fault; 20] = [
 ];
 
 /// One fault of each kind.
-pub const SOME_FAULTS: [Fault; 5] = [
+pub(crate) const SOME_FAULTS: [Fault; 5] = [
     Fault::KillLeader,
     Fault::FreezeFollower,
     Fault::IsolateLeader,
@@ -101,7 +101,7 @@ pub const SOME_FAULTS: [Fault; 5] = [
 
 /// The kind of network between members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NetworkKind {
+pub(crate) enum NetworkKind {
     /// See [`conformance::cluster::relays`].
     Relays,
     /// See [`conformance::cluster::namespaces`].
@@ -110,7 +110,7 @@ pub enum NetworkKind {
 
 impl NetworkKind {
     /// Whether the network supports a fault.
-    pub fn allow(self, fault: Fault) -> bool {
+    pub(crate) fn allow(self, fault: Fault) -> bool {
         match fault {
             Fault::UnplugFollower | Fault::UnplugLeader => self == NetworkKind::Namespaces,
             Fault::SlowFollower => self == NetworkKind::Relays,
@@ -138,7 +138,7 @@ const WRITES_DURING_FAULT: usize = 50;
 const WRITES_AFTER_FAULT: usize = 20;
 
 /// Flags for all members. Both servers have them.
-pub fn flags() -> Vec<String> {
+pub(crate) fn flags() -> Vec<String> {
     vec![
         format!("--snapshot-count={SNAPSHOT_COUNT}"),
         format!("--experimental-snapshot-catchup-entries={CATCH_UP_ENTRIES}"),
@@ -146,7 +146,7 @@ pub fn flags() -> Vec<String> {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Members {
+pub(crate) struct Members {
     /// The number of members that are Keelson's. The others are etcd's.
     pub ours: usize,
     /// Whether authentication is enabled.
@@ -154,7 +154,7 @@ pub struct Members {
 }
 
 /// Starts a cluster with a load, and injects `faults`.
-pub fn run(
+pub(crate) fn run(
     tools: &Tools,
     network: NetworkKind,
     members: Members,
@@ -204,7 +204,7 @@ async fn run_on(
 }
 
 /// All faults that the network supports, once per round, in random order.
-pub fn shuffled(network: NetworkKind, rounds: usize, seed: u64) -> Vec<Fault> {
+pub(crate) fn shuffled(network: NetworkKind, rounds: usize, seed: u64) -> Vec<Fault> {
     let mut random = StdRng::seed_from_u64(seed);
     let rounds = (0..rounds).flat_map(|_| {
         let mut round = ALL_FAULTS;

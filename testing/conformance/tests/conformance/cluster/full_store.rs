@@ -27,7 +27,7 @@ const VALUE_BYTES: usize = 100_000;
 const BLOCKED: &str = "alarm NOSPACE stays until this member is a tenth below its quota";
 
 /// Fills the store of three members, `binaries`, and empties it.
-pub async fn fill_and_empty(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
+pub(crate) async fn fill_and_empty(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
     let flags: Vec<_> = FLAGS.iter().map(|flag| (*flag).to_owned()).collect();
     let mut cluster = Cluster::start(Network::relayed()?, &binaries, &flags).await?;
     for (number, binary) in binaries.iter().enumerate() {
@@ -64,7 +64,7 @@ pub async fn fill_and_empty(tools: &Tools, binaries: [&Path; 3]) -> Result<(), S
 
 /// The data fits the quota only when it is compressed. Two members get all of it as a backlog: one at its
 /// start, and one after a partition.
-pub async fn fill_with_compressible_data(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn fill_with_compressible_data(tools: &Tools) -> Result<(), String> {
     // Each raft snapshot makes a member look for segments to compress.
     let flags = [FLAGS[0], "--snapshot-count=2"].map(str::to_owned);
     let mut cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path(); 5], &flags).await?;
@@ -115,7 +115,7 @@ pub async fn fill_with_compressible_data(tools: &Tools) -> Result<(), String> {
 }
 
 /// Fills and empties the stores of two of our members, while the third is down.
-pub async fn fill_and_empty_while_a_member_is_down(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn fill_and_empty_while_a_member_is_down(tools: &Tools) -> Result<(), String> {
     let flags: Vec<_> = FLAGS.into_iter().chain([CLEAR_DELAY]).map(str::to_owned).collect();
     let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
     cluster.move_leader(0).await?;

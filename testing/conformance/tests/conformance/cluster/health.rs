@@ -13,7 +13,7 @@ use testkit::{eventually, http};
 
 use super::slow_disk::AdjustableDisk;
 
-pub fn trials() -> Vec<Trial> {
+pub(crate) fn trials() -> Vec<Trial> {
     vec![
         Trial::new("restarted_member_serves_clients_only_when_it_has_caught_up", |tools| {
             trial::runtime()?.block_on(restart_lagging_member(tools))

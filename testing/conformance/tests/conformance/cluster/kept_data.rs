@@ -36,7 +36,7 @@ const READABLE: &str = "a";
 
 /// The expected data, except for the password of the reader.
 #[derive(Debug)]
-pub struct KeptData {
+pub(crate) struct KeptData {
     users: [String; 3],
     /// The number of times that the reader's password has changed.
     changes: usize,
@@ -44,7 +44,7 @@ pub struct KeptData {
 
 impl KeptData {
     /// Creates the data in a cluster without users.
-    pub async fn create(tools: &Tools, cluster: &Cluster) -> Result<Self, String> {
+    pub(crate) async fn create(tools: &Tools, cluster: &Cluster) -> Result<Self, String> {
         create_lease(cluster).await.map_err(|status| status.to_string())?;
         for words in user_commands() {
             let words: Vec<_> = words.split(' ').collect();
@@ -54,7 +54,12 @@ impl KeptData {
     }
 
     /// Checks that member `number` has all data, and that all members refuse unauthorized calls.
-    pub async fn check(&mut self, tools: &Tools, cluster: &Cluster, number: usize) -> Result<(), String> {
+    pub(crate) async fn check(
+        &mut self,
+        tools: &Tools,
+        cluster: &Cluster,
+        number: usize,
+    ) -> Result<(), String> {
         check_lease(cluster, number).await?;
         let users = users(tools, cluster, number).await?;
         if users != self.users {

@@ -12,7 +12,7 @@ use testkit::{eventually, http};
 
 /// A member is replaced at the same address, and starts with an empty directory. The first member that it asks
 /// lags, and only knows the member that was removed.
-pub async fn join_beside_lagging_member(binaries: [&Path; 5]) -> Result<(), String> {
+pub(crate) async fn join_beside_lagging_member(binaries: [&Path; 5]) -> Result<(), String> {
     const LAGGING: usize = 0;
     const REPLACED: usize = 4;
     let mut cluster = Cluster::start(Network::relayed()?, &binaries, &[]).await?;
@@ -40,7 +40,7 @@ pub async fn join_beside_lagging_member(binaries: [&Path; 5]) -> Result<(), Stri
 
 /// A leader of etcd's that was killed no longer knows that its last entry is committed, but its database
 /// contains it. Our member needs a snapshot, and the leader needs our member to commit anything.
-pub async fn receive_snapshot_from_replaying_leader(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn receive_snapshot_from_replaying_leader(tools: &Tools) -> Result<(), String> {
     const OURS: usize = 2;
     let binaries = [tools.reference.as_path(), &tools.reference, &tools.ours];
     let flags = ["--snapshot-count=5", "--experimental-snapshot-catchup-entries=5"].map(str::to_owned);
@@ -69,7 +69,7 @@ pub async fn receive_snapshot_from_replaying_leader(tools: &Tools) -> Result<(),
 }
 
 /// After a start, a member has only the data of the last entries. A follower that needs earlier ones gets a snapshot.
-pub async fn catch_up_from_restarted_leader(binaries: [&Path; 3]) -> Result<(), String> {
+pub(crate) async fn catch_up_from_restarted_leader(binaries: [&Path; 3]) -> Result<(), String> {
     const LAGGING: usize = 2;
     let mut cluster = Cluster::start(Network::relayed()?, &binaries, &[]).await?;
     cluster.stop(LAGGING).await?;

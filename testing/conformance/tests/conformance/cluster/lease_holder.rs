@@ -33,14 +33,14 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// The running client.
 #[derive(Debug)]
-pub struct LeaseHolder {
+pub(crate) struct LeaseHolder {
     stopping: watch::Sender<bool>,
     work: JoinHandle<Result<(), String>>,
 }
 
 impl LeaseHolder {
     /// Starts the client for a cluster with these members.
-    pub fn start(addresses: Vec<SocketAddr>) -> Self {
+    pub(crate) fn start(addresses: Vec<SocketAddr>) -> Self {
         let stopping = watch::Sender::new(false);
         let worker = Worker { addresses, turn: 0, user: load::user() };
         let work = tokio::spawn(worker.work(stopping.subscribe()));
@@ -48,7 +48,7 @@ impl LeaseHolder {
     }
 
     /// Stops the client. Returns an error if a lease has expired, or if its keys are left.
-    pub async fn finish(self) -> Result<(), String> {
+    pub(crate) async fn finish(self) -> Result<(), String> {
         self.stopping.send_replace(true);
         self.work.await.map_err(|error| error.to_string())?
     }

@@ -27,7 +27,7 @@ use crate::cluster::lease_holder::LeaseHolder;
 const WRITES_PER_STEP: usize = 100;
 
 /// Migrates a cluster with this number of members.
-pub async fn migrate_and_back(tools: &Tools, members: usize, seed: u64) -> Result<Report, String> {
+pub(crate) async fn migrate_and_back(tools: &Tools, members: usize, seed: u64) -> Result<Report, String> {
     let etcd_version = tools.reference_minor()?;
     let binaries = vec![&*tools.reference; members];
     let mut cluster = Cluster::start(Network::relayed()?, &binaries, &faults::flags()).await?;

@@ -29,7 +29,7 @@ const DELAY: Duration = Duration::from_millis(300);
 const SENDING_CHANGES: &str = "sending changes instead of a database";
 const SENDING_DATABASE: &str = "sending database snapshot";
 
-pub async fn send_to_ours(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn send_to_ours(tools: &Tools) -> Result<(), String> {
     let (mut cluster, stopped) = stop_until_compacted(tools.member_binaries(3), 1).await?;
     let sent_before = sent_bytes(&cluster, stopped).await?;
     cluster.delay(0, stopped, DELAY)?;
@@ -65,7 +65,7 @@ pub async fn send_to_ours(tools: &Tools) -> Result<(), String> {
 
 /// Adds a member that needs more than the log has. It serves no clients until it has everything, so the leader
 /// reports the progress.
-pub async fn send_to_new(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn send_to_new(tools: &Tools) -> Result<(), String> {
     let flags = FLAGS.map(str::to_owned);
     let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
     cluster.move_leader(0).await?;
@@ -108,7 +108,7 @@ pub async fn send_to_new(tools: &Tools) -> Result<(), String> {
 }
 
 /// A new member must not need more disk space or quota than the others have with compression.
-pub async fn send_compressed(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn send_compressed(tools: &Tools) -> Result<(), String> {
     const VALUES: usize = 200;
     const PODS: u64 = 30;
     let flags = FLAGS.map(str::to_owned);
@@ -131,7 +131,7 @@ pub async fn send_compressed(tools: &Tools) -> Result<(), String> {
     }
 }
 
-pub async fn send_to_etcd(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn send_to_etcd(tools: &Tools) -> Result<(), String> {
     let binaries = tools.member_binaries(2);
     let etcd = binaries.iter().position(|binary| *binary != tools.ours);
     let etcd = etcd.ok_or("all members are ours")?;

@@ -26,7 +26,7 @@ const TTL_SECS_MIN: i64 = 600;
 /// More than a stream has in progress at a time.
 const RENEWALS: i64 = 600;
 
-pub fn trials() -> [Trial; 3] {
+pub(crate) fn trials() -> [Trial; 3] {
     let across_leaders = |name, is_etcd| {
         let work =
             move |tools: &Tools| trial::runtime()?.block_on(renew_across_leaders(binaries(tools, is_etcd)));
@@ -42,7 +42,7 @@ pub fn trials() -> [Trial; 3] {
 }
 
 /// These depend on the speed of the machine, so the usual test run leaves them out.
-pub fn trials_with_distant_members() -> [Trial; 2] {
+pub(crate) fn trials_with_distant_members() -> [Trial; 2] {
     [
         ("many_short_leases_stay_alive_with_a_distant_leader", false),
         ("many_short_leases_stay_alive_with_a_distant_etcd_leader", true),

@@ -20,7 +20,7 @@ const DELAY_MS: u32 = 50;
 const HANDED_OVER: &str = "the disk of this member is slow; transferring the leadership";
 
 /// Slows down the disk of the leader among three members, `binaries`. The first one is ours.
-pub async fn hand_over(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
+pub(crate) async fn hand_over(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
     let slow = AdjustableDisk::new(tools)?;
     let binaries = [&*slow.binary, binaries[1], binaries[2]];
     let cluster = Cluster::start(Network::relayed()?, &binaries, &[]).await?;
@@ -68,14 +68,14 @@ async fn put(cluster: &Cluster, number: i64) -> Result<(), String> {
 }
 
 /// A command that starts our server as `etcd demo` does: it reads the delay of syncs from a pipe.
-pub struct AdjustableDisk {
+pub(crate) struct AdjustableDisk {
     pub binary: PathBuf,
     delays: File,
     _directory: TempDir,
 }
 
 impl AdjustableDisk {
-    pub fn new(tools: &Tools) -> Result<Self, String> {
+    pub(crate) fn new(tools: &Tools) -> Result<Self, String> {
         let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
         let (binary, pipe) = (directory.path().join("etcd"), directory.path().join("delays"));
         mknodat(CWD, &pipe, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).map_err(|error| error.to_string())?;
@@ -90,7 +90,7 @@ impl AdjustableDisk {
         })
     }
 
-    pub fn set_delay(&self, delay_ms: u32) -> Result<(), String> {
+    pub(crate) fn set_delay(&self, delay_ms: u32) -> Result<(), String> {
         writeln!(&self.delays, "{delay_ms}").map_err(|error| error.to_string())
     }
 }

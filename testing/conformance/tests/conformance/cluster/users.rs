@@ -21,7 +21,7 @@ use crate::cluster::faults;
 const ROOT: &str = "--user=root:pw";
 
 /// Starts a cluster with these binaries, and changes users at all members.
-pub async fn change_at_all_members(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
+pub(crate) async fn change_at_all_members(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
     let mut cluster = Cluster::start(Network::relayed()?, &binaries, &faults::flags()).await?;
     cluster.leader().await?;
     for number in 0..3 {
@@ -80,7 +80,7 @@ pub async fn change_at_all_members(tools: &Tools, binaries: [&Path; 3]) -> Resul
 /// Changes roles and restarts members while they take snapshots after a few entries. Then another member
 /// joins through a snapshot. All members must have the same users. (In etcd, permissions were not rebuilt
 /// after a snapshot, #14571, and the auth revision was saved separately from the applied index, #11651.)
-pub async fn change_during_snapshots(
+pub(crate) async fn change_during_snapshots(
     tools: &Tools,
     binary: &Path,
     snapshot_count: usize,

@@ -13,7 +13,7 @@ use testkit::tools::Tools;
 use super::local::LocalConsole;
 use super::{HTML, console, enable_auth, log_in, shows, url};
 
-pub fn on_a_member(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn on_a_member(tools: &Tools) -> Result<(), TrialError> {
     trial::runtime()?.block_on(async {
         let (browser, server) = (Browser::start().await?, start(tools).await?);
         browser.open(&format!("{}#keys", url(console(&server)))).await?;
@@ -22,7 +22,7 @@ pub fn on_a_member(tools: &Tools) -> Result<(), TrialError> {
     })
 }
 
-pub fn through_etcdctl(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn through_etcdctl(tools: &Tools) -> Result<(), TrialError> {
     trial::runtime()?.block_on(async {
         let (browser, server) = (Browser::start().await?, start(tools).await?);
         let local = LocalConsole::start(tools, server.address(), &["--user=root:rootpw"]).await?;

@@ -15,7 +15,7 @@ use testkit::tools::Tools;
 use super::{console, shows, url};
 
 /// A certificate that has ended, and a small disk in memory.
-pub fn certificate_and_disk(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn certificate_and_disk(tools: &Tools) -> Result<(), TrialError> {
     trial::runtime()?.block_on(async {
         let browser = Browser::start().await?;
         let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
@@ -52,7 +52,7 @@ pub fn certificate_and_disk(tools: &Tools) -> Result<(), TrialError> {
 }
 
 /// A second peer URL to which nothing listens.
-pub fn unreachable_address(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn unreachable_address(tools: &Tools) -> Result<(), TrialError> {
     trial::runtime()?.block_on(async {
         let browser = Browser::start().await?;
         let cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &[]).await?;

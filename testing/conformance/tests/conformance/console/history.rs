@@ -29,7 +29,7 @@ async fn expect_only_text(browser: &Browser) -> Result<(), String> {
     browser.wait_for("!document.querySelector('main img, dialog img')").await
 }
 
-pub fn diff_and_undo(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn diff_and_undo(tools: &Tools) -> Result<(), TrialError> {
     trial::runtime()?.block_on(async {
         let browser = Browser::start().await?;
         let server = Server::start(&tools.ours, &[]).await?;
@@ -90,7 +90,7 @@ pub fn diff_and_undo(tools: &Tools) -> Result<(), TrialError> {
 }
 
 /// The view reads what the cluster has compacted from its archive, with the times.
-pub fn from_the_archive(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn from_the_archive(tools: &Tools) -> Result<(), TrialError> {
     trial::runtime()?.block_on(async {
         let browser = Browser::start().await?;
         let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
@@ -128,7 +128,7 @@ pub fn from_the_archive(tools: &Tools) -> Result<(), TrialError> {
     })
 }
 
-pub fn guards(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn guards(tools: &Tools) -> Result<(), TrialError> {
     trial::runtime()?.block_on(async {
         let server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
         enable_auth(tools, &server).await?;
@@ -171,7 +171,7 @@ pub fn guards(tools: &Tools) -> Result<(), TrialError> {
 }
 
 /// The browser is eight hours ahead of etcdctl.
-pub fn time_zone(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn time_zone(tools: &Tools) -> Result<(), TrialError> {
     trial::runtime()?.block_on(async {
         let browser = Browser::start().await?;
         browser.set_time_zone("Asia/Taipei").await?;
@@ -202,7 +202,7 @@ pub fn time_zone(tools: &Tools) -> Result<(), TrialError> {
     })
 }
 
-pub fn namespace(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn namespace(tools: &Tools) -> Result<(), TrialError> {
     trial::runtime()?.block_on(async {
         let browser = Browser::start().await?;
         let server = Server::start(&tools.ours, &[]).await?;

@@ -20,13 +20,13 @@ use tokio::process::{Child, Command};
 use super::{click, console, enable_auth, shows, url};
 
 /// A running `etcdctl console`. It ends when this is dropped.
-pub struct LocalConsole {
+pub(crate) struct LocalConsole {
     _process: Child,
     pub url: String,
 }
 
 impl LocalConsole {
-    pub async fn start(tools: &Tools, endpoint: SocketAddr, flags: &[&str]) -> Result<Self, String> {
+    pub(crate) async fn start(tools: &Tools, endpoint: SocketAddr, flags: &[&str]) -> Result<Self, String> {
         let mut command = Command::new(tools.with_our_tools().etcdctl);
         command
             .args([&format!("--endpoints={endpoint}"), "console"])
@@ -49,13 +49,13 @@ impl LocalConsole {
     }
 
     /// Sends a request for a path below the page. Returns the status and the body as one text.
-    pub async fn request(&self, method: &str, name: &str) -> Result<String, String> {
+    pub(crate) async fn request(&self, method: &str, name: &str) -> Result<String, String> {
         let (address, path) = self.parts()?;
         send(address, method, &format!("{path}{name}"), "").await
     }
 
     /// Waits until the response for a path below the page contains a text.
-    pub async fn wait_for(&self, name: &str, text: &str) -> Result<(), String> {
+    pub(crate) async fn wait_for(&self, name: &str, text: &str) -> Result<(), String> {
         let has_text = async || {
             let response = self.request("GET", name).await?;
             response.contains(text).then_some(()).ok_or(response)
@@ -71,12 +71,12 @@ async fn send(address: SocketAddr, method: &str, path: &str, headers: &str) -> R
     Ok(format!("{} {}", response.status, String::from_utf8_lossy(&response.body)))
 }
 
-pub fn expect(text: &str, part: &str) -> Result<(), TrialError> {
+pub(crate) fn expect(text: &str, part: &str) -> Result<(), TrialError> {
     if text.contains(part) { Ok(()) } else { Err(format!("{text:?} lacks {part:?}").into()) }
 }
 
 /// As for Kubernetes: clients have certificates, and there are no users. Later the names in certificates become users.
-pub fn certificate(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn certificate(tools: &Tools) -> Result<(), TrialError> {
     trial::runtime()?.block_on(async {
         let browser = Browser::start().await?;
         let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
@@ -124,7 +124,7 @@ pub fn certificate(tools: &Tools) -> Result<(), TrialError> {
     })
 }
 
-pub fn permissions(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn permissions(tools: &Tools) -> Result<(), TrialError> {
     trial::runtime()?.block_on(async {
         let browser = Browser::start().await?;
         let server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
@@ -149,7 +149,7 @@ pub fn permissions(tools: &Tools) -> Result<(), TrialError> {
     })
 }
 
-pub fn other_callers(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn other_callers(tools: &Tools) -> Result<(), TrialError> {
     trial::runtime()?.block_on(async {
         let server = Server::start(&tools.ours, &[]).await?;
         let local = LocalConsole::start(tools, server.address(), &[]).await?;
@@ -189,7 +189,7 @@ pub fn other_callers(tools: &Tools) -> Result<(), TrialError> {
 }
 
 /// A migration: first one member runs Keelson, then only those in Go are left.
-pub fn members_in_go(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn members_in_go(tools: &Tools) -> Result<(), TrialError> {
     trial::runtime()?.block_on(async {
         let browser = Browser::start().await?;
         let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(1), &[]).await?;

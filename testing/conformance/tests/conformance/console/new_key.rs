@@ -9,7 +9,7 @@ use testkit::tools::Tools;
 use super::{click, console, enable_auth, log_in, shows, url};
 
 /// Creates a key without a pointer. An existing key is not overwritten.
-pub fn created_by_keyboard(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn created_by_keyboard(tools: &Tools) -> Result<(), TrialError> {
     trial::runtime()?.block_on(async {
         let browser = Browser::start().await?;
         let flags = ["--bcrypt-cost=4", "--console-writes"].map(str::to_owned);

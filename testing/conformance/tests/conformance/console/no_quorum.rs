@@ -46,7 +46,7 @@ async fn expect(server: &Server, path: &str, login: &str, text: &str) -> Result<
     }
 }
 
-pub fn details(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn details(tools: &Tools) -> Result<(), TrialError> {
     trial::runtime()?.block_on(async {
         let cluster = without_quorum(tools).await?;
         for path in ["/metrics", "/keelson/insight", "/console/state"] {
@@ -59,7 +59,7 @@ pub fn details(tools: &Tools) -> Result<(), TrialError> {
     })
 }
 
-pub fn login(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn login(tools: &Tools) -> Result<(), TrialError> {
     trial::runtime()?.block_on(async {
         let browser = Browser::start().await?;
         let mut cluster = without_quorum(tools).await?;

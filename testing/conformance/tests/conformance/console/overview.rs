@@ -12,7 +12,7 @@ use testkit::{eventually, http};
 use super::local::{LocalConsole, expect};
 use super::{click, console, has_role, shows, url};
 
-pub fn events(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn events(tools: &Tools) -> Result<(), TrialError> {
     trial::runtime()?.block_on(async {
         let browser = Browser::start().await?;
         let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &[]).await?;
@@ -68,7 +68,7 @@ const ALTER_STATE: &str = r#"
     };
     document.dispatchEvent(new Event("visibilitychange"));"#;
 
-pub fn peak_and_archive(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn peak_and_archive(tools: &Tools) -> Result<(), TrialError> {
     trial::runtime()?.block_on(async {
         let browser = Browser::start().await?;
         let server = Server::start(&tools.ours, &[]).await?;
@@ -88,7 +88,7 @@ pub fn peak_and_archive(tools: &Tools) -> Result<(), TrialError> {
     })
 }
 
-pub fn found(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn found(tools: &Tools) -> Result<(), TrialError> {
     trial::runtime()?.block_on(async {
         let server = Server::start(&tools.ours, &[]).await?;
         let response = http::request(console(&server), "GET", "/", "").await;

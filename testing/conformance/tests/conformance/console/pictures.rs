@@ -27,7 +27,7 @@ fn directory() -> Result<PathBuf, TrialError> {
     Ok(Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(directory))
 }
 
-pub fn of_the_overview(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn of_the_overview(tools: &Tools) -> Result<(), TrialError> {
     let directory = directory()?;
     trial::runtime()?.block_on(async {
         let browser = Browser::start().await?;
@@ -56,7 +56,7 @@ pub fn of_the_overview(tools: &Tools) -> Result<(), TrialError> {
     })
 }
 
-pub fn of_the_history(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn of_the_history(tools: &Tools) -> Result<(), TrialError> {
     let directory = directory()?;
     trial::runtime()?.block_on(async {
         let browser = Browser::start().await?;

@@ -38,7 +38,7 @@ async fn select(browser: &Browser, key: &str) -> Result<(), String> {
     browser.wait_for(&format!("document.querySelector('.detail h3')?.textContent === {key:?}")).await
 }
 
-pub fn many_changes(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn many_changes(tools: &Tools) -> Result<(), TrialError> {
     trial::runtime()?.block_on(async {
         let names: Vec<_> = (0..250).map(|number| format!("k{number:03}")).collect();
         let keys: Vec<_> = names.iter().map(|name| (name.as_str(), "doomed")).collect();
@@ -66,7 +66,7 @@ pub fn many_changes(tools: &Tools) -> Result<(), TrialError> {
     })
 }
 
-pub fn exact_json(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn exact_json(tools: &Tools) -> Result<(), TrialError> {
     trial::runtime()?.block_on(async {
         let stored = r#" {"id":9007199254740993,"id" : [1.10,1e400,-0,{ }],"2":"\u00e9 \"{,\\","1":[]}"#;
         let indented = r#"{
@@ -87,7 +87,7 @@ pub fn exact_json(tools: &Tools) -> Result<(), TrialError> {
     })
 }
 
-pub fn line_ends(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn line_ends(tools: &Tools) -> Result<(), TrialError> {
     trial::runtime()?.block_on(async {
         let edited = [
             ("crlf", "a\r\nb\r\n", "a\r\nb\r\nc\r\n"),
@@ -117,7 +117,7 @@ pub fn line_ends(tools: &Tools) -> Result<(), TrialError> {
     })
 }
 
-pub fn logout(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn logout(tools: &Tools) -> Result<(), TrialError> {
     trial::runtime()?.block_on(async {
         let (browser, server) =
             open(tools, &[("classified", "classified-value"), ("/classified/1", "")]).await?;

@@ -82,7 +82,7 @@ struct TestCluster {
 }
 
 /// Tests all programs.
-pub async fn check_clients(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn check_clients(tools: &Tools) -> Result<(), String> {
     let cluster = TestCluster::new(tools).await?;
     let our_etcdctl = tools.with_our_tools().etcdctl;
     for (number, binary) in [&tools.etcdctl, &our_etcdctl].into_iter().enumerate() {

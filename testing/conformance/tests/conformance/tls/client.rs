@@ -9,17 +9,17 @@ use tokio::net::TcpStream;
 
 /// A client that reads its certificates again for each connection.
 #[derive(Clone)]
-pub struct TlsClient(Client);
+pub(crate) struct TlsClient(Client);
 
 impl TlsClient {
-    pub fn new(settings: &Settings) -> Result<Self, String> {
+    pub(crate) fn new(settings: &Settings) -> Result<Self, String> {
         let client = Client::new(settings, NO_ALPN).map_err(|error| error.to_string())?;
         Ok(Self(client))
     }
 
     /// Requests `/version`, which all ports have. Returns the certificate of the server, in DER. In TLS 1.3,
     /// the client knows only after the response that the server has accepted it.
-    pub async fn request_version(&self, at: SocketAddr) -> io::Result<Vec<u8>> {
+    pub(crate) async fn request_version(&self, at: SocketAddr) -> io::Result<Vec<u8>> {
         let socket = TcpStream::connect(at).await?;
         let mut stream = self.0.connect(&at.ip().to_string(), socket).await?;
         let certificates =

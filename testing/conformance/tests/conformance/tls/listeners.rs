@@ -17,7 +17,7 @@ use testkit::tools::Tools;
 
 /// A port of the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Listener {
+pub(crate) enum Listener {
     /// `--listen-client-urls` without the next one: gRPC and HTTP.
     Client,
     /// `--listen-client-urls` together with `--listen-client-http-urls`: only gRPC.
@@ -43,7 +43,7 @@ const NONE: &[Listener] = &[];
 
 /// The configuration of the servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Variant {
+pub(crate) enum Variant {
     /// A certificate authority and a revocation list.
     Standard,
     /// Also lists of allowed names.
@@ -152,7 +152,7 @@ const DIFFERENCES: &[(&str, &[Listener], &str)] = &[
 const GRPC_ONLY: &str = "GHSA-3wh4: a port for gRPC alone does not look at the list of revocations";
 
 /// Starts servers with this configuration, and connects as each client.
-pub fn check(tools: &Tools, binary: &Path, variant: Variant) -> Result<(), TrialError> {
+pub(crate) fn check(tools: &Tools, binary: &Path, variant: Variant) -> Result<(), TrialError> {
     for tool in ["curl", "openssl"] {
         if Command::new(tool).arg("--help").stdout(Stdio::null()).stderr(Stdio::null()).status().is_err() {
             return Err(TrialError::Unsupported(format!("there is no {tool} here")));

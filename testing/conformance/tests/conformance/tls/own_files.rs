@@ -25,7 +25,7 @@ const PUTS: usize = 60;
 const VALUE_BYTES: usize = 1_200_000;
 
 /// Runs all operations that use files.
-pub fn check(tools: &Tools) -> Result<(), TrialError> {
+pub(crate) fn check(tools: &Tools) -> Result<(), TrialError> {
     runtime()?.block_on(async {
         let dir = tempfile::tempdir().map_err(text)?;
         let mut secret = Secret::new(dir.path())?;

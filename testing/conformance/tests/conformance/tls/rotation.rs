@@ -38,7 +38,7 @@ const WRITES: usize = 60;
 const REVOKED: u64 = 66;
 
 /// Replaces all files of a server while clients connect to its ports for clients and members.
-pub async fn check_server_rotation(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn check_server_rotation(tools: &Tools) -> Result<(), String> {
     let dir = tempfile::tempdir().map_err(text)?;
     let dir = dir.path();
     let (old, new) = (Authority::new("old")?, Authority::new("new")?);
@@ -265,7 +265,7 @@ impl Client {
 /// Replaces the certificates and the authority of three members while clients write. Each member has a
 /// certificate for servers and another one for clients. In each stage a member is killed, so that members
 /// connect again.
-pub async fn check_cluster_rotation(tools: &Tools, seed: u64) -> Result<(), String> {
+pub(crate) async fn check_cluster_rotation(tools: &Tools, seed: u64) -> Result<(), String> {
     let dir = tempfile::tempdir().map_err(text)?;
     let dir = dir.path();
     let (old, new) = (Authority::new("old")?, Authority::new("new")?);
@@ -378,7 +378,7 @@ const LINES_MAX: usize = 100 + CONCURRENT_HANDSHAKES;
 
 /// Clients connect without TLS to a port that requires it. Each failure is in the log, as a line or in the
 /// number of suppressed lines.
-pub async fn check_handshake_log(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn check_handshake_log(tools: &Tools) -> Result<(), String> {
     let dir = tempfile::tempdir().map_err(text)?;
     let authority = Authority::new("ours")?;
     write(&dir.path().join("ca.pem"), authority.pem())?;

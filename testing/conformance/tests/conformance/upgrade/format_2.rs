@@ -19,7 +19,7 @@ use super::{as_root, release_dir, sorted, text, unpack};
 const WITH_ARCHIVE: &str = "e0dc78a6";
 
 /// The data directory has all that the release has shown, also after this version has written to it.
-pub async fn check_data(tools: &Tools, commit: &str) -> Result<(), String> {
+pub(crate) async fn check_data(tools: &Tools, commit: &str) -> Result<(), String> {
     let (mut server, want) = (server_with(tools, commit)?, want(commit)?);
     for _ in 0..2 {
         server.launch().await?;
@@ -29,7 +29,7 @@ pub async fn check_data(tools: &Tools, commit: &str) -> Result<(), String> {
     Ok(())
 }
 
-pub async fn restore_archive(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn restore_archive(tools: &Tools) -> Result<(), String> {
     let (sample, want) = (server_with(tools, WITH_ARCHIVE)?, want(WITH_ARCHIVE)?);
     let restored = restore(tools, &sample, &[]).await?;
     expect_equal(&[digest(tools, &restored, &[]).await?], &want[..1])?;
@@ -41,7 +41,7 @@ pub async fn restore_archive(tools: &Tools) -> Result<(), String> {
 }
 
 /// The upgraded member extends the same history, and the archive has no gap.
-pub async fn continue_archive(tools: &Tools) -> Result<(), String> {
+pub(crate) async fn continue_archive(tools: &Tools) -> Result<(), String> {
     let mut server = server_with(tools, WITH_ARCHIVE)?;
     let [url, key] = archive_of(&server);
     // The sample gets older, and must not expire.

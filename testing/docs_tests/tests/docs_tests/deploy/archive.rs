@@ -10,7 +10,7 @@ use super::{Told, commands};
 const KEY_FILE: &str = "ETCD_ARCHIVE_KEY_FILE";
 const URL: &str = "file:///proc/self/cwd/archive";
 
-pub fn compose_archives(programs: &Programs) -> Told {
+pub(crate) fn compose_archives(programs: &Programs) -> Told {
     let mut file = yaml(&read("deploy/compose/docker-compose.yml")?)?;
     let addition = yaml(&read("deploy/compose/archive.yml")?)?;
     for (name, service) in addition["services"].as_object().ok_or("no services")? {
@@ -23,7 +23,7 @@ pub fn compose_archives(programs: &Programs) -> Told {
     fill_and_restore(programs, Member::of_compose(&file), "/run/secrets/archive-key")
 }
 
-pub fn pods_archive(programs: &Programs) -> Told {
+pub(crate) fn pods_archive(programs: &Programs) -> Told {
     let set = &documents(&read("deploy/kubernetes/statefulset.yaml")?)?[3];
     let pod = &set["spec"]["template"]["spec"];
     let find = |list: &Value, path: &str, wanted: &str| {

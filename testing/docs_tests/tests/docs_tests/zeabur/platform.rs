@@ -17,7 +17,7 @@ const DEFAULT_COMMAND: &str = "etcd";
 const REFERENCE_DEPTH_MAX: usize = 8;
 
 /// The services of one or more templates.
-pub struct Project {
+pub(crate) struct Project {
     services: Vec<Service>,
 }
 
@@ -30,13 +30,13 @@ struct Service {
     variables: BTreeMap<String, String>,
 }
 
-pub fn items(list: &Value) -> impl Iterator<Item = &Value> {
+pub(crate) fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
 impl Project {
     /// Deploys the templates. The user enters `answer` for each variable that they ask for.
-    pub fn new(templates: &[Value], answer: &str) -> Self {
+    pub(crate) fn new(templates: &[Value], answer: &str) -> Self {
         let mut services = Vec::new();
         for template in templates {
             for service in items(&template["spec"]["services"]) {
@@ -57,7 +57,7 @@ impl Project {
     }
 
     /// Sets a variable in all services, as a user does in the dashboard.
-    pub fn with_variable(mut self, name: &str, value: &str) -> Self {
+    pub(crate) fn with_variable(mut self, name: &str, value: &str) -> Self {
         for service in &mut self.services {
             service.variables.insert(name.to_owned(), value.to_owned());
         }
@@ -65,7 +65,7 @@ impl Project {
     }
 
     /// Sets the start command of all services. Each has its own name in place of `etcd1`, except in lists.
-    pub fn with_command(mut self, command: &str) -> Self {
+    pub(crate) fn with_command(mut self, command: &str) -> Self {
         for service in &mut self.services {
             let own = |word: &str| {
                 let name = if word.contains(',') { "etcd1" } else { &service.name };
@@ -77,7 +77,7 @@ impl Project {
     }
 
     /// The ports that are reachable from the Internet, as `service:port`.
-    pub fn forwarded_ports(&self) -> Vec<String> {
+    pub(crate) fn forwarded_ports(&self) -> Vec<String> {
         let of_service = |service: &Service| -> Vec<String> {
             let ports = service.forwarded_ports();
             ports.map(|port| format!("{}:{}", service.name, port["port"])).collect()
@@ -86,7 +86,7 @@ impl Project {
     }
 
     /// The instruction with this title, as the dashboard shows it.
-    pub fn instruction(&self, title: &str) -> Result<String, String> {
+    pub(crate) fn instruction(&self, title: &str) -> Result<String, String> {
         for service in &self.services {
             if let Some(found) = items(&service.spec["instructions"]).find(|found| found["title"] == title) {
                 return self.substitute(service, &text(&found["content"]), 0);
@@ -96,12 +96,12 @@ impl Project {
     }
 
     /// The beginning of a script that runs this project.
-    pub fn script(&self) -> Result<String, String> {
+    pub(crate) fn script(&self) -> Result<String, String> {
         Ok(include_str!("platform.sh").to_owned() + &self.settings()?)
     }
 
     /// The part of the script that describes the services. Repeating it changes their next containers.
-    pub fn settings(&self) -> Result<String, String> {
+    pub(crate) fn settings(&self) -> Result<String, String> {
         let mut script = String::new();
         for service in &self.services {
             let Service { name, address, .. } = service;
@@ -215,6 +215,6 @@ impl Service {
 }
 
 /// One word for the shell.
-pub fn quoted(word: &str) -> String {
+pub(crate) fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }

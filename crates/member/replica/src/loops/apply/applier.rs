@@ -39,7 +39,7 @@ pub(super) enum ApplyError {
 }
 
 /// The state machine, and everything that applying an entry needs.
-pub struct Applier {
+pub(crate) struct Applier {
     pub replica: Arc<Replica>,
     pub machine: Machine,
     /// Creates new revisions.

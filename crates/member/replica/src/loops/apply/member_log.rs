@@ -5,7 +5,7 @@ use state_machine::Membership;
 use tracing::info;
 use types::{ClusterId, MemberId};
 
-pub fn log_changes(cluster: ClusterId, local: MemberId, before: &Membership, now: &Membership) {
+pub(crate) fn log_changes(cluster: ClusterId, local: MemberId, before: &Membership, now: &Membership) {
     // The first membership after a start is not a change.
     if before.members().next().is_none() {
         return;

@@ -6,7 +6,7 @@ use tracing::info;
 
 use crate::shared_status::Replicated;
 
-pub fn log_change(before: &Replicated, now: &ClusterVersion) {
+pub(crate) fn log_change(before: &Replicated, now: &ClusterVersion) {
     let (old, new) = (before.versions.version(), now.version());
     match (old, new) {
         (None, Some(to)) => info!("cluster-version" = to.major_minor(), "set initial cluster version"),

@@ -15,7 +15,7 @@ use crate::queue::Queue;
 /// for a follower that is catching up.
 const AFTER_SNAPSHOT_BYTES: u64 = 512 << 20;
 
-pub struct ApplyQueue {
+pub(crate) struct ApplyQueue {
     queue: Arc<Queue<Committed>>,
     /// This is [`AFTER_SNAPSHOT_BYTES`], or less under a memory limit.
     allowance_max: usize,
@@ -24,18 +24,18 @@ pub struct ApplyQueue {
 }
 
 impl ApplyQueue {
-    pub fn new(queue: Arc<Queue<Committed>>, budget_bytes: u64) -> Self {
+    pub(crate) fn new(queue: Arc<Queue<Committed>>, budget_bytes: u64) -> Self {
         ApplyQueue { queue, allowance_max: AFTER_SNAPSHOT_BYTES.min(budget_bytes) as usize, allowance: 0 }
     }
 
     /// Queues a snapshot, without waking the apply loop.
-    pub fn push_snapshot(&mut self, snapshot: Snapshot) {
+    pub(crate) fn push_snapshot(&mut self, snapshot: Snapshot) {
         self.allowance = self.allowance_max;
         self.queue.push_unbounded_no_wake(Committed::Snapshot(snapshot));
     }
 
     /// Queues entries. It wakes the apply loop only if it has to wait for room in the queue.
-    pub fn push_entries(&mut self, entries: Vec<Entry>) {
+    pub(crate) fn push_entries(&mut self, entries: Vec<Entry>) {
         let entries = entries.into_iter();
         if self.allowance == 0 {
             self.queue.push_all_no_wake(entries.map(Committed::Entry));

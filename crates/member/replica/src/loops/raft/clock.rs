@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 /// Returns when the clock thread has to wake up next. If something else has woken it early, that is still
 /// `planned`. Otherwise it is one tick after `planned`, or one tick after `now` if even that has passed.
-pub fn next_wake_up(planned: Instant, now: Instant, tick: Duration) -> Instant {
+pub(crate) fn next_wake_up(planned: Instant, now: Instant, tick: Duration) -> Instant {
     match planned + tick {
         _ if now < planned => planned,
         next if now < next => next,

@@ -8,7 +8,7 @@ use raft_node::{Input, Proposal};
 use tokio::sync::oneshot;
 use types::{ErrorKind, Index, MemberId};
 
-pub enum Command {
+pub(crate) enum Command {
     /// Pass ticks to raft from now on. Before that, this member does not campaign.
     TakePart,
     /// All proposals of a round are passed to raft together.

@@ -8,7 +8,7 @@ use types::{Index, MemberId, Term};
 
 /// The last contradiction with each member.
 #[derive(Default)]
-pub struct Contradictions(HashMap<MemberId, Contradiction>);
+pub(crate) struct Contradictions(HashMap<MemberId, Contradiction>);
 
 #[derive(Clone, Copy)]
 struct Contradiction {
@@ -20,7 +20,7 @@ struct Contradiction {
 impl Contradictions {
     /// Records a refused message. Returns whether it is the first from this member in this term, because
     /// every heartbeat reveals a contradiction again.
-    pub fn record(&mut self, from: MemberId, term: Term, error: &StepError) -> bool {
+    pub(crate) fn record(&mut self, from: MemberId, term: Term, error: &StepError) -> bool {
         let missing = match error {
             StepError::BeyondLog { index, .. } => Some(*index),
             _ => None,
@@ -32,7 +32,7 @@ impl Contradictions {
     /// Whether the log of this leader still contradicts this member's, which is committed up to `committed`.
     /// A member that started from an older copy of its data serves again once the leader has sent it all
     /// entries that it lacked.
-    pub fn includes(&self, leader: MemberId, term: Term, committed: Index) -> bool {
+    pub(crate) fn includes(&self, leader: MemberId, term: Term, committed: Index) -> bool {
         let last = self.0.get(&leader).filter(|last| last.term == term);
         last.is_some_and(|last| last.missing.is_none_or(|missing| committed < missing))
     }

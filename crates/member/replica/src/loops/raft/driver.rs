@@ -34,7 +34,7 @@ use crate::shared_status::{RaftStatus, SharedStatus};
 const LATE_TICKS_MAX: u32 = 2;
 
 /// The receivers of a round's effects.
-pub struct Outputs {
+pub(crate) struct Outputs {
     pub log: Arc<Queue<LogWrite>>,
     pub committed: Arc<Queue<Committed>>,
     pub status: Arc<SharedStatus>,
@@ -46,7 +46,7 @@ pub struct Outputs {
 }
 
 /// The raft node, together with everything else that a round needs.
-pub struct Driver {
+pub(crate) struct Driver {
     node: RaftNode,
     outputs: Outputs,
     apply_queue: ApplyQueue,
@@ -77,7 +77,7 @@ pub struct Driver {
 
 impl Driver {
     /// Creates a raft node that continues from the log in `restored`.
-    pub fn new(
+    pub(crate) fn new(
         config: &Config,
         id: MemberId,
         restored: Restored,
@@ -137,13 +137,13 @@ impl Driver {
     }
 
     /// Whether an append is being synced.
-    pub fn is_syncing(&self) -> bool {
+    pub(crate) fn is_syncing(&self) -> bool {
         self.last_append > self.last_persisted
     }
 
     /// Passes all queued commands to the raft node, and carries out the effects. Returns whether there is
     /// something to apply.
-    pub fn run_round(&mut self, queue: &Queue<Command>, group_commit: &Mutex<GroupCommit>) -> bool {
+    pub(crate) fn run_round(&mut self, queue: &Queue<Command>, group_commit: &Mutex<GroupCommit>) -> bool {
         let mut commands = std::mem::take(&mut self.commands);
         queue.drain_now(&mut commands);
         let now = Instant::now();

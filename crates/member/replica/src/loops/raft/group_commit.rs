@@ -24,7 +24,7 @@ const WAIT_MAX: Duration = Duration::from_millis(3);
 const REPLICATED_WAIT_PER_PROPOSAL: Duration = Duration::from_micros(50);
 
 #[derive(Default)]
-pub struct GroupCommit {
+pub(crate) struct GroupCommit {
     /// Number of proposals that arrived for the appends that are being synced.
     last_group: usize,
     /// Number of proposals that have arrived since the appends that are being synced began.
@@ -43,7 +43,7 @@ struct Gathering {
 
 impl GroupCommit {
     /// Counts new proposals. Returns whether they wait for more.
-    pub fn add(&mut self, proposals: usize) -> bool {
+    pub(crate) fn add(&mut self, proposals: usize) -> bool {
         self.arrived += proposals;
         self.gathering.take_if(|gathering| {
             gathering.missing = gathering.missing.saturating_sub(proposals);
@@ -53,14 +53,14 @@ impl GroupCommit {
     }
 
     /// Records that entries were passed to the log.
-    pub fn appended(&mut self, is_replicated: bool) {
+    pub(crate) fn appended(&mut self, is_replicated: bool) {
         self.is_replicated = is_replicated;
         self.last_group += std::mem::take(&mut self.arrived);
     }
 
     /// Records that entries have become durable, and begins to gather if their group was large. A deadline
     /// that is already set is never postponed.
-    pub fn synced(&mut self, now: Instant) {
+    pub(crate) fn synced(&mut self, now: Instant) {
         let group = std::mem::take(&mut self.last_group);
         let missing = group.min(GROUP_MAX.saturating_sub(self.arrived));
         if group >= GROUP_MIN && missing > 0 {
@@ -75,12 +75,12 @@ impl GroupCommit {
     }
 
     /// Ends the gathering if its deadline has passed. Returns whether it goes on.
-    pub fn advance(&mut self, now: Instant) -> bool {
+    pub(crate) fn advance(&mut self, now: Instant) -> bool {
         self.gathering.take_if(|gathering| gathering.deadline <= now);
         self.gathering.is_some()
     }
 
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         self.gathering.map(|gathering| gathering.deadline)
     }
 }

@@ -7,7 +7,7 @@ use monitoring::{Grant, MemberStatus, Route};
 use proto::etcdserverpb::AlarmMember;
 use types::{ErrorKind, MemberId};
 
-pub struct HealthyMember;
+pub(crate) struct HealthyMember;
 
 #[tonic::async_trait]
 impl MemberStatus for HealthyMember {

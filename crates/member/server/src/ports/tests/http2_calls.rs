@@ -255,11 +255,11 @@ impl GrpcService for DirectServices {
     }
 }
 
-pub fn framed(message: &[u8]) -> Vec<u8> {
+pub(crate) fn framed(message: &[u8]) -> Vec<u8> {
     [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat()
 }
 
-pub struct Replies(pub GrpcRequestBody);
+pub(crate) struct Replies(pub GrpcRequestBody);
 
 fn send_message(connection: &mut http2::Connection, stream: http2::StreamId, message: &[u8]) -> usize {
     let framed = framed(message);
@@ -279,7 +279,7 @@ impl MessageStream for Replies {
     }
 }
 
-pub struct Endless;
+pub(crate) struct Endless;
 
 impl MessageStream for Endless {
     fn poll_send(

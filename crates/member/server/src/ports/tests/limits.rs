@@ -11,7 +11,7 @@ use super::*;
 const FRAME_LIMITS: FrameLimits = FrameLimits { burst: 100, per_sec: 0, ping_interval_min: None };
 
 /// Starts a server with all kinds of ports. Returns it with their addresses.
-pub fn every_port() -> (Server, [String; 4]) {
+pub(crate) fn every_port() -> (Server, [String; 4]) {
     every_port_with(|_| ())
 }
 
@@ -44,7 +44,7 @@ fn serve(server: &mut Server) -> [String; 4] {
 }
 
 /// gRPC services that read the whole request and then refuse it.
-pub struct ReadingServices;
+pub(crate) struct ReadingServices;
 
 impl GrpcService for ReadingServices {
     fn serve(&self, request: Request<GrpcRequestBody>) -> GrpcFuture {

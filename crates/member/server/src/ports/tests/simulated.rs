@@ -21,36 +21,36 @@ use tokio::io::{AsyncReadExt, DuplexStream, duplex};
 use super::http2_calls::{Endless, Replies, framed};
 use super::*;
 
-pub use super::slow_link::{MODEM, slow};
+pub(crate) use super::slow_link::{MODEM, slow};
 
-pub const MIB: usize = 1 << 20;
+pub(crate) const MIB: usize = 1 << 20;
 
-pub const HOUR: Duration = Duration::from_secs(3600);
+pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 
-pub const RANGE: &str = "/etcdserverpb.KV/Range";
-pub const PUT: &str = "/etcdserverpb.KV/Put";
+pub(crate) const RANGE: &str = "/etcdserverpb.KV/Range";
+pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
 /// Unlike `Put`, this is no direct call.
-pub const USER_ADD: &str = "/etcdserverpb.Auth/UserAdd";
-pub const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
-pub const WATCH: &str = "/etcdserverpb.Watch/Watch";
-pub const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
-pub const JSON_RANGE: &str = "/v3/kv/range";
-pub const JSON_PUT: &str = "/v3/kv/put";
+pub(crate) const USER_ADD: &str = "/etcdserverpb.Auth/UserAdd";
+pub(crate) const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
+pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
+pub(crate) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+pub(crate) const JSON_RANGE: &str = "/v3/kv/range";
+pub(crate) const JSON_PUT: &str = "/v3/kv/put";
 
 /// The protocols that a port serves.
 #[derive(Clone, Copy, Debug)]
-pub enum PortKind {
+pub(crate) enum PortKind {
     /// gRPC, the gateway and HTTP endpoints.
     Grpc,
     /// The gateway and HTTP endpoints.
     HttpOnly,
 }
 
-pub fn connect(port: PortKind) -> DuplexStream {
+pub(crate) fn connect(port: PortKind) -> DuplexStream {
     connect_as(port, Client::default())
 }
 
-pub fn connect_with_certificate(port: PortKind) -> DuplexStream {
+pub(crate) fn connect_with_certificate(port: PortKind) -> DuplexStream {
     let client = Client { may_stay_unused: true, ..Client::default() };
     connect_as(port, client)
 }
@@ -77,20 +77,20 @@ fn connect_as(port: PortKind, client: Client) -> DuplexStream {
 }
 
 /// The flow-control windows of a client, for each stream and for the connection.
-pub type Windows = (u32, u32);
+pub(crate) type Windows = (u32, u32);
 
 /// The initial state of every connection.
-pub const SMALL_WINDOWS: Windows = (65_535, 65_535);
+pub(crate) const SMALL_WINDOWS: Windows = (65_535, 65_535);
 /// As with a proxy that does not let one stream block the others.
-pub const SHARED_WINDOWS: Windows = (65_535, 1 << 30);
+pub(crate) const SHARED_WINDOWS: Windows = (65_535, 1 << 30);
 /// As with Go's net/http.
-pub const LARGE_WINDOWS: Windows = (4 << 20, 1 << 30);
+pub(crate) const LARGE_WINDOWS: Windows = (4 << 20, 1 << 30);
 
 #[derive(Clone)]
-pub struct Http2Client(SendRequest<Bytes>);
+pub(crate) struct Http2Client(SendRequest<Bytes>);
 
 impl Http2Client {
-    pub async fn new(socket: DuplexStream, (stream, connection): Windows) -> Self {
+    pub(crate) async fn new(socket: DuplexStream, (stream, connection): Windows) -> Self {
         let mut builder = h2::client::Builder::new();
         builder.initial_window_size(stream).initial_connection_window_size(connection);
         let (client, connection) = builder.handshake(socket).await.unwrap();
@@ -99,7 +99,7 @@ impl Http2Client {
     }
 
     /// Sends the head of a request.
-    pub async fn begin(&self, path: &str, token: &str) -> (ResponseFuture, SendStream<Bytes>) {
+    pub(crate) async fn begin(&self, path: &str, token: &str) -> (ResponseFuture, SendStream<Bytes>) {
         let is_json = is_gateway_path(path);
         let request = Request::post(format!("http://h{path}"))
             .header("content-type", if is_json { "application/json" } else { "application/grpc" })
@@ -109,7 +109,7 @@ impl Http2Client {
     }
 
     /// Sends a request of about this size, and waits for the head of its response.
-    pub async fn request(&self, path: &str, bytes: usize) -> RecvStream {
+    pub(crate) async fn request(&self, path: &str, bytes: usize) -> RecvStream {
         let (response, mut body) = self.begin(path, "").await;
         body.send_data(request_body(path, bytes).into(), true).unwrap();
         let response = response.await.expect(path);
@@ -118,17 +118,17 @@ impl Http2Client {
     }
 
     /// Makes a whole call. Returns the size of the response.
-    pub async fn call(&self, path: &str, bytes: usize) -> usize {
+    pub(crate) async fn call(&self, path: &str, bytes: usize) -> usize {
         read(self.request(path, bytes).await).await.expect(path)
     }
 }
 
-pub fn request_body(path: &str, bytes: usize) -> Vec<u8> {
+pub(crate) fn request_body(path: &str, bytes: usize) -> Vec<u8> {
     if is_gateway_path(path) { format!("{{{}}}", " ".repeat(bytes)).into() } else { framed(&vec![0; bytes]) }
 }
 
 /// Reads a response to its end, and returns its size.
-pub async fn read(mut body: RecvStream) -> Result<usize, h2::Error> {
+pub(crate) async fn read(mut body: RecvStream) -> Result<usize, h2::Error> {
     let mut size = 0;
     while let Some(data) = body.data().await.transpose()? {
         size += data.len();
@@ -138,12 +138,12 @@ pub async fn read(mut body: RecvStream) -> Result<usize, h2::Error> {
 }
 
 /// The head of an HTTP/1 request with a body of this size, after which the connection ends.
-pub fn http1_post(path: &str, bytes: usize) -> String {
+pub(crate) fn http1_post(path: &str, bytes: usize) -> String {
     format!("POST {path} HTTP/1.1\r\nhost: h\r\nconnection: close\r\ncontent-length: {bytes}\r\n\r\n")
 }
 
 /// Reads until the server closes the connection.
-pub async fn read_until_closed(mut socket: DuplexStream) -> String {
+pub(crate) async fn read_until_closed(mut socket: DuplexStream) -> String {
     let mut all = Vec::new();
     let closed = tokio::time::timeout(HOUR, socket.read_to_end(&mut all)).await;
     closed.expect("the connection stays open").unwrap();

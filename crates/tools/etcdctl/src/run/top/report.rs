@@ -48,7 +48,7 @@ pub enum Sort {
 }
 
 impl Sort {
-    pub const ALL: [Sort; 4] = [Sort::Rate, Sort::Size, Sort::Latency, Sort::Name];
+    const ALL: [Sort; 4] = [Sort::Rate, Sort::Size, Sort::Latency, Sort::Name];
 
     pub fn name(self) -> &'static str {
         match self {

@@ -45,7 +45,7 @@ struct Table {
 const ROWS_MAX: usize = 20;
 
 impl Panel {
-    pub const ALL: [Panel; 4] = [Panel::Requests, Panel::Prefixes, Panel::Callers, Panel::Slow];
+    const ALL: [Panel; 4] = [Panel::Requests, Panel::Prefixes, Panel::Callers, Panel::Slow];
 
     /// Returns the next panel in the cycle. After the last one comes `None`, which shows all tables.
     pub fn next(panel: Option<Self>) -> Option<Self> {
