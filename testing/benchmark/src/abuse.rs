@@ -35,7 +35,8 @@ use crate::report::percentile;
 
 #[derive(Args, Clone)]
 pub(crate) struct Plan {
-    /// Seconds for each abuse. With fewer than 12 the server has no time to close those who are silent for 10.
+    /// Seconds for each abuse. With fewer than 12 the server has no time to close those who are silent
+    /// for 10.
     #[arg(long, default_value_t = 12)]
     seconds: u64,
     /// Writes per second of the client that is to be undisturbed.

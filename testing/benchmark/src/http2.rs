@@ -78,8 +78,8 @@ impl Connection {
         self.send(&call).await
     }
 
-    /// Receives a frame. Returns its type, its flags and its payload. If the caller stops waiting, the next call
-    /// continues.
+    /// Receives a frame. Returns its type, its flags and its payload. If the caller stops waiting, the next
+    /// call continues.
     pub(crate) async fn next(&mut self) -> io::Result<(u8, u8, Bytes)> {
         const HEAD_BYTES: usize = 9;
         loop {

@@ -47,9 +47,9 @@ pub(crate) async fn run(endpoint: &str, pid: Option<u32>, plan: Plan) -> Result<
         let mut connection = connect(address, number).await?;
         let request = RangeRequest { key: "idle".into(), ..Default::default() };
         connection.call(RANGE, &request).await?;
-        while !matches!(connection.next().await?, (http2::HEADERS, flags, _) if flags & http2::END_STREAM != 0)
-        {
-        }
+        while !matches!(connection.next().await?, (http2::HEADERS, flags, _)
+            if flags & http2::END_STREAM != 0)
+        {}
         connections.push(connection);
     }
     let connected = resident().await;

@@ -58,7 +58,8 @@ struct Target {
     /// Callers, spread over the connections; each has one request under way.
     #[arg(long, default_value_t = 1, global = true)]
     clients: usize,
-    /// Send each put, transaction or range on the next connection, as etcd's client does, instead of the caller's.
+    /// Send each put, transaction or range on the next connection, as etcd's client does, instead of the
+    /// caller's.
     #[arg(long, global = true)]
     round_robin: bool,
     /// Processes whose CPU time and memory are summed; found by the first endpoint's port if left out.
@@ -67,7 +68,8 @@ struct Target {
     /// Report the CPU time and memory of the servers behind all endpoints, not only the first one's.
     #[arg(long, global = true)]
     all_servers: bool,
-    /// Report the servers' sleeps, and the TCP segments and connections of this network namespace, per operation.
+    /// Report the servers' sleeps, and the TCP segments and connections of this network namespace, per
+    /// operation.
     #[arg(long, global = true)]
     counts: bool,
     /// The servers' --listen-metrics-urls, as http://HOST:PORT. Adds their syncs to the counts.

@@ -31,8 +31,8 @@ pub struct Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // Both fail only if the driver has ended already. It is the leader of a process group, to which the browser
-        // belongs.
+        // Both fail only if the driver has ended already. It is the leader of a process group, to which the
+        // browser belongs.
         if let Some(pid) = rustix::process::Pid::from_raw(self.driver.id() as i32) {
             let _ = rustix::process::kill_process_group(pid, rustix::process::Signal::KILL);
         }
@@ -40,7 +40,8 @@ impl Drop for Browser {
     }
 }
 
-/// Reads the driver's output until it listens. The rest is discarded, because a closed pipe could end the driver.
+/// Reads the driver's output until it listens. The rest is discarded, because a closed pipe could end the
+/// driver.
 fn wait_until_started(output: ChildStdout) -> Result<(), String> {
     let mut output = BufReader::new(output);
     let mut text = String::new();

@@ -16,20 +16,20 @@
 //! * Our server has to respond in the same way. A response is compared with every field of every message, or
 //!   with the gRPC code and its text. Only values that differ between runs are masked: IDs, raft terms and
 //!   indexes, sizes and times (see [`script::responses`]).
-//! * Where we differ on purpose, the step has a tag that names an entry of [`script::differences`], which says
-//!   what to expect instead. An entry that makes no difference any more fails.
+//! * Where we differ on purpose, the step has a tag that names an entry of [`script::differences`], which
+//!   says what to expect instead. An entry that makes no difference any more fails.
 //!
 //! Our server is compared with the recordings, so most trials need no other binary. Trials that run the real
-//! etcd count as ignored, unless `cargo xtask compare` runs them: with the etcd 3.5, 3.6 or 3.7 in the directory
-//! `KEELSON_REFERENCE`, or else with Debian's 3.5.30. A trial that this machine or that version does not support
-//! counts as ignored as well, and gives the reason.
+//! etcd count as ignored, unless `cargo xtask compare` runs them: with the etcd 3.5, 3.6 or 3.7 in the
+//! directory `KEELSON_REFERENCE`, or else with Debian's 3.5.30. A trial that this machine or that version
+//! does not support counts as ignored as well, and gives the reason.
 //!
 //! ```text
 //! cargo test -p conformance -- scripts::range_             our server, and the scripts about ranges
 //! cargo xtask reference                                   fetches the real etcd, once
 //! cargo test -p conformance -- --include-ignored          all trials
 //! UPDATE=1 cargo test -p conformance -- --ignored "as recorded"    records the responses of etcd 3.7.1
-//! KEELSON_ETCD=$PWD/target/reference/etcd cargo test -p conformance    tests the test code: compares etcd with itself
+//! KEELSON_ETCD=$PWD/target/reference/etcd cargo test -p conformance    compares etcd with itself
 //! ```
 
 pub mod browser;

@@ -5,16 +5,16 @@
 //! with a new value, until it succeeds. The client fails only if this takes longer than
 //! [`OPERATION_TIMEOUT`].
 //!
-//! One more client writes as Go's `clientv3` does. Its deadline is later than the server's request timeout, and it
-//! sends the same write again after the errors that `clientv3` repeats. No write may take effect twice, nor after
-//! an error that rules that out.
+//! One more client writes as Go's `clientv3` does. Its deadline is later than the server's request timeout,
+//! and it sends the same write again after the errors that `clientv3` repeats. No write may take effect
+//! twice, nor after an error that rules that out.
 //!
 //! If the cluster has authentication enabled, clients and watchers log in as [`USER`], each with its own
 //! token.
 //!
 //! Watchers follow these keys from the first revision. When a stream ends, its watcher continues at another
-//! member, after the revision in the last header. In the end, all watchers must have seen every revision once and in order.
-//! The calls of the clients are checked against this history.
+//! member, after the revision in the last header. In the end, all watchers must have seen every revision once
+//! and in order. The calls of the clients are checked against this history.
 
 use std::collections::{BTreeMap, HashMap};
 use std::error::Error;

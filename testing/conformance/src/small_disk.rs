@@ -37,8 +37,8 @@ impl SmallDisks {
     /// Makes a command that starts a binary with an empty disk, and with further flags.
     pub fn command(&mut self, binary: &Path, flags: &str) -> Result<PathBuf, TrialError> {
         let script = format!(
-            "exec unshare --user --map-root-user --mount sh -c \
-             'mount -t tmpfs -o size=512m none \"{}\" && exec \"$0\" \"$@\"' \"${{BINARY:-{}}}\" \"$@\" {flags}",
+            "exec unshare --user --map-root-user --mount sh -c 'mount -t tmpfs -o size=512m none \"{}\" && \
+             exec \"$0\" \"$@\"' \"${{BINARY:-{}}}\" \"$@\" {flags}",
             self.mount_point().display(),
             binary.display(),
         );

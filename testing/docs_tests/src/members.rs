@@ -69,8 +69,8 @@ impl Member {
         Self { host: host.to_owned(), env, command: vec!["etcd".to_owned()] }
     }
 
-    /// The line of a shell that starts it in the background. On a machine that all members share, every address is the
-    /// member's own, and so is every folder.
+    /// The line of a shell that starts it in the background. On a machine that all members share, every
+    /// address is the member's own, and so is every folder.
     pub fn start(&self) -> String {
         let own = |text: &str| match address(&self.host) {
             Some(address) => text.replace("0.0.0.0", address),

@@ -1,5 +1,6 @@
-//! Checks whether the machine has what a test needs. If not, the test counts as ignored and gives the reason. With
-//! `KEELSON_DEPLOY=all`, which `cargo xtask deploy` sets after it has installed everything, the test fails instead.
+//! Checks whether the machine has what a test needs. If not, the test counts as ignored and gives the reason.
+//! With `KEELSON_DEPLOY=all`, which `cargo xtask deploy` sets after it has installed everything, the test
+//! fails instead.
 
 use std::env;
 

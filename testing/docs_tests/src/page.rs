@@ -10,12 +10,12 @@
 //! | `sh,fails` | to its end; it must fail |
 //! | `sh,elsewhere` | not in tests, because it needs one of [`ELSEWHERE`] |
 //!
-//! A block of `text` directly after a block is its expected output. `…` stands for any text on a line, and on a line
-//! of its own for any lines. It may leave out standard error. Blocks of other languages are not run; `console` shows a
-//! session.
+//! A block of `text` directly after a block is its expected output. `…` stands for any text on a line, and on
+//! a line of its own for any lines. It may leave out standard error. Blocks of other languages are not run;
+//! `console` shows a session.
 //!
-//! A comment that begins with the line `<!-- test` has commands that readers don't see. They prepare a situation, or do
-//! what the text asks for on other machines. `prelude.sh` has functions for them.
+//! A comment that begins with the line `<!-- test` has commands that readers don't see. They prepare a
+//! situation, or do what the text asks for on other machines. `prelude.sh` has functions for them.
 
 use std::fmt::Write;
 
@@ -68,8 +68,8 @@ impl Block {
         joined.lines().filter(|line| line.starts_with("etcd ") || *line == "etcd").count()
     }
 
-    /// Compares the expected output with standard output, alone or with standard error before or after it. Log lines
-    /// don't count.
+    /// Compares the expected output with standard output, alone or with standard error before or after it.
+    /// Log lines don't count.
     pub fn check(&self, output: &str, errors: &str) -> Result<(), String> {
         let Some(expected) = &self.output else {
             return Ok(());
@@ -163,7 +163,8 @@ mod tests {
 
     #[test]
     fn blocks_are_found_with_their_kind_and_what_they_print() {
-        let page = "A\n\n```sh\necho a\n```\n\n```text\na\n```\n\nB\n\n```sh,server\netcd \\\n  --name=x\netcd\n```\n\nC\n\n```text\nnot its output\n```\n";
+        let page = "A\n\n```sh\necho a\n```\n\n```text\na\n```\n\nB\n\n```sh,server\netcd \\\n  --name=x\n\
+                    etcd\n```\n\nC\n\n```text\nnot its output\n```\n";
         let blocks = blocks(page).unwrap();
         assert_eq!(blocks.len(), 2);
         assert_eq!((blocks[0].line, blocks[0].kind), (3, Kind::Run));

@@ -12,8 +12,8 @@ pub struct Programs {
 }
 
 impl Programs {
-    /// Our own programs, under the names a reader types, and etcd's with `go-` in front where they are there: pages about
-    /// coming from etcd and going back name them so. `KEELSON_ETCD` names another build of ours.
+    /// Our own programs, under the names a reader types, and etcd's with `go-` in front where they are there:
+    /// pages about coming from etcd and going back name them so. `KEELSON_ETCD` names another build of ours.
     pub fn find() -> Result<Self, String> {
         let ours = match std::env::var_os("KEELSON_ETCD") {
             Some(server) => Path::new(&server).with_file_name(""),

@@ -1,8 +1,8 @@
 //! Runs a script in namespaces of its own for users, processes, mounts and network.
 //!
-//! Inside, the script is root, the loopback interface is the only network and all its ports are free, `/etc/hosts` has
-//! the names that the test needs, and all processes end with the script. This needs `unshare` and a kernel that lets
-//! users create namespaces.
+//! Inside, the script is root, the loopback interface is the only network and all its ports are free,
+//! `/etc/hosts` has the names that the test needs, and all processes end with the script. This needs
+//! `unshare` and a kernel that lets users create namespaces.
 
 use std::fmt::Write;
 use std::fs;
@@ -113,7 +113,8 @@ fn script(prelude: &str, blocks: &[Block]) -> String {
             // Bash ignores `set -e` in the condition of a loop, so the block runs in the background.
             Kind::Retried => write!(
                 script,
-                "while true; do\n{redirect}\n(\n{commands}\n) &\nif wait $!; then break; fi\nsleep 0.2\ndone\n"
+                "while true; do\n{redirect}\n(\n{commands}\n) &\nif wait $!; then break; fi\nsleep 0.2\n\
+                 done\n"
             ),
             Kind::Server => write!(
                 script,

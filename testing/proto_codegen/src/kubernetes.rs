@@ -1,6 +1,8 @@
-//! Generates the descriptors of crate `kube_object` from the Go modules of Kubernetes: `cargo xtask proto kubernetes`.
+//! Generates the descriptors of crate `kube_object` from the Go modules of Kubernetes:
+//! `cargo xtask proto kubernetes`.
 //!
-//! The .proto files do not say what a field is called in JSON, or when it is left out. The tags of the Go structs do.
+//! The .proto files do not say what a field is called in JSON, or when it is left out. The tags of the Go
+//! structs do.
 
 use std::collections::HashMap;
 use std::error::Error;
@@ -76,7 +78,8 @@ fn json_names(package: &Path) -> Result<HashMap<(String, i32), String>, Box<dyn 
     Ok(names)
 }
 
-/// Reads a line such as ``Replicas *int32 `json:"replicas,omitempty" protobuf:"varint,1,opt,name=replicas"` ``.
+/// Reads a line such as ``Replicas *int32 `json:"replicas,omitempty"
+/// protobuf:"varint,1,opt,name=replicas"` ``.
 fn json_name(line: &str) -> Option<(i32, String)> {
     let (declaration, tags) = line.split_once('`')?;
     let number = quoted_after(tags, "protobuf:")?.split(',').nth(1)?.parse().ok()?;

@@ -144,7 +144,8 @@ fn unary_method(code: &str) -> Option<String> {
     let limits = "accept_compression_encodings, send_compression_encodings, max_decoding_message_size, \
                   max_encoding_message_size";
     Some(format!(
-        "{before}let method = crate::unary::AnyMethod::new({method});\n{INDENT}crate::unary::serve(method, req, {limits})"
+        "{before}let method = crate::unary::AnyMethod::new({method});\n{INDENT}crate::unary::serve(method, \
+         req, {limits})"
     ))
 }
 

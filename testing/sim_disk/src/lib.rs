@@ -1,10 +1,10 @@
 //! A disk in memory that can lose power.
 //!
 //! A real disk mostly keeps data that was never synced, so tests on it do not find a missing fsync.
-//! [`SimDisk`] guarantees only what the documentation of [`disk`] says. For each file it stores the bytes that a
-//! running process sees, the bytes that are durable, and the changes between the two, sector by sector. It
-//! does the same for names. [`SimDisk::after_crash`] returns the disk that a machine finds when the power is
-//! back. [`Keep`] says which of the changes survive:
+//! [`SimDisk`] guarantees only what the documentation of [`disk`] says. For each file it stores the bytes
+//! that a running process sees, the bytes that are durable, and the changes between the two, sector by
+//! sector. It does the same for names. [`SimDisk::after_crash`] returns the disk that a machine finds when
+//! the power is back. [`Keep`] says which of the changes survive:
 //!
 //! ```
 //! use disk::{Disk, File};

@@ -1,4 +1,5 @@
-//! Bits that flip on the disks of a minority, and the repair from other members. Only the requests are simulated.
+//! Bits that flip on the disks of a minority, and the repair from other members. Only the requests are
+//! simulated.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,7 +18,8 @@ use crate::process::{Data, Process, ProcessError, data_dir, failed, state_option
 use crate::transfer;
 
 impl Cluster {
-    /// Whether the damaged hosts and these further ones are a minority of the voters that stay, less `removed`.
+    /// Whether the damaged hosts and these further ones are a minority of the voters that stay, less
+    /// `removed`.
     pub(crate) fn is_minority(&self, further: &[u64], removed: usize) -> bool {
         let voters = self.log.conf().voters.clone();
         let staying = voters.iter().filter(|voter| !self.leaving.contains(voter)).count();
@@ -178,7 +180,8 @@ fn respond(donor: &Process, request: Bytes) -> Option<Bytes> {
     source.respond(recipient.position, message).ok()
 }
 
-/// Whether all changes in a store can be read and hashed. Hashing also reads dead records. Both mark the damaged segments.
+/// Whether all changes in a store can be read and hashed. Hashing also reads dead records. Both mark the
+/// damaged segments.
 pub(crate) fn is_intact(Data { store, mvcc, .. }: &Data) -> bool {
     let is_readable = |state: store::Snapshot| state.changes().all(|change| change.is_ok());
     store.snapshot().is_ok_and(is_readable) && mvcc.hash_kv(0).is_ok() && !store.has_known_damage()

@@ -13,9 +13,9 @@
 //! ```
 //!
 //! The production code runs behind its usual interfaces: [`raft_node`] with inputs and effects, [`data_dir`],
-//! [`wal`] and [`store`] on a [`sim_disk::SimDisk`], [`state_machine`] and [`mvcc`] in the apply loop, [`watch`] after it,
-//! and [`state_transfer`] and [`snapshot_db`] for snapshots that are sent to a follower. Only the threads,
-//! queues and sockets of the server are replaced.
+//! [`wal`] and [`store`] on a [`sim_disk::SimDisk`], [`state_machine`] and [`mvcc`] in the apply loop,
+//! [`watch`] after it, and [`state_transfer`] and [`snapshot_db`] for snapshots that are sent to a follower.
+//! Only the threads, queues and sockets of the server are replaced.
 //!
 //! The checkers ([`check`]) share no code with what they check. They check every step, and compare all data
 //! whenever the cluster has recovered from its faults.

@@ -144,7 +144,8 @@ pub struct Plan {
     pub part_bytes: usize,
     /// Longest time that a snapshot takes to arrive.
     pub transfer_us: u64,
-    /// Members make backups, one after the other, and read a part in one of this many steps of their maintenance.
+    /// Members make backups, one after the other, and read a part in one of this many steps of their
+    /// maintenance.
     pub backup_slowness: Option<u64>,
     /// Length of the name of a first member. Long ones make the tables larger than a segment.
     pub name_bytes: usize,

@@ -51,7 +51,8 @@ pub(crate) const LEARNERS_MAX: usize = 2;
 pub(crate) enum ProcessError {
     /// The server would replace its store by the state of another member.
     UnusableStore(String),
-    /// A received state was damaged before its installation. The server stops, and its next start fetches a store.
+    /// A received state was damaged before its installation. The server stops, and its next start fetches a
+    /// store.
     DamagedTransfer(String),
     Other(String),
 }

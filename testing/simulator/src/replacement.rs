@@ -34,8 +34,8 @@ impl Cluster {
         let staying = conf.voters.iter().filter(is_to_stay).count();
         // A learner may become a voter before the loss is noticed.
         let stays_learner = conf.learners.contains(&id) && !self.promoted.contains(&id);
-        // The leader may be the only one to know that the newest configuration is committed. For the others, the
-        // cluster still has the voters before it, which may need this one.
+        // The leader may be the only one to know that the newest configuration is committed. For the others,
+        // the cluster still has the voters before it, which may need this one.
         let knows_conf = |voter: &&u64| {
             let process = self.hosts[*voter].process.as_ref();
             **voter != id && process.is_some_and(|process| process.node.conf_state().voters == conf.voters)
@@ -95,8 +95,8 @@ impl Cluster {
         // This member may lag, so the observation may be outdated.
         let at = self.rng.pick(&running);
         let membership = self.hosts[&at].process.as_ref().map(|process| process.data.machine.membership());
-        // One that does not know the lost member yet would add the new one first. On a real server, both have the same
-        // peer URLs, so that is refused.
+        // One that does not know the lost member yet would add the new one first. On a real server, both have
+        // the same peer URLs, so that is refused.
         let lost = replacement.lost;
         if !membership.is_some_and(|it| it.is_removed(lost) || it.members().any(|member| member.id == lost)) {
             return;

@@ -111,7 +111,8 @@ impl Cluster {
         self.propose(process, &request, action == AlarmAction::Deactivate);
     }
 
-    /// If an alarm is active, deletes all keys and their history, and waits until the leader clears the alarm.
+    /// If an alarm is active, deletes all keys and their history, and waits until the leader clears the
+    /// alarm.
     pub(crate) fn empty_full_stores(&mut self) {
         let deadline = self.now + 20_000_000;
         while self.model.is_full() {

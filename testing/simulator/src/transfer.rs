@@ -3,8 +3,8 @@
 //! Some followers get the changes that they lack, with crate [`state_transfer`]. The connection may break in
 //! the middle, and the next transfer continues.
 //!
-//! Others get the bbolt file that crate [`snapshot_db`] makes of the sender's store, as members of etcd do. It
-//! stays in memory until it arrives, all or nothing.
+//! Others get the bbolt file that crate [`snapshot_db`] makes of the sender's store, as members of etcd do.
+//! It stays in memory until it arrives, all or nothing.
 //!
 //! The receiver saves the data beside its store and loads it, as in production. Only the connection is
 //! simulated.

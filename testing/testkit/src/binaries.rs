@@ -103,8 +103,8 @@ pub fn reference() -> PathBuf {
 
 /// Writes an executable shell script.
 ///
-/// A child process writes it. If this process had the file open, a child that another test starts at that moment would
-/// inherit it for a while, and running the script would fail with "Text file busy".
+/// A child process writes it. If this process had the file open, a child that another test starts at that
+/// moment would inherit it for a while, and running the script would fail with "Text file busy".
 pub fn write_script(path: &Path, commands: &str) -> Result<(), String> {
     let output = Command::new("sh")
         .args(["-c", r#"printf '#!/bin/sh\n%s\n' "$1" >"$0" && chmod 755 "$0""#])

@@ -1,5 +1,5 @@
-//! Checks of the limits of connections, for the ports of a member and those of the proxy. Each panics if the server
-//! at the address fails it.
+//! Checks of the limits of connections, for the ports of a member and those of the proxy. Each panics if the
+//! server at the address fails it.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -16,8 +16,8 @@ pub struct Port<'a> {
 }
 
 impl Port<'_> {
-    /// Runs `misbehave`. The server has to close the connection with ENHANCE_YOUR_CALM, and to serve another client
-    /// in the meantime.
+    /// Runs `misbehave`. The server has to close the connection with ENHANCE_YOUR_CALM, and to serve another
+    /// client in the meantime.
     fn assert_calmed(&self, misbehave: impl FnOnce(&mut RawClient)) {
         let mut client = RawClient::connect(self.address);
         misbehave(&mut client);
@@ -47,8 +47,8 @@ impl Port<'_> {
     pub fn resets_of_served_streams_close_the_connection(&self) {
         let mut client = RawClient::connect(self.address);
         let reset = |stream| frame(RST_STREAM, 0, stream, &8_u32.to_be_bytes());
-        // Each stream is reset after the response to a ping that followed its request. So the server has handled
-        // the request by then.
+        // Each stream is reset after the response to a ping that followed its request. So the server has
+        // handled the request by then.
         for number in 0..self.burst {
             let stream = 2 * number + 1;
             client.send(&request(stream, 0, PUT));
@@ -109,8 +109,8 @@ impl Port<'_> {
         });
     }
 
-    /// Repeats a frame until the connection ends. The acknowledgements are read after each batch: behind a full
-    /// socket buffer, the GOAWAY frame would be lost.
+    /// Repeats a frame until the connection ends. The acknowledgements are read after each batch: behind a
+    /// full socket buffer, the GOAWAY frame would be lost.
     fn flood(&self, client: &mut RawClient, idle: &[u8]) {
         let batch = [idle.repeat(self.burst as usize / 20), frame(PING, 0, 0, &[1; 8])].concat();
         for _ in 0..60 {
@@ -180,7 +180,8 @@ pub fn third_stream_is_refused(address: &str) {
     assert_eq!(refusal, Some((RST_STREAM, 5, REFUSED_STREAM.to_be_bytes().to_vec())));
 }
 
-/// Opens streams on a port for gRPC without waiting for the server's settings. Returns how many of them are reset.
+/// Opens streams on a port for gRPC without waiting for the server's settings. Returns how many of them are
+/// reset.
 pub fn resets_of_streams(address: &str, count: u32) -> usize {
     let requests: Vec<u8> = (0..count).flat_map(|n| request(2 * n + 1, 0, PUT)).collect();
     let mut client = RawClient::connect(address);

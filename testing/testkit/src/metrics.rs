@@ -118,7 +118,8 @@ mod tests {
 
     #[test]
     fn metrics_are_selected_by_name_and_labels() {
-        let text = "# HELP a x\n# TYPE a histogram\na_bucket{m=\"P\",le=\"0.5\"} 1\na_bucket{m=\"P\",le=\"+Inf\"} 2\n\
+        let text = "# HELP a x\n# TYPE a histogram\na_bucket{m=\"P\",le=\"0.5\"} 1\n\
+                    a_bucket{m=\"P\",le=\"+Inf\"} 2\n\
                     a_sum{m=\"P\"} 0.25\na_count{m=\"P\"} 2\n# TYPE a_size gauge\na_size 3e+09\n";
         let scrape = Scrape::parse(text).unwrap();
         assert_eq!(scrape.of_family("a").count(), 4);

@@ -99,8 +99,8 @@ impl Ports {
     }
 }
 
-/// The socket does not listen. A process that another test is starting may have a copy of it for a while, and the server
-/// could then not bind the port.
+/// The socket does not listen. A process that another test is starting may have a copy of it for a while, and
+/// the server could then not bind the port.
 fn try_bind(port: u16) -> io::Result<()> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;

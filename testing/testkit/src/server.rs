@@ -92,8 +92,8 @@ impl Server {
         Ok(server)
     }
 
-    /// Starts the members `a` and `b` of a new cluster, which has no quorum without either. `prepare` may change
-    /// them before.
+    /// Starts the members `a` and `b` of a new cluster, which has no quorum without either. `prepare` may
+    /// change them before.
     pub async fn start_pair(
         binary: &Path,
         prepare: impl FnOnce(&mut [Self; 2]),

@@ -102,7 +102,8 @@ pub fn etcd() -> &'static Path {
     &tools.reference
 }
 
-/// Trials name flags as etcd 3.5 does, and Keelson accepts that. Later versions of etcd need their successors.
+/// Trials name flags as etcd 3.5 does, and Keelson accepts that. Later versions of etcd need their
+/// successors.
 pub(crate) fn flag_for(binary: &Path, flag: &str) -> String {
     let is_later_etcd = || {
         binary.starts_with(binaries::reference()) && version(binary).is_ok_and(|it| !it.starts_with("3.5."))

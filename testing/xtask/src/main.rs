@@ -6,21 +6,31 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::SystemTime;
 
-const USAGE: &str = "\
-cargo xtask proto [kubernetes]   generates the Rust code of the .proto files again; or the descriptors of Kubernetes (needs Go)
+const USAGE: &str = "cargo xtask proto [kubernetes]   generates the Rust code of the .proto files again; or \
+the descriptors of Kubernetes (needs Go)
 cargo xtask reference [FOLDER]   fetch the etcd to compare with (into target/reference)
-cargo xtask compare              the tests that need the real etcd: that one, or 3.5, 3.6 or 3.7 in the directory KEELSON_REFERENCE
-cargo xtask advisories           checks the dependencies against the RustSec database (needs cargo-deny and the network)
-cargo xtask dist                 the binaries of a release for this machine, and etcd-benchmark (into target/dist)
-cargo xtask release [STEP]       what users download (into target/artifacts); testing/xtask/release lists steps and tools
-cargo xtask clients              clients of other makes against ours, also on a bad day (needs the registries of their languages)
+cargo xtask compare              the tests that need the real etcd: that one, or 3.5, 3.6 or 3.7 in the \
+directory KEELSON_REFERENCE
+cargo xtask advisories           checks the dependencies against the RustSec database (needs cargo-deny and \
+the network)
+cargo xtask dist                 the binaries of a release for this machine, and etcd-benchmark (into \
+target/dist)
+cargo xtask release [STEP]       what users download (into target/artifacts); testing/xtask/release lists \
+steps and tools
+cargo xtask clients              clients of other makes against ours, also on a bad day (needs the \
+registries of their languages)
 cargo xtask balancers            only its last part: etcdctl and Go's client behind HAProxy and nginx
-cargo xtask upstream DIRECTORY   etcd's own tests, from their programs in this directory; see testing/xtask/upstream/run
+cargo xtask upstream DIRECTORY   etcd's own tests, from their programs in this directory; see \
+testing/xtask/upstream/run
 cargo xtask fuzz [SECONDS NAME]  fuzzes each parser, or the named ones (for 600 seconds each)
-cargo xtask mutants [SEED]       checks that tests fail for 150 small changes of the storage code (needs cargo-mutants)
-cargo xtask deploy [FOLDER] [PART...]  deploy/ in real Docker and Kubernetes, and packages (installs their tools, as root)
-cargo xtask kubernetes [FOLDER]  what three members cost under a real Kubernetes (the etcd of target/dist; needs micromamba)
-cargo xtask undo [FOLDER]        undo under real Patroni and Kubernetes (the programs of target/debug; installs both, as root)
+cargo xtask mutants [SEED]       checks that tests fail for 150 small changes of the storage code (needs \
+cargo-mutants)
+cargo xtask deploy [FOLDER] [PART...]  deploy/ in real Docker and Kubernetes, and packages (installs their \
+tools, as root)
+cargo xtask kubernetes [FOLDER]  what three members cost under a real Kubernetes (the etcd of target/dist; \
+needs micromamba)
+cargo xtask undo [FOLDER]        undo under real Patroni and Kubernetes (the programs of target/debug; \
+installs both, as root)
 cargo xtask power-cuts [NAME]    power cuts and disk errors below real file systems (as root); see --help
 cargo xtask nightly [ROUNDS]     the long form of the crash and fault tests (10 rounds of every fault)";
 
@@ -69,8 +79,8 @@ fn compare() -> ExitCode {
     if cargo.is_ok_and(|status| status.success()) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Fails on each advisory that `deny.toml` does not accept. CI does not run this, because the result changes without a
-/// change of the code.
+/// Fails on each advisory that `deny.toml` does not accept. CI does not run this, because the result changes
+/// without a change of the code.
 fn advisories() -> ExitCode {
     let deny = Command::new("cargo-deny")
         .args(["--locked", "check", "advisories"])
@@ -147,8 +157,8 @@ fn mutants(words: Vec<String>) -> ExitCode {
     }
 }
 
-/// Runs a Kubernetes control plane on the `etcd` in `folder`. The script's exit status distinguishes a fault of
-/// the members from a failure of its own.
+/// Runs a Kubernetes control plane on the `etcd` in `folder`. The script's exit status distinguishes a fault
+/// of the members from a failure of its own.
 fn kubernetes(folder: Option<PathBuf>) -> ExitCode {
     let home = Path::new(env!("CARGO_MANIFEST_DIR"));
     let folder = folder.unwrap_or_else(|| home.join("../../target/dist"));

@@ -14,7 +14,8 @@ const SAMPLE: usize = 150;
 
 const OUTPUT: &str = "target/mutants.out";
 
-/// Tests the sample that a seed selects. `options` are passed to cargo-mutants. Returns whether all were caught.
+/// Tests the sample that a seed selects. `options` are passed to cargo-mutants. Returns whether all were
+/// caught.
 pub(crate) fn run(seed: u64, options: &[String]) -> Result<bool, String> {
     let failed = |error| format!("cargo: {error}");
     let listed = cargo_mutants().arg("--list").output().map_err(failed)?;
@@ -47,7 +48,8 @@ fn shuffle(mut names: Vec<&str>, seed: u64) -> Vec<&str> {
     names
 }
 
-/// Makes `--iterate` skip just these mutants. cargo-mutants 27 does not apply its filters to those that delete a field.
+/// Makes `--iterate` skip just these mutants. cargo-mutants 27 does not apply its filters to those that
+/// delete a field.
 fn skip(names: &[&str]) -> io::Result<()> {
     let output = workspace().join(OUTPUT);
     fs::create_dir_all(&output)?;

@@ -268,8 +268,8 @@ impl fmt::Display for IdRefusal {
         let UnconfirmedMember { id, name, peer_urls, cluster_id, .. } = &self.member;
         let own_urls = peer_urls.join(",");
         let add = format!(
-            "`etcdctl member add {name} --peer-urls={own_urls}`, move its data directory away if it has one, and \
-             start it with --initial-cluster-state=existing"
+            "`etcdctl member add {name} --peer-urls={own_urls}`, move its data directory away if it has one, \
+             and start it with --initial-cluster-state=existing"
         );
         match &self.reason {
             Reason::DataLost(id) => write!(
@@ -287,8 +287,9 @@ impl fmt::Display for IdRefusal {
             ),
             Reason::Removed(Some(now)) => write!(
                 f,
-                "cluster {cluster_id} is already running, and the member at {own_urls} now has the ID {now} instead \
-                 of {id}: move its data directory away if it has one, and start it with --initial-cluster-state=existing"
+                "cluster {cluster_id} is already running, and the member at {own_urls} now has the ID {now} \
+                 instead of {id}: move its data directory away if it has one, and start it with \
+                 --initial-cluster-state=existing"
             ),
             Reason::Removed(None) => write!(
                 f,
@@ -296,10 +297,10 @@ impl fmt::Display for IdRefusal {
             ),
             Reason::IdIsAlive(id) => write!(
                 f,
-                "member {id} is running, and this process has its flags but no data; it may be a clone of that \
-                 machine, or of its configuration. Keep this process stopped, or give it a --name and peer URLs of its \
-                 own and add it with `etcdctl member add`. If it is to take the place of that member, stop the member \
-                 first"
+                "member {id} is running, and this process has its flags but no data; it may be a clone of \
+                 that machine, or of its configuration. Keep this process stopped, or give it a --name and \
+                 peer URLs of its own and add it with `etcdctl member add`. If it is to take the place of \
+                 that member, stop the member first"
             ),
             Reason::RunsAlready(urls, owner) => {
                 let cure = match owner {
@@ -308,13 +309,14 @@ impl fmt::Display for IdRefusal {
                     }
                     None => format!(
                         "If the member has moved here, stop the other process and update the URL: `etcdctl \
-                         member update {id} --peer-urls={own_urls}`; otherwise add this server as a new member:"
+                         member update {id} --peer-urls={own_urls}`; otherwise add this server as a new \
+                         member:"
                     ),
                 };
                 write!(
                     f,
-                    "the data directory belongs to member {id}, which is already running at {}. Two processes \
-                     with the data of one member would lose acknowledged writes. {cure} {add}",
+                    "the data directory belongs to member {id}, which is already running at {}. Two \
+                     processes with the data of one member would lose acknowledged writes. {cure} {add}",
                     urls.join(",")
                 )
             }

@@ -16,8 +16,9 @@
 //! The new ID encodes the time of the replacement (see [`Stamp`]). So the member list shows which members
 //! were replaced and when, even if it comes from an etcd member.
 //!
-//! The caller repeats [`Replacement::next_step`] with new observations until it returns [`ReplacementStep::Done`].
-//! Outdated observations do no harm, because members refuse a change that was already made.
+//! The caller repeats [`Replacement::next_step`] with new observations until it returns
+//! [`ReplacementStep::Done`]. Outdated observations do no harm, because members refuse a change that was
+//! already made.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -553,7 +553,9 @@ mod tests {
         let json = r#"{"create_request":{},"cancel_request":{}}"#;
         assert_eq!(
             read::<WatchRequest>("/v3/watch", json),
-            Err("proto: (line 1:22): error parsing \"cancel_request\", oneof etcdserverpb.WatchRequest.request_union is already set".into())
+            Err("proto: (line 1:22): error parsing \"cancel_request\", oneof \
+                 etcdserverpb.WatchRequest.request_union is already set"
+                .into())
         );
     }
 

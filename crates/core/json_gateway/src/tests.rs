@@ -5,8 +5,8 @@ use prost_reflect::{DescriptorPool, DynamicMessage, Kind, MessageDescriptor, Ser
 
 use crate::Method;
 
-/// Returns a message in which all fields are set, except those of other members of a `oneof`. The values depend on
-/// `seed`, and with 0 they are the defaults.
+/// Returns a message in which all fields are set, except those of other members of a `oneof`. The values
+/// depend on `seed`, and with 0 they are the defaults.
 fn sample(kind: &MessageDescriptor, depth: usize, seed: usize) -> DynamicMessage {
     let mut message = DynamicMessage::new(kind.clone());
     for field in kind.fields() {

@@ -244,7 +244,9 @@ mod tests {
             prop_assert_eq!(&out[..], &message.encode_to_vec()[..]);
             prop_assert_eq!(fields.encoded_len(), out.len());
             prop_assert_eq!(KvFields::parse(&out), Ok(fields));
-            prop_assert_eq!(KvRef::parse(&out.clone().freeze()).map(|kv| kv.value() == message.value), Ok(true));
+            prop_assert_eq!(
+                KvRef::parse(&out.clone().freeze()).map(|kv| kv.value() == message.value), Ok(true)
+            );
         }
 
         #[test]

@@ -3,8 +3,8 @@
 //! A transaction takes three passes over the request, each finished before the next begins:
 //!
 //! 1. **Resolve**: all compares, including those of nested transactions on the chosen path, are evaluated
-//!    against the state *before* the transaction. The result is a [`TxnPlan`]: the operations that will run. (So
-//!    the compares of a nested transaction do not see what its parent writes, but its operations do.)
+//!    against the state *before* the transaction. The result is a [`TxnPlan`]: the operations that will run.
+//!    (So the compares of a nested transaction do not see what its parent writes, but its operations do.)
 //! 2. **Validate**: every reason for which an operation of the plan could be refused is checked, again in the
 //!    state before the transaction. A single refusal refuses the whole transaction, and nothing is written.
 //! 3. **Execute**, in order. Each operation sees the effects of those before it. Nothing can be refused any

@@ -240,8 +240,8 @@ mod tests {
         }
     }
 
-    /// Clients repeat a write after `DeadlineExceeded`, `Canceled` and errors about their token, but not after
-    /// `Unavailable`.
+    /// Clients repeat a write after `DeadlineExceeded`, `Canceled` and errors about their token, but not
+    /// after `Unavailable`.
     #[test]
     fn write_with_unknown_outcome_has_a_code_that_clients_do_not_repeat() {
         for error in ErrorKind::UNKNOWN_OUTCOME {

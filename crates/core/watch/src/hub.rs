@@ -583,8 +583,8 @@ impl Hub {
                 watch_id: deferred.watch_id,
                 canceled: true,
                 cancel_reason: format!(
-                    "etcdserver: response is too large for the member's memory limit: watch revision {revision} with \
-                     fragments or without previous values, or raise the limit"
+                    "etcdserver: response is too large for the member's memory limit: watch revision \
+                     {revision} with fragments or without previous values, or raise the limit"
                 ),
                 ..Default::default()
             }));

@@ -223,7 +223,8 @@ mod tests {
                 tree.stab(&key, |value| found.push(value));
                 found.sort_unstable();
                 let mut expected: Vec<_> =
-                    list.values().filter(|(range, _)| range.contains(&key)).map(|&(_, value)| value).collect();
+                    list.values().filter(|(range, _)| range.contains(&key)).map(|&(_, value)| value)
+                        .collect();
                 expected.sort_unstable();
                 prop_assert_eq!(found, expected);
             }

@@ -40,7 +40,8 @@
 //!
 //! # fn kv(revision: i64) -> Bytes {
 //! #     use prost::Message;
-//! #     proto::mvccpb::KeyValue { key: "k".into(), create_revision: 2, mod_revision: revision, ..Default::default() }
+//! #     proto::mvccpb::KeyValue { key: "k".into(), create_revision: 2, mod_revision: revision,
+//! #         ..Default::default() }
 //! #         .encode_to_vec()
 //! #         .into()
 //! # }

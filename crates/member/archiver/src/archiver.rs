@@ -361,7 +361,8 @@ pub async fn limit_hold(archiver: Arc<Archiver>) {
             if archiver.state.lock().lag_secs() > 0 {
                 tracing::warn!(
                     size = types::print::size(bytes),
-                    "this member needs the space of compacted changes that are not archived; the archive may get a gap"
+                    "this member needs the space of compacted changes that are not archived; the archive may \
+                     get a gap"
                 );
             }
         }

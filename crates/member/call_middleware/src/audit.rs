@@ -1,8 +1,8 @@
 //! The audit log (`--audit-log`): one line for each write and each administrative call that this member
 //! receives.
 //!
-//! A [`AuditRecord`] begins as soon as a request arrives, before anything can refuse it, so a call has a line even
-//! if no handler runs. Module `methods` lists the calls that get one. The record is an extension of the
+//! A [`AuditRecord`] begins as soon as a request arrives, before anything can refuse it, so a call has a line
+//! even if no handler runs. Module `methods` lists the calls that get one. The record is an extension of the
 //! request, and collects:
 //!
 //! * from the connection: address, certificate and token;

@@ -54,8 +54,9 @@ fn is_pending(first: &FirstUser) -> bool {
 /// The path is that of the file which records the interrupted bootstrap.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the bootstrap of this cluster was interrupted before user root was created; set a valid ETCD_ROOT_PASSWORD or \
-     ETCD_ROOT_PASSWORD_FILE again. To serve without authentication, unset both and delete {0} if it exists"
+    "the bootstrap of this cluster was interrupted before user root was created; set a valid \
+     ETCD_ROOT_PASSWORD or ETCD_ROOT_PASSWORD_FILE again. To serve without authentication, unset both and \
+     delete {0} if it exists"
 )]
 pub struct PasswordMissing(PathBuf);
 
@@ -105,8 +106,8 @@ pub fn create(first: &FirstUser) -> LocalBoxFuture<'_, ()> {
         }
         if is_password_unused(&first.replica) {
             warn!(
-                cure = "it takes effect only when a cluster is bootstrapped. Unset it, or run `etcdctl user add root` and `etcdctl \
-                    auth enable`",
+                cure = "it takes effect only when a cluster is bootstrapped. Unset it, or run `etcdctl user \
+                    add root` and `etcdctl auth enable`",
                 "ETCD_ROOT_PASSWORD is set, but authentication is disabled"
             );
         }

@@ -10,8 +10,8 @@ use settings::{Config, show_cluster};
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "cannot use {}, in which this member remembers its cluster: {error}. If the file is damaged, remove it, and start \
-     the member again while the others run", path.display()
+    "cannot use {}, in which this member remembers its cluster: {error}. If the file is damaged, remove it, \
+     and start the member again while the others run", path.display()
 )]
 pub struct FileError {
     path: PathBuf,

@@ -47,8 +47,8 @@ use crate::reports::{RUNNING_TIMEOUT, ReportQuery, Reports, STARTING_TIMEOUT};
 use crate::waiting::Reminder;
 use crate::{Context, affiliation, list, versions};
 
-const SILENT_POD: &str = "this member has no data, and waits for a pod that was scaled away and may have the data; \
-    check that pod and the DNS";
+const SILENT_POD: &str = "this member has no data, and waits for a pod that was scaled away and may have the \
+    data; check that pod and the DNS";
 
 pub use discovery::service::JoinError;
 
@@ -63,7 +63,8 @@ pub enum BootstrapError {
     InitialCluster(#[from] InitialClusterError),
     /// According to the running members, this member must not use its ID.
     #[error(
-        "{0}. If the other members have no quorum, stop all and run `etcdutl recover DIRECTORY... --data-dir=NEW`"
+        "{0}. If the other members have no quorum, stop all and run `etcdutl recover DIRECTORY... \
+         --data-dir=NEW`"
     )]
     Refused(Box<IdRefusal>),
     #[error(
@@ -74,21 +75,21 @@ pub enum BootstrapError {
     #[error("incompatible with current running cluster: etcd {VERSION} does not support its cluster version")]
     Incompatible,
     #[error(
-        "cannot fetch cluster info from peer urls: {0}; this member has no data: start it again when another member \
-         runs. If none can, run `etcdutl recover DIRECTORY... --data-dir=NEW` with what is left, or set \
-         --initial-cluster-state=new on all to begin with an empty cluster"
+        "cannot fetch cluster info from peer urls: {0}; this member has no data: start it again when another \
+         member runs. If none can, run `etcdutl recover DIRECTORY... --data-dir=NEW` with what is left, or \
+         set --initial-cluster-state=new on all to begin with an empty cluster"
     )]
     NoResponse(String),
     #[error("{0}. Then start it again")]
     CannotBeReplaced(String),
     #[error(
-        "--initial-cluster-state is \"existing\", but --initial-cluster lists only this member; list all members, \
-         as `etcdctl member add` prints them, or set the state to \"new\" to start a new cluster"
+        "--initial-cluster-state is \"existing\", but --initial-cluster lists only this member; list all \
+         members, as `etcdctl member add` prints them, or set the state to \"new\" to start a new cluster"
     )]
     NoOtherMember,
     #[error(
-        "error validating peerURLs: member count is unequal: --initial-cluster lists {listed}, the cluster has \
-         {running}; list the members that `etcdctl member list` shows, and start it again"
+        "error validating peerURLs: member count is unequal: --initial-cluster lists {listed}, the cluster \
+         has {running}; list the members that `etcdctl member list` shows, and start it again"
     )]
     UnequalCount { listed: usize, running: usize },
     #[error(
@@ -230,8 +231,9 @@ pub fn warn_if_flags_are_ignored(replica: &Replica) {
     if new_cluster(config).is_some() && config.initial_cluster.len() > 1 {
         tracing::warn!(
             "initial-cluster" = show_cluster(&config.initial_cluster),
-            cure = "the flag counts only for an empty data directory. To form one cluster, keep the data of one \
-                    member, and add the others to it with `etcdctl member add` and empty data directories",
+            cure = "the flag counts only for an empty data directory. To form one cluster, keep the data of \
+                    one member, and add the others to it with `etcdctl member add` and empty data \
+                    directories",
             "this member is a cluster of one, although --initial-cluster lists others"
         );
     }
@@ -617,7 +619,8 @@ mod tests {
         );
         assert_eq!(
             refusal(&["a=http://a:1", "a=http://b:1"]),
-            "discovery cluster a=http://a:1,a=http://b:1 has two members named \"a\"; give each its own --name"
+            "discovery cluster a=http://a:1,a=http://b:1 has two members named \"a\"; give each its own \
+             --name"
         );
     }
 

@@ -38,8 +38,9 @@ const POLL_PAUSE_MAX: Duration = Duration::from_secs(10);
 const POLL_TIMEOUT: Duration = Duration::from_secs(3600);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-const CURE: &str = "Compare the data of the members with `etcdctl get --consistency=s`. Then run `etcdctl endpoint refetch \
-    --from=NAME` at each wrong member, with the name of a right one. A majority is no proof, because a new member copies the leader";
+const CURE: &str = "Compare the data of the members with `etcdctl get --consistency=s`. Then run `etcdctl \
+    endpoint refetch --from=NAME` at each wrong member, with the name of a right one. A majority is no \
+    proof, because a new member copies the leader";
 
 /// The pause after each step of reading limits a comparison to about 50 MB/s, even while no client writes.
 const STEP_PAUSE: Duration = Duration::from_millis(1);

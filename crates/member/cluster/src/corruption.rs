@@ -135,7 +135,9 @@ async fn peer_hashes(replica: &Replica, revision: i64) -> Vec<(MemberId, Option<
         });
         let id = member.id;
         let response = response.inspect_err(|error| {
-            tracing::warn!("remote-peer-id" = %id, "requested-revision" = revision, error, "failed hash kv request");
+            tracing::warn!(
+                "remote-peer-id" = %id, "requested-revision" = revision, error, "failed hash kv request"
+            );
         });
         (id, response.ok())
     });

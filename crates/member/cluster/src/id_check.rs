@@ -21,19 +21,19 @@ const ROUND_PAUSE: Duration = Duration::from_millis(100);
 /// The pause between rounds for a member that has moved to other peer URLs, and already takes part in raft.
 const MOVED_PAUSE: Duration = Duration::from_secs(1);
 
-const UNCONFIRMED_BOOTSTRAP_MEMBER: &str = "no other member has confirmed the ID of this one; start the others, and open the \
-    peer ports between them. The log has each address and error. If all members have lost their data, begin with an \
-    empty cluster: give each a new --data-dir and the same --initial-cluster";
-pub(crate) const MISSING_BOOTSTRAP_MEMBER: &str = "with --wait-for-all-bootstrap-members, a new cluster begins only when all members \
-    of --initial-cluster run, because a missing one may have the data of an earlier cluster; start them, and open \
-    the peer ports between them. If one is gone for good, as after a restore, start the others without this flag. \
-    The log has each address and error";
-const UNCONFIRMED_URLS: &str = "the peer URLs of this member have changed, and no other member has confirmed its ID; \
-    start the others and run `etcdctl member update`. If all members have new addresses, stop them and run \
-    `etcdutl recover DIRECTORY... --data-dir=NEW`. The log has each address and error";
-pub(crate) const OTHER_ORIGIN: &str = "another member bootstraps this cluster from other data, and none has served yet; stop all \
-    members. Then restore the same backup on each, or remove their data and set --initial-cluster-state=new to begin \
-    with an empty cluster";
+const UNCONFIRMED_BOOTSTRAP_MEMBER: &str = "no other member has confirmed the ID of this one; start the \
+    others, and open the peer ports between them. The log has each address and error. If all members have \
+    lost their data, begin with an empty cluster: give each a new --data-dir and the same --initial-cluster";
+pub(crate) const MISSING_BOOTSTRAP_MEMBER: &str = "with --wait-for-all-bootstrap-members, a new cluster \
+    begins only when all members of --initial-cluster run, because a missing one may have the data of an \
+    earlier cluster; start them, and open the peer ports between them. If one is gone for good, as after a \
+    restore, start the others without this flag. The log has each address and error";
+const UNCONFIRMED_URLS: &str = "the peer URLs of this member have changed, and no other member has confirmed \
+    its ID; start the others and run `etcdctl member update`. If all members have new addresses, stop them \
+    and run `etcdutl recover DIRECTORY... --data-dir=NEW`. The log has each address and error";
+pub(crate) const OTHER_ORIGIN: &str = "another member bootstraps this cluster from other data, and none has \
+    served yet; stop all members. Then restore the same backup on each, or remove their data and set \
+    --initial-cluster-state=new to begin with an empty cluster";
 
 /// The check of a running member's ID.
 pub struct IdCheck<'a> {

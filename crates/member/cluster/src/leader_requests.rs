@@ -203,7 +203,8 @@ where
     response.unwrap_or_else(|_| Err(node.leader().map_or(ErrorKind::NoLeader, |_| ErrorKind::Timeout)))
 }
 
-/// Checks that this member is the leader that a quorum has just `confirmed`, and that its clock counts for leases.
+/// Checks that this member is the leader that a quorum has just `confirmed`, and that its clock counts for
+/// leases.
 pub(crate) fn check_leadership(node: &Replica, confirmed: Result<(), ErrorKind>) -> Result<(), ErrorKind> {
     if confirmed.is_ok() && node.status.raft().leads && node.leases().view().is_primary() {
         Ok(())

@@ -62,10 +62,11 @@ use state_machine::MemberChange;
 pub use crate::unfit::Unfit;
 use crate::waiting::Waiting;
 
-const OTHER_URLS: &str = "the stored peer URLs of this member differ from --initial-advertise-peer-urls, and members \
-    call the stored ones; go back to the former URLs, and change them with `etcdctl member update`";
-const CONTRADICTED: &str = "this member is out of service; restart it, and if that does not help, keep its data \
-    directory, and replace it with `etcdctl member replace`. If most members report this, stop their leader first";
+const OTHER_URLS: &str = "the stored peer URLs of this member differ from --initial-advertise-peer-urls, and \
+    members call the stored ones; go back to the former URLs, and change them with `etcdctl member update`";
+const CONTRADICTED: &str = "this member is out of service; restart it, and if that does not help, keep its \
+    data directory, and replace it with `etcdctl member replace`. If most members report this, stop their \
+    leader first";
 
 /// The settings and handles that exist before the member starts. Cheap to clone.
 #[derive(Clone)]

@@ -25,10 +25,10 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// While callers are being judged, the member checks for new ones at this interval.
 const NEW_CALLER_INTERVAL: Duration = Duration::from_millis(50);
 
-const CHOICES: &str = "Stop the members of the unwanted one, move their data directories away and start \
-    them again: they are replaced, or wait for `etcdctl member replace`. If the chosen history has no quorum, stop all \
-    members and run `etcdutl recover DIRECTORY --data-dir=NEW` with its data. To keep this member's history while the \
-    other runs, run `etcdctl endpoint keep` at this member";
+const CHOICES: &str = "Stop the members of the unwanted one, move their data directories away and start them \
+    again: they are replaced, or wait for `etcdctl member replace`. If the chosen history has no quorum, \
+    stop all members and run `etcdutl recover DIRECTORY --data-dir=NEW` with its data. To keep this member's \
+    history while the other runs, run `etcdctl endpoint keep` at this member";
 
 /// Delays a member that bootstraps alone, so that a cluster that counts on it can call before it serves
 /// clients.
@@ -196,7 +196,10 @@ pub fn notice(replica: &Replica) -> Option<String> {
 /// Returns the operator's options, the simplest first.
 fn cure(meeting: &Meeting) -> String {
     let removal = meeting.listed_id.map(|id| {
-        format!("If this member is a cluster of its own, run `etcdctl member remove {id}` in the other one. If not: ")
+        format!(
+            "If this member is a cluster of its own, run `etcdctl member remove {id}` in the other one. \
+                 If not: "
+        )
     });
     format!("{} {}{CHOICES}", doctor::CHOOSE_HISTORY, removal.unwrap_or_default())
 }

@@ -18,7 +18,8 @@ use crate::response::CLUSTER_ID;
 /// Maximum size of a response. The largest one is the list of members.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
-/// Maximum size of a response with data. The end of a state takes two bytes for each change, and all small tables.
+/// Maximum size of a response with data. The end of a state takes two bytes for each change, and all small
+/// tables.
 const DATA_BYTES_MAX: usize = 1 << 30;
 
 /// Timeout for each URL.
@@ -143,8 +144,9 @@ fn json_request(path: &str) -> Builder {
     Request::get(path).header(CONTENT_TYPE, "application/json")
 }
 
-/// Whether a request comes from another lineage. That can have the same identity: after `--force-new-cluster`, the removed
-/// members go on for a while, and an old copy of a member's data can lack members, or contradict the leader's log.
+/// Whether a request comes from another lineage. That can have the same identity: after
+/// `--force-new-cluster`, the removed members go on for a while, and an old copy of a member's data can lack
+/// members, or contradict the leader's log.
 pub fn is_from_other_lineage(receiver: &Replica, headers: &HeaderMap) -> bool {
     let (status, lineages) = (&receiver.status, &receiver.lineages);
     let has_diverged = |id| {

@@ -152,7 +152,8 @@ pub fn fetch_store<'a>(context: &'a Context, why: &'a FetchStore) -> LocalBoxFut
                 let advice = if donors.is_empty() {
                     "the other members run etcd or an older release, and can't provide their state"
                 } else {
-                    "no member with a quorum has provided its state, so keep this data directory until the other members serve"
+                    "no member with a quorum has provided its state, so keep this data directory until the \
+                     other members serve"
                 };
                 rebuild_or(format!("{advice}: {reason}"))
             }

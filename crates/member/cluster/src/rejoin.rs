@@ -47,10 +47,11 @@ const EXIT_AFTER: Duration = Duration::from_secs(5);
 /// Stands for a lost ID that is no longer known. No member has it.
 const UNKNOWN_ID: MemberId = MemberId(0);
 
-const NO_RESPONSE: &str = "this member has no data, and the members of its cluster do not respond; start them, and \
-    open the peer ports between them. To bootstrap a new cluster instead, move this member's data directory away";
-const ANOTHER_WAITS: &str = "this member has no data, and neither has another one. Check --data-dir and the mounts \
-    of both. If the data is lost, let the other one be replaced first";
+const NO_RESPONSE: &str = "this member has no data, and the members of its cluster do not respond; start \
+    them, and open the peer ports between them. To bootstrap a new cluster instead, move this member's data \
+    directory away";
+const ANOTHER_WAITS: &str = "this member has no data, and neither has another one. Check --data-dir and the \
+    mounts of both. If the data is lost, let the other one be replaced first";
 
 /// Waits until the cluster has an unused ID for this member. Returns `None` if the cluster is gone.
 ///
@@ -182,8 +183,8 @@ impl Driver<'_> {
             tracing::warn!(
                 "lost-member-id" = %lost.id,
                 delay = %types::go::duration(delay),
-                "this member has lost its data; the cluster will replace it with a new member, unless an operator \
-                 does so first"
+                "this member has lost its data; the cluster will replace it with a new member, unless an \
+                 operator does so first"
             );
         }
         self.lost_since.get_or_insert_with(Instant::now);
@@ -352,38 +353,40 @@ impl Driver<'_> {
 fn advice(obstacle: Obstacle, lost: MemberId) -> String {
     let text = match obstacle {
         Obstacle::Delay => {
-            "this member has lost its data, and is replaced after --auto-replace-delay; if the data still exists, \
-             stop the member and mount it"
+            "this member has lost its data, and is replaced after --auto-replace-delay; if the data still \
+             exists, stop the member and mount it"
         }
         Obstacle::LostIdIsUsed => {
-            "this member has no data, and the other members still have connections of its ID; if a process runs \
-             under that ID, this one will end"
+            "this member has no data, and the other members still have connections of its ID; if a process \
+             runs under that ID, this one will end"
         }
         Obstacle::ReplacedRecently => {
             "this member has no data, and waits for an operator, because another member was replaced shortly \
-             before. Check --data-dir and the mounts: if the data still exists, stop this member and correct them. \
-             If it is lost, run `etcdctl member replace NAME`, or start this member with --auto-replace-interval=0s"
+             before. Check --data-dir and the mounts: if the data still exists, stop this member and correct \
+             them. If it is lost, run `etcdctl member replace NAME`, or start this member with \
+             --auto-replace-interval=0s"
         }
         Obstacle::OtherFlags => {
             return format!(
-                "this member has no data, and waits for an operator: a running cluster has a member at its peer \
-                 URL, but with another name or other initial members. If this is a new cluster, run `etcdctl member \
-                 remove {lost}` in that one, and start this member with an empty --data-dir. To take that member's \
-                 place, run `etcdctl member replace NAME`"
+                "this member has no data, and waits for an operator: a running cluster has a member at its \
+                 peer URL, but with another name or other initial members. If this is a new cluster, run \
+                 `etcdctl member remove {lost}` in that one, and start this member with an empty --data-dir. \
+                 To take that member's place, run `etcdctl member replace NAME`"
             );
         }
         Obstacle::TwoLineages => {
-            "this member has no data, and the other members have two histories of the cluster. Choose one history: stop the \
-             members of the other, and move their data directories away"
+            "this member has no data, and the other members have two histories of the cluster. Choose one \
+             history: stop the members of the other, and move their data directories away"
         }
         Obstacle::NoQuorum => {
-            "this member has lost its data, and the other voters have no quorum to replace it; start the other \
-             members. If a majority has lost its data, stop all and run `etcdutl recover DIRECTORY... \
-             --data-dir=NEW` with what is left. To begin with an empty cluster, move all data directories away"
+            "this member has lost its data, and the other voters have no quorum to replace it; start the \
+             other members. If a majority has lost its data, stop all and run `etcdutl recover DIRECTORY... \
+             --data-dir=NEW` with what is left. To begin with an empty cluster, move all data directories \
+             away"
         }
         Obstacle::TooManyLearners => {
-            "this member has lost its data, and the cluster has as many learners as it may have; promote one, or \
-             run `etcdctl member remove` for it"
+            "this member has lost its data, and the cluster has as many learners as it may have; promote \
+             one, or run `etcdctl member remove` for it"
         }
         Obstacle::CatchingUp => "this member replaces one that has lost its data, and is catching up",
     };

@@ -1,10 +1,12 @@
 //! Renews leases in batches.
 //!
-//! All renewals that wait at a member share one request to the leader, and one confirmation of its leadership. A
-//! batch is closed before it is sent, so the quorum confirms the leader after each of its renewals has begun.
+//! All renewals that wait at a member share one request to the leader, and one confirmation of its
+//! leadership. A batch is closed before it is sent, so the quorum confirms the leader after each of its
+//! renewals has begun.
 //!
-//! A batch renews only the leases that need no further waiting, so that one lease never holds up the others. The rest
-//! is renewed one by one with etcd's protocol, as is everything if the batch fails or the leader knows no batches.
+//! A batch renews only the leases that need no further waiting, so that one lease never holds up the others.
+//! The rest is renewed one by one with etcd's protocol, as is everything if the batch fails or the leader
+//! knows no batches.
 
 use std::sync::Arc;
 
@@ -34,7 +36,8 @@ struct Renewal {
     ttl_secs: oneshot::Sender<Result<i64, AttemptError>>,
 }
 
-/// The queue of a member's renewals. A task of its own sends them, because a caller stops when its client stops reading.
+/// The queue of a member's renewals. A task of its own sends them, because a caller stops when its client
+/// stops reading.
 pub struct Renewals {
     replica: Arc<Replica>,
     queue: mpsc::Sender<Renewal>,
@@ -52,7 +55,8 @@ impl Renewals {
     /// Renews a lease and returns its TTL in seconds.
     ///
     /// # Errors
-    /// `LeaseNotFound`, `TimeoutWaitAppliedIndex` if the leader lags, `NoLeader`, or `Timeout` if it has not responded.
+    /// `LeaseNotFound`, `TimeoutWaitAppliedIndex` if the leader lags, `NoLeader`, or `Timeout` if it has not
+    /// responded.
     pub async fn renew(&self, id: LeaseId) -> Result<i64, ErrorKind> {
         retry(&self.replica, || async {
             // The only member of a cluster needs no confirmation that could be shared.

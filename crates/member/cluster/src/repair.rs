@@ -54,7 +54,8 @@ pub(crate) async fn run(replica: Arc<Replica>) {
                 continue;
             }
             if let Err(error) = attempt(&replica, &path, &mut attempts.logged_missing).await {
-                tracing::warn!(path = %path.display(), error, "failed to replace a damaged segment; will try again");
+                tracing::warn!(path = %path.display(), error, "failed to replace a damaged segment; will try \
+                    again");
             }
             attempts.pause = (2 * attempts.pause).min(RETRY_PAUSE_MAX);
             attempts.next_at = Instant::now() + attempts.pause;
@@ -122,8 +123,9 @@ fn log_lost(replica: &Replica, repair: &Repair, path: &Path) {
         path = %path.display(),
         changes = lost.len(),
         keys = keys.join(", "),
-        cure = "check the disk, and start the other members. If they all run etcd or an older release, run `etcdctl member replace` for \
-                this one. If it is the only member, restore a backup, or put or delete the current keys and compact the history",
+        cure = "check the disk, and start the other members. If they all run etcd or an older release, run \
+                `etcdctl member replace` for this one. If it is the only member, restore a backup, or put or \
+                delete the current keys and compact the history",
         "no other member has provided the damaged changes; these keys cannot be read"
     );
 }

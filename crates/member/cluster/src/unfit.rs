@@ -7,8 +7,9 @@ use types::MemberId;
 #[derive(Debug, Error)]
 pub enum Unfit {
     #[error(
-        "--force-new-cluster would remove the other members, but they have a quorum, as {url} reports; nothing was \
-         changed. Remove the flag, and start it again. To continue with this member's data alone, stop the others first"
+        "--force-new-cluster would remove the other members, but they have a quorum, as {url} reports; \
+         nothing was changed. Remove the flag, and start it again. To continue with this member's data \
+         alone, stop the others first"
     )]
     ForcedBesideQuorum { url: String },
     #[error(

@@ -81,8 +81,8 @@ impl fmt::Display for ConversionReport {
         if let Some(bytes) = self.etcd_bytes {
             write!(
                 f,
-                "\nUncompressed, it has {bytes} bytes. If etcd's --quota-backend-bytes (by default 2147483648) is below {}, \
-                 raise it, because a member at its quota stops the writes of all",
+                "\nUncompressed, it has {bytes} bytes. If etcd's --quota-backend-bytes (by default \
+                 2147483648) is below {}, raise it, because a member at its quota stops the writes of all",
                 2 * bytes
             )?;
         }

@@ -10,7 +10,8 @@ use types::{Index, Term};
 use crate::{DataDir, GroupMismatch, InstallError, LoadStateError};
 
 /// The cure for data from which the member can't start.
-const REPLACE: &str = "remove this member from the cluster, move its data directory aside, and add it again, or restore a backup";
+const REPLACE: &str = "remove this member from the cluster, move its data directory aside, and add it again, \
+    or restore a backup";
 
 #[derive(Debug, Error)]
 pub enum StorageError {
@@ -45,21 +46,22 @@ pub enum StorageError {
     LogMissing { data_dir: PathBuf, wal: PathBuf },
     /// There is no log, and no `bootstrap` was passed to create one.
     #[error(
-        "the raft log in {0} was moved or removed while the member was starting: start the member again when its \
-         data is in place"
+        "the raft log in {0} was moved or removed while the member was starting: start the member again when \
+         its data is in place"
     )]
     LogVanished(PathBuf),
     /// Another directory was moved or mounted over one that was in use: see [`disk::Pinned::check`].
     #[error("cannot access data directory: {0}")]
     Exchanged(std::io::Error),
     #[error(
-        "this member started without data, but {0} has data now, which it has left unchanged: start the member \
-         again when all of it is in place"
+        "this member started without data, but {0} has data now, which it has left unchanged: start the \
+         member again when all of it is in place"
     )]
     DataAppeared(PathBuf),
     /// The directory of a member without data can't be read any more.
     #[error(
-        "cannot check that {} still has no data: {error}. If a volume was mounted there, start the member again",
+        "cannot check that {} still has no data: {error}. If a volume was mounted there, start the member \
+         again",
         data_dir.display()
     )]
     Unchecked { data_dir: PathBuf, error: Box<StorageError> },
@@ -91,8 +93,8 @@ pub enum StorageError {
         file: PathBuf,
     },
     #[error(
-        "the raft log in {} continues earlier data, but {} has that neither in kv nor in snap/db. A copy of a \
-         member needs all of this directory, not only snap and wal. If the rest is lost, {REPLACE}",
+        "the raft log in {} continues earlier data, but {} has that neither in kv nor in snap/db. A copy of \
+         a member needs all of this directory, not only snap and wal. If the rest is lost, {REPLACE}",
         wal.display(), member.display()
     )]
     StateMissing { member: PathBuf, wal: PathBuf },
@@ -103,15 +105,16 @@ pub enum StorageError {
     #[error(transparent)]
     Install(#[from] InstallError),
     #[error(
-        "{0} has {1} stores that were moved aside earlier: move them out of the data directory, and start it again"
+        "{0} has {1} stores that were moved aside earlier: move them out of the data directory, and start it \
+         again"
     )]
     TooManyAside(PathBuf, usize),
     #[error(transparent)]
     Group(#[from] GroupMismatch),
     /// The log does not continue the store or the database.
     #[error(
-        "{state} does not belong to the raft log in {}, which {how}. Put the files of one member and one time \
-         together; a backup needs `etcdutl snapshot restore`. Otherwise move the data directory and any \
+        "{state} does not belong to the raft log in {}, which {how}. Put the files of one member and one \
+         time together; a backup needs `etcdutl snapshot restore`. Otherwise move the data directory and any \
          --wal-dir aside, and run `etcdctl member replace` for this member. Only if the other members have \
          no quorum, run `etcdutl recover` with all directories, which makes a new cluster", wal.display()
     )]
@@ -123,9 +126,10 @@ pub enum StorageError {
     )]
     TwoLogs { member: PathBuf, wal: PathBuf },
     #[error(
-        "the store {} and the database {} cannot both belong to the raft log in {}, which ends at entry {last}; \
-         nothing was changed. {hint}Keep the one that came with the log, and move the other aside: `etcdutl snapshot \
-         status` shows what each has. A backup needs `etcdutl snapshot restore`", states[0], states[1], wal.display()
+        "the store {} and the database {} cannot both belong to the raft log in {}, which ends at entry \
+         {last}; nothing was changed. {hint}Keep the one that came with the log, and move the other aside: \
+         `etcdutl snapshot status` shows what each has. A backup needs `etcdutl snapshot \
+         restore`", states[0], states[1], wal.display()
     )]
     TwoStates {
         /// The store and the database.

@@ -29,8 +29,8 @@ pub enum InstallError {
     Import(#[from] ImportError),
     /// The changes can't be read or adopted. The store is unchanged.
     #[error(
-        "cannot add the changes from the leader to the store: {0}; if this remains so after a restart, remove \
-         this member from the cluster, move its data directory aside, and add it again"
+        "cannot add the changes from the leader to the store: {0}; if this remains so after a restart, \
+         remove this member from the cluster, move its data directory aside, and add it again"
     )]
     Changes(#[from] state_transfer::LoadError),
     /// The store has adopted the database, but the state can't be restored from it.

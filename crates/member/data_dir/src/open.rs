@@ -262,7 +262,8 @@ impl Storage {
         if plan == StartPlan::UseStoreAfterLog {
             tracing::warn!(
                 "applied-index" = storage.restored.applied,
-                "the store is newer than the raft log, as in a copy of a running member; continuing after the store"
+                "the store is newer than the raft log, as in a copy of a running member; continuing after \
+                 the store"
             );
             storage.begin_log_after_store()?;
         }
@@ -356,7 +357,8 @@ fn open_store(
         None => Store::open(disk.clone(), dir.store(), options.store.clone())?,
     };
     if let Some(error) = &recovered.unusable_checkpoint {
-        tracing::warn!(error = %error, "cannot use the index checkpoint; all segments of the store were read instead");
+        tracing::warn!(error = %error, "cannot use the index checkpoint; all segments of the store were read \
+            instead");
     }
     if let Some(cut) = &recovered.cut {
         tracing::info!(

@@ -115,7 +115,8 @@ pub(crate) fn set_segments_aside(
         disk,
         &dir.store(),
         &aside,
-        "the store does not use these segments: another store was copied over theirs, or a crash has left them",
+        "the store does not use these segments: another store was copied over theirs, or a crash has left \
+         them",
     );
     Ok(())
 }

@@ -46,11 +46,13 @@ pub enum SourceError {
     Write { path: PathBuf, error: io::Error },
     #[error("cannot copy {} to {}: {error}", from.display(), to.display())]
     Copy { from: PathBuf, to: PathBuf, error: io::Error },
-    #[error("{} is used by a running member; stop it first, or take a backup with `etcdctl snapshot save`", .0.display())]
+    #[error("{} is used by a running member; stop it first, or take a backup with `etcdctl snapshot \
+             save`", .0.display())]
     InUse(PathBuf),
     #[error(
-        "{} is not the data directory of a member: it has no member/wal; if the log is elsewhere (--wal-dir), \
-         link it there; if it is lost, name member/kv or member/snap/db to read that alone", .0.display()
+        "{} is not the data directory of a member: it has no member/wal; if the log is elsewhere \
+         (--wal-dir), link it there; if it is lost, name member/kv or member/snap/db to read that \
+         alone", .0.display()
     )]
     NoLog(PathBuf),
     /// The data directory can't be opened. The text has the paths of the original, not those of the temporary
@@ -189,8 +191,8 @@ fn read_store(store: &Path, scratch: &Path) -> Result<Backup, SourceError> {
     Ok(Backup { written: last_written(store, ".seg")?, ..read_file(&file)? })
 }
 
-/// Like [`RestoreSource::read`], for a directory `member` whose log is in `wal`. `member` must not contain another
-/// log.
+/// Like [`RestoreSource::read`], for a directory `member` whose log is in `wal`. `member` must not contain
+/// another log.
 pub fn read_member(
     member: &Path,
     wal: &Path,

@@ -114,8 +114,10 @@ impl Auth {
                     return Err(error.status());
                 }
                 Err(error) => {
-                    let hint = (password.len() > BYTES_MAX)
-                        .then_some("this password is longer than 72 bytes; if etcd before 3.5.7 set it, its first 72 bytes are the password");
+                    let hint = (password.len() > BYTES_MAX).then_some(
+                        "this password is longer than 72 bytes; if etcd before 3.5.7 set it, its \
+                                    first 72 bytes are the password",
+                    );
                     // Log the name only up to the first colon: a client may have sent `name:password` as the
                     // user name.
                     let user = name.split_inclusive(':').next().unwrap_or_default();

@@ -49,7 +49,8 @@ pub struct Declaration {
 }
 
 macro_rules! metrics {
-    ($($field:ident: $kind:ty $(, by [$($label:literal),*])? $(, in $buckets:expr)?, $name:literal, $help:literal;)*) => {
+    ($($field:ident: $kind:ty $(, by [$($label:literal),*])? $(, in $buckets:expr)?, $name:literal,
+        $help:literal;)*) => {
         /// All metrics of a member.
         pub struct Metrics {
             $(#[doc = concat!("`", $name, "`: ", $help)] pub $field: $kind,)*
@@ -136,14 +137,19 @@ metrics! {
         "etcd_debugging_mvcc_db_compaction_keys_total", "Revisions dropped by compactions.";
     debugging_mvcc_db_compaction_last: Gauge,
         "etcd_debugging_mvcc_db_compaction_last", "Unix time of the last compaction's end.";
-    debugging_mvcc_db_compaction_pause_duration_milliseconds: Histogram, in Buckets::exponential(1.0, 2.0, 13),
-        "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds", "Slices of time that compactions took from others.";
-    debugging_mvcc_db_compaction_total_duration_milliseconds: Histogram, in Buckets::exponential(100.0, 2.0, 14),
+    debugging_mvcc_db_compaction_pause_duration_milliseconds: Histogram,
+        in Buckets::exponential(1.0, 2.0, 13),
+        "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds", "Slices of time that compactions \
+            took from others.";
+    debugging_mvcc_db_compaction_total_duration_milliseconds: Histogram,
+        in Buckets::exponential(100.0, 2.0, 14),
         "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds", "Compactions from start to end.";
     debugging_mvcc_events_total: Counter,
         "etcd_debugging_mvcc_events_total", "Events sent to watchers.";
-    debugging_mvcc_index_compaction_pause_duration_milliseconds: Histogram, in Buckets::exponential(0.5, 2.0, 14),
-        "etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds", "Times the key index was locked by a compaction.";
+    debugging_mvcc_index_compaction_pause_duration_milliseconds: Histogram,
+        in Buckets::exponential(0.5, 2.0, 14),
+        "etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds", "Times the key index was locked \
+            by a compaction.";
     debugging_mvcc_keys_total: Gauge,
         "etcd_debugging_mvcc_keys_total", "Keys in the store.";
     debugging_mvcc_pending_events_total: Gauge,
@@ -161,11 +167,14 @@ metrics! {
     debugging_server_lease_expired_total: Counter,
         "etcd_debugging_server_lease_expired_total", "Leases expired.";
     debugging_server_watch_send_loop_control_stream_duration_seconds: Histogram, in FROM_1MS,
-        "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds", "Sending answers to create and cancel requests of watches.";
+        "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds", "Sending answers to create \
+            and cancel requests of watches.";
     debugging_server_watch_send_loop_progress_duration_seconds: Histogram, in FROM_1MS,
-        "etcd_debugging_server_watch_send_loop_progress_duration_seconds", "Sending progress notifications of watches.";
+        "etcd_debugging_server_watch_send_loop_progress_duration_seconds",
+        "Sending progress notifications of watches.";
     debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds: Histogram, in FROM_1MS,
-        "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds", "Sending events of watches, by event.";
+        "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds",
+        "Sending events of watches, by event.";
     debugging_server_watch_send_loop_watch_stream_duration_seconds: Histogram, in FROM_1MS,
         "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds", "Sending events of watches.";
     debugging_snap_save_marshalling_duration_seconds: Histogram, in FROM_1MS,
@@ -220,7 +229,8 @@ metrics! {
         "etcd_network_peer_received_bytes_total", "Bytes of raft messages received.";
     network_peer_received_failures_total: Family<Counter>, by ["From"],
         "etcd_network_peer_received_failures_total", "Failures to receive raft messages.";
-    network_peer_round_trip_time_seconds: Family<Histogram>, by ["To"], in Buckets::exponential(0.0001, 2.0, 16),
+    network_peer_round_trip_time_seconds: Family<Histogram>, by ["To"],
+        in Buckets::exponential(0.0001, 2.0, 16),
         "etcd_network_peer_round_trip_time_seconds", "Probes to members and back.";
     network_peer_sent_bytes_total: Family<Counter>, by ["To"],
         "etcd_network_peer_sent_bytes_total", "Bytes of raft messages sent.";
@@ -273,7 +283,8 @@ metrics! {
     server_leader_changes_seen_total: Counter,
         "etcd_server_leader_changes_seen_total", "Changes of the leader.";
     server_learner_promote_failures: Family<Counter>, by ["Reason"],
-        "etcd_server_learner_promote_failures", "Promotions of learners that this member refused as the leader, by the error.";
+        "etcd_server_learner_promote_failures", "Promotions of learners that this member refused as the \
+            leader, by the error.";
     server_learner_promote_successes: Counter,
         "etcd_server_learner_promote_successes", "Promotions of learners while this member led.";
     server_proposals_applied_total: Gauge,

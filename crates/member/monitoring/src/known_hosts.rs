@@ -14,8 +14,8 @@ use settings::Config;
 
 use crate::request_checks::host;
 
-pub(crate) const UNKNOWN_HOST: &str = "this server does not know the host name in the address of the page, so another web \
-                                site could have sent this request (DNS rebinding)\n\
+pub(crate) const UNKNOWN_HOST: &str = "this server does not know the host name in the address of the page, \
+                                so another web site could have sent this request (DNS rebinding)\n\
                                 add the name to --host-whitelist, or use an IP address or TLS\n";
 
 /// Whether the host name of a request is known to be this server's.

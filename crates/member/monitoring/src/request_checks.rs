@@ -65,7 +65,8 @@ impl RequestChecks {
     pub(crate) fn refuse_certificate(&self, request: &Parts, has_users: bool) -> Option<HttpResponse> {
         let client = request.extensions.get::<TlsClient>()?;
         let name = client.common_name.as_ref().filter(|name| !name.is_empty());
-        let refusal = "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
+        let refusal = "CommonName of client sending a request against gateway will be ignored and not used \
+            as expected\n";
         (has_users && self.certificates && name.is_some()).then(|| text(StatusCode::BAD_REQUEST, refusal))
     }
 

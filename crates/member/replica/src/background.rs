@@ -118,8 +118,9 @@ async fn warn_without_leader(replica: Arc<Replica>) {
     loop {
         replica.status.wait_leaderless(LEADERLESS_WARNING_DELAY).await;
         warn!(
-            cure = "start the other members, and open the peer ports between them. If a majority cannot start any \
-                    more, stop all and run `etcdutl recover DIRECTORY... --data-dir=NEW` with what is left",
+            cure = "start the other members, and open the peer ports between them. If a majority cannot \
+                    start any more, stop all and run `etcdutl recover DIRECTORY... --data-dir=NEW` with what \
+                    is left",
             "this member has no leader"
         );
         replica.status.wait_leader().await;
@@ -136,10 +137,10 @@ pub async fn wait_for_removal(replica: Arc<Replica>) {
     );
     warn!(
         "data-dir" = %replica.config.data_dir.display(),
-        cure = "move the directory away instead of deleting it, and start this member again: it is replaced, or \
-                says which `etcdctl member add` it needs. If it has run without this directory, as before a late \
-                mount or with another --data-dir, it has replaced itself there, and that directory has its \
-                current data. Keep both until the cluster is healthy",
+        cure = "move the directory away instead of deleting it, and start this member again: it is replaced, \
+                or says which `etcdctl member add` it needs. If it has run without this directory, as before \
+                a late mount or with another --data-dir, it has replaced itself there, and that directory \
+                has its current data. Keep both until the cluster is healthy",
         "data-dir used by this member must be removed"
     );
     // A member that has applied its own removal stays briefly, because the others may still need the commit

@@ -2,8 +2,8 @@
 //!
 //! [`start`] opens the data directory and starts the [`loops`]. Each loop owns a part of the state.
 //! [`Replica`] is the handle for everything outside of the loops. Its [`Proposals`] write, its [`Reads`] wait
-//! until a linearizable read may run, and [`Leases`] and [`RaftGroup`] serve the leader's tasks. All threads can read [`shared_status`]. The
-//! results of proposals come back through [`pending`].
+//! until a linearizable read may run, and [`Leases`] and [`RaftGroup`] serve the leader's tasks. All threads
+//! can read [`shared_status`]. The results of proposals come back through [`pending`].
 //!
 //! * [`peers`] sends raft messages to other members, and `peer_receiver` receives theirs.
 //!   `snapshot_sender` sends the missing changes, or the whole store, to a member that lags too far.

@@ -262,7 +262,8 @@ impl Lineages {
                 Err(error) => tracing::warn!(
                     "history-id" = id,
                     %error,
-                    "cannot store the identity of the cluster's history; the next start asks the other members for it"
+                    "cannot store the identity of the cluster's history; the next start asks the other \
+                     members for it"
                 ),
             }
         }

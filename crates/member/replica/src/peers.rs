@@ -80,7 +80,8 @@ impl Peers {
                         tracing::warn!(
                             "remote-peer-id" = %to,
                             error = reason,
-                            "failed to send changes; the next attempt continues after the last ones that arrived"
+                            "failed to send changes; the next attempt continues after the last ones that \
+                             arrived"
                         );
                         receiver.unreachable(to);
                         receiver.snapshot_sent(to, false);

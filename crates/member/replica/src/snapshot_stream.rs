@@ -20,8 +20,8 @@ pub enum Aborted {
     #[error("the receiver is gone")]
     ReceiverGone,
     #[error(
-        "the snapshot was aborted because the member's disk is nearly full and the snapshot kept space from being \
-         freed; try again, or use another member"
+        "the snapshot was aborted because the member's disk is nearly full and the snapshot kept space from \
+         being freed; try again, or use another member"
     )]
     DiskFull,
 }

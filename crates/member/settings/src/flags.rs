@@ -173,29 +173,39 @@ flags! {
     data_dir: String = "", Served, "Data directory; empty means ${name}.etcd.";
     wal_dir: String = "", Served, "WAL directory; empty means member/wal in the data directory.";
     snapshot_count: u64 = "10000", Served, "Applied entries between raft snapshots.";
-    snapshot_catchup_entries: u64 = "5000", Served, "Applied entries kept in memory for slow followers; 0 means the default.";
+    snapshot_catchup_entries: u64 = "5000", Served, "Applied entries kept in memory for slow followers; 0 \
+        means the default.";
     heartbeat_interval: u64 = "100", Served, "Heartbeat interval in milliseconds.";
-    election_timeout: u64 = "1000", Served, "Election timeout in milliseconds; at least 5 heartbeat intervals.";
+    election_timeout: u64 = "1000", Served, "Election timeout in milliseconds; at least 5 heartbeat \
+        intervals.";
     initial_election_tick_advance: bool = "true", Served, "Shorten the first election timeout after startup.";
     listen_peer_urls: Vec<Url> = "http://localhost:2380", Served, "URLs to listen on for peers.";
     listen_client_urls: Vec<Url> = "http://localhost:2379", Served, "URLs to listen on for clients.";
-    listen_client_http_urls: Vec<Url> = "", Served, "URLs to listen on for HTTP clients; --listen-client-urls then serve gRPC only.";
+    listen_client_http_urls: Vec<Url> = "", Served, "URLs to listen on for HTTP clients; \
+        --listen-client-urls then serve gRPC only.";
     max_snapshots: u64 = "5", Served, "Snapshot files to keep, 0 for all. Deprecated.";
     max_wals: u64 = "5", Served, "WAL files to keep, 0 for all.";
-    quota_backend_bytes: i64 = "0", Served, "Database size that raises the NOSPACE alarm; 0 means 2 GiB, negative means unlimited.";
-    full_disk_alarm: bool = "true", Served, "Raise the NOSPACE alarm, which refuses puts, when too few members for a quorum have disk space left. (Keelson)";
-    nospace_clear_delay: Duration = "1m0s", Served, "Clear the NOSPACE alarm once all members have had free space this long, 0 for never. (Keelson)";
+    quota_backend_bytes: i64 = "0", Served, "Database size that raises the NOSPACE alarm; 0 means 2 GiB, \
+        negative means unlimited.";
+    full_disk_alarm: bool = "true", Served, "Raise the NOSPACE alarm, which refuses puts, when too few \
+        members for a quorum have disk space left. (Keelson)";
+    nospace_clear_delay: Duration = "1m0s", Served, "Clear the NOSPACE alarm once all members have had free \
+        space this long, 0 for never. (Keelson)";
     backend_bbolt_freelist_type: String = "", Inert(NO_BBOLT), "The store has no bbolt freelist.";
     backend_batch_interval: Duration = "0s", Inert(NO_BBOLT), "The store commits every batch.";
     backend_batch_limit: i64 = "0", Inert(NO_BBOLT), "The store commits every batch.";
     max_txn_ops: u64 = "128", Served, "Maximum operations in a transaction.";
     max_request_bytes: u64 = "1572864", Served, "Maximum request size in bytes.";
-    max_concurrent_streams: u32 = "4294967295", Served, "Maximum calls and watch streams open at once on a client connection, 0 for no limit. The default value, which is etcd's, stands for 16384.";
-    grpc_keepalive_min_time: Duration = "5s", Served, "Disconnect clients that keep pinging more often than this. The default is not enforced unless you set the flag.";
-    grpc_keepalive_interval: Duration = "2h0m0s", Served, "Idle time before the server pings a client, 0 for never.";
+    max_concurrent_streams: u32 = "4294967295", Served, "Maximum calls and watch streams open at once on a \
+        client connection, 0 for no limit. The default value, which is etcd's, stands for 16384.";
+    grpc_keepalive_min_time: Duration = "5s", Served, "Disconnect clients that keep pinging more often than \
+        this. The default is not enforced unless you set the flag.";
+    grpc_keepalive_interval: Duration = "2h0m0s", Served, "Idle time before the server pings a client, 0 for \
+        never.";
     grpc_keepalive_timeout: Duration = "20s", Served, "Timeout for the response to a ping, 0 for none.";
     socket_reuse_port: bool = "false", Served, "Set SO_REUSEPORT on listeners.";
-    socket_reuse_address: bool = "false", Served, "Accepted for compatibility. Listeners have SO_REUSEADDR with either value.";
+    socket_reuse_address: bool = "false", Served, "Accepted for compatibility. Listeners have SO_REUSEADDR \
+        with either value.";
     raft_read_timeout: Duration = "5s", Served, "Read timeout for peer connections; at least 5s.";
     raft_write_timeout: Duration = "5s", Served, "Write timeout for peer connections; at least 5s.";
     memory_mlock: bool = "false", Inert(NO_BBOLT), "The store maps no file into memory.";
@@ -203,36 +213,54 @@ flags! {
     max_learners: i64 = "1", Served, "Maximum number of learners; must match on all members.";
 }
 "Clustering" {
-    initial_advertise_peer_urls: Vec<Url> = "http://localhost:2380", Served, "Peer URLs advertised to the other members.";
-    initial_cluster: String = "", Served, "Members to bootstrap with, as name=URL,name=URL; empty means this member alone.";
-    initial_cluster_state: ClusterState = "new", Served, "'new' bootstraps a cluster, 'existing' joins one; ignored once the member has data.";
+    initial_advertise_peer_urls: Vec<Url> = "http://localhost:2380", Served,
+        "Peer URLs advertised to the other members.";
+    initial_cluster: String = "", Served, "Members to bootstrap with, as name=URL,name=URL; empty means this \
+        member alone.";
+    initial_cluster_state: ClusterState = "new", Served, "'new' bootstraps a cluster, 'existing' joins one; \
+        ignored once the member has data.";
     initial_cluster_token: String = "etcd-cluster", Served, "Unique token for bootstrapping a cluster.";
-    advertise_client_urls: Vec<Url> = "http://localhost:2379", Served, "URLs advertised to clients; required with --listen-client-urls.";
-    discovery_endpoints: String = "", Served, "Endpoints of a discovery service to bootstrap from, comma-separated.";
-    discovery_token: String = "", Served, "Cluster token at the discovery service; also used as --initial-cluster-token.";
+    advertise_client_urls: Vec<Url> = "http://localhost:2379", Served, "URLs advertised to clients; required \
+        with --listen-client-urls.";
+    discovery_endpoints: String = "", Served, "Endpoints of a discovery service to bootstrap from, \
+        comma-separated.";
+    discovery_token: String = "", Served, "Cluster token at the discovery service; also used as \
+        --initial-cluster-token.";
     discovery_dial_timeout: Duration = "2s", Served, "Connection timeout for discovery.";
     discovery_request_timeout: Duration = "5s", Served, "Request timeout for discovery.";
     discovery_keepalive_time: Duration = "2s", Served, "Keepalive interval for discovery.";
     discovery_keepalive_timeout: Duration = "6s", Served, "Keepalive timeout for discovery.";
     discovery_insecure_transport: bool = "true", Served, "Disable TLS for discovery.";
-    discovery_insecure_skip_tls_verify: bool = "false", Served, "Do not verify the discovery service's certificate.";
+    discovery_insecure_skip_tls_verify: bool = "false", Served, "Do not verify the discovery service's \
+        certificate.";
     discovery_cert: String = "", Served, "Client certificate for discovery.";
     discovery_key: String = "", Served, "Private key for --discovery-cert.";
     discovery_cacert: String = "", Served, "CA certificates for discovery.";
     discovery_user: String = "", Served, "User for discovery, or user:password.";
     discovery_password: String = "", Served, "Password for --discovery-user.";
-    discovery_fallback: DiscoveryFallback = "exit", Served, "Accepted for compatibility: 'exit' or 'proxy'. With either value, the member exits if discovery fails.";
+    discovery_fallback: DiscoveryFallback = "exit", Served, "Accepted for compatibility: 'exit' or 'proxy'. \
+        With either value, the member exits if discovery fails.";
     discovery_srv: String = "", Served, "DNS domain whose SRV records list the members.";
     discovery_srv_name: String = "", Served, "Suffix of the SRV records' service name.";
     strict_reconfig_check: bool = "true", Served, "Reject membership changes that could lose the quorum.";
-    wait_for_all_bootstrap_members: bool = "false", Served, "Begin a new cluster only when all members of --initial-cluster run, so that a majority that has lost its data bootstraps no second one. (Keelson)";
-    join_timeout: Duration = "0s", Served, "Without data, wait this long until the cluster lists this member's peer URLs; its members may then differ from --initial-cluster. With the state 'new', this applies if a listed member is in a running cluster. A removed member whose peer URLs were added again moves its data aside, and joins. 0 turns all this off. (Keelson)";
-    auto_replace_delay: Duration = "30s", Served, "Delay before a member that lost its data is replaced automatically, 0 for never. (Keelson)";
-    auto_replace_interval: Duration = "1h0m0s", Served, "Time after an automatic replacement in which no other member is replaced, 0 for no limit. If you omit this flag but set --auto-replace-delay to 30s or less, there is no limit. (Keelson)";
+    wait_for_all_bootstrap_members: bool = "false", Served, "Begin a new cluster only when all members of \
+        --initial-cluster run, so that a majority that has lost its data bootstraps no second one. (Keelson)";
+    join_timeout: Duration = "0s", Served, "Without data, wait this long until the cluster lists this \
+        member's peer URLs; its members may then differ from --initial-cluster. With the state 'new', this \
+        applies if a listed member is in a running cluster. A removed member whose peer URLs were added \
+        again moves its data aside, and joins. 0 turns all this off. (Keelson)";
+    auto_replace_delay: Duration = "30s", Served, "Delay before a member that lost its data is replaced \
+        automatically, 0 for never. (Keelson)";
+    auto_replace_interval: Duration = "1h0m0s", Served, "Time after an automatic replacement in which no \
+        other member is replaced, 0 for no limit. If you omit this flag but set --auto-replace-delay to 30s \
+        or less, there is no limit. (Keelson)";
     pre_vote: bool = "true", Served, "Enable raft pre-vote, which avoids disruptive elections.";
-    slow_disk_handover: bool = "true", Served, "Transfer leadership if the leader's disk is slower than the followers'. (Keelson)";
-    fail_lost_writes_early: bool = "true", Served, "If a leader change loses a pending write, return the error at once instead of after the request timeout. (Keelson)";
-    auto_compaction_retention: String = "0", Served, "Key history to keep: a time in periodic mode (30m, or 2 for two hours), a number of revisions in revision mode; 0 disables auto-compaction.";
+    slow_disk_handover: bool = "true", Served, "Transfer leadership if the leader's disk is slower than the \
+        followers'. (Keelson)";
+    fail_lost_writes_early: bool = "true", Served, "If a leader change loses a pending write, return the \
+        error at once instead of after the request timeout. (Keelson)";
+    auto_compaction_retention: String = "0", Served, "Key history to keep: a time in periodic mode (30m, or \
+        2 for two hours), a number of revisions in revision mode; 0 disables auto-compaction.";
     auto_compaction_mode: String = "periodic", Served, "Auto-compaction mode: 'periodic' or 'revision'.";
     v2_deprecation: V2Deprecation = "write-only", Served, "Accepted and ignored. Deprecated.";
 }
@@ -243,7 +271,8 @@ flags! {
     client_key_file: String = "", Inert(NO_DIAL), "Private key for --client-cert-file.";
     client_cert_auth: bool = "false", Served, "Require client certificates.";
     client_crl_file: String = "", Served, "Revocation list for client certificates.";
-    client_cert_allowed_cn: Vec<String> = "", Served, "Allowed common names of client certificates. (Keelson)";
+    client_cert_allowed_cn: Vec<String> = "", Served, "Allowed common names of client certificates. \
+        (Keelson)";
     client_cert_allowed_hostname: Vec<String> = "", Served, "Allowed host names of client certificates.";
     trusted_ca_file: String = "", Served, "Trusted CAs for client certificates.";
     auto_tls: bool = "false", Served, "Generate a self-signed certificate for client connections.";
@@ -257,7 +286,8 @@ flags! {
     peer_crl_file: String = "", Served, "Revocation list for peer certificates.";
     peer_cert_allowed_cn: Vec<String> = "", Served, "Allowed common names of peer certificates.";
     peer_cert_allowed_hostname: Vec<String> = "", Served, "Allowed host names of peer certificates.";
-    peer_skip_client_san_verification: bool = "false", Served, "Do not check a peer's address against its certificate.";
+    peer_skip_client_san_verification: bool = "false", Served, "Do not check a peer's address against its \
+        certificate.";
     self_signed_cert_validity: u64 = "1", Served, "Validity of self-signed certificates in years.";
     cipher_suites: Vec<String> = "", Served, "Cipher suites allowed with TLS 1.2.";
     tls_min_version: String = "TLS1.2", Served, "Minimum TLS version: TLS1.2 or TLS1.3.";
@@ -266,14 +296,18 @@ flags! {
     host_whitelist: NameSet = "*", Served, "Allowed Host headers of plain HTTP requests; * or empty for all.";
 }
 "Auth" {
-    auth_token: String = "simple", Served, "Token type: 'simple', or jwt,sign-method=METHOD,priv-key=FILE,pub-key=FILE,ttl=DURATION; empty disables logins.";
-    auth_min_password_length: u32 = "0", Served, "Minimum length of new passwords; users without a password are exempt. (Keelson)";
+    auth_token: String = "simple", Served, "Token type: 'simple', or jwt,sign-method=METHOD,priv-key=FILE,\
+        pub-key=FILE,ttl=DURATION; empty disables logins.";
+    auth_min_password_length: u32 = "0", Served, "Minimum length of new passwords; users without a password \
+        are exempt. (Keelson)";
     bcrypt_cost: u64 = "10", Served, "Bcrypt cost for password hashes, 4 to 31.";
     auth_token_ttl: u64 = "300", Served, "Seconds until an unused simple token expires.";
 }
 "Archive" {
-    archive_url: String = "", Served, "Back up every revision to file:///DIRECTORY, or to s3://, gs:// or az:// followed by BUCKET/PREFIX. (Keelson)";
-    archive_key_file: String = "", Served, "File with the archive's encryption keys, as created by 'etcdutl archive keygen'. The first key encrypts, and all decrypt. (Keelson)";
+    archive_url: String = "", Served, "Back up every revision to file:///DIRECTORY, or to s3://, gs:// or \
+        az:// followed by BUCKET/PREFIX. (Keelson)";
+    archive_key_file: String = "", Served, "File with the archive's encryption keys, as created by 'etcdutl \
+        archive keygen'. The first key encrypts, and all decrypt. (Keelson)";
     archive_unencrypted: bool = "false", Served, "Allow a remote archive without encryption. (Keelson)";
     archive_interval: Duration = "1s", Served, "Interval between uploads of changes. (Keelson)";
     archive_retention: String = "7d", Served, "How long archived revisions stay restorable. (Keelson)";
@@ -282,20 +316,26 @@ flags! {
     enable_pprof: bool = "false", Served, "Serve CPU profiles under /debug/pprof/.";
     metrics: String = "basic", Served, "'basic', or 'extensive' to add gRPC latency histograms.";
     listen_metrics_urls: Vec<Url> = "", Served, "Additional URLs that serve /metrics and /health.";
-    public_prefix_metrics: bool = "false", Served, "Show per-prefix metrics, which reveal parts of keys, to anyone who can read /metrics. (Keelson)";
+    public_prefix_metrics: bool = "false", Served, "Show per-prefix metrics, which reveal parts of keys, to \
+        anyone who can read /metrics. (Keelson)";
 }
 "Logging" {
     logger: String = "zap", Served, "Logger; only 'zap' is supported.";
-    log_outputs: Vec<String> = "default", Served, "Log destinations: default (stderr), stderr, stdout, systemd/journal, or file paths.";
+    log_outputs: Vec<String> = "default", Served, "Log destinations: default (stderr), stderr, stdout, \
+        systemd/journal, or file paths.";
     log_level: String = "info", Served, "Log level: debug, info, warn, error, panic or fatal.";
     log_format: String = "json", Served, "Log format: 'json' or 'console'.";
-    audit_log: String = "", Served, "File, or stdout, for a JSON record of each write and administrative call. (Keelson)";
+    audit_log: String = "", Served, "File, or stdout, for a JSON record of each write and administrative \
+        call. (Keelson)";
     enable_log_rotation: bool = "false", Served, "Rotate the files of --log-outputs and --audit-log.";
-    log_rotation_config_json: String = "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}", Served, "Log rotation settings; maxsize is in megabytes, maxage in days.";
+    log_rotation_config_json: String = "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": \
+        false, \"compress\": \
+        false}", Served, "Log rotation settings; maxsize is in megabytes, maxage in days.";
 }
 "Distributed tracing" {
     enable_distributed_tracing: bool = "false", Served, "Send OpenTelemetry traces.";
-    distributed_tracing_address: String = "localhost:4317", Served, "Host and port of the OTLP/gRPC collector.";
+    distributed_tracing_address: String = "localhost:4317", Served,
+        "Host and port of the OTLP/gRPC collector.";
     distributed_tracing_service_name: String = "etcd", Served, "Service name of the traces.";
     distributed_tracing_instance_id: String = "", Served, "Instance ID of the traces.";
     distributed_tracing_sampling_rate: i64 = "0", Served, "Traces sampled per million.";
@@ -304,14 +344,17 @@ flags! {
     enable_grpc_gateway: bool = "true", Served, "Serve the JSON gateway under /v3/.";
 }
 "Checks" {
-    corrupt_check_time: Duration = "0s", Served, "Interval between corruption checks across members, 0 for never.";
-    compact_hash_check_time: Duration = "1m0s", Served, "Interval between comparisons of the members' compaction hashes.";
+    corrupt_check_time: Duration = "0s", Served, "Interval between corruption checks across members, 0 for \
+        never.";
+    compact_hash_check_time: Duration = "1m0s", Served, "Interval between comparisons of the members' \
+        compaction hashes.";
     downgrade_check_time: Duration = "5s", Served, "Interval between downgrade status checks.";
 }
 "Tuning" {
     compaction_batch_limit: i64 = "0", Inert(NO_BATCHES), "Compaction has no batches.";
     compaction_sleep_interval: Duration = "0s", Inert(NO_BATCHES), "Compaction has no batches.";
-    watch_progress_notify_interval: Duration = "0s", Served, "Interval between progress notifications of idle watches, 0 for 10m.";
+    watch_progress_notify_interval: Duration = "0s", Served, "Interval between progress notifications of \
+        idle watches, 0 for 10m.";
     warning_apply_duration: Duration = "100ms", Served, "Warn if applying an entry takes longer.";
     warning_unary_request_duration: Duration = "300ms", Served, "Warn if a unary request takes longer.";
 }
@@ -323,11 +366,14 @@ flags! {
     feature_gates: Gates = "", Served, "Feature gates, as name=true,name=false.";
 }
 "Process" {
-    config_file: String = "", Served, "Read the settings from this YAML or JSON file. Almost all other flags and ETCD_ variables are then ignored.";
-    confine_files: bool = "true", Served, "Deny the process access to files that it does not need, if the Linux kernel supports Landlock. (Keelson)";
+    config_file: String = "", Served, "Read the settings from this YAML or JSON file. Almost all other flags \
+        and ETCD_ variables are then ignored.";
+    confine_files: bool = "true", Served, "Deny the process access to files that it does not need, if the \
+        Linux kernel supports Landlock. (Keelson)";
     console: bool = "true", Served, "Serve the web console on --listen-metrics-urls. (Keelson)";
     console_writes: bool = "false", Served, "Let logged-in users change keys in the console. (Keelson)";
-    strict_flags: bool = "false", Served, "Reject flags that etcd has removed, instead of translating them. (Keelson)";
+    strict_flags: bool = "false", Served, "Reject flags that etcd has removed, instead of translating them. \
+        (Keelson)";
     version: bool = "false", Served, "Print the version and exit.";
 }
 }

@@ -126,7 +126,8 @@ impl Gates {
             }
             let on = types::go::parse_bool(value).ok_or_else(|| {
                 format!(
-                    "invalid value of {name}={value}, err: strconv.ParseBool: parsing {value:?}: invalid syntax"
+                    "invalid value of {name}={value}, err: strconv.ParseBool: parsing {value:?}: invalid \
+                     syntax"
                 )
             })?;
             gates.set.extend(gate.map(|gate| (*gate, on)));

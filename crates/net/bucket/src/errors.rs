@@ -24,7 +24,8 @@ const CURES: [(&[&str], &str); 13] = [
     (&["RequestTimeTooSkewed"], "the clock of this machine is wrong; set it"),
     (
         &["InvalidObjectState", "BlobArchived"],
-        "the object is in cold storage; bring it back, and exempt this prefix from the rule that has moved it",
+        "the object is in cold storage; bring it back, and exempt this prefix from the rule that has moved \
+         it",
     ),
     (
         &["Content-MD5", "x-amz-checksum", "Object Lock"],
@@ -40,7 +41,8 @@ const CURES: [(&[&str], &str); 13] = [
     ),
     (
         &[NO_AUTHORITIES, "UnknownIssuer"],
-        "the endpoint's certificate is not signed by a trusted CA; install ca-certificates, or set SSL_CERT_FILE",
+        "the endpoint's certificate is not signed by a trusted CA; install ca-certificates, or set \
+         SSL_CERT_FILE",
     ),
     (&["external_account"], "credentials of type external_account are not supported; use a service account"),
     (
@@ -117,8 +119,8 @@ fn one_line(text: &str) -> String {
 fn cure(location: &Location, text: &str) -> String {
     let Some(prefix) = location.variable_prefix() else {
         let cure = if text.contains("Permission denied") {
-            "open the directory to this user; if it was missing or hung at a member's start, restart the member, \
-             because --confine-files hides it"
+            "open the directory to this user; if it was missing or hung at a member's start, restart the \
+             member, because --confine-files hides it"
         } else if text.contains("No such file") {
             "the directory does not exist; mount its volume, or create it for a new archive"
         } else {
@@ -148,7 +150,8 @@ mod tests {
              <Message>Check\nyour key\u{1b}</Message><Request>token:SECRET</Request>",
         );
         let expected = "cannot list s3://b/p: the credentials are wrong; correct the variables AWS_* \
-                        (Generic S3 error: GET http://h/b 403 Forbidden: SignatureDoesNotMatch Check your key)";
+                        (Generic S3 error: GET http://h/b 403 Forbidden: SignatureDoesNotMatch Check your \
+                        key)";
         assert_eq!(explain(&location, "list", &error).to_string(), expected);
     }
 

@@ -12,7 +12,8 @@ use crate::namespace::{AddPrefix, RemovePrefix};
 use crate::{Client, Error};
 
 macro_rules! calls {
-    ($($(#[$doc:meta])* $name:ident($request:ty) -> $response:ty = $path:literal, $call:ident $retry:ident;)*) => {
+    ($($(#[$doc:meta])* $name:ident($request:ty) -> $response:ty = $path:literal,
+        $call:ident $retry:ident;)*) => {
         impl Client {
             $(
                 $(#[$doc])*
@@ -34,7 +35,8 @@ calls! {
     /// Writes a key.
     put(PutRequest) -> PutResponse = "etcdserverpb.KV/Put", call_with_keys IfUnsent;
     /// Deletes keys.
-    delete_range(DeleteRangeRequest) -> DeleteRangeResponse = "etcdserverpb.KV/DeleteRange", call_with_keys IfUnsent;
+    delete_range(DeleteRangeRequest) -> DeleteRangeResponse = "etcdserverpb.KV/DeleteRange",
+        call_with_keys IfUnsent;
     /// Evaluates compares, then carries out one of two lists of operations, all or nothing.
     txn(TxnRequest) -> TxnResponse = "etcdserverpb.KV/Txn", call_with_keys IfUnsent;
     /// Discards the history before a revision.
@@ -46,27 +48,32 @@ calls! {
     /// Revokes a lease, which deletes its keys.
     lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse = "etcdserverpb.Lease/LeaseRevoke", call Always;
     /// Returns the remaining time to live of a lease, and its keys if requested.
-    lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse = "etcdserverpb.Lease/LeaseTimeToLive", call_with_keys Always;
+    lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse =
+        "etcdserverpb.Lease/LeaseTimeToLive", call_with_keys Always;
     /// Lists all leases.
     lease_leases(LeaseLeasesRequest) -> LeaseLeasesResponse = "etcdserverpb.Lease/LeaseLeases", call Always;
 
     /// Adds a member.
     member_add(MemberAddRequest) -> MemberAddResponse = "etcdserverpb.Cluster/MemberAdd", call IfUnsent;
     /// Removes a member.
-    member_remove(MemberRemoveRequest) -> MemberRemoveResponse = "etcdserverpb.Cluster/MemberRemove", call IfUnsent;
+    member_remove(MemberRemoveRequest) -> MemberRemoveResponse = "etcdserverpb.Cluster/MemberRemove",
+        call IfUnsent;
     /// Changes the peer URLs of a member.
-    member_update(MemberUpdateRequest) -> MemberUpdateResponse = "etcdserverpb.Cluster/MemberUpdate", call IfUnsent;
+    member_update(MemberUpdateRequest) -> MemberUpdateResponse = "etcdserverpb.Cluster/MemberUpdate",
+        call IfUnsent;
     /// Lists all members.
     member_list(MemberListRequest) -> MemberListResponse = "etcdserverpb.Cluster/MemberList", call Always;
     /// Promotes a learner to a voter.
-    member_promote(MemberPromoteRequest) -> MemberPromoteResponse = "etcdserverpb.Cluster/MemberPromote", call IfUnsent;
+    member_promote(MemberPromoteRequest) -> MemberPromoteResponse = "etcdserverpb.Cluster/MemberPromote",
+        call IfUnsent;
 
     /// Lists, raises or clears alarms.
     alarm(AlarmRequest) -> AlarmResponse = "etcdserverpb.Maintenance/Alarm", call Always;
     /// Returns the status of a member; [`Client::at`] selects it.
     status(StatusRequest) -> StatusResponse = "etcdserverpb.Maintenance/Status", call Always;
     /// Releases the unused disk space of a member; [`Client::at`] selects it.
-    defragment(DefragmentRequest) -> DefragmentResponse = "etcdserverpb.Maintenance/Defragment", call IfUnsent;
+    defragment(DefragmentRequest) -> DefragmentResponse = "etcdserverpb.Maintenance/Defragment",
+        call IfUnsent;
     /// Returns the hash of a member's whole database; [`Client::at`] selects the member.
     hash(HashRequest) -> HashResponse = "etcdserverpb.Maintenance/Hash", call Always;
     /// Returns the hash of a member's keys at a revision; [`Client::at`] selects the member.
@@ -84,7 +91,8 @@ calls! {
     /// Returns whether authentication is enabled.
     auth_status(AuthStatusRequest) -> AuthStatusResponse = "etcdserverpb.Auth/AuthStatus", call IfUnsent;
     /// Exchanges a password for a token. A client with a [`crate::User`] does this by itself.
-    authenticate(AuthenticateRequest) -> AuthenticateResponse = "etcdserverpb.Auth/Authenticate", call IfUnsent;
+    authenticate(AuthenticateRequest) -> AuthenticateResponse = "etcdserverpb.Auth/Authenticate",
+        call IfUnsent;
     /// Adds a user.
     user_add(AuthUserAddRequest) -> AuthUserAddResponse = "etcdserverpb.Auth/UserAdd", call IfUnsent;
     /// Lists the roles of a user.
@@ -92,13 +100,17 @@ calls! {
     /// Lists all users.
     user_list(AuthUserListRequest) -> AuthUserListResponse = "etcdserverpb.Auth/UserList", call Always;
     /// Removes a user.
-    user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse = "etcdserverpb.Auth/UserDelete", call IfUnsent;
+    user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse = "etcdserverpb.Auth/UserDelete",
+        call IfUnsent;
     /// Changes the password of a user.
-    user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse = "etcdserverpb.Auth/UserChangePassword", call IfUnsent;
+    user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse =
+        "etcdserverpb.Auth/UserChangePassword", call IfUnsent;
     /// Grants a role to a user.
-    user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse = "etcdserverpb.Auth/UserGrantRole", call IfUnsent;
+    user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse =
+        "etcdserverpb.Auth/UserGrantRole", call IfUnsent;
     /// Revokes a role from a user.
-    user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse = "etcdserverpb.Auth/UserRevokeRole", call IfUnsent;
+    user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse =
+        "etcdserverpb.Auth/UserRevokeRole", call IfUnsent;
     /// Adds a role.
     role_add(AuthRoleAddRequest) -> AuthRoleAddResponse = "etcdserverpb.Auth/RoleAdd", call IfUnsent;
     /// Lists the permissions of a role.
@@ -106,11 +118,14 @@ calls! {
     /// Lists all roles.
     role_list(AuthRoleListRequest) -> AuthRoleListResponse = "etcdserverpb.Auth/RoleList", call Always;
     /// Removes a role.
-    role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse = "etcdserverpb.Auth/RoleDelete", call IfUnsent;
+    role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse = "etcdserverpb.Auth/RoleDelete",
+        call IfUnsent;
     /// Grants a permission to a role.
-    role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse = "etcdserverpb.Auth/RoleGrantPermission", call IfUnsent;
+    role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse =
+        "etcdserverpb.Auth/RoleGrantPermission", call IfUnsent;
     /// Revokes a permission from a role.
-    role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse = "etcdserverpb.Auth/RoleRevokePermission", call IfUnsent;
+    role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse =
+        "etcdserverpb.Auth/RoleRevokePermission", call IfUnsent;
 
     /// Waits for a lock through the server's lock service. For a lock that belongs to a client-side session,
     /// see [`crate::Session::lock`].

@@ -362,7 +362,9 @@ async fn offer(endpoint: &Endpoint, connection: Connection, state: &watch::Sende
             state.send_replace(State::Down(Some(Cause::Io(cause))));
         }
         // This can't fail, because `state` is borrowed here and is the sender.
-        _ = states.wait_for(|state| !matches!(state, State::Up(current) if Arc::ptr_eq(current, &sender))) => {}
+        _ = states.wait_for(|state| {
+            !matches!(state, State::Up(current) if Arc::ptr_eq(current, &sender))
+        }) => {}
     }
 }
 

@@ -16,7 +16,8 @@ const RESERVED_FRACTION: usize = 8;
 
 static CONNECTIONS: Limit = Limit::new(
     "connections from one address",
-    "have the client close unused connections; for a load balancer, raise the limit of open files (LimitNOFILE)",
+    "have the client close unused connections; for a load balancer, raise the limit of open files \
+     (LimitNOFILE)",
 );
 
 /// Counts the connections of each address at one port.

@@ -73,7 +73,8 @@ pub(super) static HANDSHAKE: Limit =
     Limit::new("TLS handshake", "check the network, and the load of client and server");
 pub(super) static STREAMS: Limit = Limit::new(
     "streams of a connection",
-    "further calls of this client wait; close unused watchers, or raise --max-concurrent-streams (0 is no limit)",
+    "further calls of this client wait; close unused watchers, or raise --max-concurrent-streams (0 is no \
+     limit)",
 );
 pub(super) static FRAMES: Limit = Limit::new(
     "HTTP/2 frames without content",

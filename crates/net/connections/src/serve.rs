@@ -119,7 +119,8 @@ async fn serve_http2(
             CloseReason::ServerStops => limits.shutdown_timeout,
             CloseReason::Revoked => return log_revoked(address),
         },
-        () = no_request(has_request, address, deadline.map(|deadline| deadline - close_timeout)) => close_timeout,
+        () = no_request(has_request, address, deadline.map(|deadline| deadline - close_timeout)) =>
+            close_timeout,
     };
     let _ = timeout(remaining_time, connection.shut_down()).await;
 }

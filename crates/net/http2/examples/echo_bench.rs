@@ -1,8 +1,8 @@
 //! CPU time of the protocol per call: this crate against crate `h2`.
 //!
-//! Both servers answer each request with its own bytes, head and trailers as gRPC has them. The requests come from
-//! memory, as the system calls for a socket would cost more than what is compared. On a virtual x86-64 core, a small call
-//! costs 0.6 µs here and 4.3 µs with `h2`.
+//! Both servers answer each request with its own bytes, head and trailers as gRPC has them. The requests come
+//! from memory, as the system calls for a socket would cost more than what is compared. On a virtual x86-64
+//! core, a small call costs 0.6 µs here and 4.3 µs with `h2`.
 //!
 //! ```console
 //! $ cargo run --release -p http2 --example echo_bench
@@ -44,7 +44,8 @@ impl Client {
 
     fn push_call(&mut self) {
         let stream = self.calls as u32 * 2 + 1;
-        // `:method: POST` and `:scheme: http`, then five fields that the first request adds to the dynamic table.
+        // `:method: POST` and `:scheme: http`, then five fields that the first request adds to the dynamic
+        // table.
         let mut block = vec![0x83, 0x86];
         if self.calls == 0 {
             for (name, value) in [

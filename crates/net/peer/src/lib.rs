@@ -197,5 +197,6 @@ pub enum SnapshotOutcome {
 /// The limits of size and time for the body of a request to the peer port.
 pub static REQUEST_BODY: logging::Limit = logging::Limit::new(
     "body of a member's request",
-    "check the network, and that only members reach the peer port; for a slow link, raise --raft-read-timeout",
+    "check the network, and that only members reach the peer port; for a slow link, raise \
+     --raft-read-timeout",
 );

@@ -49,7 +49,8 @@ pub enum CertificateRefusal {
     #[error("x509: unhandled critical extension")]
     UnhandledExtension,
     /// It has expired, or is not valid yet.
-    #[error("x509: certificate has expired or is not yet valid: current time {} is {} {}", format_time(*.now), if now < limit { "before" } else { "after" }, format_time(*.limit))]
+    #[error("x509: certificate has expired or is not yet valid: current time {} is {} \
+             {}", format_time(*.now), if now < limit { "before" } else { "after" }, format_time(*.limit))]
     NotValidNow {
         /// The current time, in seconds since 1970.
         now: i64,
@@ -68,7 +69,8 @@ pub enum CertificateRefusal {
     },
     /// No chain leads to a trusted authority. If an authority had the issuer's name, the `Candidate` says why
     /// that authority was rejected.
-    #[error("x509: certificate signed by unknown authority{}", .0.as_ref().map(Candidate::to_string).unwrap_or_default())]
+    #[error("x509: certificate signed by unknown \
+             authority{}", .0.as_ref().map(Candidate::to_string).unwrap_or_default())]
     UnknownAuthority(Option<Candidate>),
     /// The certificate, or an authority above it, is not valid for the required purpose (client or server).
     #[error("x509: certificate specifies an incompatible key usage")]

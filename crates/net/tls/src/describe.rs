@@ -78,8 +78,8 @@ pub fn describe(error: &io::Error) -> String {
         Some(Error::InvalidCertificate(CertificateError::Revoked)) => "transport: certificate revoked".into(),
         Some(Error::InvalidMessage(_)) => "tls: first record does not look like a TLS handshake".into(),
         Some(Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName)) => {
-            "tls: the client's server name (SNI) is not a valid host name; it must have no port, its last label must \
-             not be a number, and no label may begin or end with a hyphen"
+            "tls: the client's server name (SNI) is not a valid host name; it must have no port, its last \
+             label must not be a number, and no label may begin or end with a hyphen"
                 .into()
         }
         Some(cause) => format!("tls: {cause}"),

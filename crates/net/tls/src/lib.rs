@@ -142,7 +142,8 @@ impl fmt::Display for Settings {
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum TlsError {
     /// A certificate file is given without a key file, or the reverse.
-    #[error("KeyFile and CertFile must both be present[key: {}, cert: {}]", .0.key.display(), .0.cert.display())]
+    #[error("KeyFile and CertFile must both be present[key: {}, cert: \
+             {}]", .0.key.display(), .0.cert.display())]
     HalfIdentity(Identity),
     /// A client certificate file is given without a client key file, or the reverse.
     #[error(

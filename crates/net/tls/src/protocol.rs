@@ -38,8 +38,8 @@ pub enum SuiteError {
     Unknown(String),
     /// Every listed suite is insecure. Go supports these suites, but Keelson doesn't.
     #[error(
-        "all TLS cipher suites of the list are insecure and not supported; add one with ECDHE and GCM or CHACHA20, \
-         such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
+        "all TLS cipher suites of the list are insecure and not supported; add one with ECDHE and GCM or \
+         CHACHA20, such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
     )]
     AllUnsafe,
 }

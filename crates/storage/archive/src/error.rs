@@ -10,7 +10,8 @@ pub enum Error {
     #[error("{0}")]
     Bucket(String),
     #[error(
-        "this storage overwrites objects despite If-None-Match, so members could destroy each other's; use one with conditional writes"
+        "this storage overwrites objects despite If-None-Match, so members could destroy each other's; use \
+         one with conditional writes"
     )]
     Overwrites,
     #[error("cannot use the key file {}: {problem}", path.display())]
@@ -38,13 +39,15 @@ pub enum Error {
     #[error("more than one history could be meant; name one with --history: {names}")]
     Ambiguous { names: String },
     #[error(
-        "a restore without flags would not give this cluster's data, because of another history: {0}. Stop any copy that has this URL, and run `etcdutl archive choose URL --history=NAME`"
+        "a restore without flags would not give this cluster's data, because of another history: {0}. Stop \
+         any copy that has this URL, and run `etcdutl archive choose URL --history=NAME`"
     )]
     Rivals(String),
     #[error("a copy of this cluster has taken over history {0}; stop the copy, or give it another URL")]
     Diverged(String),
     #[error(
-        "history {0} has vanished from this URL, so nothing is written there; mount the volume or put the objects back, or give all members another URL to begin anew"
+        "history {0} has vanished from this URL, so nothing is written there; mount the volume or put the \
+         objects back, or give all members another URL to begin anew"
     )]
     Vanished(String),
     #[error("the archive lacks the changes of the last {secs} s")]
@@ -56,13 +59,15 @@ pub enum Error {
     #[error("the URL has other files, such as {0:?}; use an empty prefix")]
     OtherFiles(String),
     #[error(
-        "the URL has the archive of another history ({0}), and this cluster was not restored from it; use an empty prefix, or restore it with `etcdutl archive restore`"
+        "the URL has the archive of another history ({0}), and this cluster was not restored from it; use an \
+         empty prefix, or restore it with `etcdutl archive restore`"
     )]
     OtherHistory(String),
     #[error("the archive cannot restore {wanted}; {}", describe(nearest))]
     Outside { wanted: String, nearest: Nearest },
     #[error(
-        "a member's clock was set back from {} to {}, and has shown that second twice or never; give a revision instead",
+        "a member's clock was set back from {} to {}, and has shown that second twice or never; give a \
+         revision instead",
         human_time::format(*last), human_time::format(*first)
     )]
     RepeatedTime { first: i64, last: i64 },
@@ -78,7 +83,8 @@ pub enum Error {
     #[error("the archive has not been compared with this member's store yet; try again")]
     NotCompared,
     #[error(
-        "the key has changed, and the base that makes the earlier key unnecessary is not written yet; keep that key, and try again"
+        "the key has changed, and the base that makes the earlier key unnecessary is not written yet; keep \
+         that key, and try again"
     )]
     KeyChanged,
     #[error("object {0} has changed in the storage, and the archive was not checked since; try again")]

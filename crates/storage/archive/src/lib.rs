@@ -18,8 +18,8 @@
 //!   was replaced and has expired;
 //! * the names of objects alone decide which history a restore reads.
 //!
-//! All calls block. The crate reads the clock only through [`ArchivingMember`], and reaches the storage only through
-//! [`Bucket`].
+//! All calls block. The crate reads the clock only through [`ArchivingMember`], and reaches the storage only
+//! through [`Bucket`].
 
 mod bucket;
 mod catalog;

@@ -221,7 +221,8 @@ impl Uploader {
                 if (now.history.name, now.position.sequence) == (end.history.name, from.sequence) {
                     let name = end.history.path(&name);
                     return Err(Error::Bucket(format!(
-                        "the storage refuses to create {name}, but does not list it; look for a lock on the bucket"
+                        "the storage refuses to create {name}, but does not list it; look for a lock on the \
+                         bucket"
                     )));
                 }
                 return Ok(None);
@@ -230,10 +231,13 @@ impl Uploader {
                 tracing::warn!(
                     "archived-revision" = from.revision,
                     revision = to.revision,
-                    "the archive has a gap: the changes between these revisions cannot be restored; a new base follows"
+                    "the archive has a gap: the changes between these revisions cannot be restored; a new \
+                     base follows"
                 );
             } else if from.uploader != member.id {
-                tracing::info!(history = %end.history.name, revision = to.revision, "this member uploads the archive");
+                tracing::info!(
+                    history = %end.history.name, revision = to.revision, "this member uploads the archive"
+                );
             }
             self.findings.lock().written = to.sequence;
             end = self.remember(member, end.history, to, member.run);

@@ -46,12 +46,14 @@ pub enum ImportError {
     /// The file is a bbolt database, but has rows that etcd does not write.
     #[error(
         "cannot import {}: bucket {bucket}, key {}: {what}; the file is damaged: restore a backup, or remove \
-         this member from its cluster, move its data directory aside, and add it again", file.display(), key.escape_ascii()
+         this member from its cluster, move its data directory aside, and add it \
+         again", file.display(), key.escape_ascii()
     )]
     Damaged { file: PathBuf, bucket: String, key: Vec<u8>, what: &'static str },
     /// The file is a bbolt database of another application.
     #[error(
-        "cannot import {}: it is a bbolt database, but not etcd's: it has no bucket {KEY_BUCKET:?}", .0.display()
+        "cannot import {}: it is a bbolt database, but not etcd's: it has no bucket \
+         {KEY_BUCKET:?}", .0.display()
     )]
     NotEtcd(PathBuf),
     #[error(

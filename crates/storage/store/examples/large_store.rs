@@ -1,9 +1,9 @@
-//! Measures a store with many keys: disk, memory, reads, and the start with and without an index checkpoint. CPU
-//! time depends less on other load than the time that passed.
+//! Measures a store with many keys: disk, memory, reads, and the start with and without an index checkpoint.
+//! CPU time depends less on other load than the time that passed.
 //!
-//! `cargo run --release -p store --example large_store -- [keys] [values] [directory]`. `values` is a number of
-//! random bytes, or `pods` for objects like those of Kubernetes. The directory must not exist; it is removed in
-//! the end.
+//! `cargo run --release -p store --example large_store -- [keys] [values]
+//! [directory]`. `values` is a number of random bytes, or `pods` for objects like those of Kubernetes. The
+//! directory must not exist; it is removed in the end.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark looks at the clock")]
 

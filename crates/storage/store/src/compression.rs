@@ -132,7 +132,11 @@ mod tests {
             for dictionary in [dictionary, other, vec![]] {
                 let frame = Frame::decode(&bytes).unwrap();
                 let stored = StoredRecord {
-                    kv: if frame.is_compressed { decompress(frame.body, &before, &mut BytesMut::zeroed(100)).unwrap() } else { Bytes::copy_from_slice(frame.body) },
+                    kv: if frame.is_compressed {
+                        decompress(frame.body, &before, &mut BytesMut::zeroed(100)).unwrap()
+                    } else {
+                        Bytes::copy_from_slice(frame.body)
+                    },
                     plain: (!frame.is_compressed).then_some(&bytes),
                 };
                 prop_assert_eq!(&stored.kv, &kv);

@@ -50,8 +50,8 @@ pub enum OpenError {
     #[error("{} is in use by another process; stop that process first", .0.display())]
     Locked(PathBuf),
     #[error(
-        "{0}; remove this member from the cluster, move its data directory aside, and add it again, or restore \
-         a backup"
+        "{0}; remove this member from the cluster, move its data directory aside, and add it again, or \
+         restore a backup"
     )]
     Damaged(Damage),
     /// The store ends before the raft log begins, so raft cannot replay what is missing.
@@ -66,7 +66,8 @@ pub enum OpenError {
         replay_from: u64,
     },
     #[error(
-        "{} has format version {version}, but this binary supports only versions up to {known}; start the newer binary",
+        "{} has format version {version}, but this binary supports only versions up to {known}; start the \
+         newer binary",
         file.display()
     )]
     Newer {

@@ -394,7 +394,8 @@ mod tests {
                 (
                     prop_oneof![20 => 0i64..3, 1 => Just(1i64 << 32)],
                     0u32..3,
-                    prop_oneof![10 => Just(0u64), 10 => 1..200u64, 1 => (1u64 << 32) - 500..1 << 32, 1 => 0u64..1 << 34],
+                    prop_oneof![10 => Just(0u64), 10 => 1..200u64, 1 => (1u64 << 32) - 500..1 << 32,
+                        1 => 0u64..1 << 34],
                     25..90u32,
                     any::<bool>(),
                 ),
@@ -425,7 +426,8 @@ mod tests {
                 offset += u64::from(len);
             }
             revisions.shrink();
-            let encoded: Vec<u8> = revisions.changes(7).flat_map(|piece| prost::Message::encode_to_vec(&piece)).collect();
+            let encoded: Vec<u8> =
+                revisions.changes(7).flat_map(|piece| prost::Message::encode_to_vec(&piece)).collect();
             let merged = prost::Message::decode(&encoded[..]).expect("pieces of one message");
             let revisions = RevisionIndex::restore(merged, 32, offset).expect("its own arrays");
             prop_assert_eq!(revisions.last(), model.keys().next_back().copied());
@@ -434,7 +436,8 @@ mod tests {
                     let rev = Revision::new(main, sub);
                     let found = revisions
                         .find(rev)
-                        .map(|i| (revisions.bytes(i), revisions.tombstone(i), revisions.has_lease(i), revisions.kv_len(i)));
+                        .map(|i| (revisions.bytes(i), revisions.tombstone(i), revisions.has_lease(i),
+                            revisions.kv_len(i)));
                     prop_assert_eq!(found.as_ref(), model.get(&rev));
                     let next = revisions.seek(rev);
                     let next = (next < revisions.len()).then(|| revisions.revision(next));

@@ -79,8 +79,8 @@ fn data_bytes(entry: &Entry) -> usize {
 mod tests {
     use super::*;
 
-    /// Reads entries of 10 bytes with these indexes, within 25 bytes. The data of entry 2 is needed. Returns the indexes
-    /// of those that have data, and the index after which all have.
+    /// Reads entries of 10 bytes with these indexes, within 25 bytes. The data of entry 2 is needed. Returns
+    /// the indexes of those that have data, and the index after which all have.
     fn read(indexes: &[Index]) -> (Vec<Index>, Index) {
         let mut entries = Entries::new(DataLimit { bytes: 25, can_drop: &|entry| entry.index != 2 });
         for &index in indexes {

@@ -36,8 +36,9 @@ pub enum OpenError {
     /// Data that had been synced has changed since.
     #[error(
         "{file} is damaged at offset {offset}: {what}; entries that this member acknowledged may be lost, so \
-         it must not continue with this log: move its data directory and any --wal-dir aside, and run `etcdctl member replace` for it. \
-         If the other members have no quorum, run `etcdutl recover` with all directories, or restore a backup"
+         it must not continue with this log: move its data directory and any --wal-dir aside, and run \
+         `etcdctl member replace` for it. If the other members have no quorum, run `etcdutl recover` with \
+         all directories, or restore a backup"
     )]
     Damaged {
         file: String,

@@ -88,7 +88,7 @@ fn is_switch(arg: &Arg) -> bool {
 }
 
 /// Parses a boolean in Go's syntax.
-pub fn boolean(text: &str) -> Result<bool, String> {
+fn boolean(text: &str) -> Result<bool, String> {
     go::parse_bool(text).ok_or_else(|| format!("{text:?} is neither true nor false"))
 }
 

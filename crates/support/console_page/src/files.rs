@@ -8,8 +8,8 @@ use http::header::{
 pub const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The content security policy. It allows only what the console's own files need.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
-                      base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src \
+                      'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 /// Returns the content type and content of a static file. The empty name is the HTML page itself.
 pub fn file(name: &str) -> Option<(&'static str, &'static str)> {

@@ -55,8 +55,8 @@ fn index() -> String {
     format!(
         "<html>\n<head>\n<title>/debug/pprof/</title>\n</head>\n<body>\n/debug/pprof/\n<table>\n\
          <tr><td></td><td><a href='cmdline'>cmdline</a></td><td>the command line</td></tr>\n\
-         <tr><td></td><td><a href='profile?seconds=30'>profile</a></td>\
-         <td>where CPU time goes; ?seconds=N, read with go tool pprof</td></tr>\n{go_profiles}</table>\n</body>\n</html>\n"
+         <tr><td></td><td><a href='profile?seconds=30'>profile</a></td><td>where CPU time goes; ?seconds=N, \
+         read with go tool pprof</td></tr>\n{go_profiles}</table>\n</body>\n</html>\n"
     )
 }
 

@@ -45,7 +45,10 @@ impl Actions {
     pub fn parse(text: &str) -> Result<Self, String> {
         let terms = text.split("->").map(|term| {
             parse_term(term).ok_or_else(|| {
-                format!("failpoint: could not parse terms: {term:?} is not like 2*sleep(\"1s\"), panic or return(\"error\")")
+                format!(
+                    "failpoint: could not parse terms: {term:?} is not like 2*sleep(\"1s\"), panic or \
+                         return(\"error\")"
+                )
             })
         });
         Ok(Self { text: text.to_owned(), terms: terms.collect::<Result<_, _>>()?, executed: 0 })

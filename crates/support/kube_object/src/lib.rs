@@ -75,8 +75,8 @@ mod tests {
         let template = message(&[(2, &message(&[(1, &volume)]))]);
         // No replicas, which is shown, and not paused, which is the default.
         let spec = [&b"\x08\x00\x38\x00"[..], &message(&[(3, &template), (99, b"new")])].concat();
-        let expected = "spec:\n  field 99: new\n  replicas: 0\n  template:\n    spec:\n      volumes:\n      - emptyDir:\n          \
-                        sizeLimit: 1Gi\n        name: cache\n";
+        let expected = "spec:\n  field 99: new\n  replicas: 0\n  template:\n    spec:\n      volumes:\n      \
+                        - emptyDir:\n          sizeLimit: 1Gi\n        name: cache\n";
         assert_eq!(
             as_yaml(b"k", &built_in("apps/v1", "Deployment", &[(2, &spec)]), Secrets::Masked).unwrap(),
             format!("apiVersion: apps/v1\nkind: Deployment\n{METADATA}{expected}")
@@ -151,7 +151,10 @@ mod tests {
 
         let annotations =
             json!({"kubectl.kubernetes.io/last-applied-configuration": "{hunter2}", "copy": "hunter2"});
-        let json = json!({"kind": "Secret", "metadata": {"name": "k", "annotations": annotations}, "stringData": {"pw": "hunter2"}});
+        let json = json!({
+            "kind": "Secret", "metadata": {"name": "k", "annotations": annotations},
+            "stringData": {"pw": "hunter2"}
+        });
         let text = as_yaml(b"/k", json.to_string().as_bytes(), Secrets::Masked).unwrap();
         assert!(!text.contains("hunter2"), "{text}");
     }

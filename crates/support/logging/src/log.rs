@@ -293,13 +293,18 @@ mod tests {
     fn log_line_has_zaps_keys_in_zaps_order() {
         let place = line!() + 2;
         let logged = lines(Severity::Info, Format::Json, || {
-            tracing::warn!(logger = "raft", "listen-urls" = fields::json(&["a", "b"]), count = 3, up = true, share = 0.5, error = %"no \"way\"\n", took = %types::go::duration(Duration::from_millis(1500)), "it is {}", "so");
+            tracing::warn!(
+                logger = "raft", "listen-urls" = fields::json(&["a", "b"]), count = 3, up = true, share = 0.5,
+                error = %"no \"way\"\n", took = %types::go::duration(Duration::from_millis(1500)), "it is {}",
+                "so"
+            );
         });
         assert_eq!(
             without_time(&logged[0]),
             format!(
-                "{{\"level\":\"warn\",\"ts\":\"T\",\"logger\":\"raft\",\"caller\":\"logging/log.rs:{place}\",\"msg\":\"it is so\",\
-                 \"listen-urls\":[\"a\",\"b\"],\"count\":3,\"up\":true,\"share\":0.5,\"error\":\"no \\\"way\\\"\\n\",\"took\":\"1.5s\"}}"
+                "{{\"level\":\"warn\",\"ts\":\"T\",\"logger\":\"raft\",\"caller\":\"logging/log.rs:{place}\",\
+                 \"msg\":\"it is so\",\"listen-urls\":[\"a\",\"b\"],\"count\":3,\"up\":true,\"share\":0.5,\
+                 \"error\":\"no \\\"way\\\"\\n\",\"took\":\"1.5s\"}}"
             )
         );
         let line: Value = serde_json::from_str(&logged[0]).unwrap();

@@ -396,7 +396,8 @@ mod tests {
     #[test]
     fn log_rotation_settings_are_json() {
         assert_eq!(Rotation::parse("{}").unwrap().max_bytes(), 100 << 20);
-        let given = "{\"maxsize\": 3, \"maxage\": 1, \"maxbackups\": 2, \"localtime\": true, \"compress\": true, \"x\": 1}";
+        let given = "{\"maxsize\": 3, \"maxage\": 1, \"maxbackups\": 2, \"localtime\": true, \"compress\": \
+                     true, \"x\": 1}";
         let rotation = Rotation::parse(given).unwrap();
         assert_eq!((rotation.max_bytes(), rotation.maxage, rotation.maxbackups), (3 << 20, 1, 2));
         assert!(rotation.localtime && rotation.compress);

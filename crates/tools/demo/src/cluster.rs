@@ -198,8 +198,8 @@ impl Cluster {
                         "the data of {name} is deleted; the cluster will replace it with a new member"
                     ),
                     _ => format!(
-                        "the data of {name} is deleted, and the quorum is lost; restart the members that are down, \
-                         or if most have lost their data, quit and start the demo again"
+                        "the data of {name} is deleted, and the quorum is lost; restart the members that are \
+                         down, or if most have lost their data, quit and start the demo again"
                     ),
                 });
                 member.signal(Signal::KILL)
@@ -323,7 +323,8 @@ mod tests {
         let read = |has, is, alarm| {
             let mut member = DemoMember::new();
             member.read_metrics(&format!(
-                "etcd_debugging_mvcc_current_revision 7\n# HELP x\netcd_server_has_leader {has}\netcd_server_is_leader {is}\n\
+                "etcd_debugging_mvcc_current_revision 7\n# HELP x\netcd_server_has_leader {has}\n\
+                 etcd_server_is_leader {is}\n\
                  etcd_debugging_server_alarms{{server_id=\"a\",alarm_type=\"NOSPACE\"}} {alarm}\n"
             ));
             (member.role, member.revision, member.is_full)

@@ -75,7 +75,8 @@ impl Command {
             _ => {}
         }
         let verb = Verb::parse(word).ok_or(
-            "commands are kill, stop, restart, partition, delay, wipe with a member's number, fill, erase, and quit",
+            "commands are kill, stop, restart, partition, delay, wipe with a member's number, fill, erase, \
+             and quit",
         )?;
         match words.next().map(str::parse) {
             Some(Ok(number)) if (1..=members).contains(&number) => Ok(Command::Member(verb, number)),

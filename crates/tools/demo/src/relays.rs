@@ -230,10 +230,14 @@ mod tests {
     #[test]
     fn socket_inode_is_found_by_both_ports() {
         // As the kernel writes it: a closed connection to another remote port had the same local port.
-        let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode
-  51: 0100007F:88C8 0100007F:7E7C 06 00000000:00000000 03:0000007F 00000000     0        0 0 3 00000000f9f7a69f
- 931: 0100007F:88C8 0100007F:094C 01 00000000:00000000 00:00000000 00000000     0        0 5516749 1 00000000a0791c96
- 972: 0100007F:094C 0100007F:88C8 01 00000000:00000000 00:00000000 00000000     0        0 5516760 2 000000004618ace8
+        let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  \
+                     timeout inode
+  51: 0100007F:88C8 0100007F:7E7C 06 00000000:00000000 03:0000007F 00000000     0        0 0 3 \
+                     00000000f9f7a69f
+ 931: 0100007F:88C8 0100007F:094C 01 00000000:00000000 00:00000000 00000000     0        0 5516749 1 \
+                     00000000a0791c96
+ 972: 0100007F:094C 0100007F:88C8 01 00000000:00000000 00:00000000 00000000     0        0 5516760 2 \
+                     000000004618ace8
 ";
         assert_eq!(inode(table, 35016, 2380), Some("5516749"));
         assert_eq!(inode(table, 2380, 35016), Some("5516760"));

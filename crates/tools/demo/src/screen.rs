@@ -205,7 +205,8 @@ fn head(plan: &DemoPlan, is_terminal: bool) -> String {
     text += "  etcdctl put mykey \"myvalue\"\n";
     text += "  etcdctl console    # shows the cluster in a browser\n\n";
     if !is_terminal {
-        text += "Commands: kill N, stop N, restart N, partition N and delay N (once more to undo it), wipe N, fill, erase, quit\n\n";
+        text += "Commands: kill N, stop N, restart N, partition N and delay N (once more to undo it), wipe \
+                 N, fill, erase, quit\n\n";
     }
     text
 }

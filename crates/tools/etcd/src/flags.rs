@@ -125,7 +125,8 @@ pub enum FlagError {
     Invalid { problem: String, notes: Vec<Note> },
     /// A flag and its variable are both set: exit code 1.
     #[error(
-        "conflicting environment variable is shadowed by corresponding command-line flag (either unset environment variable or disable flag))"
+        "conflicting environment variable is shadowed by corresponding command-line flag (either unset \
+         environment variable or disable flag))"
     )]
     Conflict { flag: String, env: String },
 }
@@ -222,7 +223,8 @@ impl Note {
             Note::Loaded { path, ignored } => info!(
                 path,
                 ignored = fields::json(ignored),
-                "loaded server configuration, other configuration command line flags and environment variables will be ignored if provided"
+                "loaded server configuration, other configuration command line flags and environment \
+                 variables will be ignored if provided"
             ),
             Note::KeyUnknown { path, line, key, hint } => {
                 warn!(path, line, key, cure = hint, "unknown key in the configuration file is ignored")

@@ -55,7 +55,8 @@ fn compared_urls(config: &Config) -> Vec<&Url> {
 mod tests {
     use super::*;
 
-    /// The hosts that are looked up if the first `failures` attempts fail, and there is time for three pauses.
+    /// The hosts that are looked up if the first `failures` attempts fail, and there is time for three
+    /// pauses.
     fn lookups(listed: &str, failures: usize) -> Vec<String> {
         let config = Config {
             name: "m".into(),

@@ -128,7 +128,10 @@ fn refuse(refusal: FlagError, args: &[String]) -> ExitCode {
         FlagError::Conflict { ref flag, ref env } => {
             Log::fallback().start();
             let hint = format!("{env} and --{flag} set the same option; unset {env}, or omit --{flag}");
-            error!(level = "fatal", "environment-variable" = %env, flag = format!("--{flag}"), cure = hint, "{refusal}");
+            error!(
+                level = "fatal", "environment-variable" = %env, flag = format!("--{flag}"), cure = hint,
+                "{refusal}"
+            );
             ExitCode::FAILURE
         }
     }

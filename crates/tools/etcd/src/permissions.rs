@@ -38,8 +38,8 @@ fn advice(path: &Path, mode: u32, (owner, owner_group): (u32, u32), (user, group
         "give the owner access with `chmod u+rwX`".to_owned()
     } else {
         format!(
-            "create the data directory if it is missing and run `chown -R {user}:{group}` on it (in Kubernetes, set \
-             fsGroup), or run the server as the directory's owner"
+            "create the data directory if it is missing and run `chown -R {user}:{group}` on it (in \
+             Kubernetes, set fsGroup), or run the server as the directory's owner"
         )
     };
     format!(

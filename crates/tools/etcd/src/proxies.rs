@@ -436,17 +436,18 @@ mod tests {
 
     /// The flags of etcd 3.7.1 with their defaults. `grpc-keepalive-min-time` has none here, because its `5s`
     /// applies only if it is set explicitly.
-    const GRPC_PROXY: &str = "advertise-client-url 127.0.0.1:23790, auto-tls false, cacert, cert, cert-file, client-crl-file, \
-        data-dir default.proxy, debug false, dial-keepalive-time 0s, dial-keepalive-timeout 20s, discovery-srv, \
-        discovery-srv-name, enable-pprof false, endpoints 127.0.0.1:2379, endpoints-auto-sync-interval 0s, \
-        experimental-enable-grpc-logging false, experimental-leasing-prefix, experimental-serializable-ordering false, \
-        grpc-keepalive-interval 2h, grpc-keepalive-min-time, grpc-keepalive-timeout 20s, insecure-discovery false, \
+    const GRPC_PROXY: &str = "advertise-client-url 127.0.0.1:23790, auto-tls false, cacert, cert, cert-file, \
+        client-crl-file, data-dir default.proxy, debug false, dial-keepalive-time 0s, dial-keepalive-timeout \
+        20s, discovery-srv, discovery-srv-name, enable-pprof false, endpoints 127.0.0.1:2379, \
+        endpoints-auto-sync-interval 0s, experimental-enable-grpc-logging false, \
+        experimental-leasing-prefix, experimental-serializable-ordering false, grpc-keepalive-interval 2h, \
+        grpc-keepalive-min-time, grpc-keepalive-timeout 20s, insecure-discovery false, \
         insecure-skip-tls-verify false, key, key-file, listen-addr 127.0.0.1:23790, listen-cipher-suites, \
-        max-concurrent-streams 4294967295, max-recv-bytes 2147483647, max-send-bytes 1572864, metrics-addr, namespace, \
-        permit-without-stream false, resolver-prefix, resolver-ttl 0, self-signed-cert-validity 1, tls-max-version, \
-        tls-min-version TLS1.2, trusted-ca-file";
-    const GATEWAY: &str = "discovery-srv, discovery-srv-name, endpoints 127.0.0.1:2379, insecure-discovery false, \
-        listen-addr 127.0.0.1:23790, retry-delay 1m0s, trusted-ca-file";
+        max-concurrent-streams 4294967295, max-recv-bytes 2147483647, max-send-bytes 1572864, metrics-addr, \
+        namespace, permit-without-stream false, resolver-prefix, resolver-ttl 0, self-signed-cert-validity \
+        1, tls-max-version, tls-min-version TLS1.2, trusted-ca-file";
+    const GATEWAY: &str = "discovery-srv, discovery-srv-name, endpoints 127.0.0.1:2379, insecure-discovery \
+        false, listen-addr 127.0.0.1:23790, retry-delay 1m0s, trusted-ca-file";
 
     /// The flags of a command with their defaults, sorted by name.
     fn flags(mode: &str) -> String {
@@ -562,7 +563,8 @@ mod tests {
                     "--cert-file=c",
                     "--key-file=k",
                     "--tls-max-version=TLS1.2",
-                    "--listen-cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,TLS_RSA_WITH_AES_128_CBC_SHA",
+                    "--listen-cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,\
+                     TLS_RSA_WITH_AES_128_CBC_SHA",
                 ],
                 &|config| {
                     tls(config).protocols.max == Version::Tls12 && tls(config).protocols.suites.len() == 1

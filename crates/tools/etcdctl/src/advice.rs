@@ -9,8 +9,8 @@ use types::ErrorKind;
 
 use crate::failure::{ExitReason, Failure};
 
-const NO_LEADER: &str = "The cluster is electing a leader, or has no quorum. `etcdctl endpoint status --cluster` \
-                         shows which members can be reached.";
+const NO_LEADER: &str = "The cluster is electing a leader, or has no quorum. `etcdctl endpoint status \
+                         --cluster` shows which members can be reached.";
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
@@ -108,24 +108,26 @@ pub fn connection_failure(why: &Unreachable) -> Failure {
             "HTTPS_PROXY sets this proxy. To connect without it, add the endpoint's host to NO_PROXY."
         }
         silent if silent.is_silent_server() => {
-            "The server may be starting, waiting for other members, or hanging: /health on its metrics port and its \
-             log say why."
+            "The server may be starting, waiting for other members, or hanging: /health on its metrics port \
+             and its log say why."
         }
         Cause::PlainServer => "Use http:// in --endpoints, and omit --cacert, --cert and --key.",
         Cause::TlsServer => "Use https:// in --endpoints, and set --cacert to the CA of its certificate.",
         Cause::NotTrusted(why) => match Flaw::from_description(why) {
             Some(Flaw::KeyUsage) => {
-                "The server needs a certificate whose extended key usage, and that of its CAs, includes serverAuth."
+                "The server needs a certificate whose extended key usage, and that of its CAs, includes \
+                 serverAuth."
             }
             Some(Flaw::InsecureAlgorithm) => {
                 "Signatures with SHA-1 or MD5 are not accepted: issue the certificate again with SHA-256."
             }
             Some(Flaw::Encoding) => {
-                "The server's certificate can't be parsed: check it with `openssl x509 -text`, and issue it again."
+                "The server's certificate can't be parsed: check it with `openssl x509 -text`, and issue it \
+                 again."
             }
             None => {
-                "Set --cacert to the file of the CA that signed it; without --cacert, the CAs that this system \
-                 trusts are used."
+                "Set --cacert to the file of the CA that signed it; without --cacert, the CAs that this \
+                 system trusts are used."
             }
         },
         Cause::NotValidNow(_) => "Renew the certificate, or check the clocks of server and client.",
@@ -173,15 +175,16 @@ fn advice_for_server_error(kind: ErrorKind) -> Option<&'static str> {
              --quota-backend-bytes."
         }
         ErrorKind::Compacted => {
-            "Revisions before the last compaction are no longer available. Omit --rev to read the newest one. `get`, \
-             `diff` and `undo` read older ones with --from: a backup, a data directory, or the URL of the archive."
+            "Revisions before the last compaction are no longer available. Omit --rev to read the newest \
+             one. `get`, `diff` and `undo` read older ones with --from: a backup, a data directory, or the \
+             URL of the archive."
         }
         ErrorKind::FutureRev => "`etcdctl endpoint status -w fields` shows the newest revision.",
         ErrorKind::Corrupt => {
             "A member's data differs from the others'. `etcdctl alarm list` shows which one: remove it with \
              `etcdctl member remove`, add it again with `etcdctl member add` and an empty data directory, \
-             and then clear the alarm with `etcdctl alarm disarm`. Until then, writes are refused. Without an alarm, a record \
-             of this member is damaged: use another member, and see this one's log."
+             and then clear the alarm with `etcdctl alarm disarm`. Until then, writes are refused. Without \
+             an alarm, a record of this member is damaged: use another member, and see this one's log."
         }
         ErrorKind::LogsContradict => {
             "One of the two has lost acknowledged writes; see the member's log for details. Use other \
@@ -201,8 +204,8 @@ fn advice_for_server_error(kind: ErrorKind) -> Option<&'static str> {
             "`etcdctl endpoint status --cluster` shows which members can be reached."
         }
         ErrorKind::TooManyLearners => {
-            "`etcdctl member list` shows the learners. Promote one with `etcdctl member promote`, remove it, or \
-             raise --max-learners on all members. If one is being promoted, try again in a few seconds."
+            "`etcdctl member list` shows the learners. Promote one with `etcdctl member promote`, remove it, \
+             or raise --max-learners on all members. If one is being promoted, try again in a few seconds."
         }
         ErrorKind::LearnerNotReady => "The learner is still catching up; try again later.",
         ErrorKind::InvalidAuthToken => "Use a token that has not expired, or log in with --user.",
@@ -223,7 +226,8 @@ mod tests {
         let why = Unreachable { endpoint: "127.0.0.1:2379".into(), cause: Cause::Refused };
         assert_eq!(
             shown(Error::Deadline(Some(why))),
-            "Error: 127.0.0.1:2379 refused the connection (context deadline exceeded)\n  Is etcd running there? Set its address with --endpoints.\n"
+            "Error: 127.0.0.1:2379 refused the connection (context deadline exceeded)\n  Is etcd running \
+             there? Set its address with --endpoints.\n"
         );
     }
 

@@ -245,7 +245,8 @@ pub struct Get {
 #[derive(Args, Debug)]
 #[command(
     override_usage = "etcdctl put [options] <key> <value>\n       command | etcdctl put [options] <key>",
-    after_help = "Without <value>, the value is read from standard input. Put -- before a value that begins with a dash."
+    after_help = "Without <value>, the value is read from standard input. Put -- before a value that begins \
+        with a dash."
 )]
 pub struct Put {
     #[arg(hide = true)]
@@ -290,8 +291,9 @@ pub struct Delete {
 }
 
 #[derive(Args, Debug)]
-#[command(after_long_help = "\
-Standard input has three paragraphs, each ended by an empty line: comparisons, the requests to run if all are true, and
+#[command(
+    after_long_help = "Standard input has three paragraphs, each ended by an empty line: comparisons, \
+the requests to run if all are true, and
 the requests to run otherwise. Keys and values in comparisons are quoted.
 
   value(\"k\") = \"v\"        or version, create, mod, lease; and != < >
@@ -300,7 +302,8 @@ the requests to run otherwise. Keys and values in comparisons are quoted.
   put k \"new value\"
   get k
 
-  del k")]
+  del k"
+)]
 pub struct Txn {
     #[arg(hide = true)]
     pub words: Vec<OsString>,
@@ -451,8 +454,8 @@ pub struct History {
 #[derive(Args, Debug)]
 #[command(
     override_usage = "etcdctl diff [options] <key> [range_end]",
-    after_help = "--at, --rev and --from select the first state. Without --to-at, --to-rev and --to, the second is the \
-                  current one of the cluster."
+    after_help = "--at, --rev and --from select the first state. Without --to-at, --to-rev and --to, the \
+                  second is the current one of the cluster."
 )]
 pub struct Diff {
     #[command(flatten)]
@@ -481,7 +484,8 @@ pub struct Diff {
 
 #[derive(Args, Debug)]
 #[command(
-    override_usage = "etcdctl undo [options] <key> [range_end]\n       etcdctl undo --continue=FILE | --take-back=FILE",
+    override_usage = "etcdctl undo [options] <key> [range_end]\n       etcdctl undo --continue=FILE | \
+        --take-back=FILE",
     after_help = "The exit status is 5 if the plan was declined or not carried out completely.",
     mut_args = with_undo_help
 )]
@@ -528,8 +532,8 @@ fn with_undo_help(arg: clap::Arg) -> clap::Arg {
         return arg;
     }
     arg.help(
-        "Restore the keys to their state at this time: '10m ago', 14:05 or '2026-12-26 14:05' in this machine's \
-         time zone, or 2026-12-26T14:05:00Z",
+        "Restore the keys to their state at this time: '10m ago', 14:05 or '2026-12-26 14:05' in this \
+         machine's time zone, or 2026-12-26T14:05:00Z",
     )
 }
 

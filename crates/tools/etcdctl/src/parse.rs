@@ -579,9 +579,8 @@ mod tests {
         let notes = |advice: &str| variable_notes(advice, |name| set.contains(&name).then(|| "1".to_owned()));
         assert_eq!(
             notes("Choose one with --endpoints."),
-            [
-                "ETCDCTL_ENDPOINTS is set, so change that variable instead of --endpoints: ETCDCTL_ENDPOINTS=... etcdctl ..."
-            ]
+            ["ETCDCTL_ENDPOINTS is set, so change that variable instead of --endpoints: \
+                 ETCDCTL_ENDPOINTS=... etcdctl ..."]
         );
         for advice in [
             "Set --cacert to the file of the CA.",

@@ -122,11 +122,14 @@ fn list(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
         let mark = |it: human_time::timeline::Mark| json!({ "secs": it.secs, "revision": it.revision });
         all.push(json!({
             "history": name,
-            "parent": summary.fork.map(|it| json!({ "history": it.parent.to_string(), "revision": it.revision })),
-            "spans": summary.spans.iter().map(|it| json!({ "first": mark(it.first), "last": mark(it.last) })).collect::<Vec<_>>(),
+            "parent": summary.fork.map(|it| json!({ "history": it.parent.to_string(),
+                "revision": it.revision })),
+            "spans": summary.spans.iter().map(|it| json!({ "first": mark(it.first), "last": mark(it.last) }))
+                .collect::<Vec<_>>(),
             "bytes": summary.bytes,
             "objects": summary.objects,
-            "last_check": summary.last_check.map(|it| json!({ "secs": it.secs, "revision": it.revision, "failure": it.failure })),
+            "last_check": summary.last_check.map(|it| json!({ "secs": it.secs, "revision": it.revision,
+                "failure": it.failure })),
             "problems": problems,
         }));
     }
@@ -181,7 +184,8 @@ fn verify(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
     let advice = if errors.iter().all(is_wrong_key) {
         "Name a file with all keys that the archive was written with: --archive-key-file."
     } else {
-        "Moments from the next base on can still be restored. `etcdctl archive check` makes the cluster write one."
+        "Moments from the next base on can still be restored. `etcdctl archive check` makes the cluster \
+         write one."
     };
     Err(Failure::new(1, "the archive has objects that are missing or cannot be read").advice(advice))
 }

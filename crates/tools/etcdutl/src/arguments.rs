@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use data_dir::convert::Version;
 use types::go;
@@ -67,8 +67,7 @@ pub enum Command {
         #[arg(long)]
         target_version: String,
         /// Ignore log entries that the release does not know.
-        #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false",
-              action = ArgAction::Set, value_parser = cli::boolean, hide_default_value = true)]
+        #[arg(long)]
         force: bool,
     },
     /// Converts a data directory between the formats of etcd and Keelson (Keelson)
@@ -136,7 +135,9 @@ pub struct Restore {
 pub enum ArchiveCommand {
     /// Restores a point in time as the data directory of a member of a new cluster, or as a backup
     #[command(
-        after_help = "A restore to a data directory always bumps the revision and marks earlier ones as compacted. The default bump is the smallest multiple of 1000000000 that exceeds the revisions of all histories."
+        after_help = "A restore to a data directory always bumps the revision and marks earlier ones as \
+            compacted. The default bump is the smallest multiple of 1000000000 that exceeds the revisions of \
+            all histories."
     )]
     Restore(Box<ArchiveRestore>),
     /// Shows the restorable time range of each history
@@ -184,8 +185,7 @@ pub struct ArchiveRestore {
     #[arg(long, value_name = "FILE", conflicts_with = "NewMember")]
     pub output: Option<PathBuf>,
     /// Do nothing if the data directory has a member's data, the other members run, or the archive is empty.
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false",
-          action = ArgAction::Set, value_parser = cli::boolean, hide_default_value = true, conflicts_with = "output")]
+    #[arg(long, conflicts_with = "output")]
     pub if_empty: bool,
     #[command(flatten)]
     pub member: NewMember,
@@ -193,8 +193,10 @@ pub struct ArchiveRestore {
 
 // `--output` conflicts with this group. clap does not fill the group of a struct with a flattened field.
 #[derive(Args, Debug)]
-#[group(args = ["data_dir", "wal_dir", "initial_cluster", "initial_cluster_token", "initial_advertise_peer_urls", "name",
-                "skip_hash_check", "initial_memory_map_size", "bump_revision", "mark_compacted"])]
+#[group(args = [
+    "data_dir", "wal_dir", "initial_cluster", "initial_cluster_token", "initial_advertise_peer_urls", "name",
+    "skip_hash_check", "initial_memory_map_size", "bump_revision", "mark_compacted",
+])]
 pub struct NewMember {
     /// The new data directory. The default is NAME.etcd.
     #[arg(long, default_value = "", hide_default_value = true)]
@@ -202,8 +204,7 @@ pub struct NewMember {
     #[command(flatten)]
     pub bootstrap: Bootstrap,
     /// Accept a file without a checksum, such as one copied from a data directory.
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false",
-          action = ArgAction::Set, value_parser = cli::boolean, hide_default_value = true)]
+    #[arg(long)]
     pub skip_hash_check: bool,
     /// Accepted for compatibility. The file is not mapped into memory.
     #[arg(long, default_value = "10737418240", hide = true)]
@@ -212,8 +213,7 @@ pub struct NewMember {
     #[arg(long, default_value = "0")]
     pub bump_revision: u64,
     /// Mark all earlier revisions as compacted, so that watches of the old cluster end.
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false",
-          action = ArgAction::Set, value_parser = cli::boolean, hide_default_value = true)]
+    #[arg(long)]
     pub mark_compacted: bool,
 }
 

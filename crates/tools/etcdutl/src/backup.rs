@@ -16,7 +16,8 @@ const PEER_URL: &str = "http://use-flag--force-new-cluster:2080";
 
 pub fn run(backup: Backup) -> Result<String, Failure> {
     eprintln!(
-        "Deprecated: Use `etcdctl snapshot save`, or `etcdutl snapshot restore` with a data directory, instead."
+        "Deprecated: Use `etcdctl snapshot save`, or `etcdutl snapshot restore` with a data directory, \
+         instead."
     );
     let member = backup.data_dir.join("member");
     let wal = log_of(&member, backup.wal_dir)?;
@@ -26,7 +27,8 @@ pub fn run(backup: Backup) -> Result<String, Failure> {
     // complete backup.
     if let Some(error) = read.log_error {
         let text = format!("the raft log in {} cannot be used: {error}", wal.display());
-        let advice = "`etcdutl snapshot restore` reads a data directory without its log, but may lose the last writes.";
+        let advice = "`etcdutl snapshot restore` reads a data directory without its log, but may lose the \
+            last writes.";
         return Err(Failure::new(1, text).advice(advice));
     }
     restore_backup(Restore {

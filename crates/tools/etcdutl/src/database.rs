@@ -30,8 +30,8 @@ impl Database {
         let mut source = RestoreSource::at(path);
         if let Some(alone) = source.without_log() {
             eprintln!(
-                "Warning: there is no member/wal, so the last writes may be missing. If the raft log is elsewhere \
-                 (--wal-dir), link it there."
+                "Warning: there is no member/wal, so the last writes may be missing. If the raft log is \
+                 elsewhere (--wal-dir), link it there."
             );
             source = alone;
         }
@@ -39,8 +39,8 @@ impl Database {
             check_exists(&file, operation)?;
             if file.ends_with("snap/db") && disk::parent(disk::parent(&file)).join("kv").is_dir() {
                 eprintln!(
-                    "Warning: this member also has a store, so the file may be outdated or empty. Name the data \
-                     directory to read the member's data."
+                    "Warning: this member also has a store, so the file may be outdated or empty. Name the \
+                     data directory to read the member's data."
                 );
             }
             return Ok(Database { file, _scratch: None });
@@ -113,9 +113,10 @@ pub fn check_no_stream(file: &Path) -> Result<(), Failure> {
         Err(_) => file == Path::new("-"),
     };
     if is_stream {
-        Err(
-            Failure::new(1, format!("{} is not a regular file", file.display())).advice("A backup is not read in order, so it can't come from a pipe. Write it to a file first, or name `-`."),
-        )
+        Err(Failure::new(1, format!("{} is not a regular file", file.display())).advice(
+            "A backup is not read in order, so it can't come from a pipe. Write it to a file first, \
+                 or name `-`.",
+        ))
     } else {
         Ok(())
     }

@@ -60,7 +60,8 @@ impl Drop for KeepOwner {
             if let Err(error) = given {
                 let (path, Owner { user, group }) = (path.display(), owner);
                 eprintln!(
-                    "Warning: files in {path} may belong to root: {error}. Run `chown -R {user}:{group}` on it."
+                    "Warning: files in {path} may belong to root: {error}. Run `chown -R {user}:{group}` on \
+                     it."
                 );
             }
         };

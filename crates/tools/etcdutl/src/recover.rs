@@ -16,9 +16,9 @@ use crate::{Failure, bootstrap_request, create_data_dir, print_before_failure};
 
 /// A recovered cluster cannot continue the old archive: it has a new identity, and an archive accepts only
 /// clusters that were restored from it.
-const ARCHIVE_ADVICE: &str = "The old cluster had an archive, which the new one cannot continue. Before you start it, \
-                              set --archive-url (ETCD_ARCHIVE_URL) to a new, empty prefix on all members; otherwise \
-                              nothing is uploaded.\n";
+const ARCHIVE_ADVICE: &str = "The old cluster had an archive, which the new one cannot continue. Before you \
+                              start it, set --archive-url (ETCD_ARCHIVE_URL) to a new, empty prefix on all \
+                              members; otherwise nothing is uploaded.\n";
 
 /// The copies that could be read, and the errors of the others.
 struct Sources {
@@ -53,8 +53,11 @@ pub fn recover(flags: Recover, format: Format) -> Result<String, Failure> {
         [] => {
             let reasons = sources.failed.iter().map(|(_, reason)| format!("\n  {reason}"));
             let text = format!("nothing can be recovered:{}", reasons.collect::<String>());
-            return Err(Failure::new(1, text).advice("If a store is damaged, try a copy of its data directory without member/kv. That works while the \
-                 raft log has its first file, but nothing then confirms that the result is complete."));
+            return Err(Failure::new(1, text).advice(
+                "If a store is damaged, try a copy of its data directory \
+                 without member/kv. That works while the raft log has its first file, but nothing then \
+                 confirms that the result is complete.",
+            ));
         }
         [only] => backups[only.copies[0]],
         _ => {
@@ -174,8 +177,8 @@ fn to_text(sources: &Sources, lineages: &[RelatedCopies], created: Option<(Strin
                 .to_owned()
         }
         Completeness::MembersMissing { found, voters } => format!(
-            "Writes after revision {revision} may be missing: {found} of {voters} voting members were read and \
-             are shown to have this log, and the others may have acknowledged more.\n"
+            "Writes after revision {revision} may be missing: {found} of {voters} voting members were read \
+             and are shown to have this log, and the others may have acknowledged more.\n"
         ),
         Completeness::Backup => {
             format!("Writes after revision {revision} may be missing: no log that was read continues it.\n")

@@ -172,7 +172,8 @@ impl Gateway {
                         info!(address, "activated");
                     }
                     _ => {
-                        warn!(address, interval = %go::duration(delay), "failed to activate endpoint (stay inactive for another interval)")
+                        warn!(address, interval = %go::duration(delay), "failed to activate endpoint (stay \
+                            inactive for another interval)")
                     }
                 }
             }

@@ -49,8 +49,8 @@ pub enum ProxyError {
     /// The proxy's client certificate has a common name, so the cluster could treat all callers as the user
     /// of that name.
     #[error(
-        "cert has non empty Common Name ({name}): {file}\n  The cluster may treat all callers of the proxy as that user. \
-         Use a certificate without a CN for --cert."
+        "cert has non empty Common Name ({name}): {file}\n  The cluster may treat all callers of the proxy \
+         as that user. Use a certificate without a CN for --cert."
     )]
     NamedCertificate { name: String, file: PathBuf },
     /// The configuration is invalid.

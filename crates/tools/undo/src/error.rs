@@ -43,7 +43,8 @@ pub enum Error {
     )]
     NoDeletion { namespace: String, warning: Option<String> },
     #[error(
-        "the namespace {0} is stored encrypted or in an unknown format, so the start of its deletion is not known"
+        "the namespace {0} is stored encrypted or in an unknown format, so the start of its deletion is not \
+         known"
     )]
     OpaqueNamespace(String),
     #[error("the cluster has not reported within {} that it has sent all changes", go::duration(*.0))]
@@ -95,7 +96,9 @@ macro_rules! from_errors {
     )*};
 }
 
-from_errors!(archive::Error => Archive, mvcc::RangeError => Read, prost::DecodeError => Read, tasks::Stopped => Read);
+from_errors!(
+    archive::Error => Archive, mvcc::RangeError => Read, prost::DecodeError => Read, tasks::Stopped => Read
+);
 
 /// Whether the server has responded with this error of etcd's.
 pub(crate) fn is_kind(error: &client::Error, kind: ErrorKind) -> bool {

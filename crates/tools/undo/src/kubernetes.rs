@@ -44,9 +44,9 @@ const SHORT_LIVED: &str =
 /// For these kinds, the name follows from the resource in the key. That is needed for deletions and encrypted
 /// objects, whose value can't be read.
 const KINDS: &str = "ConfigMap ControllerRevision CronJob DaemonSet Deployment EndpointSlice Event \
-                     HorizontalPodAutoscaler Job Lease LimitRange Namespace PersistentVolume PersistentVolumeClaim Pod \
-                     PodDisruptionBudget ReplicaSet ResourceQuota Role RoleBinding ClusterRole ClusterRoleBinding Secret \
-                     ServiceAccount StatefulSet";
+                     HorizontalPodAutoscaler Job Lease LimitRange Namespace PersistentVolume \
+                     PersistentVolumeClaim Pod PodDisruptionBudget ReplicaSet ResourceQuota Role RoleBinding \
+                     ClusterRole ClusterRoleBinding Secret ServiceAccount StatefulSet";
 
 pub(crate) fn with_slashes(prefix: &str) -> String {
     format!("/{}/", prefix.trim_matches('/')).replace("//", "/")
@@ -92,7 +92,8 @@ pub(crate) async fn terminating(state: &KeyState) -> Result<Option<Note>, Error>
         return Ok(None);
     };
     let found = state.get(namespace.key().into()).await?;
-    let text = "The namespace is still being deleted, so its controller may delete objects again. If it does, repeat the undo.";
+    let text = "The namespace is still being deleted, so its controller may delete objects again. If it \
+                does, repeat the undo.";
     Ok(found.filter(|kv| is_being_deleted(&kv.key, &kv.value)).map(|_| Note::new("terminating", text, &[])))
 }
 

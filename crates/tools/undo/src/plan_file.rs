@@ -361,8 +361,8 @@ impl Saved {
         while let Some((step, _, now)) = steps.try_next().await? {
             changed += u64::from(!has_wanted_value(&step, now.as_ref()));
         }
-        let text = "Keys that this undo has written, and that have changed since, as by a take-back or a restore: {}. \
-                    Only a new undo writes them again.";
+        let text = "Keys that this undo has written, and that have changed since, as by a take-back or a \
+                    restore: {}. Only a new undo writes them again.";
         Ok((changed > 0).then(|| Note::new("changed_writes", text, &[&changed.to_string()])))
     }
 

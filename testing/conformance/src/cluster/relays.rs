@@ -158,8 +158,9 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The inode of the socket at the `source` end of a connection on loopback, by sock_diag(7). `/proc/net/tcp` has it too, but
-/// takes so long to read on a busy machine that connections time out, and their repetitions keep the relay behind.
+/// The inode of the socket at the `source` end of a connection on loopback, by sock_diag(7). `/proc/net/tcp`
+/// has it too, but takes so long to read on a busy machine that connections time out, and their repetitions
+/// keep the relay behind.
 fn inode(source: u16, target: u16) -> Option<u32> {
     const SOCK_DIAG_BY_FAMILY: u16 = 20;
     const NLM_F_REQUEST: u16 = 1;

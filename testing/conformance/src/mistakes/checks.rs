@@ -1,4 +1,5 @@
-//! Checks disks, members and endpoints. The [ledger](super::ledger) checks reads, and [repair](super::repair) the advice.
+//! Checks disks, members and endpoints. The [ledger](super::ledger) checks reads, and [repair](super::repair)
+//! the advice.
 
 use std::time::Instant;
 
@@ -20,8 +21,8 @@ use crate::grpc_client::{channel, is_ready_for_grpc};
 /// A search can miss a file that a member renames, so a write is lost only if this many searches miss it.
 const SEARCHES: usize = 3;
 
-/// Checks that each disk still has the acknowledged writes that it had. A member can't know whether its copy is
-/// the only one, so it must keep all.
+/// Checks that each disk still has the acknowledged writes that it had. A member can't know whether its copy
+/// is the only one, so it must keep all.
 pub(crate) fn check_disks(site: &mut Site) -> Result<(), String> {
     for member in site.members() {
         let mut lost = site[member].found.clone();
@@ -41,8 +42,8 @@ pub(crate) fn check_disks(site: &mut Site) -> Result<(), String> {
                 nowhere = &nowhere - &machine.find_writes()?;
             }
             return Err(format!(
-                "{} acknowledged writes are gone from the disk of {member}, and {} of them from all disks. The \
-                 first is number {first}",
+                "{} acknowledged writes are gone from the disk of {member}, and {} of them from all disks. \
+                 The first is number {first}",
                 lost.len(),
                 nowhere.len()
             ));
@@ -90,8 +91,9 @@ async fn serves_or_explains(machine: &mut Machine) -> Result<(), String> {
     }
 }
 
-/// Checks that a client with all endpoints can write and watch, if most members serve as one cluster. It sends
-/// its calls to any member that accepts its connection, and passes over only those that report no leader.
+/// Checks that a client with all endpoints can write and watch, if most members serve as one cluster. It
+/// sends its calls to any member that accepts its connection, and passes over only those that report no
+/// leader.
 pub(crate) async fn check_endpoints(site: &mut Site) {
     let has_quorum = |site: &Site| {
         let branches: Vec<_> = site.machines.iter().filter_map(Machine::serving).collect();

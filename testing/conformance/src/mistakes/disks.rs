@@ -1,7 +1,7 @@
 //! Finds writes on a disk, and copies and removes directories.
 //!
-//! A write is on a disk if any file has its value. So the search needs no code of the server, and it finds data
-//! that was moved aside. Values look random, so compression leaves them as they are.
+//! A write is on a disk if any file has its value. So the search needs no code of the server, and it finds
+//! data that was moved aside. Values look random, so compression leaves them as they are.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, ErrorKind, Read};
@@ -91,8 +91,8 @@ pub(crate) fn remove(path: &Path) -> Result<(), String> {
     ignore_missing(fs::remove_dir_all(path)).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-/// Moves the files of a directory into a new or empty one. A member that has the first directory open keeps its
-/// right to use it.
+/// Moves the files of a directory into a new or empty one. A member that has the first directory open keeps
+/// its right to use it.
 pub(crate) fn move_content(from: &Path, to: &Path) -> Result<(), String> {
     let move_entry = |entry: io::Result<fs::DirEntry>| {
         let entry = entry?;

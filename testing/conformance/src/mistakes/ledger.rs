@@ -33,10 +33,11 @@ pub(crate) struct Data {
     pub writes: Writes,
     /// The marks that clients add when they write to a member with this data.
     pub marks: BTreeSet<Number>,
-    /// Whether a member with this data may not connect to the others: it is a copy from another member, or of a
-    /// cluster of one.
+    /// Whether a member with this data may not connect to the others: it is a copy from another member, or of
+    /// a cluster of one.
     pub is_isolated: bool,
-    /// Whether it was restored for other bootstrap members than the flags of the first member list, and so has another cluster ID.
+    /// Whether it was restored for other bootstrap members than the flags of the first member list, and so
+    /// has another cluster ID.
     pub has_other_bootstrap_members: bool,
 }
 
@@ -94,9 +95,11 @@ pub(crate) enum Excuse {
     /// Old copies of data directories may have formed a quorum without the write, or without a write that the
     /// reader has. No member can be sure to detect that.
     OldQuorum,
-    /// No member with the write had been running for [`MEETING_TIME`], except on a copy or as a cluster of one.
+    /// No member with the write had been running for [`MEETING_TIME`], except on a copy or as a cluster of
+    /// one.
     NoWitness,
-    /// The write is of another branch, and the read is not of an accidental lineage that was bootstrapped later.
+    /// The write is of another branch, and the read is not of an accidental lineage that was bootstrapped
+    /// later.
     OtherBranch,
     /// The flags of the members name another cluster than that of the write, or the witness was restored for
     /// other bootstrap members.
@@ -183,7 +186,8 @@ impl Ledger {
         writes.next()?.branch.bootstrap
     }
 
-    /// The bootstrap of the lineage that this data belongs to, or the last new beginning that was ordered in it.
+    /// The bootstrap of the lineage that this data belongs to, or the last new beginning that was ordered in
+    /// it.
     pub(crate) fn beginning(&self, data: &Data) -> Option<Number> {
         let last = data.writes.iter().rev().find_map(|number| self.writes.get(number));
         let marks = last.iter().flat_map(|write| &write.branch.marks).chain(&data.marks);
@@ -248,8 +252,8 @@ impl Ledger {
         }
     }
 
-    /// The mark of the restored cluster that a member without data has joined. Its first read can come before the first write
-    /// of that cluster, and then only the keys show the branch.
+    /// The mark of the restored cluster that a member without data has joined. Its first read can come before
+    /// the first write of that cluster, and then only the keys show the branch.
     fn joined_order(&self, read: &Read, writes: &Writes, missing: &Writes) -> Option<Number> {
         let reader = &self.processes[read.process.0];
         let is_cut_short = missing.iter().any(|it| self.writes[it].branch.bootstrap == read.branch.bootstrap);
@@ -318,7 +322,8 @@ impl Ledger {
             let is_reader = std::ptr::eq(witness, reader);
             let has_no_quorum = !is_reader && !witness.has_served_beside(reader, read);
             if is_same_bootstrap {
-                // A quorum of old copies can repeat a term. Then raft does not see that the reader has other entries.
+                // A quorum of old copies can repeat a term. Then raft does not see that the reader has other
+                // entries.
                 let mut outvoted = reader.data.writes.intersection(&self.outvoted);
                 let is_cluster_of_one = reader.data.is_isolated && !reader.start.lists_others;
                 return match () {

@@ -202,8 +202,9 @@ impl Machine {
         }
     }
 
-    /// Whether a process ended between the two steps of its replacement, and the next one bootstraps a cluster of one. Once the
-    /// removal is committed, no member calls it, so it can't know of its former cluster.
+    /// Whether a process ended between the two steps of its replacement, and the next one bootstraps a
+    /// cluster of one. Once the removal is committed, no member calls it, so it can't know of its former
+    /// cluster.
     pub(crate) fn has_left_its_cluster(&self) -> bool {
         let log = self.all_logs();
         let mut while_alone = log.iter().rev().take_while(|line| !line.contains("peer became active"));
@@ -234,7 +235,8 @@ impl Machine {
         (since < self.epoch + time).then_some(branch)
     }
 
-    /// Whether the last process has begun to serve after it had learned of its removal, and has acknowledged a write.
+    /// Whether the last process has begun to serve after it had learned of its removal, and has acknowledged
+    /// a write.
     pub(crate) fn has_served_after_removal(&self) -> bool {
         let has_written = |process: &Process| self.ledger.borrow().last_write(process.id).is_some();
         let mut after = self.log().into_iter().skip_while(|line| !line.contains("permanently removed"));
@@ -288,7 +290,8 @@ impl Machine {
         self.directories.insert(self.settings.data_dir.to_owned(), data);
     }
 
-    /// Moves the content of the data directory to a new one. A running process keeps the files that it has open.
+    /// Moves the content of the data directory to a new one. A running process keeps the files that it has
+    /// open.
     pub(crate) fn move_data_to(&mut self, directory: &str) -> Result<(), String> {
         disks::move_content(&self.data_dir(), &self.path(directory))?;
         let data = self.directories.remove(self.settings.data_dir);

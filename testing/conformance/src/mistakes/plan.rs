@@ -1,10 +1,11 @@
 //! Turns a seed into the steps of a sequence. Nothing here depends on what the members do.
 //!
-//! A mistake hits some members, its *victims*: they are stopped, something happens to their data or flags, and
-//! they are started. Meanwhile other members may be down, or lack the latest writes.
+//! A mistake hits some members, its *victims*: they are stopped, something happens to their data or flags,
+//! and they are started. Meanwhile other members may be down, or lack the latest writes.
 //!
 //! Members in Go can't tell lineages apart. So beside them, all mistakes hit the same minority, or a single
-//! member, and a victim runs Keelson from its first mistake on. A cluster that is migrated as a whole has no such limit.
+//! member, and a victim runs Keelson from its first mistake on. A cluster that is migrated as a whole has no
+//! such limit.
 
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -146,7 +147,8 @@ impl Planner {
         };
         let (all, size) = (self.all.clone(), self.all.len());
         let mut copied: Vec<_> = all.iter().copied().filter(is_put_back).collect();
-        // The reference is too old to join a cluster that has the version of ours, or to start from its backup.
+        // The reference is too old to join a cluster that has the version of ours, or to start from its
+        // backup.
         let is_uniform = in_go.is_empty() || in_go == all;
         let is_restored = is_uniform && self.random.random_bool(0.4);
         let first_size = if is_restored { self.random.random_range(1..=size) } else { size };
@@ -338,7 +340,8 @@ impl Planner {
         });
     }
 
-    /// The last member may be forgotten: it is not among the bootstrap members, and starts later with its old data.
+    /// The last member may be forgotten: it is not among the bootstrap members, and starts later with its old
+    /// data.
     fn bootstrap_again(&mut self) {
         let has_forgotten = self.all.len() > 2 && self.random.random_bool(0.5);
         let bootstrap_members = self.all[..self.all.len() - usize::from(has_forgotten)].to_vec();
@@ -363,8 +366,8 @@ impl Planner {
         }
     }
 
-    /// Stops members, changes each, and starts them. The power may fail while they wait for the others, and then they are
-    /// the first to run again.
+    /// Stops members, changes each, and starts them. The power may fail while they wait for the others, and
+    /// then they are the first to run again.
     fn restart(&mut self, members: &[Member], change: impl Fn(Member) -> Step) {
         self.stop(members);
         self.migrate(members);

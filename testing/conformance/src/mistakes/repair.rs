@@ -1,7 +1,8 @@
 //! An operator who does what the members advise, until the cluster is healthy.
 //!
-//! The operator knows which data is wanted, and which clusters were started on purpose. Every other action needs
-//! an advice that a member has printed, in its log or in `/health`. Members in Go give none, and are replaced.
+//! The operator knows which data is wanted, and which clusters were started on purpose. Every other action
+//! needs an advice that a member has printed, in its log or in `/health`. Members in Go give none, and are
+//! replaced.
 
 use std::time::{Duration, Instant};
 

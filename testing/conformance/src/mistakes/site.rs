@@ -255,7 +255,8 @@ impl Site {
         Err("the rollout would empty the last member that has data".into())
     }
 
-    /// Whether a member is a cluster of one by accident. Then it calls nobody, and never meets a copy of itself.
+    /// Whether a member is a cluster of one by accident. Then it calls nobody, and never meets a copy of
+    /// itself.
     fn has_bootstrapped_alone(&self, member: Member) -> bool {
         let beginning = |machine: &Machine| self.ledger.borrow().beginning(&machine.data());
         let mut others = self.machines.iter().filter(|it| it.member != member);
@@ -372,7 +373,8 @@ impl Site {
         members.iter().map(entry).collect::<Vec<_>>().join(",")
     }
 
-    /// Runs a command of `etcdutl` that creates the data directory of a member, for a cluster of `bootstrap_members`.
+    /// Runs a command of `etcdutl` that creates the data directory of a member, for a cluster of
+    /// `bootstrap_members`.
     pub(crate) async fn create_data(
         &self,
         is_by_go: bool,

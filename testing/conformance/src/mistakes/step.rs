@@ -75,7 +75,8 @@ pub(crate) enum Step {
     SaveLaterBackup,
     /// Restores that one on a member instead, so that its data differs from that of the others.
     RestoreLater(Member),
-    /// Empties one member after the other, and goes on unless the new process ends, as without readiness probes.
+    /// Empties one member after the other, and goes on unless the new process ends, as without readiness
+    /// probes.
     RollOutWithoutVolumes,
     /// Decides to bootstrap the cluster again, without its data.
     GiveUp {

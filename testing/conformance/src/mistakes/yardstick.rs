@@ -1,7 +1,7 @@
 //! Go's etcd as the yardstick: where it serves with all acknowledged writes after a mistake, Keelson has to.
 //!
-//! Only *intact* members count, which have had their own data all the time, and only while they are a majority. etcd can
-//! serve with fewer, by letting a member vote that has lost its data.
+//! Only *intact* members count, which have had their own data all the time, and only while they are a
+//! majority. etcd can serve with fewer, by letting a member vote that has lost its data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

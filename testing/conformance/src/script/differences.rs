@@ -1,8 +1,8 @@
 //! The steps of scripts in which we respond differently from etcd 3.7.1 on purpose.
 //!
-//! A step names its differences as tags: `wire "/etcdserverpb.KV/Range" [missing-message]`. There our response
-//! has to be what [`Difference::rewrite`] makes of the recorded one, and the two have to differ. All other
-//! responses have to be equal.
+//! A step names its differences as tags: `wire "/etcdserverpb.KV/Range" [missing-message]`. There our
+//! response has to be what [`Difference::rewrite`] makes of the recorded one, and the two have to differ. All
+//! other responses have to be equal.
 
 #[derive(Clone, Copy, Debug)]
 pub struct Difference {
@@ -24,7 +24,8 @@ pub const DIFFERENCES: &[Difference] = &[
         name: "foreign-origin",
         listed_as: "Requests and websockets from origins that `--cors` does not allow get 403",
         rewrite: |_| {
-            let head = "json: 403 Forbidden [content-type: text/plain; charset=utf-8] [x-content-type-options: nosniff]";
+            let head = "json: 403 Forbidden [content-type: text/plain; charset=utf-8] \
+                        [x-content-type-options: nosniff]";
             let body =
                 "a web page of another origin has sent this request, and --cors does not allow that origin";
             format!("{head}\n  {body}\\n")

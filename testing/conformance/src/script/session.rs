@@ -1,8 +1,8 @@
 //! Runs a script on a server or a cluster.
 //!
 //! Commands for single calls are in [`crate::script::requests`], those for locks and elections in
-//! [`crate::script::locks`], those for JSON in [`crate::script::json`], and those that print headers and trailers
-//! in [`crate::script::wire`]. The others are:
+//! [`crate::script::locks`], those for JSON in [`crate::script::json`], and those that print headers and
+//! trailers in [`crate::script::wire`]. The others are:
 //!
 //! | command | what it does |
 //! |---|---|

@@ -254,7 +254,8 @@ fn learn_member(stdout: &str, names: &mut IdNames) {
     }
 }
 
-/// Removes the times from the output of `etcdctl history`. Whether they are known depends on the speed of the machine.
+/// Removes the times from the output of `etcdctl history`. Whether they are known depends on the speed of the
+/// machine.
 fn without_times(text: &str) -> String {
     static TIMES: LazyLock<Regex> = LazyLock::new(|| {
         pattern(concat!(

@@ -1,8 +1,8 @@
 //! The intended differences between the output of our `etcdctl` and `etcdutl`, and that of 3.7.1.
 //!
-//! The errors of our tools name the cause. [`in_common`] removes the differences from
-//! the output of both, so that the rest has to be equal. Each rule describes what it removes; docs/reference/compat.md
-//! lists the differences for users.
+//! The errors of our tools name the cause. [`in_common`] removes the differences from the output of both, so
+//! that the rest has to be equal. Each rule describes what it removes; docs/reference/compat.md lists the
+//! differences for users.
 
 use std::sync::LazyLock;
 
@@ -34,7 +34,8 @@ pub fn in_common(output: &str) -> String {
 /// Errors in a command line that each tool words differently.
 static MISTAKE: LazyLock<Regex> = LazyLock::new(|| {
     pattern(
-        "^  ! Error: (unknown flag|unknown shorthand flag|unknown command|invalid txn request|unexpected argument|flag needs an argument|invalid argument)",
+        "^  ! Error: (unknown flag|unknown shorthand flag|unknown command|invalid txn request|unexpected \
+         argument|flag needs an argument|invalid argument)",
     )
 });
 
@@ -47,7 +48,8 @@ fn causes(line: &str) -> String {
     });
     static TYPED: LazyLock<Regex> = LazyLock::new(|| {
         pattern(
-            "^  ! Error: (bad TTL|bad lease ID|bad lease ID arg|bad member ID arg|malformed comparison|invalid txn|invalid permission type|unknown consistency)[^a-z].*$",
+            "^  ! Error: (bad TTL|bad lease ID|bad lease ID arg|bad member ID arg|malformed \
+             comparison|invalid txn|invalid permission type|unknown consistency)[^a-z].*$",
         )
     });
     static REVISION: LazyLock<Regex> =
@@ -84,7 +86,8 @@ mod tests {
             ),
             "  ! Error: NOT REACHED"
         );
-        let usage = "etcdctl: 1\n  | NAME:\n  |   get\n  ! Error: unknown flag: --x\n  !\n  ! Error: unknown flag: --x";
+        let usage = "etcdctl: 1\n  | NAME:\n  |   get\n  ! Error: unknown flag: --x\n  !\n  ! Error: unknown \
+                     flag: --x";
         assert_eq!(in_common(usage), "etcdctl: 1\n  ! Error: unknown flag ...");
         assert_eq!(
             in_common("  ! Error: etcdserver: lease not found"),

@@ -10,8 +10,9 @@ use crate::script::differences::DIFFERENCES;
 use crate::script::{self, Script, session, tool_differences};
 use crate::trial::{Trial, TrialError, require_recorded_version};
 
-/// The trials of the scripts in a directory. The first of each needs no etcd: our server and our tools respond as
-/// recorded. The others show that the real etcd still does, and that the tools of each work with the other's server.
+/// The trials of the scripts in a directory. The first of each needs no etcd: our server and our tools
+/// respond as recorded. The others show that the real etcd still does, and that the tools of each work with
+/// the other's server.
 pub fn of_directory(directory: &str) -> Vec<Trial> {
     let mut trials = Vec::new();
     for script in script::in_directory(directory).into_iter().map(Arc::new) {

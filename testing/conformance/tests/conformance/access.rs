@@ -57,8 +57,8 @@ fn check_table_is_complete() -> Result<(), String> {
         Ok(())
     } else {
         Err(format!(
-            "calls without a row: {missing:?}; rows without a call: {unknown:?}; calls without a route, or routes \
-         without a call: {unrouted:?}"
+            "calls without a row: {missing:?}; rows without a call: {unknown:?}; calls without a route, or \
+         routes without a call: {unrouted:?}"
         ))
     }
 }

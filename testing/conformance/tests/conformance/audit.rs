@@ -174,7 +174,10 @@ async fn ended_leases(tools: &Tools) -> Result<(), String> {
         kv.clone().put(leased("expires", granted.map_err(text)?.into_inner().id)).await.map_err(text)
     });
     let revision = put.await?.into_inner().header.unwrap_or_default().revision + 1;
-    let line = json!({"method": "LeaseExpire", "via": "member", "keys": deletion("expires"), "revision": revision, "result": "OK"});
+    let line = json!({
+        "method": "LeaseExpire", "via": "member", "keys": deletion("expires"), "revision": revision,
+        "result": "OK"
+    });
     log.has(line).await.map(drop)
 }
 
@@ -198,7 +201,9 @@ async fn commands(tools: &Tools) -> Result<(), String> {
     let calls = [
         (
             "put /a/1 s3cr3t",
-            json!({"method": "Put", "keys": puts(&["/a/1"]), "revision": 2, "via": "grpc", "address": "127.0.0.1"}),
+            json!({
+                "method": "Put", "keys": puts(&["/a/1"]), "revision": 2, "via": "grpc", "address": "127.0.0.1"
+            }),
         ),
         ("del /a/ --prefix", json!({"method": "DeleteRange", "keys": range, "deleted": 1, "revision": 3})),
         ("del /a/ --prefix", json!({"method": "DeleteRange", "deleted": 0, "revision": null})),
@@ -215,7 +220,10 @@ async fn commands(tools: &Tools) -> Result<(), String> {
         ("role add r", json!({"method": "RoleAdd", "role": "r"})),
         (
             "role grant-permission r read /k",
-            json!({"method": "RoleGrantPermission", "role": "r", "permission": "READ", "keys": permission("grant")}),
+            json!({
+                "method": "RoleGrantPermission", "role": "r", "permission": "READ",
+                "keys": permission("grant")
+            }),
         ),
         (
             "role revoke-permission r /k",
@@ -269,7 +277,10 @@ async fn nested(tools: &Tools) -> Result<(), String> {
     let cases = [
         (
             txn(true, vec![write("/a"), nest(false, write("/b"), write("/c"))], vec![write("/d")]),
-            json!({"keys": puts(&["/a", "/c"]), "skipped_keys": puts(&["/b", "/d"]), "succeeded": true, "revision": 2}),
+            json!({
+                "keys": puts(&["/a", "/c"]), "skipped_keys": puts(&["/b", "/d"]), "succeeded": true,
+                "revision": 2
+            }),
         ),
         (
             txn(false, vec![write("/e")], vec![read.clone()]),
@@ -357,8 +368,8 @@ async fn abandoned(tools: &Tools) -> Result<(), String> {
     let mut logs = Vec::new();
     let mut pair =
         Server::start_pair(&tools.ours, |pair| logs.extend(pair.iter_mut().map(AuditLog::of))).await?;
-    // On a busy machine, the other member may stop too late, the deadline may pass before the proposal, or the leader
-    // may resign.
+    // On a busy machine, the other member may stop too late, the deadline may pass before the proposal, or
+    // the leader may resign.
     for attempt in 0..20 {
         let leader = eventually("a leader", async || {
             let is_first = metric(&pair[0], "etcd_server_is_leader").await? == 1.0;

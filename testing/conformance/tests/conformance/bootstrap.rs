@@ -98,7 +98,8 @@ async fn force_without_data(tools: &Tools) -> Result<(), String> {
 async fn lose_two_directories_while_the_third_is_away(tools: &Tools) -> Result<(), String> {
     const REMINDER: &str = "waiting for another member to confirm this member's ID";
     async fn start_without_the_first(members: &mut Members) -> Result<(), String> {
-        // A member logs the flag after many rounds of requests. Without the flag, it would take part after one.
+        // A member logs the flag after many rounds of requests. Without the flag, it would take part after
+        // one.
         let reminders = |server: &Server| {
             let lines = server.log_lines().into_iter();
             lines.filter(|line| line.contains(REMINDER) && line.contains(WAIT_FOR_ALL)).count()
@@ -425,7 +426,8 @@ async fn join_another_cluster_after_waiting(tools: &Tools) -> Result<(), String>
     has_keys(tools, &members, LAST, "other\n1\n").await
 }
 
-/// While the last member is down, the others move to new peer URLs. So its log has no address at which a member runs.
+/// While the last member is down, the others move to new peer URLs. So its log has no address at which a
+/// member runs.
 async fn move_all_while_one_is_down(tools: &Tools) -> Result<(), String> {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;

@@ -145,7 +145,8 @@ fn unknown_encodings(tools: &Tools) -> Result<(), String> {
     })
 }
 
-/// The decoder gives up at a depth of 50. With a subtype, the call takes tonic's path instead of the direct one.
+/// The decoder gives up at a depth of 50. With a subtype, the call takes tonic's path instead of the direct
+/// one.
 fn nested_txn(tools: &Tools) -> Result<(), String> {
     let nest = |inner, _| TxnRequest {
         success: vec![RequestOp { request: Some(request_op::Request::RequestTxn(inner)) }],

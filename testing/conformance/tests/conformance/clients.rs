@@ -171,7 +171,8 @@ async fn limit_of_watchers_is_logged(tools: &Tools) -> Outcome {
     const WATCHERS_MAX: usize = 100_000;
     let server = Server::start(&tools.ours, &[]).await?;
     let mut watches = WatchClient::new(channel(server.address()));
-    // Crate `h2` closes a connection on which too many small responses are unread, so each response permits a request.
+    // Crate `h2` closes a connection on which too many small responses are unread, so each response permits a
+    // request.
     static PERMITS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(100);
     let requests = stream::repeat(create(0)).take(WATCHERS_MAX + 1).then(|request| async {
         PERMITS.acquire().await.expect("it stays open").forget();

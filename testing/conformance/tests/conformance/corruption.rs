@@ -136,7 +136,8 @@ async fn check_reports(tools: &Tools, cluster: &Cluster, is_ours: bool) -> Resul
     eventually("a write", async || put(cluster, "later", "").await).await
 }
 
-/// A member with a wrong value lags, and gets the changes that it lacks. Neither that nor the rolling hash shows the value.
+/// A member with a wrong value lags, and gets the changes that it lacks. Neither that nor the rolling hash
+/// shows the value.
 async fn check_comparison(tools: &Tools) -> Result<(), String> {
     const DIFFERS: &str = "the contents of this member differ";
     let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=2"].map(str::to_owned);

@@ -322,7 +322,8 @@ pub(crate) fn expect(holds: bool, otherwise: &str) -> Result<(), String> {
     holds.then_some(()).ok_or_else(|| otherwise.to_owned())
 }
 
-/// A value that cannot be compressed, so that it is found in the files. Two of them fill a member's memory for recent changes.
+/// A value that cannot be compressed, so that it is found in the files. Two of them fill a member's memory
+/// for recent changes.
 fn value_of(key: &str) -> Bytes {
     let mut value = vec![0; 600_000];
     StdRng::seed_from_u64(key.bytes().map(u64::from).sum()).fill(&mut value[..]);

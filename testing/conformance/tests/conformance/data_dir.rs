@@ -1,5 +1,6 @@
-//! Mistakes of operators with data directories: data that arrives late, a directory that is copied over another, etcd
-//! started in between, and copies of different histories. No copy may be destroyed, and none mixed with another.
+//! Mistakes of operators with data directories: data that arrives late, a directory that is copied over
+//! another, etcd started in between, and copies of different histories. No copy may be destroyed, and none
+//! mixed with another.
 
 use std::fs;
 use std::path::Path;
@@ -301,8 +302,8 @@ async fn directory_with_an_unknown_schema_is_refused_unchanged(tools: &Tools) ->
     Ok(())
 }
 
-/// A stopped server with a directory as etcd 3.8 leaves it: the buckets of 3.7, versions 3.8, and no `.snap` files. It is
-/// restored from a backup, so that its log lacks the first entry, like one that was purged.
+/// A stopped server with a directory as etcd 3.8 leaves it: the buckets of 3.7, versions 3.8, and no `.snap`
+/// files. It is restored from a backup, so that its log lacks the first entry, like one that was purged.
 async fn stopped_as_etcd_3_8(tools: &Tools) -> Result<Server, String> {
     let mut server = Server::start(&tools.ours, &[]).await?;
     put(tools, &server, "first", 2).await?;
@@ -335,7 +336,8 @@ async fn stopped_as_etcd_3_8(tools: &Tools) -> Result<Server, String> {
     Ok(server)
 }
 
-/// Replaces a text by one of equal length. Pages of bbolt have no checksums, and a value directly follows its key.
+/// Replaces a text by one of equal length. Pages of bbolt have no checksums, and a value directly follows its
+/// key.
 fn replace_in_database(server: &Server, old: &str, new: &str) -> Result<(), String> {
     let path = server.data_dir().join("member/snap/db");
     let before = fs::read(&path).map_err(|error| error.to_string())?;

@@ -190,8 +190,8 @@ fn script(directory: &Path, name: &str, begin: &str, binary: &Path) -> Result<Pa
     Ok(path)
 }
 
-/// A new address for a DNS server. None is used twice: a process that another test is starting may still have a copy of
-/// the previous socket.
+/// A new address for a DNS server. None is used twice: a process that another test is starting may still have
+/// a copy of the previous socket.
 pub(crate) fn dns_address() -> SocketAddr {
     static NEXT: AtomicU8 = AtomicU8::new(13);
     let [_, _, high, low] = std::process::id().to_be_bytes();

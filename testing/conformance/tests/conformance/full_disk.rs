@@ -1,5 +1,5 @@
-//! Background work gives way to a full disk, and alarm NOSPACE stops writes before full disks stop a quorum. The members
-//! run on small file systems, which the trials fill.
+//! Background work gives way to a full disk, and alarm NOSPACE stops writes before full disks stop a quorum.
+//! The members run on small file systems, which the trials fill.
 
 use std::path::Path;
 
@@ -106,7 +106,8 @@ async fn store_fills_disk(tools: &Tools) -> Result<(), TrialError> {
     Ok(wait_until_writable(&member.server).await?)
 }
 
-/// The two log files hold more than the store keeps in memory, so the apply loop has to wait before the log is full.
+/// The two log files hold more than the store keeps in memory, so the apply loop has to wait before the log
+/// is full.
 async fn stop_on_full_disk(tools: &Tools) -> Result<(), TrialError> {
     let mut member = Member::start(tools, "--full-disk-alarm=false").await?;
     wait_for_prepared_log_file(&member.disk).await?;

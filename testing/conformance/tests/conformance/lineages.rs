@@ -145,7 +145,8 @@ async fn bootstrap_again(tools: &Tools, is_written: bool) -> Result<(), String> 
     has_keys(tools, &members, 0, "old\n1\n").await
 }
 
-/// The same, but the first member was killed before it knew that the first write of its cluster was committed.
+/// The same, but the first member was killed before it knew that the first write of its cluster was
+/// committed.
 async fn bootstrap_again_after_the_first_write(tools: &Tools) -> Result<(), String> {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     members.0[0].stop().await?;
@@ -166,7 +167,8 @@ async fn bootstrap_again_after_the_first_write(tools: &Tools) -> Result<(), Stri
     has_keys(tools, &members, 0, "old\n1\n").await
 }
 
-/// The backup is restored on the first member, which starts only after the others have bootstrapped an empty cluster.
+/// The backup is restored on the first member, which starts only after the others have bootstrapped an empty
+/// cluster.
 async fn bootstrap_after_a_restore(tools: &Tools) -> Result<(), String> {
     let (mut members, backup) = back_up_and_wipe(tools).await?;
     members.restore(&tools.with_our_tools(), 0, &backup.path().display().to_string(), &[])?;
@@ -438,7 +440,8 @@ async fn wipe_after_restore(tools: &Tools) -> Result<(), String> {
     has_keys(tools, &members, LAST, "saved\nkept\n").await
 }
 
-/// Two restores of one backup have the same keys. Only their identities show that they are different lineages.
+/// Two restores of one backup have the same keys. Only their identities show that they are different
+/// lineages.
 async fn compare_backups_of_two_restores(tools: &Tools) -> Result<(), String> {
     let (mut members, backup) = back_up_and_wipe(tools).await?;
     let (tools, backup) = (&tools.with_our_tools(), backup.path().display().to_string());
@@ -478,8 +481,8 @@ async fn back_up_and_wipe(tools: &Tools) -> Result<(Members, tempfile::NamedTemp
     Ok((members, backup))
 }
 
-/// Removes the identity from all members, whose data then is that of an older release, twice. Then one member loses
-/// its data, and replays a log with all three identities.
+/// Removes the identity from all members, whose data then is that of an older release, twice. Then one member
+/// loses its data, and replays a log with all three identities.
 async fn draw_identity_later(tools: &Tools) -> Result<(), String> {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     let bootstrapped = wait_for_one_identity(&members).await?;

@@ -184,8 +184,9 @@ pub(crate) async fn check_refusal_and_replacement(
     }
 }
 
-/// The last member bootstraps the cluster again, and is killed with a vote in its log. If the others have no data either, that
-/// is an ordinary first start. With a write of `key` in its log, it must not give that log up to be replaced.
+/// The last member bootstraps the cluster again, and is killed with a vote in its log. If the others have no
+/// data either, that is an ordinary first start. With a write of `key` in its log, it must not give that log
+/// up to be replaced.
 async fn check_bootstrap_member_killed_in_an_election(
     tools: &Tools,
     others_have_data: bool,
@@ -228,7 +229,8 @@ async fn check_bootstrap_member_killed_in_an_election(
     }
 }
 
-/// Appends to the log of a stopped member what a crash can leave: a vote, and perhaps a put that is not known to be committed.
+/// Appends to the log of a stopped member what a crash can leave: a vote, and perhaps a put that is not known
+/// to be committed.
 pub(crate) fn append_uncommitted(server: &Server, key: Option<&'static str>) -> Result<(), String> {
     let append = || -> Result<(), Box<dyn std::error::Error>> {
         let (disk, options) = (Arc::new(disk::RealDisk), wal::Options::default());
@@ -251,7 +253,8 @@ pub(crate) fn append_uncommitted(server: &Server, key: Option<&'static str>) -> 
     append().map_err(|error| error.to_string())
 }
 
-/// A stand-in for a member in Go lists no client URLs at first, as one does that has just begun to replay its log.
+/// A stand-in for a member in Go lists no client URLs at first, as one does that has just begun to replay its
+/// log.
 async fn check_report_during_replay(tools: &Tools) -> Result<(), String> {
     const REPORTS_DURING_REPLAY: usize = 5;
     let text = |error: std::io::Error| error.to_string();
@@ -295,9 +298,9 @@ async fn check_report_during_replay(tools: &Tools) -> Result<(), String> {
     }
 }
 
-/// The first and the last member acknowledge a write while the second is down. The last member loses its data,
-/// and the first is down too: the two that remain must not go on without the write. When the first member
-/// returns, the last one is replaced.
+/// The first and the last member acknowledge a write while the second is down. The last member loses its
+/// data, and the first is down too: the two that remain must not go on without the write. When the first
+/// member returns, the last one is replaced.
 pub(crate) async fn check_waiting_for_quorum(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
     let mut members = Members::start(binaries).await?;
     members.0[1].stop().await?;
@@ -492,7 +495,8 @@ pub(crate) async fn check_second_loss(tools: &Tools, binaries: [&Path; 3]) -> Re
     .await
 }
 
-/// The last member starts from an older copy of its data directory, as after the rollback of a virtual machine.
+/// The last member starts from an older copy of its data directory, as after the rollback of a virtual
+/// machine.
 pub(crate) async fn check_older_copy(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
     let mut members = Members::start(binaries).await?;
     let saved = tempfile::tempdir().map_err(|error| error.to_string())?;
@@ -514,7 +518,8 @@ pub(crate) async fn check_older_copy(tools: &Tools, binaries: [&Path; 3]) -> Res
         }
     })
     .await?;
-    // From 3.6 on, a leader of etcd never lowers the index that a member has acknowledged. A new leader does not know it.
+    // From 3.6 on, a leader of etcd never lowers the index that a member has acknowledged. A new leader does
+    // not know it.
     if binaries.contains(&&*tools.reference) && tools.reference_minor()? != "3.5" {
         for number in 0..LAST {
             members.0[number].stop().await?;
@@ -550,8 +555,8 @@ async fn write_in_a_new_term(
     response["header"]["raft_term"].as_u64().ok_or(read)
 }
 
-/// Stopped members, of which the first two have had one leader in their last term, and the third another. The third has the
-/// longer log.
+/// Stopped members, of which the first two have had one leader in their last term, and the third another. The
+/// third has the longer log.
 async fn members_with_a_repeated_term(tools: &Tools) -> Result<Members, String> {
     // An election can take several terms, so the two do not always end in the same.
     const ATTEMPTS_MAX: usize = 20;
@@ -605,8 +610,8 @@ async fn keys_of_stopped(tools: &Tools, members: &mut Members) -> Result<String,
     members.etcdctl(tools, 0, &["get", "", "--prefix"]).await
 }
 
-/// A backup is restored on the first two members, with the same token as before. The last member starts with its
-/// old data. It has more log entries than the new cluster, but must not replace the new ones.
+/// A backup is restored on the first two members, with the same token as before. The last member starts with
+/// its old data. It has more log entries than the new cluster, but must not replace the new ones.
 pub(crate) async fn check_member_left_out_of_restore(
     tools: &Tools,
     binaries: [&Path; 3],

@@ -1,5 +1,5 @@
-//! The commands that only our `etcdctl` and `etcdutl` have, and their files. Backups and data that our `etcdutl`
-//! has written have to work with both servers.
+//! The commands that only our `etcdctl` and `etcdutl` have, and their files. Backups and data that our
+//! `etcdutl` has written have to work with both servers.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

@@ -96,7 +96,8 @@ async fn end_process_1(
 const KILL_PROCESS: u32 = 0x8000_0000;
 const RETURN_EPERM: u32 = 0x0005_0001;
 
-/// Takes the action for Landlock's system calls, 444 to 446, and runs a command. Rust would need unsafe code for this.
+/// Takes the action for Landlock's system calls, 444 to 446, and runs a command. Rust would need unsafe code
+/// for this.
 const FILTER: &str = r#"
 import ctypes, os, struct, sys
 LOAD, IF_AT_LEAST, IF_ABOVE, RETURN, ALLOW = 0x20, 0x35, 0x25, 0x06, 0x7FFF0000

@@ -1,4 +1,5 @@
-//! Members count the voters of their log, also in a cluster that etcd's `etcdutl` has restored with another size.
+//! Members count the voters of their log, also in a cluster that etcd's `etcdutl` has restored with another
+//! size.
 
 use conformance::trial::{self, Trial};
 use testkit::eventually;

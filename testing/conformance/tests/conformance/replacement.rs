@@ -1,5 +1,5 @@
-//! The limits of replacing a member without data, `etcdctl member replace`, and what `etcdctl doctor` says about
-//! members that are replaced, wait or belong to another cluster.
+//! The limits of replacing a member without data, `etcdctl member replace`, and what `etcdctl doctor` says
+//! about members that are replaced, wait or belong to another cluster.
 
 use std::path::Path;
 use std::process::Command;
@@ -140,8 +140,8 @@ async fn lose_two_members(tools: &Tools, mut binaries: [&Path; 3]) -> Result<(),
     members.0[1].launch().await
 }
 
-/// The last member loses its data while it is the learner of its own replacement. The first process gets no further,
-/// because it can't create its log.
+/// The last member loses its data while it is the learner of its own replacement. The first process gets no
+/// further, because it can't create its log.
 async fn wipe_learner(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
     let mut members = Members::start(binaries).await?;
     let last = &mut members.0[LAST];
@@ -166,8 +166,8 @@ async fn wipe_learner(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String>
     }
 }
 
-/// `member replace` has to refuse a healthy member with client URLs that lead nowhere, and any member while the
-/// cluster has no room for a learner.
+/// `member replace` has to refuse a healthy member with client URLs that lead nowhere, and any member while
+/// the cluster has no room for a learner.
 async fn replace_in_vain(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
     let ours = tools.with_our_tools();
     let mut members = Members::start(binaries).await?;
@@ -272,7 +272,8 @@ async fn examine_two_clusters(tools: &Tools) -> Result<(), String> {
     contains(&doctor(tools, &[&one, &other])?, &["two-leaders", "member-lists-differ"])
 }
 
-/// Waits until doctor advises a command of this tool for a member that does not respond. Returns its arguments.
+/// Waits until doctor advises a command of this tool for a member that does not respond. Returns its
+/// arguments.
 async fn advised(tools: &Tools, server: &Server, tool: &str) -> Result<String, String> {
     eventually("doctor gives advice", async || {
         let text = doctor(tools, &[server])?;

@@ -1,5 +1,5 @@
-//! A proxy carries the calls of many clients on one connection, and so comes nearest to the limits on requests,
-//! watchers and backups. It is served.
+//! A proxy carries the calls of many clients on one connection, and so comes nearest to the limits on
+//! requests, watchers and backups. It is served.
 
 use conformance::trial::{self, Trial};
 use futures_util::future::try_join_all;
@@ -30,7 +30,8 @@ fn with_channel(tools: &Tools, work: impl AsyncFn(Channel) -> Result<(), Status>
     trial::runtime()?.block_on(async {
         let server = Server::start(&tools.ours, &[]).await?;
         let endpoint = Endpoint::from_shared(format!("http://{}", server.address()));
-        // With a smaller window, this client's own library would close the connection because of many small frames.
+        // With a smaller window, this client's own library would close the connection because of many small
+        // frames.
         let endpoint = endpoint.expect("an address makes a URL").initial_connection_window_size(1 << 30);
         work(endpoint.connect_lazy()).await.map_err(|error| error.to_string())
     })
@@ -44,7 +45,8 @@ async fn put(channel: &Channel, value_bytes: usize) -> Result<(), Status> {
     KvClient::new(channel.clone()).put(put).await.map(drop)
 }
 
-/// The writes are more than the window of the connection, and the reads more than a caller's memory for responses.
+/// The writes are more than the window of the connection, and the reads more than a caller's memory for
+/// responses.
 async fn largest_values(channel: Channel) -> Result<(), Status> {
     try_join_all((0..16).map(|_| put(&channel, VALUE_BYTES))).await?;
     let get = async |_| {

@@ -1,6 +1,6 @@
 //! Data of released versions. `released/COMMIT` has a data directory that the release of that commit has
-//! written, and the output of its `etcdctl`. This version has to read all of it. Store format 1 is also checked after its
-//! migration to the current format, and after the documented way back.
+//! written, and the output of its `etcdctl`. This version has to read all of it. Store format 1 is also
+//! checked after its migration to the current format, and after the documented way back.
 
 mod format_2;
 

@@ -1,4 +1,5 @@
-//! Tests of the files of `deploy/`: each is read as its platform reads it, and its servers are started if possible.
+//! Tests of the files of `deploy/`: each is read as its platform reads it, and its servers are started if
+//! possible.
 
 mod archive;
 
@@ -389,7 +390,8 @@ fn compose_runs(programs: &Programs) -> Told {
          etcdctl --endpoints=http://etcd1:2379,http://etcd2:2379,http://etcd3:2379 endpoint health\n\
          # The image has no authorities: that is no matter while no TLS is spoken.\n\
          env SSL_CERT_FILE=/dev/null SSL_CERT_DIR=/nowhere etcdctl --endpoints=http://etcd1:2379 put a 1\n\
-         fails env SSL_CERT_FILE=/dev/null SSL_CERT_DIR=/nowhere etcdctl --endpoints=https://etcd1:2379 get a\n\
+         fails env SSL_CERT_FILE=/dev/null SSL_CERT_DIR=/nowhere etcdctl --endpoints=https://etcd1:2379 get \
+         a\n\
          test $(etcdctl --endpoints=http://etcd1:2379 member list | wc -l) = 3\n\
          # As the ports guide has it for `docker logs etcd1` and `kubectl logs etcd1`.\n\
          for port in 2379 2380 2381; do\n\
@@ -399,7 +401,8 @@ fn compose_runs(programs: &Programs) -> Told {
     Ok(sandbox::run(programs, &prelude, &healthy)?)
 }
 
-/// The queries of the panels. The dashboard's variables are filled in as Grafana does for one cluster and all members.
+/// The queries of the panels. The dashboard's variables are filled in as Grafana does for one cluster and all
+/// members.
 fn panels() -> Result<Vec<String>, String> {
     let dashboard: Value = serde_json::from_str(&read("deploy/compose/grafana/dashboards/etcd.json")?)
         .map_err(|error| error.to_string())?;
@@ -424,7 +427,8 @@ fn prometheus_runs(programs: &Programs) -> Told {
         "export ETCDCTL_ENDPOINTS=http://etcd1:2379,http://etcd2:2379,http://etcd3:2379\n\
          prometheus --config.file={folder}/prometheus.yml --storage.tsdb.path=tsdb >prometheus.log 2>&1 &\n\
          etcdctl watch a >watched &\n\
-         answers() {{ until promtool query instant http://127.0.0.1:9090 \"$1\" 2>&1 | grep '=>'; do sleep 0.5; done; }}\n\
+         answers() {{ until promtool query instant http://127.0.0.1:9090 \"$1\" 2>&1 | grep '=>'; do sleep \
+         0.5; done; }}\n\
          answers 'count(up{{job=\"etcd\"}} == 1) == 3'\n\
          curl -fsS http://127.0.0.1:9090/api/v1/rules >rules\n\
          test $(grep -o '\"type\":\"alerting\"' rules | wc -l) = {rules}\n\
@@ -465,7 +469,8 @@ fn a_fourth_pod_joins(programs: &Programs) -> Told {
     assert_eq!((three.len(), four.len()), (3, 4));
     let joins = format!(
         "export ETCDCTL_ENDPOINTS=http://etcd-0.etcd-peers:2379\n\
-         until etcdctl member add etcd-3 --learner --peer-urls=http://etcd-3.etcd-peers:2380; do sleep 0.5; done\n\
+         until etcdctl member add etcd-3 --learner --peer-urls=http://etcd-3.etcd-peers:2380; do sleep 0.5; \
+         done\n\
          {}\n\
          id=$(etcdctl member list | grep etcd-3.etcd-peers:2380 | cut -d, -f1)\n\
          until etcdctl member promote $id; do sleep 0.2; done\n\
@@ -484,7 +489,8 @@ openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1 -su
 for name in server peer; do
     openssl req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=cp1 \
         -keyout pki/$name.key -out pki/$name.csr 2>/dev/null
-    openssl x509 -req -in pki/$name.csr -CA pki/ca.crt -CAkey pki/ca.key -CAcreateserial -days 1 -out pki/$name.crt \
+    openssl x509 -req -in pki/$name.csr -CA pki/ca.crt -CAkey pki/ca.key -CAcreateserial \
+      -days 1 -out pki/$name.crt \
         -extfile <(echo subjectAltName=IP:127.0.0.1,IP:192.0.2.11,DNS:localhost) 2>/dev/null
 done
 "#;
@@ -550,7 +556,8 @@ fn settings_run(programs: &Programs) -> Told {
     let start = start.ok_or("the unit starts nothing")?;
     let prelude = format!(
         "mkdir data\nexport NOTIFY_SOCKET=\"$HERE/notify\"\npython3 -c '{NOTIFIED}' & waits=$!\n\
-         until test -e listening; do sleep 0.02; done\nenv {} sh -c 'exec {start}' >\"$HERE/members\" 2>&1 &\nwait $waits\n",
+         until test -e listening; do sleep 0.02; done\nenv {} sh -c 'exec {start}' >\"$HERE/members\" 2>&1 \
+         &\nwait $waits\n",
         set.join(" ")
     );
     let served = commands(

@@ -172,8 +172,8 @@ fn word_budgets() -> Told {
 /// The page that explains errors and warnings.
 const TROUBLESHOOTING: [&str; 2] = ["docs/reference/messages.md", "docs/zh-TW/messages.md"];
 
-/// Warnings and errors of the log that the pages leave out, because they say what to do, or the server recovers without
-/// help.
+/// Warnings and errors of the log that the pages leave out, because they say what to do, or the server
+/// recovers without help.
 const NO_ACTION: &str = include_str!("../no_action.txt");
 
 fn every_error() -> Told {
@@ -281,8 +281,8 @@ fn sentence(message: &str) -> Option<&str> {
     (sentence.len() >= 6).then_some(sentence)
 }
 
-/// Every page of `docs` is in the summary, so that links also work in the rendered manual. The README lists the pages of
-/// the summary's first level.
+/// Every page of `docs` is in the summary, so that links also work in the rendered manual. The README lists
+/// the pages of the summary's first level.
 fn summary() -> Told {
     let summary = read("docs/SUMMARY.md")?;
     let readme = read("README.md")?;
@@ -338,7 +338,8 @@ fn headings(page: &Path) -> Result<BTreeSet<String>, Failed> {
     Ok(headings.map(as_linked).collect())
 }
 
-/// Rust code on a page is an excerpt of the examples or the documentation of crate `client`, which its tests compile.
+/// Rust code on a page is an excerpt of the examples or the documentation of crate `client`, which its tests
+/// compile.
 fn rust_code() -> Told {
     /// The lines without indentation, comment marks, and the lines that rustdoc hides.
     fn bare(code: &str) -> String {
@@ -363,7 +364,8 @@ fn rust_code() -> Told {
     Ok(())
 }
 
-/// A test's name has four words or more; what begins with a program's name is a metric. A script's name is its file's.
+/// A test's name has four words or more; what begins with a program's name is a metric. A script's name is
+/// its file's.
 fn names() -> Told {
     let mut known = BTreeSet::new();
     let word = Regex::new("[a-z0-9_]+").expect("a pattern");

@@ -1,8 +1,8 @@
 //! Tests of packages: they are built as the documentation says, inspected, installed and started.
 //!
-//! Each test is a script in `tests/packages`. The scripts need root and the tools of other platforms, which most
-//! machines lack. `cargo xtask deploy` installs the tools and builds the static binaries (`KEELSON_STATIC` is their
-//! directory).
+//! Each test is a script in `tests/packages`. The scripts need root and the tools of other platforms, which
+//! most machines lack. `cargo xtask deploy` installs the tools and builds the static binaries
+//! (`KEELSON_STATIC` is their directory).
 
 use std::process::Command;
 
@@ -87,7 +87,8 @@ fn no_static_programs() -> Option<String> {
     }
 }
 
-/// Runs a script in the repository, with mounts of its own, an empty folder `$HERE`, and our programs in `$PROGRAMS`.
+/// Runs a script in the repository, with mounts of its own, an empty folder `$HERE`, and our programs in
+/// `$PROGRAMS`.
 fn run(programs: &Programs, file: &str) -> Result<(), Failed> {
     let folder = tempfile::tempdir().map_err(|error| error.to_string())?;
     let mut command = Command::new("timeout");

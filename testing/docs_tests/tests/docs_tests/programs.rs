@@ -13,8 +13,8 @@ pub(crate) fn trial(programs: &'static Result<Programs, String>) -> Trial {
     })
 }
 
-/// The C library's way loads what the machine's `nsswitch.conf` names, which a static program can't. The client for object
-/// storage links it, so the programs run with a `getaddrinfo` that ends them.
+/// The C library's way loads what the machine's `nsswitch.conf` names, which a static program can't. The
+/// client for object storage links it, so the programs run with a `getaddrinfo` that ends them.
 fn check_lookups(programs: &Programs) {
     const TRAPPED: Option<i32> = Some(99);
     let directory = tempfile::tempdir().expect("a directory");

@@ -11,8 +11,8 @@ use types::{KeyRange, Revision};
 use super::model::Model;
 use crate::process::{Data, ProcessError, failed};
 
-/// Compares what a member has in memory about each key with the model. Transactions rely on it, whereas ranges return
-/// the records.
+/// Compares what a member has in memory about each key with the model. Transactions rely on it, whereas
+/// ranges return the records.
 pub(crate) fn check_index(model: &Model, id: u64, data: &Data) {
     let view = data.mvcc.view();
     let keys = model.range(b"\0", b"\0", view.revision());
@@ -35,7 +35,8 @@ pub(crate) fn check_index(model: &Model, id: u64, data: &Data) {
     assert_eq!(attached, expected, "the keys of the leases of {id}");
 }
 
-/// Whether a store has no more dead bytes than rewriting may leave: half of each segment, and the newest segments.
+/// Whether a store has no more dead bytes than rewriting may leave: half of each segment, and the newest
+/// segments.
 pub(crate) fn is_compact(store: &Store, options: &store::Options) -> bool {
     store.size() <= 2 * store.size_in_use() + 4 * options.segment_bytes_min
 }

@@ -1,4 +1,5 @@
-//! Targets for files. The input is a list of edits to valid files, because random bytes would fail at the first header.
+//! Targets for files. The input is a list of edits to valid files, because random bytes would fail at the
+//! first header.
 
 use std::collections::BTreeMap;
 use std::io::IoSlice;
@@ -56,8 +57,8 @@ pub fn bbolt(edits: &[u8]) {
     let _ = snapshot_db::import(&disk, path, Path::new("/data/kv"), &LogPosition::default());
 }
 
-/// A disk with these files after the edits. An edit is the number of a file, an offset of two bytes, a length, and that
-/// many bytes. Without bytes, it cuts the file off.
+/// A disk with these files after the edits. An edit is the number of a file, an offset of two bytes, a
+/// length, and that many bytes. Without bytes, it cuts the file off.
 fn edited(files: &Files, mut edits: &[u8]) -> Arc<dyn Disk> {
     let mut files: Vec<_> = files.clone().into_iter().collect();
     while let [file, low, high, length, rest @ ..] = edits {

@@ -1,4 +1,5 @@
-//! Feeds arbitrary bytes to an HTTP/2 connection, and responds to its requests in all the ways that a server can.
+//! Feeds arbitrary bytes to an HTTP/2 connection, and responds to its requests in all the ways that a server
+//! can.
 
 use std::time::Duration;
 

@@ -19,7 +19,8 @@ const JSON_PATHS: [&str; 6] = [
     "/v3/election/proclaim",
 ];
 
-/// The first byte selects the call, and the rest is the body of the request. The same bytes also serve as its response.
+/// The first byte selects the call, and the rest is the body of the request. The same bytes also serve as its
+/// response.
 pub fn json(input: &[u8]) {
     let Some((selector, body)) = input.split_first() else {
         return;

@@ -49,7 +49,8 @@ pub fn config_file(input: &[u8]) {
     }
 }
 
-/// The input is a dictionary and values, separated by the byte 0xff. Crate `lz4_flex` must get each value back.
+/// The input is a dictionary and values, separated by the byte 0xff. Crate `lz4_flex` must get each value
+/// back.
 pub fn lz4_round_trip(input: &[u8]) {
     let mut parts = input.split(|byte| *byte == 0xff);
     let dictionary = parts.next().unwrap_or_default();

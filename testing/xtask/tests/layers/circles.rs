@@ -58,8 +58,8 @@ pub(crate) fn read_modules(dir: &Path, parent: &[String], sources: &mut BTreeMap
     }
 }
 
-/// The groups of modules in which each imports each other one, directly or not. A module may import from those that
-/// contain it.
+/// The groups of modules in which each imports each other one, directly or not. A module may import from
+/// those that contain it.
 fn circles(sources: &BTreeMap<ItemPath, String>) -> BTreeSet<Vec<String>> {
     let mut exports = BTreeMap::new();
     let mut used = BTreeMap::<_, Vec<_>>::new();

@@ -14,7 +14,8 @@ use serde_json::Value;
 /// The folders of `crates`, from the lowest layer to the highest.
 const LAYERS: [&str; 6] = ["core", "support", "storage", "net", "member", "tools"];
 
-/// The test crates that must stay independent of what they check, and the crates of this workspace that they may use.
+/// The test crates that must stay independent of what they check, and the crates of this workspace that they
+/// may use.
 const INDEPENDENT: &[(&str, &[&str])] = &[
     ("testkit", &["types"]),
     ("conformance", &["proto", "grpc", "tls", "testkit"]),
@@ -108,7 +109,8 @@ fn code_map_lists_every_crate_and_its_users() {
     }
 }
 
-/// Checks the table "Where is it handled?", whose cells are lists such as `` `file`: `name`, `Type::name`; `file`: … ``.
+/// Checks the table "Where is it handled?", whose cells are lists such as `` `file`: `name`, `Type::name`;
+/// `file`: … ``.
 #[test]
 fn map_names_only_items_that_exist() {
     let (_, table) = ARCHITECTURE.split_once("## Where is it handled?").expect("the map");

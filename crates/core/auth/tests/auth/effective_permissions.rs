@@ -57,7 +57,8 @@ proptest! {
     /// which members may disagree.
     #[test]
     fn permission_covers_a_range_if_it_covers_each_key(
-        permissions in prop::collection::vec(permission(), 0..6), start in key(), end in end(), write: bool, by_end: bool,
+        permissions in prop::collection::vec(permission(), 0..6), start in key(), end in end(), write: bool,
+        by_end: bool,
     ) {
         let access = if write { Access::Write } else { Access::Read };
         let range = KeyRange::from_wire(start.clone(), end);
@@ -67,7 +68,8 @@ proptest! {
         // A range without keys is treated like the key at its start.
         let each = if requested.peek().is_none() { reached(&start) } else { requested.all(reached) };
         // There are keys after the last one of the model, and only a permission without an end covers them.
-        let endless = |permission: &Permission| permission.range_end[..] == [0] && grants(permission, access, b"bbb");
+        let endless = |permission: &Permission| permission.range_end[..] == [0] && grants(permission, access,
+            b"bbb");
         let open = !matches!(range, KeyRange::From(_)) || permissions.iter().any(endless);
         let order = if by_end { TreeOrder::StartAndEnd } else { TreeOrder::Start };
         let role = Role { name: Bytes::new(), key_permission: permissions.clone() };

@@ -6,7 +6,8 @@ use super::{Text, certificate_flag, is_fragmented, pairs, sentences, span, url_f
 use crate::facts::Port;
 use crate::finding::Problem;
 
-const REPLACE_WRONG_MEMBERS: &str = "請對每個成員執行 `etcdctl get --consistency=s`，找出正確的資料。再替換每個錯誤的成員；若所有成員都是 Keelson，也可對它執行：etcdctl endpoint refetch --from=NAME";
+const REPLACE_WRONG_MEMBERS: &str = "請對每個成員執行 `etcdctl get --consistency=s`，找出正確的資料。再替換每個錯誤的成員；若所有成員都是 \
+    Keelson，也可對它執行：etcdctl endpoint refetch --from=NAME";
 
 pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
     let member = members.join("、");
@@ -48,7 +49,8 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
         Problem::ContentsDiffer { how } => Text::new(
             format!("{member} 的資料與其他成員不同"),
             format!("用戶端會從它們得到不同的結果。它回報：{how}"),
-            "請對每個成員執行 `etcdctl get --consistency=s`，找出正確的資料；多數不代表正確。再對每個錯誤的成員執行：etcdctl endpoint refetch --from=NAME",
+            "請對每個成員執行 `etcdctl get --consistency=s`，找出正確的資料；多數不代表正確。再對每個錯誤的成員執行：etcdctl endpoint refetch \
+             --from=NAME",
         ),
         Problem::HashesDiffer { hashes } => Text::new(
             "各成員的資料不同",
@@ -73,7 +75,8 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
         Problem::DamagedStore => Text::new(
             format!("{member} 的儲存區已損壞"),
             "磁碟上有紀錄未通過校驗。讀取這些鍵會傳回錯誤，它也無法備份，或將狀態傳送給其他成員。",
-            "請檢查它的磁碟。若其他 Keelson 成員有這些紀錄，它會自行修復。若問題持續，它的日誌會列出這些鍵：請以 `etcdctl member replace` 替換它；若它是唯一的成員，請還原備份。",
+            "請檢查它的磁碟。若其他 Keelson 成員有這些紀錄，它會自行修復。若問題持續，它的日誌會列出這些鍵：請以 `etcdctl member replace` \
+             替換它；若它是唯一的成員，請還原備份。",
         ),
         Problem::ArchiveFails { error, lag_secs } => Text::new(
             format!("{member} 無法寫入封存"),
@@ -299,9 +302,11 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
     }
 }
 
-const WITHOUT_QUORUM: &str = "啟動停止的成員。若多數成員已永久遺失，請停止其餘成員，並以它們的資料建立新叢集：etcdutl recover DIRECTORY... --data-dir=NEW --name=NAME --initial-cluster=NAME=PEER_URL --initial-advertise-peer-urls=PEER_URL";
+const WITHOUT_QUORUM: &str = "啟動停止的成員。若多數成員已永久遺失，請停止其餘成員，並以它們的資料建立新叢集：etcdutl recover DIRECTORY... \
+    --data-dir=NEW --name=NAME --initial-cluster=NAME=PEER_URL --initial-advertise-peer-urls=PEER_URL";
 const MAY_BE_WAITING: &str = "它可能正在等待其他成員或管理員：原因見其監控連接埠的 /health 與日誌。";
-const CHOOSE_HISTORY: &str = "選擇一份歷史。停止另一方的成員，移走它們的資料目錄後再啟動。若選定的一方未達多數，請停止所有成員並執行：etcdutl recover DIRECTORY --data-dir=NEW --name=NAME --initial-cluster=NAME=PEER_URL --initial-advertise-peer-urls=PEER_URL";
+const CHOOSE_HISTORY: &str = "選擇一份歷史。停止另一方的成員，移走它們的資料目錄後再啟動。若選定的一方未達多數，請停止所有成員並執行：etcdutl recover DIRECTORY \
+    --data-dir=NEW --name=NAME --initial-cluster=NAME=PEER_URL --initial-advertise-peer-urls=PEER_URL";
 
 const UNITS: [&str; 4] = ["秒", "分鐘", "小時", "天"];
 

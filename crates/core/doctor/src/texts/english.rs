@@ -6,8 +6,8 @@ use super::{Text, certificate_flag, is_fragmented, pairs, sentences, span, url_f
 use crate::facts::Port;
 use crate::finding::Problem;
 
-const REPLACE_WRONG_MEMBERS: &str = "Find the right data with `etcdctl get --consistency=s` at each member. Then replace \
-    each wrong member, or if all run Keelson, run at it: etcdctl endpoint refetch --from=NAME";
+const REPLACE_WRONG_MEMBERS: &str = "Find the right data with `etcdctl get --consistency=s` at each member. \
+    Then replace each wrong member, or if all run Keelson, run at it: etcdctl endpoint refetch --from=NAME";
 
 pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
     let member = members.join(", ");
@@ -34,8 +34,8 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
                 Some(term) => format!("{member} both lead in term {term}"),
                 None => format!("{member} lead two different clusters"),
             },
-            "The cluster was bootstrapped again or restored on some members only, or --endpoints has servers of two \
-             clusters. Each side has its own data.",
+            "The cluster was bootstrapped again or restored on some members only, or --endpoints has servers \
+             of two clusters. Each side has its own data.",
             format!(
                 "Check --endpoints, and compare the sides with etcdctl endpoint status. {CHOOSE_HISTORY}"
             ),
@@ -53,8 +53,8 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
         Problem::ContentsDiffer { how } => Text::new(
             format!("The data of {member} differs from that of other members"),
             format!("Clients get different answers from them. It reports: {how}."),
-            "Find the right data with `etcdctl get --consistency=s` at each member; a majority is no proof. Then run at each \
-             wrong one: etcdctl endpoint refetch --from=NAME",
+            "Find the right data with `etcdctl get --consistency=s` at each member; a majority is no proof. \
+             Then run at each wrong one: etcdctl endpoint refetch --from=NAME",
         ),
         Problem::HashesDiffer { hashes } => Text::new(
             "The members have different data",
@@ -78,10 +78,11 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
         ),
         Problem::DamagedStore => Text::new(
             format!("The store of {member} is damaged"),
-            "Records on its disk fail their checksums. It returns errors for their keys, and can neither be backed up \
-             nor send its state to another member.",
-            "Check its disk. It repairs itself if another member of Keelson has the records. If this finding remains, its log \
-             names the keys: replace it with `etcdctl member replace`, or restore a backup if it is the only member.",
+            "Records on its disk fail their checksums. It returns errors for their keys, and can neither be \
+             backed up nor send its state to another member.",
+            "Check its disk. It repairs itself if another member of Keelson has the records. If this finding \
+             remains, its log names the keys: replace it with `etcdctl member replace`, or restore a backup \
+             if it is the only member.",
         ),
         Problem::ArchiveFails { error, lag_secs } => Text::new(
             format!("{member} cannot write the archive"),
@@ -90,8 +91,8 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
                 span(*lag_secs, UNITS),
                 error.as_deref().unwrap_or("the storage does not respond")
             ),
-            "Correct that, and test it with etcd check-config. Until then the member keeps up to 1 GiB of compacted \
-             changes; after that the archive gets a gap.",
+            "Correct that, and test it with etcd check-config. Until then the member keeps up to 1 GiB of \
+             compacted changes; after that the archive gets a gap.",
         ),
         Problem::ArchiveUnconfirmed { problem } => Text::new(
             format!("{member} cannot confirm that the archive restores this cluster"),
@@ -101,7 +102,8 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
         Problem::ArchiveDamaged { damage } => Text::new(
             "Some moments cannot be restored from the archive",
             format!("Reason: {damage}. A new base makes the later ones restorable again."),
-            "See etcdctl archive status. Find out what has changed or removed objects, such as a rule of the bucket.",
+            "See etcdctl archive status. Find out what has changed or removed objects, such as a rule of the \
+             bucket.",
         ),
         Problem::ArchiveGrows { error } => Text::new(
             format!("{member} cannot remove old objects from the archive"),
@@ -115,10 +117,10 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
         ),
         Problem::Replaced { ago_secs } => Text::new(
             format!("{member} had no data, and was replaced {} ago", span(*ago_secs, UNITS)),
-            "Its disk was lost, or it was started with a wrong --data-dir or without its volume. By default, another \
-             member that loses its data within an hour waits for an operator.",
-            "If you did not expect it, check --data-dir and the mounts before you restart any member. Its old data \
-             directory can't be used again.",
+            "Its disk was lost, or it was started with a wrong --data-dir or without its volume. By default, \
+             another member that loses its data within an hour waits for an operator.",
+            "If you did not expect it, check --data-dir and the mounts before you restart any member. Its \
+             old data directory can't be used again.",
         ),
         Problem::NoResponse { why, is_silent, has_quorum, left, voters } => Text::new(
             format!("{member} does not respond"),
@@ -130,7 +132,8 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
                 (true, true) => MAY_BE_WAITING.to_owned(),
                 (true, false) => format!("{MAY_BE_WAITING} {WITHOUT_QUORUM}"),
                 (false, true) => format!(
-                    "Look at its process, its log, and /health on its metrics port. If its data is lost, run: etcdctl member replace {member}"
+                    "Look at its process, its log, and /health on its metrics port. If its data is lost, \
+                     run: etcdctl member replace {member}"
                 ),
                 (false, false) => {
                     format!("Look at its process, its log, and /health on its metrics port. {WITHOUT_QUORUM}")
@@ -147,12 +150,14 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
         ),
         Problem::AuditDropped { lines } => Text::new(
             format!("{member} has dropped lines of its audit log: {lines} since its start"),
-            "The calls of these lines have no record. The file was removed, or its disk was full or too slow.",
+            "The calls of these lines have no record. The file was removed, or its disk was full or too \
+             slow.",
             "The member's log names the cause. Correct it, and restart the member.",
         ),
         Problem::RootPasswordUnused => Text::new(
             format!("{member} has ETCD_ROOT_PASSWORD, but authentication is disabled"),
-            "The variable takes effect only when a cluster is bootstrapped. Every client may read and write everything.",
+            "The variable takes effect only when a cluster is bootstrapped. Every client may read and write \
+             everything.",
             "Unset it, or run: etcdctl user add root && etcdctl auth enable",
         ),
         Problem::FutureWatch { start, revision } => Text::new(
@@ -168,7 +173,8 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             },
             match has_quorum {
                 true => format!(
-                    "Start it with --initial-cluster-state=existing, or remove it: etcdctl member remove {id:x}"
+                    "Start it with --initial-cluster-state=existing, or remove it: etcdctl member remove \
+                     {id:x}"
                 ),
                 false => format!("Start it with --initial-cluster-state=existing. {WITHOUT_QUORUM}"),
             },
@@ -288,7 +294,8 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
             "The data may fit the quota only because it is compressed",
             "etcd does not compress, and one member at its quota stops the writes of all.",
             format!(
-                "Before etcd joins this cluster, or gets its data or a backup, give it --quota-backend-bytes={bytes} or more."
+                "Before etcd joins this cluster, or gets its data or a backup, give it \
+                 --quota-backend-bytes={bytes} or more."
             ),
         ),
         Problem::NoCompaction { revisions } => Text::new(
@@ -357,14 +364,15 @@ pub(crate) fn texts(problem: &Problem, members: &[String]) -> Text {
     }
 }
 
-const WITHOUT_QUORUM: &str = "Start the members that are down. If a majority is lost for good, stop the rest and \
-    make a new cluster from their data: etcdutl recover DIRECTORY... --data-dir=NEW --name=NAME \
+const WITHOUT_QUORUM: &str = "Start the members that are down. If a majority is lost for good, stop the rest \
+    and make a new cluster from their data: etcdutl recover DIRECTORY... --data-dir=NEW --name=NAME \
     --initial-cluster=NAME=PEER_URL --initial-advertise-peer-urls=PEER_URL";
-const MAY_BE_WAITING: &str = "It may be waiting, for other members or for an operator: /health on its metrics port \
-    and its log say why.";
-const CHOOSE_HISTORY: &str = "Choose one history. Stop the members of the other, move their data directories away \
-    and start them again. If the chosen one has no quorum, stop all members and run: etcdutl recover DIRECTORY \
-    --data-dir=NEW --name=NAME --initial-cluster=NAME=PEER_URL --initial-advertise-peer-urls=PEER_URL";
+const MAY_BE_WAITING: &str = "It may be waiting, for other members or for an operator: /health on its \
+    metrics port and its log say why.";
+const CHOOSE_HISTORY: &str = "Choose one history. Stop the members of the other, move their data directories \
+    away and start them again. If the chosen one has no quorum, stop all members and run: etcdutl recover \
+    DIRECTORY --data-dir=NEW --name=NAME --initial-cluster=NAME=PEER_URL \
+    --initial-advertise-peer-urls=PEER_URL";
 
 const UNITS: [&str; 4] = ["seconds", "minutes", "hours", "days"];
 

@@ -166,7 +166,8 @@ mod tests {
     proptest! {
         #[test]
         fn fences_find_the_same_child_as_a_sorted_set(
-            fences in proptest::collection::vec(key(), 0..40), keys in proptest::collection::vec(key(), 1..40), cut: usize,
+            fences in proptest::collection::vec(key(), 0..40),
+            keys in proptest::collection::vec(key(), 1..40), cut: usize,
         ) {
             let mut built = Fences::default();
             let mut model = BTreeSet::new();

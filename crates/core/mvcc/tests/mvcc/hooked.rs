@@ -7,7 +7,8 @@ use bytes::Bytes;
 use mvcc::{Change, MemoryValues, ReadError, Values, Wait};
 use types::Revision;
 
-/// Values that count their reads. They can also call a function just before a read, or behave as if they were on disk.
+/// Values that count their reads. They can also call a function just before a read, or behave as if they were
+/// on disk.
 #[derive(Default)]
 pub(crate) struct Hooked {
     pub values: Arc<MemoryValues>,

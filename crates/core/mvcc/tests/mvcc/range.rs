@@ -201,7 +201,9 @@ proptest! {
         let current = run(&transactions, &mut store, &mut history);
         let view = store.mvcc.view();
         for options in &options {
-            prop_assert_eq!(view.range(options, Wait::Yes), expected(&history, options, current), "{:?}", options);
+            prop_assert_eq!(
+                view.range(options, Wait::Yes), expected(&history, options, current), "{:?}", options
+            );
         }
     }
 
@@ -235,7 +237,9 @@ proptest! {
             prop_assert!(needed >= bytes);
             prop_assert_eq!(within(needed), answer);
             if bytes > 0 {
-                prop_assert!(matches!(within(bytes - 1), Err(RangeError::TooLarge(needed)) if needed >= bytes));
+                prop_assert!(
+                    matches!(within(bytes - 1), Err(RangeError::TooLarge(needed)) if needed >= bytes)
+                );
             }
         }
     }

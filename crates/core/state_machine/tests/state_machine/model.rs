@@ -369,7 +369,8 @@ proptest! {
                 ClientRequest::Grant { id, ttl } => {
                     prop_assert_eq!(replica.grant(id, ttl), model.grant(id, ttl));
                 }
-                ClientRequest::Revoke { id } => prop_assert_eq!(revoked(replica.revoke(id)), model.revoke(id)),
+                ClientRequest::Revoke { id } =>
+                    prop_assert_eq!(revoked(replica.revoke(id)), model.revoke(id)),
             }
             prop_assert_eq!(replica.head.revision(), model.revision);
             let stored = read_all(&replica);

@@ -10,10 +10,11 @@ use proto::keelson::v1::{ArchiveSpan, ArchiveStatusResponse, Mark};
 use super::{Archiver, contained};
 
 const IN_DATA_DIR: &str = "the archive is in the data directory, and would be lost with it";
-const SHORTENED: &str = "earlier moments within the retention are gone; unless it was shorter then, look for a rule of \
-                         the storage that expires objects";
-const NOT_LOWERED: &str = "a lower retention takes effect three minutes after the start. If the data directory was \
-                           copied, first start the member once with the earlier retention, or give it another URL";
+const SHORTENED: &str = "earlier moments within the retention are gone; unless it was shorter then, look for \
+                         a rule of the storage that expires objects";
+const NOT_LOWERED: &str = "a lower retention takes effect three minutes after the start. If the data \
+                           directory was copied, first start the member once with the earlier retention, or \
+                           give it another URL";
 
 impl Archiver {
     /// Returns the last computed status, updated with this member's uploads and failures since then. It does
@@ -67,7 +68,10 @@ impl Archiver {
         let summary = status.summary;
         let repeated = summary.repeated_secs.map(|secs| {
             let [first, last] = secs.map(human_time::format);
-            format!("a clock was set back from {last} to {first}; --at refuses the seconds that it has shown twice")
+            format!(
+                "a clock was set back from {last} to {first}; --at refuses the seconds that it has shown \
+                     twice"
+            )
         });
         let in_data_dir = self.opened.get().is_some_and(|it| it.is_in_data_dir);
         let others = [
@@ -169,7 +173,8 @@ pub fn write_metrics(archive: &doctor::Archive, out: &mut Text) {
         ),
         (
             "keelson_archive_failing",
-            "Whether this member cannot write the archive, or cannot confirm that a restore gives the data of the cluster.",
+            "Whether this member cannot write the archive, or cannot confirm that a restore gives the data \
+             of the cluster.",
             (archive.error.is_some() || archive.problem.is_some()).into(),
         ),
         (
@@ -185,7 +190,8 @@ pub fn write_metrics(archive: &doctor::Archive, out: &mut Text) {
         ),
         (
             "keelson_archive_shortened",
-            "Whether moments within the retention are gone, because the oldest objects were removed too early.",
+            "Whether moments within the retention are gone, because the oldest objects were removed too \
+             early.",
             archive.is_shortened.into(),
         ),
     ] {

@@ -136,7 +136,8 @@ impl ArchiverState {
         let error = result.err().filter(|error| !error.is_early() && *error != Error::Interrupted)?;
         if self.error().is_none() || self.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             self.logged_at = Some(Instant::now());
-            tracing::error!(%error, "cannot write the archive; the cluster is not affected, and this is tried again");
+            tracing::error!(%error, "cannot write the archive; the cluster is not affected, and this is \
+                tried again");
         }
         Some(error)
     }

@@ -267,8 +267,8 @@ mod tests {
             let error = passwords.verify(attempt, "e".into(), hash, || 0).await;
             assert_eq!(
                 error.unwrap_err().status().message(),
-                "etcdserver: too many requests: the limit of 5 wrong passwords for this user from this address is \
-                 reached; try again in 8 s"
+                "etcdserver: too many requests: the limit of 5 wrong passwords for this user from this \
+                 address is reached; try again in 8 s"
             );
         }
     }

@@ -272,8 +272,14 @@ subjects! {
     MoveLeaderRequest: |transfer, details| details.member(transfer.target_id);
     AlarmRequest: |alarm, details| {
         details.is_read = alarm.action == AlarmAction::Get as i32;
-        details.name("action", AlarmAction::try_from(alarm.action).map_or("UNKNOWN", |known| known.as_str_name()));
-        details.name("alarm", AlarmType::try_from(alarm.alarm).map_or("UNKNOWN", |known| known.as_str_name()));
+        details.name(
+"action",
+AlarmAction::try_from(alarm.action).map_or("UNKNOWN", |known| known.as_str_name()),
+);
+        details.name(
+"alarm",
+AlarmType::try_from(alarm.alarm).map_or("UNKNOWN", |known| known.as_str_name()),
+);
         details.member(alarm.member_id);
     };
     DowngradeRequest: |downgrade, details| {

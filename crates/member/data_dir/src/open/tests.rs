@@ -243,8 +243,9 @@ fn go_data_conversion_survives_power_loss_at_every_step() {
     );
 }
 
-/// A directory of Keelson with a log of `logged` entries after the bootstrap member's, of which the store has applied `applied`.
-/// Each puts `value`. Also returns the database that Go etcd would have after each number of entries.
+/// A directory of Keelson with a log of `logged` entries after the bootstrap member's, of which the store has
+/// applied `applied`. Each puts `value`. Also returns the database that Go etcd would have after each number
+/// of entries.
 fn used(value: &str, logged: u64, applied: u64) -> (SimDisk, Vec<Vec<u8>>) {
     let disk = member();
     let mut storage = open(Arc::new(disk.clone())).unwrap();
@@ -479,8 +480,8 @@ fn data_dir_that_was_exchanged_is_not_changed_by_the_open_store() {
     assert!(contents(&disk, "/data/") == contents(&real, "/data/"));
 }
 
-/// Starts a member on `before`. After a number of calls, `part` of it is exchanged for that of `arriving`. Returns the
-/// resulting disk and the error of the start, or `None` if the start has fewer calls.
+/// Starts a member on `before`. After a number of calls, `part` of it is exchanged for that of `arriving`.
+/// Returns the resulting disk and the error of the start, or `None` if the start has fewer calls.
 fn start_with_exchange(
     before: &SimDisk,
     arriving: &SimDisk,

@@ -92,8 +92,8 @@ impl KvCall<'_> {
 
 pub(super) fn too_large(bytes: u64, bytes_max: u64) -> Status {
     Status::resource_exhausted(format!(
-        "etcdserver: response is too large for the member's memory limit: it has {}, and may have {}; request fewer \
-         keys at once (--limit, --stream), or raise the limit",
+        "etcdserver: response is too large for the member's memory limit: it has {}, and may have {}; \
+         request fewer keys at once (--limit, --stream), or raise the limit",
         size(bytes),
         size(bytes_max)
     ))

@@ -111,8 +111,8 @@ impl Kv {
         // Keys that already have a lease are still allowed, because they add nothing to the cost of expiries.
         if in_flight.is_none() && keys.iter().any(|key| leases.view().lease_of(key).is_none()) {
             return Err(Status::resource_exhausted(
-                "etcdserver: too many leased keys for the member's memory limit: their expiry would not fit; revoke \
-                 leases and compact, or raise the limit",
+                "etcdserver: too many leased keys for the member's memory limit: their expiry would not fit; \
+                 revoke leases and compact, or raise the limit",
             ));
         }
         Ok(in_flight)
@@ -157,8 +157,8 @@ impl Kv {
 
 fn too_many_changes() -> Status {
     Status::resource_exhausted(
-        "etcdserver: request changes too much for the member's memory limit: compact to free the memory of deleted \
-         keys, delete or change fewer keys at once, or raise the limit",
+        "etcdserver: request changes too much for the member's memory limit: compact to free the memory of \
+         deleted keys, delete or change fewer keys at once, or raise the limit",
     )
 }
 

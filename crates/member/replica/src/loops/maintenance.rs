@@ -289,7 +289,8 @@ impl MaintenanceLoop {
             Err(SyncError::NoSpace(error)) => {
                 warn!(
                     %error,
-                    "cannot save a raft snapshot because the disk is full; log entries are kept until the next one"
+                    "cannot save a raft snapshot because the disk is full; log entries are kept until the \
+                     next one"
                 );
                 return;
             }

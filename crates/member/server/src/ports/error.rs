@@ -32,7 +32,8 @@ pub enum ListenError {
     #[error("cannot bind both --listen-client-urls and --listen-client-http-urls on the same url {0}")]
     SameUrl(Url),
     #[error(
-        "file descriptor limit of etcd process is too low; please set higher (it is {0}, and must be above {RESERVED_FILES})"
+        "file descriptor limit of etcd process is too low; please set higher (it is {0}, and must be above \
+         {RESERVED_FILES})"
     )]
     FileLimit(u64),
 }

@@ -226,7 +226,8 @@ fn go_text(error: &io::Error) -> String {
 fn advice(error: &io::Error, url: &Url) -> String {
     match (error.kind(), url.port()) {
         (ErrorKind::AddrInUse, Some(port)) => format!(
-            "another process listens on port {port}; `ss -tlnp 'sport = :{port}'` shows which; stop it or choose another port"
+            "another process listens on port {port}; `ss -tlnp 'sport = :{port}'` shows which; stop it or \
+             choose another port"
         ),
         (ErrorKind::AddrInUse, None) => {
             "another process uses this socket; stop it or choose another path".into()

@@ -95,7 +95,8 @@ pub(super) fn warn_about_unused_tls_flags(url: &Url, tls: &Tls, is_peer: bool) {
             if tls.client_cert_auth {
                 warn!(
                     "client-url" = url.as_str(),
-                    "scheme is http or unix while --client-cert-auth is enabled; ignoring client cert auth for this URL"
+                    "scheme is http or unix while --client-cert-auth is enabled; ignoring client cert auth \
+                     for this URL"
                 );
             }
         }
@@ -109,7 +110,8 @@ pub(super) fn warn_about_unused_tls_flags(url: &Url, tls: &Tls, is_peer: bool) {
             if tls.client_cert_auth {
                 warn!(
                     "peer-url" = url.as_str(),
-                    "scheme is HTTP while --peer-client-cert-auth is enabled; ignoring client cert auth for this URL"
+                    "scheme is HTTP while --peer-client-cert-auth is enabled; ignoring client cert auth for \
+                     this URL"
                 );
             }
         }

@@ -365,12 +365,14 @@ fn listen_errors_name_url_and_flag() {
     let clients = refusal(|config| config.listen_client_urls = urls("https://127.0.0.1:0"));
     assert_eq!(
         clients,
-        "TLS key/cert (--cert-file, --key-file) must be provided for client url https://127.0.0.1:0 with HTTPS scheme"
+        "TLS key/cert (--cert-file, --key-file) must be provided for client url https://127.0.0.1:0 with \
+         HTTPS scheme"
     );
     let metrics = refusal(|config| config.listen_metrics_urls = urls("https://127.0.0.1:0"));
     assert_eq!(
         metrics,
-        "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url https://127.0.0.1:0"
+        "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url \
+         https://127.0.0.1:0"
     );
     let peers = refusal(|config| config.listen_peer_urls = urls("https://127.0.0.1:0"));
     assert!(
@@ -379,7 +381,8 @@ fn listen_errors_name_url_and_flag() {
     let same = refusal(|config| config.listen_client_http_urls = config.listen_client_urls.clone());
     assert_eq!(
         same,
-        "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url http://127.0.0.1:0"
+        "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url \
+         http://127.0.0.1:0"
     );
     let foreign = refusal(|config| config.listen_client_urls = urls("http://203.0.113.7:0"));
     assert!(foreign.contains("bind: cannot assign requested address (--listen-client-urls: "), "{foreign}");

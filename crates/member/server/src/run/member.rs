@@ -309,7 +309,10 @@ async fn serve(
         parts.replica.raft_group().transfer_leader_on_shutdown().await;
     }
 
-    tracing::info!(name = %parts.replica.config.name, "data-dir" = %parts.replica.config.data_dir.display(), "closing etcd server");
+    tracing::info!(
+        name = %parts.replica.config.name, "data-dir" = %parts.replica.config.data_dir.display(),
+        "closing etcd server"
+    );
     drop(listeners);
     if matches!(end, End::Stopped) {
         process.listeners.close();

@@ -77,7 +77,8 @@ async fn srv_discovery_compares_port_and_scheme_of_the_member() {
     let refusal = ask(alone, &query(&other_scheme)).await.unwrap_err().to_string();
     assert!(
         refusal.contains(
-            "bootstrap at http://1.example.com:2480 from DNS for etcd-server has scheme mismatch with expected peer https://"
+            "bootstrap at http://1.example.com:2480 from DNS for etcd-server has scheme mismatch with \
+             expected peer https://"
         ),
         "{refusal}"
     );
@@ -115,8 +116,8 @@ async fn srv_discovery_leaves_out_unknown_hosts() {
     assert_eq!(ask(some, &own).await.unwrap().split(',').count(), 3);
     assert_eq!(
         ask(vec![gone], &own).await.unwrap_err().to_string(),
-        "error querying DNS SRV records for _etcd-server-ssl lookup _etcd-server-ssl._tcp.example.com: no such host; \
-         lookup gone.example.com: no such host"
+        "error querying DNS SRV records for _etcd-server-ssl lookup _etcd-server-ssl._tcp.example.com: no \
+         such host; lookup gone.example.com: no such host"
     );
     let lost = query(&[(Scheme::Http, "gone.example.com", 2480)]);
     assert_eq!(

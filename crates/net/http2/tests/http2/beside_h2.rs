@@ -1,7 +1,7 @@
 //! Random frames, which go to our connection and to the server of crate `h2`. Both must understand the same.
 //!
-//! The comparison ends with the first frame that is rejected, because RFC 9113 lets a server choose whether that ends the
-//! stream or the connection.
+//! The comparison ends with the first frame that is rejected, because RFC 9113 lets a server choose whether
+//! that ends the stream or the connection.
 
 use std::collections::BTreeMap;
 use std::pin::{Pin, pin};
@@ -152,7 +152,8 @@ fn step() -> impl Strategy<Value = Step> {
     let on_connection = || mostly_on(Target::Connection, Target::LastStream);
     let on_stream = || mostly_on(Target::LastStream, Target::Connection);
     prop_oneof![
-        6 => (Just(1), select(vec![4, 4, 4, 4, 5]), request, mostly_on(Target::NewStream, Target::Connection)),
+        6 => (Just(1), select(vec![4, 4, 4, 4, 5]), request,
+            mostly_on(Target::NewStream, Target::Connection)),
         6 => (Just(0), select(vec![0, 0, 0, 0, 1, 8]), data.clone(), on_stream()),
         1 => (Just(2), any::<u8>(), mostly(&[b"\0\0\0\0\x10"], &[b"\0"]), on_stream()),
         1 => (Just(4), Just(0), settings, on_connection()),

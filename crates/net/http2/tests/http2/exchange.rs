@@ -1,4 +1,5 @@
-//! Whole exchanges with crate `h2` as the client: random requests at the same time, over pipes of random size.
+//! Whole exchanges with crate `h2` as the client: random requests at the same time, over pipes of random
+//! size.
 
 use std::collections::HashMap;
 use std::io::IoSlice;

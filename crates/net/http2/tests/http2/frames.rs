@@ -80,7 +80,8 @@ fn connected(frames: &[Vec<u8>]) -> Connection {
     connection
 }
 
-/// The frames that the server sends after the beginning of a connection, or the error that ends the connection.
+/// The frames that the server sends after the beginning of a connection, or the error that ends the
+/// connection.
 fn exchange(frames: &[Vec<u8>]) -> Result<Vec<Sent>, ConnectionError> {
     let mut connection = Connection::new(SETTINGS);
     receive(&mut connection, &[begin()])?;
@@ -346,7 +347,8 @@ fn short_responses_do_not_wait_for_large_ones() {
         before.map(|(.., payload)| payload.len()).sum::<usize>()
     };
     assert!(bytes_before(5) <= 256 << 10 && bytes_before(7) <= 257 << 10);
-    // Both large responses are sent completely and by turns, so one is never ahead by more than the whole output.
+    // Both large responses are sent completely and by turns, so one is never ahead by more than the whole
+    // output.
     let mut sizes = [0; 2];
     for (_, stream, payload) in frames.iter().filter(|(_, stream, _)| *stream < 5) {
         sizes[*stream as usize / 2] += payload.len();
@@ -469,7 +471,8 @@ proptest! {
 
     /// However the bytes are cut, the outcome is the same, and never a panic.
     #[test]
-    fn any_frames_lead_to_events_or_an_error(frames in prop::collection::vec(any_frame(), 0..60), step in 1usize..50) {
+    fn any_frames_lead_to_events_or_an_error(frames in prop::collection::vec(any_frame(), 0..60),
+        step in 1usize..50) {
         let bytes = [begin(), frames.concat()].concat();
         let whole = run(&bytes, bytes.len());
         prop_assert_eq!(whole, run(&bytes, step));

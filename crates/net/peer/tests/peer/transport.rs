@@ -332,8 +332,9 @@ impl Visit for LoggedErrors {
 #[tokio::test]
 async fn peer_errors_are_logged_once_until_it_is_reached() {
     let logged_errors = LoggedErrors::default();
-    // With only one subscriber, tracing lets the first thread that reaches a log statement enable or disable it for all
-    // threads. That may be the thread of another test, which has no subscriber. With two, it queries both.
+    // With only one subscriber, tracing lets the first thread that reaches a log statement enable or disable
+    // it for all threads. That may be the thread of another test, which has no subscriber. With two, it
+    // queries both.
     let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::default());
     let _logging = tracing::subscriber::set_default(logged_errors.clone());
     let (mut one, mut two) = (Node::start(ONE).await, Node::start(TWO).await);

@@ -375,7 +375,8 @@ async fn certificate_reload_uses_new_files_beside_damaged_ones() {
     assert!(!is_accepted(&server, &client).await);
 }
 
-/// The environment names the system's file of authorities, so this test runs itself in a process with its own.
+/// The environment names the system's file of authorities, so this test runs itself in a process with its
+/// own.
 #[tokio::test]
 async fn system_authorities_are_read_once_per_process() {
     const TEST: &str = "handshakes::system_authorities_are_read_once_per_process";

@@ -228,9 +228,9 @@ async fn certificate_chain_rejects_trusted_issuers_that_are_no_authority() {
         let outcome = handshake(&server, &root, &trust, Version::Tls13).await.unwrap_err();
         assert_eq!(
             outcome,
-            "x509: certificate signed by unknown authority (possibly because of \"x509: invalid signature: parent \
-             certificate cannot sign this kind of certificate\" while trying to verify candidate authority certificate \
-             \"alice\")"
+            "x509: certificate signed by unknown authority (possibly because of \"x509: invalid signature: \
+             parent certificate cannot sign this kind of certificate\" while trying to verify candidate \
+             authority certificate \"alice\")"
         );
     }
 }

@@ -56,7 +56,8 @@ pub(super) fn remove_replaced(own: &HistoryDirectory, descent: &Descent, cutoff:
         let last = format!("{:012}", catalog.last_number());
         remove_listed(history, "", |it| !it.name.contains(&last))?;
         remove_listed(history, "", |_| true)?;
-        tracing::info!(history = %history.name, "removed a replaced history from the archive, because it has expired");
+        tracing::info!(history = %history.name, "removed a replaced history from the archive, because it has \
+            expired");
     }
     Ok(())
 }

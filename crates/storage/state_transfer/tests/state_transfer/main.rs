@@ -244,7 +244,8 @@ fn damaged_files_are_named_and_never_used() {
     assert!(tried > 5);
 }
 
-/// Old copies of members' data can form a quorum, and continue the history differently under the same identity.
+/// Old copies of members' data can form a quorum, and continue the history differently under the same
+/// identity.
 #[test]
 fn member_whose_changes_differ_keeps_them_without_a_comparison_of_contents() {
     let mut leader = Member::with_entries(100);

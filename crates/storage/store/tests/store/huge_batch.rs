@@ -8,8 +8,8 @@ use store::{Options, Store, SyncError};
 
 use crate::common::{DIR, empty_commit};
 
-/// The batch's memory is never touched, because the disk refuses the write for its size. Module `revision_index` has the
-/// tests of such offsets.
+/// The batch's memory is never touched, because the disk refuses the write for its size. Module
+/// `revision_index` has the tests of such offsets.
 #[test]
 fn batch_above_4_gib_is_passed_to_the_disk() {
     let disk = SimDisk::new();

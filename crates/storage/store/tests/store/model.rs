@@ -40,7 +40,8 @@ fn step() -> impl Strategy<Value = Step> {
         4 => prop_oneof![1u64..50, 50u64..2000].prop_map(Step::Checkpoint),
         1 => Just(Step::Close),
         1 => Just(Step::Reopen),
-        1 => prop_oneof![Just(Keep::None), Just(Keep::All), (0u64..9).prop_map(Keep::Subset)].prop_map(Step::Crash),
+        1 => prop_oneof![Just(Keep::None), Just(Keep::All), (0u64..9).prop_map(Keep::Subset)]
+            .prop_map(Step::Crash),
         1 => Just(Step::TakeSnapshot),
         1 => Just(Step::CheckSnapshot),
         2 => Just(Step::Check),
@@ -202,13 +203,15 @@ proptest! {
         let files = disk.files();
         let segments = files.iter().filter(|(path, _)| path.extension().is_some_and(|e| e == "seg"));
         prop_assert_eq!(segments.map(|(_, bytes)| bytes.len() as u64).sum::<u64>(), fixture.store.size());
-        prop_assert!(fixture.store.size() < live + live / 8 + 1000, "{} bytes for {live}", fixture.store.size());
+        prop_assert!(
+            fixture.store.size() < live + live / 8 + 1000, "{} bytes for {live}", fixture.store.size()
+        );
         drop(reopen(&disk, fixture, &options));
     }
 }
 
-/// A key is in the index checkpoint. Then it is deleted, a compaction drops the tombstone, and the segment with
-/// it is rewritten. A start must not bring the key back.
+/// A key is in the index checkpoint. Then it is deleted, a compaction drops the tombstone, and the segment
+/// with it is rewritten. A start must not bring the key back.
 #[test]
 fn key_deleted_after_an_index_checkpoint_stays_deleted() {
     use Step::*;
@@ -222,7 +225,8 @@ fn key_deleted_after_an_index_checkpoint_stays_deleted() {
     run.fixture.check();
 }
 
-/// The changes of one segment are one part of the checkpoint, which is written in several pieces if it is long.
+/// The changes of one segment are one part of the checkpoint, which is written in several pieces if it is
+/// long.
 #[test]
 fn index_checkpoint_of_a_long_segment_is_read_back() {
     let disk = SimDisk::new();

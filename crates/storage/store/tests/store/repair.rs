@@ -43,8 +43,8 @@ pub(crate) fn segments(disk: &SimDisk) -> Vec<(PathBuf, Vec<u8>)> {
     files.filter(|(path, _)| path.extension().is_some_and(|it| it == "seg")).collect()
 }
 
-/// A running member with the key `victim`, whose record is only on the disk. Also returns its change, its file, and the
-/// range of the record there.
+/// A running member with the key `victim`, whose record is only on the disk. Also returns its change, its
+/// file, and the range of the record there.
 pub(crate) fn member_with_victim() -> (SimDisk, Fixture, Change, PathBuf, std::ops::Range<usize>) {
     let (disk, model) = stopped_member();
     let mut fixture = open(&disk, model);

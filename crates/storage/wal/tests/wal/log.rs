@@ -171,9 +171,10 @@ fn sync_needs_one_write_and_one_fdatasync() {
     let (synced, ops) = disk.traced(|| wal.sync().unwrap());
     assert!(synced.durable && synced.bytes > 2700);
     // The first write also fills this small segment with zeros.
-    assert!(
-        matches!(&ops[..], [Op::Write { offset, len, .. }, Op::SyncData(file)] if offset + len == LARGE.segment_bytes && *file == path)
-    );
+    assert!(matches!(
+        &ops[..], [Op::Write { offset, len, .. }, Op::SyncData(file)]
+        if offset + len == LARGE.segment_bytes && *file == path
+    ));
     assert_eq!(disk.traced(|| wal.sync().unwrap()), (Default::default(), vec![]), "nothing to do");
 }
 
@@ -507,9 +508,9 @@ fn wal_without_record_of_the_snapshot_is_refused() {
     drop(create(&disk, LARGE));
     for start in [snapshot(5, 1), snapshot(0, 1)] {
         let refused = Wal::open(Arc::new(disk.clone()), dir(), &start, LARGE).err().unwrap();
-        assert!(
-            matches!(refused, OpenError::NoSnapshot { index, term } if (index, term) == (start.index, start.term))
-        );
+        assert!(matches!(
+            refused, OpenError::NoSnapshot { index, term } if (index, term) == (start.index, start.term)
+        ));
     }
     let nowhere = Wal::open(Arc::new(SimDisk::new()), dir(), &snapshot(5, 1), LARGE).err().unwrap();
     assert!(matches!(nowhere, OpenError::Io { .. }));

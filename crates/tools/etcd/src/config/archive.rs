@@ -30,8 +30,8 @@ pub fn archive(flags: &Flags) -> Result<Option<ArchiveConfig>, Invalid> {
             ));
         }
         (None, false, Location::Cloud(_)) => {
-            let problem = "the data would leave this machine unencrypted; create a key with `etcdutl archive keygen` and \
-                           set --archive-key-file, or set --archive-unencrypted";
+            let problem = "the data would leave this machine unencrypted; create a key with `etcdutl archive \
+                           keygen` and set --archive-key-file, or set --archive-unencrypted";
             return Err(invalid("archive_url", problem));
         }
         _ => {}

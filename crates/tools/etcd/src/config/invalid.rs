@@ -31,7 +31,8 @@ pub enum Invalid {
     #[error("--discovery-endpoints must not contain empty endpoints")]
     DiscoveryEndpointEmpty,
     #[error(
-        "KeyFile and CertFile must both be present[key: {key}, cert: {cert}] (--discovery-key, --discovery-cert)"
+        "KeyFile and CertFile must both be present[key: {key}, cert: {cert}] (--discovery-key, \
+         --discovery-cert)"
     )]
     DiscoveryKeyPair { key: String, cert: String },
     #[error("--max-learners must be >=0 (set to {0})")]
@@ -43,7 +44,8 @@ pub enum Invalid {
     #[error("--election-timeout must be >0 (set to 0ms)")]
     ElectionZero,
     #[error(
-        "--election-timeout[{election}ms] should be at least as 5 times as --heartbeat-interval[{heartbeat}ms]"
+        "--election-timeout[{election}ms] should be at least as 5 times as \
+         --heartbeat-interval[{heartbeat}ms]"
     )]
     ElectionTooShort { election: u64, heartbeat: u64 },
     #[error("--election-timeout[{0}ms] is too long, and should be set less than {ELECTION_MAX_MS}ms")]

@@ -125,8 +125,8 @@ fn invalid_settings_have_etcds_error_messages() {
         ),
         (
             &["--cipher-suites=TLS_RSA_WITH_AES_128_CBC_SHA", "--auto-tls"],
-            "all TLS cipher suites of the list are insecure and not supported; add one with ECDHE and GCM or CHACHA20, \
-             such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
+            "all TLS cipher suites of the list are insecure and not supported; add one with ECDHE and GCM or \
+             CHACHA20, such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
         ),
         (&["--cipher-suites=x"], "unexpected TLS cipher suite \"x\""),
         (

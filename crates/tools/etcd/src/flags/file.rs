@@ -466,7 +466,8 @@ mod tests {
              initial-cluster-state: ''\n\
              Max-Wals: 0x10\n\
              wal-dir: ~\n\
-             client-transport-security:\n  cert-file: \"c\"\n  client-cert-auth: Yes\n  allowed-cn:\n  - x\n  - y\n\
+             client-transport-security:\n  cert-file: \"c\"\n  client-cert-auth: Yes\n  allowed-cn:\n  - \
+             x\n  - y\n\
              peer-transport-security: {client-cert-file: p, skip-client-san-verification: true}\n\
              socket-options:\n  reuse-port: true\n\
              discovery-config:\n  token: t\n  client:\n    endpoints: [a:1, b:1]\n    dial-timeout: 1e9\n    \
@@ -546,7 +547,8 @@ mod tests {
     #[test]
     fn config_file_may_be_json() {
         let settings = settings(
-            "{\n\t\"name\": \"m1\",\n\t\"max-txn-ops\": 7,\n\t\"client-transport-security\": {\"auto-tls\": true},\n\t\"cipher-suites\": []\n}",
+            "{\n\t\"name\": \"m1\",\n\t\"max-txn-ops\": 7,\n\t\"client-transport-security\": {\"auto-tls\": \
+             true},\n\t\"cipher-suites\": []\n}",
         );
         let flags = &settings.flags;
         assert_eq!((flags.name.as_str(), flags.max_txn_ops, flags.auto_tls), ("m1", 7, true));
@@ -577,7 +579,8 @@ mod tests {
         for (text, problem) in [
             (
                 "name: a\nheartbeat-interval: x\n",
-                "line 2: heartbeat-interval: invalid value \"x\": parse error; write a whole number of milliseconds",
+                "line 2: heartbeat-interval: invalid value \"x\": parse error; write a whole number of \
+                 milliseconds",
             ),
             (
                 "grpc-keepalive-interval: 5q",
@@ -586,7 +589,8 @@ mod tests {
             ),
             (
                 "\npeer-transport-security:\n  auto-tls: maybe",
-                "line 3: peer-transport-security.auto-tls: invalid value \"maybe\": parse error; write true or false",
+                "line 3: peer-transport-security.auto-tls: invalid value \"maybe\": parse error; write true \
+                 or false",
             ),
             ("max-wals: [1]", "line 1: max-wals: a single value is expected; write a whole number"),
             ("cipher-suites: [[a]]", "line 1: cipher-suites: all items of the list must be text"),
@@ -618,8 +622,8 @@ mod tests {
     #[test]
     fn config_file_unknown_keys_are_ignored_with_advice() {
         let settings = settings(
-            "nmae: a\ncert-file: c\nclient-crl-file: r\ncolour: {a: 1}\nclient-transport-security:\n  certfile: x\n  \
-             raft-read-timeout: 5s\n",
+            "nmae: a\ncert-file: c\nclient-crl-file: r\ncolour: {a: 1}\nclient-transport-security:\n  \
+             certfile: x\n  raft-read-timeout: 5s\n",
         );
         assert_eq!(
             unknown(&settings),
@@ -657,7 +661,8 @@ mod tests {
 
     #[test]
     fn config_file_maps_or_ignores_keys_of_earlier_releases() {
-        let text = "experimental-initial-corrupt-check: true\nexperimental-corrupt-check-time: 3600000000000\n\
+        let text = "experimental-initial-corrupt-check: true\nexperimental-corrupt-check-time: \
+                    3600000000000\n\
                     proxy: 'on'\nenable-v2: true\nproxy-failure-wait: 5000\n";
         let settings = settings(text);
         assert!(settings.flags.feature_gates.enabled(Gate::InitialCorruptCheck));
@@ -687,9 +692,12 @@ mod tests {
 
     #[test]
     fn config_file_aliases_are_resolved_and_limited() {
-        let flags = settings("name: &n m1\ninitial-cluster-token: *n\nsocket-options: &s {reuse-port: true}\n\
-                              client-transport-security:\n  <<: {auto-tls: true, cert-file: a}\n  cert-file: b\n")
-            .flags;
+        let flags = settings(
+            "name: &n m1\ninitial-cluster-token: *n\nsocket-options: &s {reuse-port: true}\n\
+                              client-transport-security:\n  <<: {auto-tls: true, cert-file: a}\n  cert-file: \
+                              b\n",
+        )
+        .flags;
         assert_eq!((flags.initial_cluster_token.as_str(), flags.cert_file.as_str()), ("m1", "b"));
         assert!(flags.auto_tls);
         let mut laughs = "a: &a [x, x, x, x, x, x, x, x, x, x]\n".to_owned();

@@ -20,7 +20,8 @@ fn flags_page_is_up_to_date() {
     }
     assert!(
         page == generated,
-        "docs/reference/flags.md is stale; run `KEELSON_UPDATE_DOCS=1 cargo test -p etcd --bin etcd flags_page`"
+        "docs/reference/flags.md is stale; run `KEELSON_UPDATE_DOCS=1 cargo test -p etcd --bin etcd \
+         flags_page`"
     );
 }
 

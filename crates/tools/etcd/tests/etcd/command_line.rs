@@ -323,11 +323,13 @@ fn check_config_finds_the_errors_of_a_start() {
         ),
         (
             &["--listen-metrics-urls=https://127.0.0.1:1"],
-            "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url https://127.0.0.1:1",
+            "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url \
+             https://127.0.0.1:1",
         ),
         (
             &["--listen-client-http-urls=http://localhost:2379"],
-            "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url http://localhost:2379",
+            "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url \
+             http://localhost:2379",
         ),
     ] {
         let (output, _) = checked(args, &[]);

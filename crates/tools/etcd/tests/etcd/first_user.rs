@@ -175,7 +175,8 @@ async fn root_is_left_to_the_start_script_of_bitnami() {
     assert_eq!(client.user_list(AuthUserListRequest {}).await.unwrap().users, [""; 0]);
 }
 
-/// Two bootstrap members serve without the variable, and are used. Then the third starts for the first time, with it.
+/// Two bootstrap members serve without the variable, and are used. Then the third starts for the first time,
+/// with it.
 async fn assert_late_bootstrap_member_changes_nothing(use_cluster: impl AsyncFn(&Server)) {
     let members = ["a", "b", "c"].map(|name| (name, Ports::free()));
     let urls = members.map(|(name, ports)| format!("{name}=http://{}", ports.at(ports.peer)));

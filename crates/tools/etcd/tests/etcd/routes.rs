@@ -1,6 +1,7 @@
 //! Tests access to every path of the server's table, on every port, for every kind of caller.
 //!
-//! Each port takes connections with TLS and without, so that callers with and without a certificate can be compared.
+//! Each port takes connections with TLS and without, so that callers with and without a certificate can be
+//! compared.
 
 use std::path::Path;
 
@@ -239,8 +240,8 @@ impl Member {
     }
 }
 
-/// Writes an authority, certificates of users, and one for all purposes, and returns a client that has the last. It has
-/// no common name, because the gateway refuses those that could be a user's.
+/// Writes an authority, certificates of users, and one for all purposes, and returns a client that has the
+/// last. It has no common name, because the gateway refuses those that could be a user's.
 fn write_certificates(directory: &Path) -> tls::Client {
     let authority = Authority::new("ours").unwrap();
     certificates::write(&directory.join("ca.pem"), authority.pem()).unwrap();

@@ -212,7 +212,8 @@ fn simple_output_matches_etcd() {
         ),
         (
             role(),
-            "Role r\nKV Read:\n\t[a, b) (prefix a)\n\t[d, <open ended>\nKV Write:\n\t[b, c) (prefix b)\n\tx\n\t[d, <open ended>\n",
+            "Role r\nKV Read:\n\t[a, b) (prefix a)\n\t[d, <open ended>\nKV Write:\n\t[b, c) (prefix b)\n\tx\n\
+             \t[d, <open ended>\n",
         ),
     ];
     for (output, text) in expected {
@@ -255,7 +256,8 @@ fn fields_output_has_a_line_per_field() {
     let expected = [
         (
             get(),
-            "H\n\"Revision\" : 3\n\"RaftTerm\" : 2\n\"Key\" : \"k\"\n\"CreateRevision\" : 2\n\"ModRevision\" : 3\n\
+            "H\n\"Revision\" : 3\n\"RaftTerm\" : 2\n\"Key\" : \"k\"\n\"CreateRevision\" : 2\n\"ModRevision\" \
+             : 3\n\
              \"Version\" : 2\n\"Value\" : \"2\"\n\"Lease\" : 0\n\"More\" : false\n\"Count\" : 1\n",
         ),
         (
@@ -330,7 +332,9 @@ fn yaml_output_shows_keys_and_values_as_text() {
     output.kvs[0].value = b"\xff"[..].into();
     assert_eq!(
         shown(&Output::Get(output), style(Format::Yaml)),
-        "---\nheader:\n  cluster_id: 14064829369057666914\n  member_id: 7234835788977491870\n  revision: 3\n  raft_term: 2\n\
-         kvs:\n- key: \"a b\"\n  create_revision: 2\n  mod_revision: 3\n  version: 2\n  value: !!binary \"/w==\"\ncount: 1\n"
+        "---\nheader:\n  cluster_id: 14064829369057666914\n  member_id: 7234835788977491870\n  revision: \
+         3\n  raft_term: 2\n\
+         kvs:\n- key: \"a b\"\n  create_revision: 2\n  mod_revision: 3\n  version: 2\n  value: !!binary \
+         \"/w==\"\ncount: 1\n"
     );
 }

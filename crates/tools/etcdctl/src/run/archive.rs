@@ -175,7 +175,8 @@ fn status_json(status: &ArchiveStatusResponse) -> Value {
     json!({
         "url": status.url,
         "history": status.history,
-        "spans": status.spans.iter().map(|it| json!({ "first": mark(it.first), "last": mark(it.last) })).collect::<Vec<_>>(),
+        "spans": status.spans.iter().map(|it| json!({ "first": mark(it.first), "last": mark(it.last) }))
+            .collect::<Vec<_>>(),
         "lag_revisions": status.lag_revisions,
         "lag_secs": status.lag_secs,
         "bytes": status.bytes,

@@ -146,8 +146,8 @@ async fn datascale(context: &Context, options: &CheckOptions, prefix: &str) -> R
     let before = memory::resident(context).await?;
     let bytes = SCALE_BYTES.iter().sum::<usize>();
     context::print(format!(
-        "Start data scale check for work load [{} key-value pairs, {bytes} bytes per key-value, {} concurrent \
-             clients].\n",
+        "Start data scale check for work load [{} key-value pairs, {bytes} bytes per key-value, {} \
+             concurrent clients].\n",
         load.keys, load.callers
     ))?;
     let mut progress = Progress::new("writing", Unit::Keys, load.keys);

@@ -183,8 +183,8 @@ pub async fn delete(context: &Context, delete: &Delete) -> Result<(), Failure> {
 fn warning(delete: &Delete) -> String {
     let [from, to] = [0, 1].map(|word| quoted(&bytes(&delete.words[word])));
     format!(
-        "Warning: Keys between {from} and {to} will be deleted. Please interrupt the command within next 2 seconds to \
-         cancel. You can provide `--range` flag to avoid the delay."
+        "Warning: Keys between {from} and {to} will be deleted. Please interrupt the command within next 2 \
+         seconds to cancel. You can provide `--range` flag to avoid the delay."
     )
 }
 

@@ -55,7 +55,8 @@ async fn release(
         () = deadline => {
             held?;
             let failure = Failure::error("context deadline exceeded");
-            return Err(failure.advice("The cluster did not confirm the release. The key is deleted when its lease expires."));
+            return Err(failure.advice("The cluster did not confirm the release. The key is deleted when its \
+                lease expires."));
         }
     };
     held?;

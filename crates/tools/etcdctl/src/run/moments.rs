@@ -215,8 +215,8 @@ impl From<Error> for Failure {
             }
             Error::PathWithoutTimes(_) => "Use --rev, or omit the time to read its newest state.".into(),
             Error::UnknownTime { .. } => format!(
-                "A member knows the times since the last compaction at which it was running and caught up. Use another \
-                 time, or --rev. {OTHER_SOURCES}"
+                "A member knows the times since the last compaction at which it was running and caught up. \
+                 Use another time, or --rev. {OTHER_SOURCES}"
             ),
             Error::Path(_) => format!("{OTHER_SOURCES} For an archive in a directory, that is file:///PATH."),
             Error::Temporary(_) => "Set --temp-dir or TMPDIR to a directory with room for the data.".into(),
@@ -224,19 +224,30 @@ impl From<Error> for Failure {
                 format!("Set the moment with --at or --rev. If it is compacted, {OTHER_SOURCES}")
             }
             Error::OpaqueNamespace(_) | Error::Rivals { .. } => "Set the moment with --at or --rev.".into(),
-            Error::SilentWatch(_) => "Behind etcd's grpc-proxy, this needs the permission to read all keys. Connect to a member, \
-                                      or raise --command-timeout."
+            Error::SilentWatch(_) => "Behind etcd's grpc-proxy, this needs the permission to read all keys. \
+                                      Connect to a member, or raise --command-timeout."
                 .into(),
-            Error::OtherCluster(_) => "Check --endpoints. To use it anyway, add --allow=other-cluster.".into(),
-            Error::OnlyDeletes(_) => "Check that --from is of this cluster. `etcdctl del` deletes keys.".into(),
+            Error::OtherCluster(_) => "Check --endpoints. To use it anyway, add \
+                --allow=other-cluster."
+                .into(),
+            Error::OnlyDeletes(_) => "Check that --from is of this cluster. `etcdctl del` deletes \
+                keys."
+                .into(),
             Error::UnclearRange { .. } => "If that is meant, add --range.".into(),
             Error::Denied(_) => "Select only keys that the user may write, or use another --user.".into(),
-            Error::NoSpace => "The store is full. A compaction destroys the history that an undo reads, so first take a backup with \
-                               `etcdctl snapshot save FILE`. Then raise --quota-backend-bytes, or delete keys and compact, and \
-                               run `etcdctl alarm disarm`. The file of the plan has its values, and needs no history."
+            Error::NoSpace => "The store is full. A compaction destroys the history that an undo reads, so \
+                               first take a backup with `etcdctl snapshot save FILE`. Then raise \
+                               --quota-backend-bytes, or delete keys and compact, and run `etcdctl alarm \
+                               disarm`. The file of the plan has its values, and needs no history."
                 .into(),
-            Error::WritePlan { .. } => "Set --plan-file to a new file on a disk with room for the old and the new values.".into(),
-            Error::NotInPath { .. } | Error::Archive(_) | Error::Read(_) | Error::Stopped | Error::ReadPlan { .. } => {
+            Error::WritePlan { .. } => "Set --plan-file to a new file on a disk with room for the old and \
+                the new values."
+                .into(),
+            Error::NotInPath { .. }
+            | Error::Archive(_)
+            | Error::Read(_)
+            | Error::Stopped
+            | Error::ReadPlan { .. } => {
                 return Failure::error(error);
             }
         };

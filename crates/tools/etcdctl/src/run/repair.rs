@@ -34,8 +34,8 @@ pub async fn refetch(
     let before = report().await;
     client.refetch(RefetchRequest { donor }).await?;
     let text = format!(
-        "{endpoint} fetches the state of member {donor:x}, and moves its own store aside. It serves again when it has all \
-         data; `etcdctl endpoint status` then shows whether it still differs.\n"
+        "{endpoint} fetches the state of member {donor:x}, and moves its own store aside. It serves again \
+         when it has all data; `etcdctl endpoint status` then shows whether it still differs.\n"
     );
     context::print(text)?;
     // Without the member's report, which is not available over a Unix socket, the outcome cannot be awaited.

@@ -50,15 +50,16 @@ pub async fn replace(context: &Context, words: &[OsString]) -> Result<(), Failur
     let new_id = added.member.as_ref().map_or(0, |member| member.id);
     context.show(&Output::MemberAdd(lost.name.clone(), added))?;
     eprintln!(
-        "Move the data directory of {} away if it has one, and start it with the settings above (a member of Keelson \
-         that is waiting continues by itself).",
+        "Move the data directory of {} away if it has one, and start it with the settings above (a member of \
+         Keelson that is waiting continues by itself).",
         label(lost)
     );
     if lost.is_learner && !lost.promote_when_ready {
         return Ok(());
     }
     eprintln!(
-        "Waiting until it has caught up. If you stop this command, run `etcdctl member promote {new_id:x}` later."
+        "Waiting until it has caught up. If you stop this command, run `etcdctl member promote {new_id:x}` \
+         later."
     );
     promote(context, &client, new_id).await
 }
@@ -152,8 +153,8 @@ fn check_quorum(members: &[Member], running: &BTreeSet<u64>, lost: &Member) -> R
         label(lost)
     );
     Err(Failure::error(text).advice(
-        "The other members may lack writes that were acknowledged. Start them first; if their data is lost too, see \
-         `etcdutl recover`.",
+        "The other members may lack writes that were acknowledged. Start them first; if their data is lost \
+         too, see `etcdutl recover`.",
     ))
 }
 
@@ -229,7 +230,8 @@ async fn add(client: &Client, lost: &Member) -> Result<MemberAddResponse, Failur
             Err(error) => {
                 let urls = lost.peer_ur_ls.join(",");
                 return Err(Failure::from(error).advice(format!(
-                    "The old ID is removed. Finish with `etcdctl member add {} --learner --peer-urls={urls}`.",
+                    "The old ID is removed. Finish with `etcdctl member add {} --learner \
+                     --peer-urls={urls}`.",
                     label(lost)
                 )));
             }

@@ -266,7 +266,8 @@ impl From<Slip> for Failure {
         let (text, advice) = match slip {
             Slip::NoCommonMember => (
                 "the list has no member of this cluster".to_owned(),
-                "Check --endpoints. To replace all members, first set a list with both the old and the new ones.",
+                "Check --endpoints. To replace all members, first set a list with both the old and the new \
+                 ones.",
             ),
             Slip::OtherUrls { name, urls } => (
                 format!("member {name} has other peer URLs than the list: {urls}"),

@@ -63,7 +63,11 @@ pub async fn run(context: &Context, undo: &Undo) -> Result<(), Failure> {
     }
     let mut advice = Vec::new();
     if reasons.contains(&Reason::TooLarge) {
-        advice.push("The server's --max-request-bytes limits a request, and so does etcdctl's if it is set. Raise it, and continue:".into());
+        advice.push(
+            "The server's --max-request-bytes limits a request, and so does etcdctl's if it is set. \
+                     Raise it, and continue:"
+                .into(),
+        );
         advice.push(continued);
         advice.push(format!("--allow={} {}.", Allow::Unguarded.name(), Allow::Unguarded.text()));
     }
@@ -74,8 +78,14 @@ pub async fn run(context: &Context, undo: &Undo) -> Result<(), Failure> {
 }
 
 pub fn refused_take_back() -> Failure {
-    Failure::new(ExitReason::Interrupted, "nothing was written, because keys have or may have changed since the undo").advice(
-        "--allow=changed overwrites them. To write only the others, add --plan-file=FILE, and then run undo --continue=FILE.",
+    Failure::new(
+        ExitReason::Interrupted,
+        "nothing was written, because keys have or may have changed since \
+        the undo",
+    )
+    .advice(
+        "--allow=changed overwrites them. To write only the others, add --plan-file=FILE, and then run undo \
+         --continue=FILE.",
     )
 }
 

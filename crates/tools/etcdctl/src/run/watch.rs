@@ -195,7 +195,9 @@ async fn interactive(context: Context, default_words: Vec<OsString>) -> Result<(
                     Ok(TypedLine::Watch(request, exec)) => {
                         let (progress_sender, progress_requests) = mpsc::channel(1);
                         progress = Some(progress_sender);
-                        tokio::spawn(forward(client.clone(), request, exec, progress_requests, events.clone()));
+                        tokio::spawn(forward(
+                            client.clone(), request, exec, progress_requests, events.clone(),
+                        ));
                     }
                     Ok(TypedLine::Progress) => if let Some(progress_sender) = &progress {
                         // If the channel is full, a progress request is already pending, which is enough.
@@ -203,7 +205,9 @@ async fn interactive(context: Context, default_words: Vec<OsString>) -> Result<(
                     },
                     Err(why) => eprintln!("Invalid command {line} ({why})"),
                 },
-                Ok(None) => return Err(Failure::new(ExitReason::Input, "error reading watch request line: EOF")),
+                Ok(None) => {
+                    return Err(Failure::new(ExitReason::Input, "error reading watch request line: EOF"));
+                }
                 Err(error) => {
                     let text = format!("error reading watch request line: {error}");
                     return Err(Failure::new(ExitReason::Input, text));
@@ -290,9 +294,10 @@ mod tests {
     #[test]
     fn watch_range_may_come_from_variables() {
         let default_words = ["k".into()];
-        assert!(
-            matches!(parse_typed_line("watch", &default_words), Ok(TypedLine::Watch(request, _)) if request.key == "k")
-        );
+        assert!(matches!(
+            parse_typed_line("watch", &default_words), Ok(TypedLine::Watch(request, _))
+            if request.key == "k"
+        ));
         assert!(parse_typed_line("watch other", &default_words).is_err());
         let from = |key: &str, end: &str| {
             from_variables(|name| Some(if name == "ETCDCTL_WATCH_KEY" { key } else { end }.into()))

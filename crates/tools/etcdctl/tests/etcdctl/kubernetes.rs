@@ -86,9 +86,10 @@ Source:    the archive of this cluster
 Back to revision 17: 11 to create, 0 to update, 0 to delete.
 Left to the controllers: 4 objects, such as pods, endpoints and events.
 This takes several transactions, so it is not atomic. If it is interrupted, it can be continued.
-Note: The CustomResourceDefinition widgets.example.com does not exist. Its objects are not served until it is back.
-Note: Afterwards, restart kube-controller-manager. Its garbage collector remembers these objects as deleted, and may \
-delete what they own, even much later.
+Note: The CustomResourceDefinition widgets.example.com does not exist. Its objects are not served until it \
+is back.
+Note: Afterwards, restart kube-controller-manager. Its garbage collector remembers these objects as deleted, \
+and may delete what they own, even much later.
 ";
 
 #[test]
@@ -285,7 +286,9 @@ fn kubernetes_set_keeps_its_claims_in_other_ways_too() {
     let cluster = Cluster::start(&[]);
     let set = |name: &str, metadata: serde_json::Value, start: u32| {
         let policy = json!({"whenScaled": "Delete"});
-        let spec = json!({"replicas": 1, "ordinals": {"start": start}, "persistentVolumeClaimRetentionPolicy": policy});
+        let spec = json!({
+            "replicas": 1, "ordinals": {"start": start}, "persistentVolumeClaimRetentionPolicy": policy
+        });
         let path = format!("statefulsets/shop/{name}");
         put(&cluster, "StatefulSet", &path, metadata, json!({"spec": spec}))
     };

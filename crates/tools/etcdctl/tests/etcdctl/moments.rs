@@ -304,7 +304,8 @@ fn history_ends_behind_a_proxy_that_ignores_progress_requests() {
 #[test]
 fn at_selects_the_state_before_the_time_that_history_shows() {
     let mut cluster = Cluster::start(&[]);
-    // A change has an exact time only if the member has seen both ends of its second, which a busy machine may prevent.
+    // A change has an exact time only if the member has seen both ends of its second, which a busy machine
+    // may prevent.
     let (before, time) = (0..20)
         .find_map(|round| {
             // `history` waits for the end of that second, so the next change is in a later one.

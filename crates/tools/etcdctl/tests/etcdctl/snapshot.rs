@@ -111,8 +111,8 @@ fn commands_of_3_5_that_have_moved_run_with_a_warning() {
     let (name, url) = (server.name(), server.peer_url());
     // Scripts pass their flags for connections to every command.
     run(&format!(
-        "snapshot restore backup --data-dir data --name {name} --initial-cluster {name}={url} --dial-timeout=3s \
-         --initial-advertise-peer-urls={url} --bump-revision 10 --mark-compacted"
+        "snapshot restore backup --data-dir data --name {name} --initial-cluster {name}={url} \
+         --dial-timeout=3s --initial-advertise-peer-urls={url} --bump-revision 10 --mark-compacted"
     ));
     run("defrag --data-dir data");
     runtime.block_on(server.launch()).unwrap();

@@ -107,12 +107,13 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
     let first = revision.saturating_add_unsigned(bump);
     if first < selection.highest_revision && selection.restored.iter().any(|it| it.first_revision == first) {
         eprintln!(
-            "Note: a cluster has already begun after revision {first}, and this member can join it. Only another new \
-             cluster needs a higher --bump-revision."
+            "Note: a cluster has already begun after revision {first}, and this member can join it. Only \
+             another new cluster needs a higher --bump-revision."
         );
     } else if first < selection.highest_revision {
         eprintln!(
-            "Warning: another history has served revisions after {first}; --bump-revision={least} avoids them."
+            "Warning: another history has served revisions after {first}; --bump-revision={least} avoids \
+             them."
         );
     }
     let mut done = Done::new(&restored, target, &dir.path);
@@ -195,7 +196,8 @@ fn create_backup(
     let mut done = Done::new(&restored, target, file);
     let bump = bump_above(restored.reached.revision, selection.highest_revision);
     done.text += &format!(
-        "Created the backup {}. Its revisions are not moved ahead: restore it with --bump-revision={bump} --mark-compacted.\n",
+        "Created the backup {}. Its revisions are not moved ahead: restore it with --bump-revision={bump} \
+         --mark-compacted.\n",
         file.display()
     );
     let (backup, id) = (scratch.path().join("backup"), restored.history.id);
@@ -234,8 +236,8 @@ fn load(
     }
     if !restored.has_tables {
         eprintln!(
-            "Warning: the leases, users and roles may be those of an earlier or later moment, because no member has \
-             archived their changes around this one. Check them before clients connect."
+            "Warning: the leases, users and roles may be those of an earlier or later moment, because no \
+             member has archived their changes around this one. Check them before clients connect."
         );
     }
     Ok(restored)
@@ -256,11 +258,13 @@ impl Done {
                 format!("Restored revision {revision} of history {history}, the state at {time}.\n")
             }
             _ => format!(
-                "Restored revision {revision} of history {history}. The last time that the archive has before it ends is {time}.\n"
+                "Restored revision {revision} of history {history}. The last time that the archive has \
+                 before it ends is {time}.\n"
             ),
         };
         if !restored.is_whole {
-            text += "That history goes on. If the new cluster keeps the URL, name the one that counts with `etcdutl archive choose`.\n";
+            text += "That history goes on. If the new cluster keeps the URL, name the one that counts with \
+                     `etcdutl archive choose`.\n";
         }
         let json = json!({
             "history": history.to_string(),

@@ -26,8 +26,8 @@ impl RawClient {
         RawClient { socket, encoder: Encoder::default(), decoder: Decoder::default(), stream: 1 }
     }
 
-    /// Makes a call with a header of `extra_bytes`. Returns its `grpc-status`, or `None` if it is not served. From the
-    /// second call on, the authority is a reference to the table of headers.
+    /// Makes a call with a header of `extra_bytes`. Returns its `grpc-status`, or `None` if it is not served.
+    /// From the second call on, the authority is a reference to the table of headers.
     async fn call(
         &mut self,
         authority: &'static str,

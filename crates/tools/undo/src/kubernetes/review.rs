@@ -63,8 +63,8 @@ impl Review {
         self.has_other_status |= versions.has_other_status;
         let is_removed = step.wanted.is_none() || versions.removed().is_some();
         if versions.releases_claim || ([CLAIM, VOLUME].contains(&kind) && is_removed) {
-            let text = "{} is removed. If the policy is Delete, its disk is destroyed, and no undo brings that \
-                        data back.";
+            let text = "{} is removed. If the policy is Delete, its disk is destroyed, and no undo brings \
+                        that data back.";
             self.notes.push(Note::new("storage_removed", text, &[&name]));
         }
         let path = Path::parse(&self.prefix, &step.key);
@@ -118,7 +118,8 @@ impl Review {
             let selection = whole.as_ref().unwrap_or(selection);
             let before = revision
                 .map(|it| Alternative::new("before_deletion", "To before its deletion began", selection, it));
-            let text = "{} was being deleted at that moment, and objects that depend on it may have been gone already.";
+            let text = "{} was being deleted at that moment, and objects that depend on it may have been \
+                        gone already.";
             notes.push(Note::new("being_deleted", text, &[name]).or(before));
         }
         for (name, objects) in &self.containers {
@@ -140,8 +141,8 @@ impl Review {
     /// The notes on what follows from the writes.
     pub(crate) async fn about_writes(&self, client: &Client) -> Vec<Note> {
         let mut notes = self.notes.clone();
-        let text = "The plan does not create the owners of some objects, such as {}. If an owner is gone or has a \
-                    new UID, the garbage collector deletes them at once; undo that owner with them.";
+        let text = "The plan does not create the owners of some objects, such as {}. If an owner is gone or \
+                    has a new UID, the garbage collector deletes them at once; undo that owner with them.";
         notes.extend(self.stray.iter().map(|name| Note::new("owner_not_created", text, &[name])));
         // This returns `None` if the plan writes the key, or the user may not read it.
         let read = async |path: String| {
@@ -154,29 +155,32 @@ impl Review {
             if let Some(found) = read(format!("persistentvolumes/{volume}")).await
                 && found.is_none_or(|kv| kube_object::fields(&kv.value).is_some_and(is_of_other))
             {
-                let text = "{} will be Lost: its volume {} is gone, or has another claim. Restore the volume, or create a new claim.";
+                let text = "{} will be Lost: its volume {} is gone, or has another claim. Restore the \
+                            volume, or create a new claim.";
                 notes.push(Note::new("volume_missing", text, &[claim, volume]));
             }
         }
         for name in &self.definitions {
             if let Some(None) = read(format!("{DEFINITIONS}/{name}")).await {
-                let text = "The CustomResourceDefinition {} does not exist. Its objects are not served until it is back.";
+                let text = "The CustomResourceDefinition {} does not exist. Its objects are not served until \
+                            it is back.";
                 notes.push(Note::new("definition_missing", text, &[name]));
             }
         }
         notes.extend(self.taken_addresses(client).await.unwrap_or_default());
         if self.addresses.keys().any(|it| it.starts_with(NODE_PORT)) {
-            let text = "Afterwards, restart an API server. Otherwise a new service can take the same node ports for some minutes.";
+            let text = "Afterwards, restart an API server. Otherwise a new service can take the same node \
+                        ports for some minutes.";
             notes.push(Note::new("restart_api_server", text, &[]));
         }
         if self.has_other_status {
-            let text = "Objects keep their present status, and CronJobs skip their runs up to now. --allow=status writes \
-                        the earlier status.";
+            let text = "Objects keep their present status, and CronJobs skip their runs up to now. \
+                        --allow=status writes the earlier status.";
             notes.push(Note::new("status_kept", text, &[]));
         }
         if self.has_created {
-            let text = "Afterwards, restart kube-controller-manager. Its garbage collector remembers these objects as deleted, and may \
-                        delete what they own, even much later.";
+            let text = "Afterwards, restart kube-controller-manager. Its garbage collector remembers these \
+                        objects as deleted, and may delete what they own, even much later.";
             notes.push(Note::new("restart_controller_manager", text, &[]));
         }
         notes

@@ -1,4 +1,5 @@
-//! Writes, compactions, kills and elections. What the cluster has served at random revisions is then restored.
+//! Writes, compactions, kills and elections. What the cluster has served at random revisions is then
+//! restored.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -22,7 +23,8 @@ use super::{Place, expect, member_flags, new_server, text};
 
 const MODES: [Mode; 4] = [Mode::LosesResponses, Mode::Open, Mode::Refuses, Mode::Hangs];
 
-/// `KEELSON_ARCHIVE_ROUNDS` rounds, each with one sample, which Keelson restores, and etcd too if it is there.
+/// `KEELSON_ARCHIVE_ROUNDS` rounds, each with one sample, which Keelson restores, and etcd too if it is
+/// there.
 pub(crate) async fn check(tools: &Tools, place: &Place, relay: Option<&Relay>) -> Result<(), String> {
     let mut cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path(); 3], &[]).await?;
     for number in 0..3 {
@@ -120,7 +122,8 @@ impl Writer {
         .await
     }
 
-    /// Restores each sample to a backup, and that with the `etcdutl` of `tools` for a server with this binary.
+    /// Restores each sample to a backup, and that with the `etcdutl` of `tools` for a server with this
+    /// binary.
     pub(crate) async fn check_restores(
         &self,
         tools: &Tools,

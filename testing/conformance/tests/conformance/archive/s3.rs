@@ -1,4 +1,5 @@
-//! SeaweedFS as a real S3 server, behind a relay with faults. All runs in a network namespace that has only loopback.
+//! SeaweedFS as a real S3 server, behind a relay with faults. All runs in a network namespace that has only
+//! loopback.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -30,8 +31,10 @@ impl Service {
 }
 
 const USERS: &str = r#"{"identities":[
-  {"name":"a","credentials":[{"accessKey":"writer","secretKey":"secret-of-the-test"}],"actions":["Read","Write","List"]},
-  {"name":"b","credentials":[{"accessKey":"reader","secretKey":"secret-of-the-test"}],"actions":["Read","List"]}]}"#;
+  {"name":"a","credentials":[{"accessKey":"writer","secretKey":"secret-of-the-test"}],
+   "actions":["Read","Write","List"]},
+  {"name":"b","credentials":[{"accessKey":"reader","secretKey":"secret-of-the-test"}],
+   "actions":["Read","List"]}]}"#;
 
 pub(crate) fn with_bucket(
     tools: &Tools,

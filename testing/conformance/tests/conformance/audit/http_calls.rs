@@ -92,7 +92,8 @@ pub(crate) async fn locks(tools: &Tools) -> Result<(), String> {
         check(keys.contains("l/2"), "its key", keys)
     });
     tokio::select! {
-        locked = call(&server, "lock/lock", "", json!({"name": "bA==", "lease": 2})) => return Err(format!("{locked:?}")),
+        locked = call(&server, "lock/lock", "", json!({"name": "bA==", "lease": 2})) =>
+            return Err(format!("{locked:?}")),
         queued = is_queued => queued?,
     }
     log.has(json!({"method": "Lock", "keys": puts(&["l/2"]), "result": "Canceled", "abandoned": true}))

@@ -27,7 +27,8 @@ pub(crate) enum Fault {
     KillFollower,
     /// Kills the leader with SIGKILL, and starts it again.
     KillLeader,
-    /// Kills all followers until a write has timed out in the leader's log. It is committed when they are back.
+    /// Kills all followers until a write has timed out in the leader's log. It is committed when they are
+    /// back.
     LoseQuorum,
     /// Stops the leader with SIGTERM, and starts it again.
     RestartLeader,

@@ -10,8 +10,8 @@ use proto::etcdserverpb::*;
 use testkit::tools::Tools;
 use testkit::{eventually, http};
 
-/// A member is replaced at the same address, and starts with an empty directory. The first member that it asks
-/// lags, and only knows the member that was removed.
+/// A member is replaced at the same address, and starts with an empty directory. The first member that it
+/// asks lags, and only knows the member that was removed.
 pub(crate) async fn join_beside_lagging_member(binaries: [&Path; 5]) -> Result<(), String> {
     const LAGGING: usize = 0;
     const REPLACED: usize = 4;
@@ -68,7 +68,8 @@ pub(crate) async fn receive_snapshot_from_replaying_leader(tools: &Tools) -> Res
     cluster.wait_for_equal_hashes().await.map(drop)
 }
 
-/// After a start, a member has only the data of the last entries. A follower that needs earlier ones gets a snapshot.
+/// After a start, a member has only the data of the last entries. A follower that needs earlier ones gets a
+/// snapshot.
 pub(crate) async fn catch_up_from_restarted_leader(binaries: [&Path; 3]) -> Result<(), String> {
     const LAGGING: usize = 2;
     let mut cluster = Cluster::start(Network::relayed()?, &binaries, &[]).await?;

@@ -63,8 +63,8 @@ pub(crate) async fn send_to_ours(tools: &Tools) -> Result<(), String> {
     }
 }
 
-/// Adds a member that needs more than the log has. It serves no clients until it has everything, so the leader
-/// reports the progress.
+/// Adds a member that needs more than the log has. It serves no clients until it has everything, so the
+/// leader reports the progress.
 pub(crate) async fn send_to_new(tools: &Tools) -> Result<(), String> {
     let flags = FLAGS.map(str::to_owned);
     let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;

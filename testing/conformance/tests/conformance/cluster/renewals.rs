@@ -132,8 +132,8 @@ async fn keep_many_alive(binaries: [&Path; 3]) -> Result<(), String> {
     Ok(())
 }
 
-/// Renews all leases and a missing one many times, and checks each response. Like a client, it opens another stream
-/// if an election has outlasted a renewal's timeout.
+/// Renews all leases and a missing one many times, and checks each response. Like a client, it opens another
+/// stream if an election has outlasted a renewal's timeout.
 async fn renew_all(cluster: &Cluster) -> Result<(), String> {
     let ids = Vec::from_iter((0..RENEWALS).map(|number| 1 + number % (LEASES + 1)));
     let ttl = |id| if id <= LEASES { TTL_SECS_MIN + id } else { 0 };

@@ -1,4 +1,5 @@
-//! Search, links and the live list of keys, without a pointer. A member and `etcdctl console` must behave alike.
+//! Search, links and the live list of keys, without a pointer. A member and `etcdctl console` must behave
+//! alike.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

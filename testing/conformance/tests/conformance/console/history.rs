@@ -177,11 +177,17 @@ pub(crate) fn time_zone(tools: &Tools) -> Result<(), TrialError> {
         browser.set_time_zone("Asia/Taipei").await?;
         let server = Server::start(&tools.ours, &[]).await?;
         let local = LocalConsole::start(tools, server.address(), &[]).await?;
-        // A change has an exact time only if the member has seen both ends of its second. The list waits for that end.
+        // A change has an exact time only if the member has seen both ends of its second. The list waits for
+        // that end.
         let has_exact_times = async || {
             for value in ["live", "oops"] {
                 run_all(tools, &server, &[&["put", "/mode", value]]).await?;
-                let last = etcdctl(&tools.with_our_tools(), server.address(), &["history", "/mode", "--limit=1", "-w=json"]).await?;
+                let last = etcdctl(
+                    &tools.with_our_tools(),
+                    server.address(),
+                    &["history", "/mode", "--limit=1", "-w=json"],
+                )
+                .await?;
                 expect(&last, r#""time":"#).map_err(|_| last)?;
             }
             Ok::<_, String>(())
@@ -190,14 +196,16 @@ pub(crate) fn time_zone(tools: &Tools) -> Result<(), TrialError> {
         browser.open(&format!("{}#history", local.url)).await?;
         browser.wait_for(&shows("All times are in UTC+08:00.")).await?;
         browser.wait_for("document.querySelector('.timeline time')").await?;
-        let copy = "return document.getElementById('history-form').elements.since.value = document.querySelector('.timeline time').innerText";
+        let copy = "return document.getElementById('history-form').elements.since.value = \
+                    document.querySelector('.timeline time').innerText";
         let shown = browser.run(copy).await?;
         let shown = shown.as_str().unwrap_or_default();
         click(&browser, "#history-form button", "Compare").await?;
         browser.wait_for(&shows("-live\n+oops")).await?;
         browser.wait_for(&shows(&format!("{shown} UTC+08:00 ("))).await?;
         browser.run("document.querySelector('#history-result .above button').click()").await?;
-        let statement = r"/as of .*\+08:00 \(\d+ \w+ ago\)/.test(document.querySelector('.statement')?.innerText)";
+        let statement =
+            r"/as of .*\+08:00 \(\d+ \w+ ago\)/.test(document.querySelector('.statement')?.innerText)";
         Ok(browser.wait_for(statement).await?)
     })
 }

@@ -75,7 +75,8 @@ pub(crate) fn expect(text: &str, part: &str) -> Result<(), TrialError> {
     if text.contains(part) { Ok(()) } else { Err(format!("{text:?} lacks {part:?}").into()) }
 }
 
-/// As for Kubernetes: clients have certificates, and there are no users. Later the names in certificates become users.
+/// As for Kubernetes: clients have certificates, and there are no users. Later the names in certificates
+/// become users.
 pub(crate) fn certificate(tools: &Tools) -> Result<(), TrialError> {
     trial::runtime()?.block_on(async {
         let browser = Browser::start().await?;

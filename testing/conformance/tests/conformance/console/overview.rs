@@ -61,7 +61,8 @@ const ALTER_STATE: &str = r#"
             write_p99_secs: at === 300 ? 6.8 : null, sync_p99_secs: null, db_size: 1, db_size_in_use: 1,
         }));
         state.member = { ...state.member, id: "another", archive: {
-            first_secs: 0, first_revision: 7, last_secs: state.time, last_revision: 90, lag_secs: 120, bytes: 2048,
+            first_secs: 0, first_revision: 7, last_secs: state.time, last_revision: 90, lag_secs: 120,
+            bytes: 2048,
             checked_secs: state.time, is_check_failed: true,
         } };
         return Response.json(state);

@@ -1,4 +1,5 @@
-//! `KEELSON_PICTURES=docs/pictures cargo test -p conformance -- console::pictures` makes the pictures of the handbook.
+//! `KEELSON_PICTURES=docs/pictures cargo test -p conformance -- console::pictures` makes the pictures of the
+//! handbook.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

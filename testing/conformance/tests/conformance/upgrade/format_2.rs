@@ -1,7 +1,7 @@
 //! Data of the releases with store format 2, and the archive of release 0.3.0.
 //!
-//! The file `want` of a sample has the output that [`describe`] repeats. The sample of 0.3.0 also has an archive with its
-//! key, which protects nothing else, and the file `time-of-500`.
+//! The file `want` of a sample has the output that [`describe`] repeats. The sample of 0.3.0 also has an
+//! archive with its key, which protects nothing else, and the file `time-of-500`.
 
 use std::fs;
 
@@ -119,7 +119,8 @@ async fn tables(tools: &Tools, server: &Server) -> Result<Vec<String>, String> {
     Ok(lines.map(str::to_owned).collect())
 }
 
-/// The number of keys, and the SHA-256 of their JSON in the form of Python's `json.dumps(kvs, sort_keys=True)`.
+/// The number of keys, and the SHA-256 of their JSON in the form of Python's
+/// `json.dumps(kvs, sort_keys=True)`.
 async fn digest(tools: &Tools, server: &Server, flags: &[&str]) -> Result<String, String> {
     let words = [&["get", "", "--prefix", "-w", "json"], flags].concat();
     let mut pairs = parse(&as_root(tools, server, &words).await?)?["kvs"].take();

@@ -51,7 +51,8 @@ fn fill_and_restore(programs: &Programs, mut members: Vec<Member>, key_path: &st
     let script = format!(
         "export ETCDCTL_ENDPOINTS=http://{}:2379 ETCDCTL_USER=root:secret\n\
          until etcdctl put archived 1; do sleep 0.2; done\n\
-         until etcdutl archive restore {URL} --archive-key-file archive.key --output backup && grep -q archived backup; do\n\
+         until etcdutl archive restore {URL} --archive-key-file archive.key --output backup && grep -q \
+         archived backup; do\n\
          \x20 rm -f backup; sleep 0.2\n\
          done\n\
          fails grep -r archived archive\n",

@@ -1,4 +1,5 @@
-//! Replaces crate `crc32c` for the fuzzer only. It cannot compute checksums, so it would never reach the code behind them.
+//! Replaces crate `crc32c` for the fuzzer only. It cannot compute checksums, so it would never reach the code
+//! behind them.
 
 pub fn crc32c(_: &[u8]) -> u32 {
     1

@@ -143,7 +143,8 @@ fn append_that_contradicts_a_committed_entry_is_refused() {
     assert_eq!(raft.status().last, 4);
 }
 
-/// A member with an old copy of its data can vote twice in a term. The entries of both leaders then look the same.
+/// A member with an old copy of its data can vote twice in a term. The entries of both leaders then look the
+/// same.
 #[test]
 fn member_takes_no_append_and_does_not_campaign_after_a_term_has_had_two_leaders() {
     let mut raft = follower(4);
@@ -172,7 +173,8 @@ fn member_takes_no_append_and_does_not_campaign_after_a_term_has_had_two_leaders
     }
 }
 
-/// Before the first append shows the contradiction, a read would return the state of this member's own history.
+/// Before the first append shows the contradiction, a read would return the state of this member's own
+/// history.
 #[test]
 fn read_index_of_a_leader_that_contradicts_a_committed_entry_is_refused() {
     let mut raft = follower(4);

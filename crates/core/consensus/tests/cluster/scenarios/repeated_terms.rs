@@ -50,7 +50,8 @@ fn messages(raft: &mut Consensus) -> Vec<Message> {
     messages
 }
 
-/// Lets a new leader replicate its log. `alter` changes its messages. Returns the follower's first refusal and last index.
+/// Lets a new leader replicate its log. `alter` changes its messages. Returns the follower's first refusal
+/// and last index.
 fn replicate(
     leaders: &Entries,
     followers: &Entries,

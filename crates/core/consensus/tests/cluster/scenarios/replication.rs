@@ -122,8 +122,8 @@ fn forwarded_proposals_are_split_into_messages_of_limited_size() {
     assert_eq!(committed(&mut cluster, leader), before + 10);
 }
 
-/// The leader has acknowledgements for all entries, and no new write makes it send anything. The test runs once with a
-/// leader that has noticed the member's restart, and once without.
+/// The leader has acknowledgements for all entries, and no new write makes it send anything. The test runs
+/// once with a leader that has noticed the member's restart, and once without.
 #[test]
 fn member_with_an_older_copy_of_its_disk_catches_up_without_a_write() {
     for is_noticed in [false, true] {

@@ -5,7 +5,8 @@ use super::*;
 /// The notification of a request is its name.
 type Queue = FairQueue<&'static str, &'static str, String>;
 
-/// Adds requests of one unit, with the names `CALLER KIND 0`, `CALLER KIND 1` and so on. Returns how many got it at once.
+/// Adds requests of one unit, with the names `CALLER KIND 0`, `CALLER KIND 1` and so on. Returns how many got
+/// it at once.
 fn add(queue: &mut Queue, caller: &'static str, kind: &'static str, count: usize) -> usize {
     let request = |number| queue.request(&caller, kind, 1, 1, format!("{caller} {kind} {number}"));
     (0..count).map(request).map(|(_, granted)| granted.len()).sum()
@@ -108,7 +109,8 @@ fn fair_queue_continues_when_a_large_request_is_cancelled() {
     assert_eq!(queue.cancel(&"b", &"list", id), Some(vec!["c list 0".to_owned()]));
 }
 
-/// Random requests, releases and cancellations, with the invariants after each step. In the end, everything is granted.
+/// Random requests, releases and cancellations, with the invariants after each step. In the end, everything
+/// is granted.
 #[test]
 fn fair_queue_keeps_its_invariants_in_any_order_of_events() {
     const CALLERS: [&str; 4] = ["a", "b", "c", "d"];

@@ -315,8 +315,8 @@ impl Driver {
                 "remote-peer-id" = %from,
                 term,
                 %error,
-                cure = "if the others have no quorum without that member, stop all and run `etcdutl recover DIRECTORY... \
-                        --data-dir=NEW`",
+                cure = "if the others have no quorum without that member, stop all and run `etcdutl recover \
+                        DIRECTORY... --data-dir=NEW`",
                 "the raft logs of two members contradict each other: one of them has lost acknowledged \
                  entries, or has the data of another member. Stop them, and compare their data \
                  (`etcdutl recover DIRECTORY...`) before you replace the wrong member with \
@@ -343,7 +343,8 @@ impl Driver {
                 "heartbeat-interval" = %go::duration(self.tick),
                 "expected-duration" = %go::duration(expected),
                 "exceeded-duration" = %go::duration(late),
-                "leader failed to send out heartbeat on time; took too long, leader is overloaded likely from slow disk"
+                "leader failed to send out heartbeat on time; took too long, leader is overloaded likely \
+                 from slow disk"
             );
         }
     }

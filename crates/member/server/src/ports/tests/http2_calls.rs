@@ -1,5 +1,5 @@
-//! Calls over HTTP/2 whose client does not behave as usual: it stops in the middle of a request, cancels, or reads
-//! slowly.
+//! Calls over HTTP/2 whose client does not behave as usual: it stops in the middle of a request, cancels, or
+//! reads slowly.
 
 use std::future::{pending, ready};
 use std::pin::Pin;
@@ -210,9 +210,9 @@ fn http2_connection_ends_when_the_client_leaves() {
     });
 }
 
-/// Services with direct calls. `Put` returns its message, `DeleteRange` a large one, and `LeaseGrant` the name of the
-/// thread. Other calls with one message never end. `Watch` returns a message for each part of the request that it reads,
-/// and `LeaseKeepAlive` sends large messages without end.
+/// Services with direct calls. `Put` returns its message, `DeleteRange` a large one, and `LeaseGrant` the
+/// name of the thread. Other calls with one message never end. `Watch` returns a message for each part of the
+/// request that it reads, and `LeaseKeepAlive` sends large messages without end.
 struct DirectServices;
 
 impl DirectService for DirectServices {
@@ -378,7 +378,8 @@ fn connection_that_sends_a_large_response_is_served_by_another_thread() {
     let grant = "/etcdserverpb.Lease/LeaseGrant";
     assert_ne!(thread_of_call(1, grant), "connections-2");
     thread_of_call(3, "/etcdserverpb.KV/DeleteRange");
-    // The thread changes after the first part of the response, so the next call may still reach the first one.
+    // The thread changes after the first part of the response, so the next call may still reach the first
+    // one.
     let mut threads = (5..50).step_by(2).map(|stream| thread_of_call(stream, grant));
     assert!(threads.any(|thread| thread == "connections-2"));
 }

@@ -150,8 +150,9 @@ pub(crate) async fn read_until_closed(mut socket: DuplexStream) -> String {
     String::from_utf8_lossy(&all).into_owned()
 }
 
-/// `Range` returns a MiB, and `Snapshot` two in small messages. `Watch` replies to each part of its request, and
-/// `LeaseKeepAlive` sends messages without end. Other calls return an empty message after the whole request.
+/// `Range` returns a MiB, and `Snapshot` two in small messages. `Watch` replies to each part of its request,
+/// and `LeaseKeepAlive` sends messages without end. Other calls return an empty message after the whole
+/// request.
 struct Services;
 
 fn messages(path: &str) -> Vec<Bytes> {

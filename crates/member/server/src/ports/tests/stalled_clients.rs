@@ -1,4 +1,5 @@
-//! Clients that stop in the middle of a request or a response. Only that call ends, if the protocol allows it.
+//! Clients that stop in the middle of a request or a response. Only that call ends, if the protocol allows
+//! it.
 
 use h2::Reason;
 use testkit::raw_http2::{HEADERS, WINDOW_UPDATE, frame};
@@ -66,7 +67,8 @@ async fn stalled_request_fails_alone() {
             std::future::pending().await
         };
         let response = tokio::select! {
-            (response, ()) = async { tokio::join!(timeout(PAUSE, response), keep_busy(&client, path)) } => response,
+            (response, ()) = async { tokio::join!(timeout(PAUSE, response), keep_busy(&client, path)) } =>
+                response,
             never = trickle => never,
         };
         let response = response.expect(path).unwrap();

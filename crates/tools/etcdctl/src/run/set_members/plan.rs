@@ -304,7 +304,8 @@ mod tests {
         assert!(matches!(renamed, Slip::OtherName { actual, .. } if actual == "m2"));
     }
 
-    /// Each of five members is absent, or a voter or learner that responds or not. The first is the leader if it votes.
+    /// Each of five members is absent, or a voter or learner that responds or not. The first is the leader if
+    /// it votes.
     fn all_clusters() -> impl Iterator<Item = Vec<ListedMember>> {
         (0..5_u32.pow(5)).map(|number| {
             let states = (1..=5_u32).map(|id| (id, number / 5_u32.pow(id - 1) % 5));
@@ -318,7 +319,8 @@ mod tests {
         })
     }
 
-    /// The state after any step is among these states too, so the steps are safe wherever the command is interrupted.
+    /// The state after any step is among these states too, so the steps are safe wherever the command is
+    /// interrupted.
     #[test]
     fn member_set_takes_a_safe_step_in_every_state() {
         // The members 2 to 5 are interchangeable, so only the number of those that are listed matters.

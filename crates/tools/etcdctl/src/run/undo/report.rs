@@ -156,7 +156,8 @@ fn summary(plan: &UndoPlan) -> String {
         text += &format!("Left to the controllers: {objects}, such as pods, endpoints and events.\n");
     }
     if !plan.is_atomic {
-        text += "This takes several transactions, so it is not atomic. If it is interrupted, it can be continued.\n";
+        text += "This takes several transactions, so it is not atomic. If it is interrupted, it can be \
+                 continued.\n";
     }
     text
 }

@@ -1,5 +1,5 @@
-//! PORT TASK ARGUMENT: the tasks of `bad_day/main.py` with the crate etcd-client. It neither resumes a watch nor keeps a
-//! lease alive, so the application does.
+//! PORT TASK ARGUMENT: the tasks of `bad_day/main.py` with the crate etcd-client. It neither resumes a watch
+//! nor keeps a lease alive, so the application does.
 
 use std::error::Error;
 use std::time::Duration;
