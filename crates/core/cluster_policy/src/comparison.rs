@@ -67,8 +67,8 @@ impl Part {
     }
 }
 
-/// What a comparison means for one member. It decides only what the member reports, because a majority need
-/// not be right: a member that has installed another one's state has copied its faults too.
+/// The result of a comparison for one member. It decides only what the member reports, because a majority
+/// need not be right: a member that has installed another one's state has copied its faults too.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// A majority of the voters has the same contents as this member.

@@ -52,7 +52,7 @@ pub enum LocalData {
     UrlsChanged,
 }
 
-/// How far an earlier process got in bootstrapping a cluster with this log. Other members may report that
+/// The steps that an earlier process took to bootstrap a cluster with this log. Other members may report that
 /// process's votes and publication. Those must not be mistaken for the traces of a member that has since lost
 /// its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

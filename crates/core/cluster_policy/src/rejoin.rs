@@ -13,8 +13,8 @@ use types::{ClusterId, MemberId};
 use crate::id_check::{PeerReport, most_current};
 use crate::replacement::Replacement;
 
-/// What a member without data knows about its cluster. Release 0.3.0 stored this only together with a
-/// replacement.
+/// Identifies the cluster to which a member without data belongs. Release 0.3.0 stored this only together
+/// with a replacement.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Affiliation {
@@ -31,7 +31,7 @@ pub struct Affiliation {
     pub is_held: bool,
 }
 
-/// What one round of reports shows about this member's position in its cluster.
+/// This member's position in its cluster, according to the other members' reports.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Standing {
     /// Every other member has responded, and none has data that has served.

@@ -31,7 +31,7 @@ const MARKS_MAX: usize = ALIGNED_MAX + 3;
 /// The sum of the digests of all entries up to `index`, counted from wherever the member began to sum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartialSum {
-    pub index: Index,
+    index: Index,
     sum: u64,
 }
 

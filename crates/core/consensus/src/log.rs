@@ -26,7 +26,7 @@ use types::{Index, Term};
 /// Maximum bytes of entries that raft-rs may read for sending in one call, summed over all followers. A
 /// follower that lags far behind gets the entries in portions of this size, each after it has acknowledged
 /// the previous one.
-pub(crate) const SEND_BURST_BYTES_MAX: u64 = 64 << 20;
+const SEND_BURST_BYTES_MAX: u64 = 64 << 20;
 
 /// Maximum bytes of entries before the snapshot that are kept for lagging followers.
 const CATCH_UP_BYTES_MAX: u64 = 128 << 20;

@@ -48,10 +48,6 @@ impl Clock {
         self.times.get(&id).map(|times| times.deadline_ms)
     }
 
-    pub(crate) fn next_due_ms(&self) -> Option<u64> {
-        self.queue.first().map(|&(due_ms, _)| due_ms)
-    }
-
     /// Returns up to `max` leases that are due. Each of them is due again at `retry_at_ms`.
     pub(crate) fn take_due(&mut self, now_ms: u64, retry_at_ms: u64, max: usize) -> Vec<LeaseId> {
         let ids: Vec<LeaseId> = self

@@ -331,11 +331,6 @@ impl Lessor {
         (leases().filter_map(left).collect(), leases().last().map(|lease| lease.id))
     }
 
-    /// When [`expired`](Self::expired) will next return a lease.
-    pub fn next_due_ms(&self) -> Option<u64> {
-        self.clock.as_ref()?.next_due_ms()
-    }
-
     /// Checks the invariants listed in the crate's header. O(n).
     pub fn check(&self) -> Result<(), String> {
         self.facts.check()?;
@@ -456,7 +451,6 @@ mod tests {
         let mut lessor = lessor();
         lessor.promote(0, 0);
         lessor.grant(id(1), 5, 0).unwrap();
-        assert_eq!(lessor.next_due_ms(), Some(5000));
         assert_eq!(lessor.expired(4999, 10), []);
         assert_eq!(lessor.expired(5000, 10), [id(1)]);
         assert_eq!(lessor.renew(id(1), 5001), Err(RenewError::Expired));
@@ -464,7 +458,7 @@ mod tests {
         assert_eq!(lessor.expired(5000 + RETRY_MS - 1, 10), []);
         assert_eq!(lessor.expired(5000 + RETRY_MS, 10), [id(1)]);
         lessor.revoke(id(1)).unwrap();
-        assert_eq!(lessor.next_due_ms(), None);
+        assert_eq!(lessor.expired(1_000_000, 10), []);
     }
 
     #[test]

@@ -12,8 +12,13 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Instant;
 
-use mvcc::{Cursor, Head, KeyIndex, MemoryValues, Mvcc, RangeOptions, Wait};
+use mvcc::{Change, Cursor, Head, KeyIndex, Mvcc, RangeOptions, ReadError, SealedBatch, Values, Wait};
 use types::{KeyRange, LeaseId, Revision};
+
+use memory_values::MemoryValues;
+
+#[path = "../tests/mvcc/memory_values.rs"]
+mod memory_values;
 
 /// The nth key of a kind.
 type KeyOf = fn(u64) -> Vec<u8>;

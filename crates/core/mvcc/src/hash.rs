@@ -307,7 +307,8 @@ mod tests {
     use types::{KeyRange, LeaseId};
 
     use super::*;
-    use crate::{Head, MemoryValues};
+    use crate::Head;
+    use crate::memory_values::MemoryValues;
 
     /// A store that drops compacted changes at once, or never if it is `lazy`.
     struct Store {

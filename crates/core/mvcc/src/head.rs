@@ -138,11 +138,6 @@ pub struct WriteTxn<'a> {
 }
 
 impl WriteTxn<'_> {
-    /// Main revision before the transaction.
-    pub fn begin_revision(&self) -> i64 {
-        self.head.current
-    }
-
     /// Main revision as seen by this transaction: one higher as soon as it has changed something.
     pub fn revision(&self) -> i64 {
         self.head.current + i64::from(self.has_changes())

@@ -32,6 +32,9 @@ mod head;
 mod history;
 mod index;
 mod kv;
+#[cfg(test)]
+#[path = "../tests/mvcc/memory_values.rs"]
+mod memory_values;
 mod mvcc;
 mod pieces;
 mod range;
@@ -51,4 +54,4 @@ pub use pieces::Pieces;
 pub use range::{RangeError, RangeOptions, RangeResult, SortOrder, SortTarget, sort_piece};
 pub use sizes::GroupSize;
 pub use table::{Table, TableChange};
-pub use values::{MemoryValues, ReadError, Values, Wait};
+pub use values::{ReadError, Values, Wait};

@@ -1,16 +1,12 @@
 //! [`Values`]: access to the bytes of a revision.
 //!
 //! The index has the revision of a key's value, and the bytes are in the store's segments. The store
-//! implements this trait with files, and [`MemoryValues`] implements it with a map, for tests and the
-//! simulator.
-
-use std::collections::BTreeMap;
+//! implements this trait with files.
 
 use bytes::Bytes;
-use parking_lot::RwLock;
 use types::Revision;
 
-use crate::{Change, SealedBatch};
+use crate::Change;
 
 /// Whether a read may wait for the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,9 +38,14 @@ pub trait Values: Send + Sync {
     /// may contain some of them.
     fn get_many(&self, revs: &[Revision], wait: Wait, out: &mut Vec<Bytes>) -> Result<(), ReadError>;
 
-    /// Approximate number of bytes that [`get_many`](Self::get_many) would append. Does not wait for the
+    /// Approximate number of bytes that [`get_many`](Self::get_many) would append. The default reads the
+    /// values, so an implementation that serves clients has to replace it by one that does not wait for the
     /// disk.
-    fn memory_bytes(&self, revs: &[Revision]) -> Result<u64, ReadError>;
+    fn memory_bytes(&self, revs: &[Revision]) -> Result<u64, ReadError> {
+        let mut kvs = Vec::new();
+        self.get_many(revs, Wait::Yes, &mut kvs)?;
+        Ok(kvs.iter().map(|kv| kv.len() as u64).sum())
+    }
 
     /// Appends changes in revision order, from `from` up to and including the transaction `upto_main`, until
     /// `out` has about `max_bytes` of records, but at least one change if there is one. Returns where to
@@ -57,61 +58,4 @@ pub trait Values: Send + Sync {
         max_bytes: usize,
         out: &mut Vec<Change>,
     ) -> Result<Option<Revision>, ReadError>;
-}
-
-/// Values in a map, for tests and the simulator.
-#[derive(Debug, Default)]
-pub struct MemoryValues {
-    changes: RwLock<BTreeMap<Revision, Change>>,
-}
-
-impl MemoryValues {
-    /// Adds the changes of a batch.
-    pub fn append(&self, batch: &SealedBatch) {
-        let changes = batch.changes.iter().map(|change| (change.rev, change.clone()));
-        self.changes.write().extend(changes);
-    }
-
-    /// Removes revisions, as rewriting a segment does after a compaction.
-    pub fn remove(&self, dropped: &[Revision]) {
-        let mut changes = self.changes.write();
-        for rev in dropped {
-            changes.remove(rev);
-        }
-    }
-}
-
-impl Values for MemoryValues {
-    fn get_many(&self, revs: &[Revision], _: Wait, out: &mut Vec<Bytes>) -> Result<(), ReadError> {
-        let changes = self.changes.read();
-        out.reserve(revs.len());
-        for rev in revs {
-            out.push(changes.get(rev).ok_or(ReadError::Gone(*rev))?.kv.clone());
-        }
-        Ok(())
-    }
-
-    fn memory_bytes(&self, revs: &[Revision]) -> Result<u64, ReadError> {
-        let mut kvs = Vec::new();
-        self.get_many(revs, Wait::No, &mut kvs)?;
-        Ok(kvs.iter().map(|kv| kv.len() as u64).sum())
-    }
-
-    fn scan(
-        &self,
-        from: Revision,
-        upto_main: i64,
-        max_bytes: usize,
-        out: &mut Vec<Change>,
-    ) -> Result<Option<Revision>, ReadError> {
-        let mut bytes = 0;
-        for (rev, change) in self.changes.read().range(from..=Revision::new(upto_main, u32::MAX)) {
-            if bytes > 0 && bytes + change.len() as usize > max_bytes {
-                return Ok(Some(*rev));
-            }
-            bytes += change.len() as usize;
-            out.push(change.clone());
-        }
-        Ok(None)
-    }
 }

@@ -18,9 +18,6 @@ use proto::etcdserverpb::{
 };
 use types::ErrorKind;
 
-/// Default maximum number of operations in a transaction: `--max-txn-ops`.
-pub const TXN_OPS_MAX: usize = 128;
-
 /// Maximum depth of nested transactions. Each level takes two levels in protobuf, and the log adds one more.
 /// Protobuf decoders reject more than a hundred levels, and apply must be able to decode every transaction
 /// that passes here.

@@ -22,14 +22,13 @@ pub mod passwords;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use auth::{Auth, Principal, Tokens};
+use auth::{Principal, Tokens};
 use bytes::Bytes;
 use connections::{ClientAddress, ClientLoad, TlsClient};
 use http::HeaderMap;
 use parking_lot::Mutex;
 use replica::Replica;
 use settings::{AuthToken, Config};
-use state_machine::authorize::Caller;
 use tasks::unix_time;
 use tonic::{Request, Status};
 use types::{ErrorKind, Index, KeyRange};
@@ -340,11 +339,5 @@ impl Access {
         } else {
             Ok(())
         }
-    }
-
-    /// Combines a user with the state needed to check requests that affect more than one range.
-    #[inline]
-    pub fn caller<'a>(&'a self, auth: &'a Auth, identity: &'a Principal) -> Caller<'a> {
-        self.replica.leases().caller(auth, identity)
     }
 }

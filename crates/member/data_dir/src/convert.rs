@@ -58,7 +58,7 @@ pub enum ConvertError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConversionReport {
     /// The path of the new database.
-    pub database: PathBuf,
+    database: PathBuf,
     /// The new path of the old database, or `None` if there was nothing to convert.
     old_database: Option<PathBuf>,
     /// The cluster version. Older releases refuse to start from the directory.

@@ -171,7 +171,7 @@ async fn may_renew(access: &Access, head: &CallHead, id: LeaseId) -> Result<(), 
 
 async fn may_write_keys(access: &Access, head: &CallHead, id: LeaseId) -> Result<(), ErrorKind> {
     let identity = access.require_user(head).await?;
-    access.caller(&access.replica.status.auth(), &identity).may_write_keys_of(id)?;
+    access.replica.leases().caller(&access.replica.status.auth(), &identity).may_write_keys_of(id)?;
     access.check_auth_revision(&identity)
 }
 
@@ -189,7 +189,7 @@ fn may_list(access: &Access, identity: &Principal, leases: &[LeaseId]) -> Result
         return Ok(());
     }
     let auth = access.replica.status.auth();
-    let caller = access.caller(&auth, identity);
+    let caller = access.replica.leases().caller(&auth, identity);
     leases.iter().try_for_each(|id| caller.may_read_keys_of(*id))?;
     access.check_auth_revision(identity)
 }

@@ -101,7 +101,7 @@ impl maintenance_server::Maintenance for Maintenance {
         if raft.leader.is_none() {
             errors.push(ErrorKind::NoLeader.text().to_owned());
         }
-        errors.extend(self.replica.status.stall().map(|stall| ErrorKind::from(stall).to_string()));
+        errors.extend(self.replica.status.raft().stall.map(|stall| ErrorKind::from(stall).to_string()));
         errors.extend(cluster::meetings::notice(&self.replica).filter(|_| raft.leader.is_none()));
         errors.extend(cluster::damage::notice(&self.replica));
         errors.extend(self.replica.comparisons.difference());

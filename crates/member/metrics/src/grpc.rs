@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use types::{CODE_NAMES, Code};
 
+#[cfg(test)]
 use super::Declaration;
 use super::kinds::{Counter, Histogram, Metric, Sharded};
 use super::latency::{Latencies, LatencyCounts};
@@ -256,6 +257,7 @@ impl Grpc {
         }
     }
 
+    #[cfg(test)]
     pub(crate) fn declarations() -> Vec<Declaration> {
         let declaration = |name, kind, labels, buckets| Declaration { name, kind, labels, buckets };
         let by_method = &LABELS[..3];

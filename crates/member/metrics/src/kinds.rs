@@ -273,7 +273,7 @@ impl<M: Metric> Family<M> {
         let mut series = self.series.write();
         find(&series).unwrap_or_else(|| {
             let metric = Arc::new(M::new(&self.spec));
-            let values = values.iter().map(|value| value.to_string()).collect();
+            let values = values.iter().map(ToString::to_string).collect();
             series.push((values, metric.clone()));
             metric
         })

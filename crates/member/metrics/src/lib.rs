@@ -39,7 +39,8 @@ pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8; escapi
 const SCRAPE_CODES: [&str; 3] = ["200", "500", "503"];
 
 /// The description of a metric family, for comparing it with etcd's.
-pub struct Declaration {
+#[cfg(test)]
+struct Declaration {
     pub name: &'static str,
     /// `counter`, `gauge` or `histogram`.
     pub kind: &'static str,
@@ -95,6 +96,7 @@ macro_rules! metrics {
                 self.$field.write(text);)*
             }
 
+            #[cfg(test)]
             fn table() -> Vec<Declaration> {
                 vec![$(Declaration {
                     name: $name,
@@ -442,7 +444,8 @@ impl Metrics {
     }
 
     /// Returns all families, to compare them with etcd's.
-    pub fn declarations() -> Vec<Declaration> {
+    #[cfg(test)]
+    fn declarations() -> Vec<Declaration> {
         let mut all = Metrics::table();
         all.extend(grpc::Grpc::declarations());
         all.extend(diagnostics::process::metrics().map(|metric| Declaration {
@@ -467,6 +470,8 @@ pub const READ_TXN: &str = "ReadonlyTxn";
 
 #[cfg(test)]
 mod tests {
+    mod etcd;
+
     use super::*;
 
     fn lines<'a>(text: &'a str, prefix: &str) -> Vec<&'a str> {

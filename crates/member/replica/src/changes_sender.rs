@@ -50,7 +50,7 @@ pub(crate) async fn send(
     let (transfer, mut bytes) = (transfers.begin(to, Content::Changes), 0);
     loop {
         let finished = compactions.finished();
-        let snapshot = blocking(store, |store| store.snapshot()).await?;
+        let snapshot = blocking(store, Store::snapshot).await?;
         let source = TransferSource::new(snapshot, accepts_compression).within_budget(*part_bytes_max);
         let expires = Instant::now() + SNAPSHOT_AGE_MAX;
         let mut reading = Some(start_reading(source, position));

@@ -57,10 +57,3 @@ impl Failure {
         self.0.wait().await.clone()
     }
 }
-
-pub(crate) fn spawn(
-    name: &str,
-    body: impl FnOnce() + Send + 'static,
-) -> std::io::Result<std::thread::JoinHandle<()>> {
-    std::thread::Builder::new().name(name.to_owned()).spawn(body)
-}

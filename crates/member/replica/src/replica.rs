@@ -157,7 +157,7 @@ impl Replica {
 
     /// Milliseconds since the process started, which is the time that leases use.
     pub fn now_ms(&self) -> u64 {
-        self.started.elapsed().as_millis() as u64
+        self.uptime().as_millis() as u64
     }
 
     /// A response header. Revision 0 stands for the current revision.
@@ -247,11 +247,10 @@ impl Replica {
     }
 
     fn submit(&self, command: Command) -> Result<(), ErrorKind> {
-        match self.raft.submit(command) {
-            Ok(()) => Ok(()),
-            Err(Refused::Full) => Err(backlog_is_full()),
-            Err(Refused::Closed) => Err(ErrorKind::Stopped),
-        }
+        self.raft.submit(command).map_err(|refused| match refused {
+            Refused::Full => backlog_is_full(),
+            Refused::Closed => ErrorKind::Stopped,
+        })
     }
 }
 

@@ -28,7 +28,6 @@ pub struct SharedStatus {
     logged_bytes: AtomicU64,
     is_disk_full: AtomicBool,
     is_halted: AtomicBool,
-    stall: RwLock<Option<Stall>>,
     replicated: RwLock<Arc<Replicated>>,
     has_alarms: AtomicBool,
     auth: RwLock<Arc<Auth>>,
@@ -75,6 +74,8 @@ pub struct RaftStatus {
     pub contradicted: bool,
     /// When the leader became known, in milliseconds since the process started.
     pub leader_since_ms: Option<u64>,
+    /// The cause, if writes do not complete because a disk hangs.
+    pub stall: Option<Stall>,
 }
 
 impl SharedStatus {
@@ -91,15 +92,6 @@ impl SharedStatus {
     /// The state of raft after one round of its loop. All fields are from the same round.
     pub fn raft(&self) -> RaftStatus {
         *self.raft.read()
-    }
-
-    pub(crate) fn set_stall(&self, stall: Option<Stall>) {
-        *self.stall.write() = stall;
-    }
-
-    /// Returns the cause if writes do not complete because a disk hangs.
-    pub fn stall(&self) -> Option<Stall> {
-        *self.stall.read()
     }
 
     /// Only the thread that applies entries may call this. The index must never decrease.

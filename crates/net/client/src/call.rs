@@ -163,7 +163,7 @@ impl Client {
     }
 
     fn next(&self, failure: &Failure, retry: Retry, attempt: u32) -> Next {
-        let kind = |status: &tonic::Status| ErrorKind::from_text(status.message());
+        let kind = |status: &Status| ErrorKind::from_text(status.message());
         let retry_if = |may| if may { Next::Retry } else { Next::GiveUp };
         match failure {
             Failure::Lost(lost) if lost.is_not_etcd && self.core.channel.len() == 1 => Next::GiveUp,

@@ -582,18 +582,19 @@ impl Leasing {
     /// Requests that the owner delete its owner key, and waits for the deletion. Returns at once if the owner
     /// key has already been deleted or recreated.
     async fn revoke(&self, owner: KeyValue) -> Result<(), Error> {
-        let ask = PutRequest { ignore_lease: true, ..put(owner.key.clone(), Bytes::from_static(REVOKE), 0) };
+        let revoke =
+            PutRequest { ignore_lease: true, ..put(owner.key.clone(), Bytes::from_static(REVOKE), 0) };
         let txn = TxnRequest {
             compare: vec![is_created_at(owner.key.clone(), owner.create_revision)],
-            success: vec![op(Request::RequestPut(ask))],
+            success: vec![op(Request::RequestPut(revoke))],
             failure: vec![],
         };
         let response = self.client.repeatable_txn(txn).await?;
         if !response.succeeded {
             return Ok(());
         }
-        let asked = response.header.unwrap_or_default().revision;
-        self.client.wait_for_deletion(owner.key, asked).await
+        let revoked_at = response.header.unwrap_or_default().revision;
+        self.client.wait_for_deletion(owner.key, revoked_at).await
     }
 }
 

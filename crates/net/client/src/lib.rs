@@ -317,7 +317,7 @@ fn endpoints(
     texts: impl IntoIterator<Item = impl AsRef<str>>,
     default_tls: bool,
 ) -> Result<Vec<Endpoint>, Error> {
-    let texts = endpoint::written_endpoints(texts);
+    let texts = written_endpoints(texts);
     let parse = |text: &String, default_tls| {
         Endpoint::parse(text, default_tls).ok_or_else(|| Error::Config(format!("{INVALID_ENDPOINT}{text:?}")))
     };

@@ -10,9 +10,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use proto::etcdserverpb::compare::CompareResult;
 use proto::etcdserverpb::request_op::Request;
-use proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
-};
+use proto::etcdserverpb::{Compare, DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse};
 use proto::mvccpb::KeyValue;
 use types::ErrorKind;
 
@@ -240,7 +238,7 @@ impl Stm {
     fn operations(&self) -> Vec<RequestOp> {
         let operation = |(key, write): (&Bytes, &Write)| match write {
             Write::Put { value, lease } => {
-                let put: PutRequest = put(key.clone(), value.clone(), *lease);
+                let put = put(key.clone(), value.clone(), *lease);
                 op(Request::RequestPut(put))
             }
             Write::Delete => op(Request::RequestDeleteRange(DeleteRangeRequest {

@@ -160,7 +160,7 @@ impl Dns {
         let search = if is_full { &[] } else { &self.search[..] };
         let mut names: Vec<_> = search.iter().map(|domain| format!("{itself}{domain}.")).collect();
         let place = if dots >= self.ndots { 0 } else { names.len() };
-        names.insert(place, itself.clone());
+        names.insert(place, itself);
         names.into_iter()
     }
 }

@@ -27,7 +27,7 @@ impl Field {
 }
 
 /// Maximum size of the dynamic tables. It is the protocol's default.
-pub(crate) const TABLE_BYTES: usize = 4096;
+const TABLE_BYTES: usize = 4096;
 
 macro_rules! fields {
     ($($name:literal $(= $value:literal)?,)*) => { [$(Field::fixed($name, fields!(@ $($value)?))),*] };

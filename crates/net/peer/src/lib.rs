@@ -76,7 +76,7 @@ pub use transport::{MAX_REMOTES, Transport};
 /// The minimum read and write timeout of a stream. It spans several link heartbeats.
 pub const STREAM_TIMEOUT: Duration = Duration::from_secs(5);
 /// An idle stream sends a heartbeat at this interval: three times within the shortest timeout.
-pub(crate) const LINK_HEARTBEAT: Duration = Duration::from_millis(5000 / 3);
+const LINK_HEARTBEAT: Duration = Duration::from_millis(5000 / 3);
 
 /// The identity of this member, and how it connects to others.
 #[derive(Clone)]

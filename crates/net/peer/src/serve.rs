@@ -179,8 +179,7 @@ impl Transport {
     }
 
     async fn handle_message<B: Body<Data = Bytes>>(&self, head: &Parts, body: B) -> HttpResponse {
-        self.remember_sender(head);
-        let sender = handshake::sender(&head.headers);
+        let sender = self.remember_sender(head);
         let metrics = self.metrics_of(sender);
         let Some(body) = read(body, self.shared.config.read_timeout).await else {
             metrics.receive_failed();
@@ -197,10 +196,10 @@ impl Transport {
         }
     }
 
-    fn remember_sender(&self, head: &Parts) {
-        if let Some(id) = handshake::sender(&head.headers) {
-            self.remember_urls(id, handshake::sender_urls(&head.headers));
-        }
+    /// Remembers the URLs of the request's sender, and returns its ID.
+    fn remember_sender(&self, head: &Parts) -> Option<MemberId> {
+        handshake::sender(&head.headers)
+            .inspect(|id| self.remember_urls(*id, handshake::sender_urls(&head.headers)))
     }
 
     fn open_stream(&self, head: &Parts) -> HttpResponse {
@@ -229,8 +228,7 @@ impl Transport {
     }
 
     async fn handle_changes<B: Body<Data = Bytes>>(&self, head: &Parts, body: B) -> HttpResponse {
-        self.remember_sender(head);
-        let sender = handshake::sender(&head.headers);
+        let sender = self.remember_sender(head);
         let incoming = &self.shared.incoming;
         if sender.is_some_and(|sender| incoming.is_removed(sender)) {
             return Rejection::Removed.response();
@@ -260,9 +258,8 @@ impl Transport {
     }
 
     async fn handle_snapshot<B: Body<Data = Bytes>>(&self, head: &Parts, body: B) -> HttpResponse {
-        self.remember_sender(head);
+        let metrics = self.metrics_of(self.remember_sender(head));
         let began = Instant::now();
-        let metrics = self.metrics_of(handshake::sender(&head.headers));
         let mut body = Box::pin(body);
         let (message, first) = match read_envelope(&mut body, self.shared.config.read_timeout).await {
             Ok(read) => read,

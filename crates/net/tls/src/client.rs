@@ -86,7 +86,7 @@ fn load(
         provider: provider.clone(),
     };
     let identity = identity.map(|identity| contents.identity(identity, &provider));
-    let builder = ClientConfig::builder_with_provider(provider.clone())
+    let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&settings.protocols.versions())
         .map_err(TlsError::NoProtocol)?
         .dangerous()

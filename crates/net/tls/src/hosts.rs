@@ -82,7 +82,7 @@ impl Constraints {
             self.check_name("IP address", &address.to_string(), holds)?;
         }
         for host in &names.hosts {
-            self.check_syntax("dnsName", host, host)?;
+            check_syntax("dnsName", host, host)?;
             let permits = |subtrees: &Subtrees| holds(&subtrees.hosts, |subtree| ends_with(host, subtree));
             // A wildcard name is also excluded if any single host that it matches is excluded.
             let is_excluded = self.excluded.hosts.iter().any(|subtree| covers(host, subtree));
@@ -95,7 +95,7 @@ impl Constraints {
             let host = uri_host(uri)
                 .filter(|host| host.parse::<IpAddr>().is_err() && !host.starts_with('['))
                 .ok_or_else(|| format!("URI {uri:?} cannot be matched against constraints"))?;
-            self.check_syntax("URI", uri, host)?;
+            check_syntax("URI", uri, host)?;
             self.check_name("URI", uri, |subtrees| {
                 holds(&subtrees.uris, |subtree| ends_with(host, subtree))
             })?;
@@ -103,7 +103,7 @@ impl Constraints {
         for mail in &names.emails {
             let (user, host) =
                 mail.rsplit_once('@').ok_or_else(|| format!("cannot parse rfc822Name {mail:?}"))?;
-            self.check_syntax("rfc822Name", mail, host)?;
+            check_syntax("rfc822Name", mail, host)?;
             let is_in = |subtree: &String| match subtree.rsplit_once('@') {
                 Some((known, subtree)) => known == user && subtree.eq_ignore_ascii_case(host),
                 None => ends_with(host, subtree),
@@ -111,10 +111,6 @@ impl Constraints {
             self.check_name("email address", mail, |subtrees| holds(&subtrees.emails, is_in))?;
         }
         Ok(())
-    }
-
-    fn check_syntax(&self, kind: &str, name: &str, host: &str) -> Result<(), String> {
-        if is_domain(host) { Ok(()) } else { Err(format!("cannot parse {kind} {name:?}")) }
     }
 
     /// Checks that a name is in a permitted subtree, if there are any, and in no excluded subtree.
@@ -132,6 +128,10 @@ impl Constraints {
             _ => Ok(()),
         }
     }
+}
+
+fn check_syntax(kind: &str, name: &str, host: &str) -> Result<(), String> {
+    if is_domain(host) { Ok(()) } else { Err(format!("cannot parse {kind} {name:?}")) }
 }
 
 fn excluded(kind: &str, name: &str) -> String {

@@ -51,7 +51,7 @@ impl<T: Send + Sync + 'static> Reloading<T> {
     }
 
     /// Reads the files and returns the newest good value. This blocks, so async code uses [`Self::current`].
-    pub(crate) fn reload(&self) -> Arc<T> {
+    fn reload(&self) -> Arc<T> {
         let mut last = self.contents.lock();
         let read = Contents::read(&self.files);
         if read != last.read {

@@ -1,4 +1,5 @@
-//! What a member has learned about its history since it started, and can't get from listing the objects.
+//! Facts that a member has found while it read or wrote its history. A listing of the objects does not show
+//! them.
 //!
 //! Objects are not supposed to change. So the last check stays valid as long as the objects that a restore
 //! reads keep their [tags](crate::Listed::tag), and the member has not continued an unchecked section of

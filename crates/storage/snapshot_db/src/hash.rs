@@ -86,12 +86,6 @@ impl Values for FileValues {
         Ok(())
     }
 
-    fn memory_bytes(&self, revs: &[Revision]) -> Result<u64, ReadError> {
-        let mut values = Vec::new();
-        self.get_many(revs, Wait::Yes, &mut values)?;
-        Ok(values.iter().map(|kv| kv.len() as u64).sum())
-    }
-
     fn scan(
         &self,
         from: Revision,

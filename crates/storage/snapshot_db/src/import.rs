@@ -230,7 +230,7 @@ impl ImportFile {
         ImportError::Read { file: self.path.to_owned(), error }
     }
 
-    pub(crate) fn damaged(&self, bucket: &str, key: &[u8], what: &'static str) -> ImportError {
+    fn damaged(&self, bucket: &str, key: &[u8], what: &'static str) -> ImportError {
         ImportError::Damaged {
             file: self.path.to_owned(),
             bucket: bucket.to_owned(),

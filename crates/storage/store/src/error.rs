@@ -12,7 +12,7 @@ use types::Revision;
 pub struct DiskError {
     /// The operation, for example `writing`.
     doing: &'static str,
-    pub path: PathBuf,
+    path: PathBuf,
     pub source: io::Error,
 }
 

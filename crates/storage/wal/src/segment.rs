@@ -28,7 +28,7 @@ pub(crate) struct Name {
 }
 
 impl Name {
-    pub(crate) fn parse(file: &str) -> Option<Name> {
+    fn parse(file: &str) -> Option<Name> {
         let (sequence, first) = file.strip_suffix(".wal")?.split_once('-')?;
         let number = |hex: &str| match hex.len() {
             16 => u64::from_str_radix(hex, 16).ok(),

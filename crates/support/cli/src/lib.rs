@@ -12,6 +12,7 @@
 //! program. [`output`], [`progress`] and [`terminal`] format the tools' output.
 
 pub mod completion;
+pub mod events;
 pub mod output;
 pub mod progress;
 pub mod signals;

@@ -5,7 +5,8 @@
 //! and for a failed start. After SIGTERM or SIGINT the process shuts down gracefully and then ends by that
 //! same signal, as supervisors expect. As process 1 of a container it exits with 0 instead.
 
-#![allow(unreachable_pub, reason = "a binary exports nothing")]
+// A binary exports nothing, so `pub` needs no restriction.
+#![allow(unreachable_pub)]
 
 mod allocator;
 mod check;

@@ -2,20 +2,18 @@
 
 use std::fmt;
 
+use tracing::Event;
 use tracing::field::Field;
-use tracing::span::{Attributes, Id, Record};
-use tracing::{Event, Metadata, Subscriber};
 use types::print::without_user;
 
 use crate::arguments::Global;
 
-/// Prints the global flags, and installs a subscriber that prints the client's log events.
+/// Prints the global flags, and from now on the log events of the crates `client` and `tls`.
 pub fn start(global: &Global) {
     for (name, value) in flags(global) {
         eprintln!("{name}={value}");
     }
-    // This fails only if a subscriber has been set before, and there is none.
-    let _ = tracing::subscriber::set_global_default(EventPrinter);
+    cli::events::print(|it| it.target().starts_with("client") || it.target().starts_with("tls"), print_event);
 }
 
 /// Returns the values of the global flags under the names of their environment variables. Secrets are masked.
@@ -51,37 +49,15 @@ fn flags(global: &Global) -> Vec<(&'static str, String)> {
     ]
 }
 
-/// Prints a line for each event of the crates `client` and `tls`.
-struct EventPrinter;
-
-impl Subscriber for EventPrinter {
-    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.is_event()
-            && (metadata.target().starts_with("client") || metadata.target().starts_with("tls"))
-    }
-
-    fn event(&self, event: &Event<'_>) {
-        let mut text = String::new();
-        // The message comes before the other fields.
-        event.record(&mut |field: &Field, value: &dyn fmt::Debug| match field.name() {
-            "message" => text.insert_str(0, &format!(" {value:?}")),
-            name => text += &format!(" {name}={value:?}"),
-        });
-        let level = event.metadata().level().as_str().to_lowercase();
-        eprintln!("etcdctl: {level}:{text}");
-    }
-
-    fn new_span(&self, _: &Attributes<'_>) -> Id {
-        Id::from_u64(1)
-    }
-
-    fn record(&self, _: &Id, _: &Record<'_>) {}
-
-    fn record_follows_from(&self, _: &Id, _: &Id) {}
-
-    fn enter(&self, _: &Id) {}
-
-    fn exit(&self, _: &Id) {}
+fn print_event(event: &Event<'_>) {
+    let mut text = String::new();
+    // The message comes before the other fields.
+    event.record(&mut |field: &Field, value: &dyn fmt::Debug| match field.name() {
+        "message" => text.insert_str(0, &format!(" {value:?}")),
+        name => text += &format!(" {name}={value:?}"),
+    });
+    let level = event.metadata().level().as_str().to_lowercase();
+    eprintln!("etcdctl: {level}:{text}");
 }
 
 #[cfg(test)]

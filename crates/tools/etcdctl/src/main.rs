@@ -4,7 +4,8 @@
 //! sends its requests and passes the response to [`output`], which prints it in the chosen format. An error
 //! becomes a [`failure`] with etcd's exit status and, where [`advice`] has any, with advice for the user.
 
-#![allow(unreachable_pub, reason = "a binary exports nothing")]
+// A binary exports nothing, so `pub` needs no restriction.
+#![allow(unreachable_pub)]
 
 mod advice;
 mod arguments;

@@ -3,7 +3,8 @@
 //! [`arguments`] defines the command line, and [`output`] prints the results. The work itself is done by the
 //! crates `snapshot_db`, for single files, and `data_dir`, for whole directories.
 
-#![allow(unreachable_pub, reason = "a binary exports nothing")]
+// A binary exports nothing, so `pub` needs no restriction.
+#![allow(unreachable_pub)]
 
 mod archive;
 mod arguments;
@@ -123,8 +124,7 @@ fn restore_failure(error: &RestoreError) -> Failure {
 
 fn main() -> ExitCode {
     cli::signals::end_as_process_1();
-    // This fails only if a subscriber is set already.
-    let _ = tracing::subscriber::set_global_default(log::Log);
+    log::start();
     let arguments = match parse() {
         Ok(arguments) => arguments,
         Err(error)
@@ -422,5 +422,16 @@ mod tests {
         let table = include_str!("../surface/etcdutl.txt");
         let differences = testkit::surface::differences(&Arguments::command(), table);
         assert!(differences.is_empty(), "{}", differences.join("\n"));
+    }
+
+    #[test]
+    fn added_commands_leave_the_abbreviations_of_etcd_unambiguous() {
+        let tree = cli::with_go_flags(Arguments::command());
+        let is_added = |it: &&clap::Command| it.get_about().unwrap().to_string().ends_with("(Keelson)");
+        for command in tree.get_subcommands().filter(is_added) {
+            assert!(ADDED.contains(&command.get_name()), "{}", command.get_name());
+        }
+        let matches = cli::matches(tree, &ADDED, ["etcdutl", "s", "status", "file"].map(Into::into)).unwrap();
+        assert_eq!(matches.subcommand_name(), Some("snapshot"));
     }
 }

@@ -1,4 +1,4 @@
-//! What a Kubernetes of some size stores and requests.
+//! The objects and requests of a Kubernetes cluster, as functions of its number of nodes.
 //!
 //! "Recorded" is etcd's debug log of `cargo xtask kubernetes`, with Kubernetes 1.34, 20 nodes and 100 pods.
 //! Its pods and nodes are smaller than most real ones, and its kubelets write fewer events.
@@ -138,7 +138,7 @@ pub(crate) const REPLACEMENT: [Request; 14] = [
     Request::DeletePod,
 ];
 
-/// What happens again and again.
+/// A recurring part of the load.
 #[derive(Clone, Copy)]
 pub(crate) enum Activity {
     Update(Resource),

@@ -75,7 +75,7 @@ const OPEN_WATCHES: &[Label] =
 const OPEN_RENEWALS: &[Label] =
     &[Label::Is("grpc_service", "etcdserverpb.Lease"), Label::Is("grpc_type", "bidi_stream")];
 
-/// Prefixes of metrics that we don't have. `crates/member/metrics/tests/metrics.rs` gives the reasons.
+/// Prefixes of metrics that we don't have. `crates/member/metrics/src/tests/etcd.rs` gives the reasons.
 const OMITTED: [&str; 5] = [
     "etcd_debugging_disk_backend_commit_rebalance_",
     "etcd_debugging_disk_backend_commit_spill_",

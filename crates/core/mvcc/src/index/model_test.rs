@@ -11,7 +11,7 @@ use super::{Cursor, IndexBuilder, KeyIndex, KeyMeta, LEAVES_MAX, RestoredChange}
 
 impl KeyIndex {
     /// Panics if an invariant does not hold.
-    pub(super) fn check(&self) {
+    fn check(&self) {
         self.top.check();
         let mut last: Option<Vec<u8>> = None;
         let mut len = 0;

@@ -40,7 +40,7 @@ pub(super) struct Slot {
 
 /// The changes of a key before the newest one.
 #[derive(Debug)]
-pub(super) struct OlderRevisions {
+struct OlderRevisions {
     /// Create revision of the oldest entry of the timeline.
     create_rev: i64,
     /// Version of the oldest entry of the timeline.

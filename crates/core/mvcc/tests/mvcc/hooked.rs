@@ -4,8 +4,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use mvcc::{Change, MemoryValues, ReadError, Values, Wait};
+use mvcc::{Change, ReadError, Values, Wait};
 use types::Revision;
+
+use crate::memory_values::MemoryValues;
 
 /// Values that count their reads. They can also call a function just before a read, or behave as if they were
 /// on disk.

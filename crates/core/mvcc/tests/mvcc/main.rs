@@ -3,6 +3,9 @@
 mod compaction;
 mod correction;
 mod hooked;
+mod memory_values;
 mod range;
 mod store;
 mod transaction;
+
+use mvcc::{Change, ReadError, SealedBatch, Values, Wait};

@@ -156,7 +156,7 @@ fn run(transactions: &[Vec<Write>], store: &mut Store, history: &mut History) ->
 }
 
 fn apply(write: &Write, txn: &mut mvcc::WriteTxn<'_>, history: &mut History) {
-    let main = txn.begin_revision() + 1;
+    let main = txn.revision() + i64::from(!txn.has_changes());
     match *write {
         Write::Put(key, value, lease) => {
             let (key, value) = (name(key), format!("value {value}"));

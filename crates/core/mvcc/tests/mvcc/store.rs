@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
-use mvcc::{Cursor, Head, KeyIndex, KvFields, MemoryValues, Mvcc, Values};
+use mvcc::{Cursor, Head, KeyIndex, KvFields, Mvcc, Values};
 use types::{KeyRange, LeaseId, Revision};
+
+use crate::memory_values::MemoryValues;
 
 pub(crate) struct Store {
     pub values: Arc<MemoryValues>,

@@ -16,9 +16,9 @@ fn meta(main: i64, sub: u32, create_rev: i64, version: i64) -> KeyMeta {
 fn transaction_has_one_main_revision_and_numbered_changes() {
     let mut store = Store::new();
     let mut txn = store.head.begin();
-    assert_eq!((txn.begin_revision(), txn.revision()), (1, 1));
+    assert_eq!(txn.revision(), 1);
     assert_eq!(txn.put(b"a", b"1", NO_LEASE).new, meta(2, 0, 2, 1));
-    assert_eq!((txn.begin_revision(), txn.revision()), (1, 2));
+    assert_eq!(txn.revision(), 2);
     assert_eq!(txn.put(b"b", b"1", NO_LEASE).new, meta(2, 1, 2, 1));
     assert_eq!(txn.delete_range(&KeyRange::All).len(), 2);
     let again = txn.put(b"a", b"2", NO_LEASE);

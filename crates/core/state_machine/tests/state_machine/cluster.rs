@@ -101,7 +101,8 @@ fn lease_grant_time_changes_only_deadlines() {
     }
     assert_eq!(early.tables, late.tables);
     assert_eq!(Replica::lease_facts(&early.lessor), Replica::lease_facts(&late.lessor));
-    assert_eq!(late.lessor.next_due_ms(), Some(1_060_000));
+    assert_eq!(late.lessor.expired(1_059_999, 1), []);
+    assert_eq!(late.lessor.expired(1_060_000, 1), [types::LeaseId(7)]);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lease::Lessor;
-use mvcc::{Change, Head, KeyIndex, KvRef, MemoryValues, Mvcc, RangeOptions, Table, Values, Wait};
+use mvcc::{Change, Head, KeyIndex, KvRef, Mvcc, RangeOptions, Table, Values, Wait};
 use parking_lot::Mutex;
 use prost::Message;
 use proto::etcdserverpb::{
@@ -15,6 +15,8 @@ use proto::etcdserverpb::{
 use proto::raftpb;
 use state_machine::{Applied, Config, Effect, Fatal, Machine, Outcome};
 use types::{ErrorKind, KeyRange, LeaseId, Revision};
+
+use crate::memory_values::MemoryValues;
 
 pub(crate) const CONFIG: Config = Config { learners_max: 1 };
 pub(crate) const LESSOR: lease::Config = lease::Config { min_ttl_secs: 2, revoke_retry_ms: 7000 };

@@ -7,8 +7,12 @@ mod go_entries;
 mod kv;
 mod locks;
 mod members;
+#[path = "../../../mvcc/tests/mvcc/memory_values.rs"]
+mod memory_values;
 mod model;
 mod replicas;
 mod requests;
 mod users;
 mod wrapped;
+
+use mvcc::{Change, ReadError, SealedBatch, Values, Wait};

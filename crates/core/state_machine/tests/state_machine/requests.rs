@@ -13,7 +13,7 @@ use types::ErrorKind;
 use crate::common::*;
 
 fn txn(request: &TxnRequest) -> Result<(), ErrorKind> {
-    check::txn(request, check::TXN_OPS_MAX)
+    check::txn(request, 128)
 }
 
 fn compare(key: &str) -> Compare {

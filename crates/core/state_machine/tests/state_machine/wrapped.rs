@@ -48,6 +48,6 @@ fn wrapped_txn_shows_its_puts_at_the_top_level() {
     };
     let wrapped = wrapped::wrap(all([op(all([op(put("b", "1"))]))]));
     assert_eq!(puts(&wrapped), 1);
-    assert_eq!(check::txn(&wrapped, check::TXN_OPS_MAX), Ok(()));
+    assert_eq!(check::txn(&wrapped, 128), Ok(()));
     assert_eq!(puts(&wrapped::wrap(all([op(del("b", ""))]))), 0);
 }

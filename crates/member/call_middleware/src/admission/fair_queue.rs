@@ -24,7 +24,7 @@ use std::hash::Hash;
 use std::ops::Bound::{Excluded, Unbounded};
 
 /// A caller can have this many times the units that are left for others.
-pub(crate) const SHARE: u64 = 3;
+const SHARE: u64 = 3;
 
 /// Identifies a waiting request.
 pub(crate) type WaitId = u64;

@@ -64,7 +64,7 @@ impl<'a> KvCall<'a> {
         request: &impl Write,
         identity: &Principal,
     ) -> Result<Admitted<'a>, Status> {
-        let Kv { replica, access, .. } = self.kv;
+        let Kv { replica, .. } = self.kv;
         let Some(limit) = replica.memory_limit().0 else {
             return Ok(Admitted::default());
         };
@@ -75,7 +75,7 @@ impl<'a> KvCall<'a> {
         // Skip the check for a request without permission. It then fails with the usual permission error,
         // which reveals nothing about the keys.
         if replica.status.auth_enabled()
-            && access.caller(&replica.status.auth(), identity).may_run(&request.to_txn()).is_err()
+            && replica.leases().caller(&replica.status.auth(), identity).may_run(&request.to_txn()).is_err()
         {
             return Ok(Admitted::default());
         }

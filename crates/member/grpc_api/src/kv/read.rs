@@ -156,7 +156,7 @@ impl KvCall<'_> {
         let identity = self.identify().await?;
         if replica.status.auth_enabled() {
             let auth = replica.status.auth();
-            access.caller(&auth, &identity).may_run(&request).map_err(status)?;
+            replica.leases().caller(&auth, &identity).may_run(&request).map_err(status)?;
         }
         let requester = || self.requester(&identity, TurnKind::ReadTxn);
         let bytes = request.response_bytes(access, &identity);

@@ -274,14 +274,16 @@ impl Write for TxnRequest {
     }
 
     fn is_disputed(&self, access: &Access, identity: &Principal) -> bool {
-        access.caller(&access.replica.status.auth(), identity).is_disputed(self)
+        access.replica.leases().caller(&access.replica.status.auth(), identity).is_disputed(self)
     }
 
     /// Returns 0 if the user may not run the transaction, so that a request that will be rejected reserves no
     /// memory.
     fn response_bytes(&self, access: &Access, identity: &Principal) -> u64 {
         let status = &access.replica.status;
-        if status.auth_enabled() && access.caller(&status.auth(), identity).may_run(self).is_err() {
+        if status.auth_enabled()
+            && access.replica.leases().caller(&status.auth(), identity).may_run(self).is_err()
+        {
             return 0;
         }
         read::txn_bytes(&access.replica.mvcc, self)

@@ -39,7 +39,7 @@ pub(crate) struct PrefixReport {
     /// Rate of range requests for this prefix that this member has served.
     reads_per_sec: f64,
     written_bytes_per_sec: f64,
-    pub watchers: u64,
+    watchers: u64,
     /// The change in size within the last hour, or since the member started if that is more recent. It is not
     /// extrapolated to a full hour. Missing in the first minute.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -40,8 +40,8 @@ impl Sample {
 /// The request rate, error rate and latencies of one method.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct RequestRate {
-    pub method: &'static str,
-    pub per_sec: f64,
+    method: &'static str,
+    per_sec: f64,
     #[serde(skip_serializing_if = "Option::is_none")]
     p50_secs: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]

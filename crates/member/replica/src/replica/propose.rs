@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use auth::Principal;
 use bytes::Bytes;
+use prost::Message;
 use proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest, RequestHeader, alarm_request::AlarmAction,
 };
@@ -136,7 +137,7 @@ impl<'a> Proposals<'a> {
         if self.0.store.size() + cost < quota.saturating_add(backlog) {
             return Ok(());
         }
-        if !self.has_nospace_alarm() {
+        if !self.0.alarms().contains(&self.nospace_alarm()) {
             tracing::warn!(
                 "database-size-bytes" = self.0.store.size(),
                 "quota-size-bytes" = quota,
@@ -145,11 +146,6 @@ impl<'a> Proposals<'a> {
             Box::pin(self.raise_nospace_alarm()).await?;
         }
         Err(ErrorKind::NoSpace)
-    }
-
-    /// Whether alarm NOSPACE is active in the name of this member.
-    fn has_nospace_alarm(self) -> bool {
-        self.0.alarms().contains(&self.nospace_alarm())
     }
 
     fn nospace_alarm(self) -> AlarmMember {
@@ -358,6 +354,5 @@ fn is_login(payload: &Payload) -> bool {
     let Payload::Request(data) = payload else {
         return false;
     };
-    let request: Result<proto::etcdserverpb::InternalRaftRequest, _> = prost::Message::decode(data.clone());
-    request.is_ok_and(|request| request.authenticate.is_some())
+    InternalRaftRequest::decode(data.clone()).is_ok_and(|request| request.authenticate.is_some())
 }

@@ -80,7 +80,7 @@ impl Reads<'_> {
     /// caller sets a timeout.
     pub async fn probe(self, linearizable: bool) -> Result<(), ErrorKind> {
         if linearizable {
-            if let Some(stall) = self.0.status.stall() {
+            if let Some(stall) = self.0.status.raft().stall {
                 return Err(stall.into());
             }
             self.barrier().await?;

@@ -78,16 +78,16 @@ pub fn unconfirmed_member(
     }
 }
 
-pub(crate) struct LineageFacts<'a> {
+struct LineageFacts<'a> {
     pub id: MemberId,
-    pub restored: &'a Restored,
+    restored: &'a Restored,
     membership: &'a Membership,
     pub revision: i64,
     pub keys: i64,
     /// The identity in the store's file.
-    pub stored: Option<Lineage>,
+    stored: Option<Lineage>,
     /// The record that an earlier process has left while it was bootstrapping.
-    pub recorded: Option<BootstrapRecord>,
+    recorded: Option<BootstrapRecord>,
     /// The identity of the members that this one has joined, if it had no data.
     joined: Option<LineageIdentity>,
 }
@@ -163,7 +163,7 @@ impl LineageFacts<'_> {
         (has_moved && members.len() > 1).then_some(LocalData::UrlsChanged)
     }
 
-    pub(crate) fn progress(&self) -> Participation {
+    fn progress(&self) -> Participation {
         if self.joined.is_some()
             || bootstrap_member_count(self.restored).is_some()
             || self.bootstrap_record().is_none()

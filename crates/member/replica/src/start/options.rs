@@ -8,7 +8,7 @@ use metrics::Metrics;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
-/// What [`start`](crate::start) needs besides the configuration.
+/// The inputs of [`start`](crate::start) besides the configuration.
 pub struct StartOptions {
     pub metrics: Arc<Metrics>,
     /// The number of connection runtimes.

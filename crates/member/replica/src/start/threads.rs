@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::thread::JoinHandle;
+use std::thread::{Builder, JoinHandle};
 use std::time::Instant;
 
 use auth::Tokens;
@@ -13,13 +13,13 @@ use parking_lot::Mutex;
 use super::data::LoopData;
 use super::error::StartError;
 use crate::disk_pace::DiskMonitor;
+use crate::loops::Failure;
 use crate::loops::apply::{Applier, ApplyLoop, COMMITTED_MAX};
 use crate::loops::log::{LogLoop, WRITES_MAX};
 use crate::loops::maintenance::{MAINTENANCE_TASKS_MAX, MaintenanceLoop, disk_usage};
 use crate::loops::sync::{self, SyncSignals};
 use crate::loops::watch::WatchLoop;
 use crate::loops::work::{Committed, LogWrite, MaintenanceTask};
-use crate::loops::{Failure, spawn};
 use crate::pacer::Pacer;
 use crate::queue::Queue;
 use crate::replica::Replica;
@@ -93,21 +93,24 @@ pub(crate) fn run(
         failure: channels.failure.clone(),
     };
 
-    let thread = |name: &str, body: Box<dyn FnOnce() + Send>| spawn(name, body).map_err(StartError::Thread);
     let (store, metrics, raft) = (replica.store.clone(), replica.metrics.clone(), replica.raft.clone());
     let (signals, failure) = (channels.sync.clone(), channels.failure.clone());
     Ok(Running {
-        sync_thread: thread("store-sync", Box::new(move || sync::run(store, signals, metrics, failure)))?,
-        clock_thread: thread("clock", Box::new(move || raft.run_clock()))?,
-        watch_thread: thread("watch", Box::new(move || watch.run()))?,
-        maintenance_thread: thread("maintenance", Box::new(move || maintenance.run()))?,
-        apply_thread: thread("apply", Box::new(move || apply.run()))?,
-        log_thread: thread("raft-log", Box::new(move || log.run()))?,
+        sync_thread: spawn("store-sync", move || sync::run(store, signals, metrics, failure))?,
+        clock_thread: spawn("clock", move || raft.run_clock())?,
+        watch_thread: spawn("watch", move || watch.run())?,
+        maintenance_thread: spawn("maintenance", move || maintenance.run())?,
+        apply_thread: spawn("apply", move || apply.run())?,
+        log_thread: spawn("raft-log", move || log.run())?,
         failure: channels.failure.clone(),
         replica,
         unconfirmed,
         channels,
     })
+}
+
+fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>, StartError> {
+    Builder::new().name(name.to_owned()).spawn(body).map_err(StartError::Thread)
 }
 
 /// A started member.

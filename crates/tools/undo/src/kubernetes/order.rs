@@ -3,10 +3,11 @@
 //! A controller creates whatever its object lacks, and the garbage collector deletes a dependent whose owner
 //! it believes to be deleted. So an owner and its dependents, a *family*, are written in one transaction.
 //!
-//! That does not work for a chain of three objects. The collector watches each kind separately, and if it
-//! sees a dependent before its owner, it examines that owner (`addDependentToOwners`). If that owner has an
-//! owner in turn which the collector remembers as deleted (`absentOwnerCache`), it deletes the middle object
-//! without reading the store again. So the dependents of a dependent follow in a later round, after a pause.
+//! One transaction is not enough if an owner has an owner too. The collector watches each kind
+//! separately, and if it sees a dependent before its owner, it examines that owner (`addDependentToOwners`).
+//! If that owner has an owner in turn which the collector remembers as deleted (`absentOwnerCache`), it
+//! deletes the middle object without reading the store again. So the dependents of a dependent follow in a
+//! later round, after a pause.
 //!
 //! A claim can't wait for a later round, because a controller would create an empty one in the meantime. It
 //! is written first instead, without its owners.

@@ -369,9 +369,9 @@ impl Driver {
                 .leader
                 .is_some_and(|leader| self.contradictions.includes(leader, status.term, status.committed)),
             leader_since_ms: status.leader_since_ms,
+            stall: status.stall,
         });
         if status.stall != self.status.stall {
-            self.outputs.status.set_stall(status.stall);
             log_stall(self.id, status.stall);
         }
         let metrics = &self.outputs.metrics;

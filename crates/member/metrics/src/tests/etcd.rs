@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use metrics::Metrics;
+use crate::Metrics;
 
 const BBOLT: &str = "a phase of bbolt's commit that the store does not have: it appends, and has no pages";
 const V2: &str = "belongs to etcd's second API, which is not served";
@@ -22,7 +22,7 @@ const NOT_DECLARED: [(&str, &str); 5] = [
 type Family = (String, Vec<String>, Vec<f64>);
 
 fn etcd_metrics() -> BTreeMap<&'static str, Family> {
-    let list = include_str!("data/metrics.txt");
+    let list = include_str!("../../tests/data/metrics.txt");
     let lines = list.lines().filter(|line| !line.starts_with('#') && !line.is_empty());
     let family = |line: &'static str| {
         let columns: Vec<_> = line.split('\t').collect();
@@ -88,7 +88,7 @@ fn metrics_exclusions_match_existing_names() {
 
 #[test]
 fn metrics_count_every_rpc_by_its_name() {
-    let calls = metrics::grpc::Grpc::new(false);
+    let calls = crate::grpc::Grpc::new(false);
     for rpc in proto::RPCS {
         assert!(calls.find(&format!("/{rpc}")).is_known(), "{rpc}");
     }
