@@ -113,6 +113,8 @@ fn log_messages_that_tools_search_for_are_in_the_code() {
     ] {
         read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(name).join("src"), &mut code);
     }
+    // A long message continues on the next line.
+    let code: String = code.split("\\\n").map(str::trim_start).collect();
     let missing: Vec<_> = LINES.lines().filter(|line| !code.contains(&format!("\"{line}"))).collect();
     assert!(missing.is_empty(), "{missing:#?}");
     for (message, _) in EXPECTED_MESSAGES {
